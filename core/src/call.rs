@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use prost::Message;
 use tikv_proto::kvrpcpb;
 
 use crate::action::{ResponseStream, Rpc, TsoRequest};
 use crate::backoff::Backoffer;
 use crate::batch_commands::mux::PRIORITY_HIGH;
+use crate::boxed::boxed;
 use crate::command::Response;
 use crate::config::{Priority, ProtocolConfig};
 use crate::error::{Error, Result, TransportError};
@@ -292,7 +294,7 @@ impl<'a> Call<'a> {
         let rpc = self.count(rpc);
         match &self.profile.observers {
             None => Ok(self.send_unobserved(rpc).await?.0),
-            Some(observers) => Box::pin(self.send_observed(observers, rpc)).await,
+            Some(observers) => boxed(self.send_observed(observers, rpc)).await,
         }
     }
 
@@ -323,7 +325,7 @@ impl<'a> Call<'a> {
         let rpc = self.count(rpc);
         match &self.profile.observers {
             None => self.io.open(rpc).await,
-            Some(observers) => Box::pin(self.open_observed(observers, rpc)).await,
+            Some(observers) => boxed(self.open_observed(observers, rpc)).await,
         }
     }
 
@@ -380,8 +382,12 @@ impl<'a> Call<'a> {
     /// # Errors
     ///
     /// The budget is used up, or the deadline has passed, or will have passed by the end of the pause.
-    pub(crate) async fn back_off(&mut self, kind: BackoffKind, cause: Error) -> Result<()> {
-        self.back_off_at_most(None, kind, cause).await
+    pub(crate) fn back_off(
+        &mut self,
+        kind: BackoffKind,
+        cause: Error,
+    ) -> BoxFuture<'_, Result<()>> {
+        self.back_off_at_most(None, kind, cause)
     }
 
     /// As [`back_off`](Self::back_off), for no longer than `cap` if there is one.
@@ -389,31 +395,33 @@ impl<'a> Call<'a> {
     /// # Errors
     ///
     /// As [`back_off`](Self::back_off).
-    pub(crate) async fn back_off_at_most(
+    pub(crate) fn back_off_at_most(
         &mut self,
         cap: Option<Duration>,
         kind: BackoffKind,
         cause: Error,
-    ) -> Result<()> {
-        let (io, now) = (self.io, self.now());
-        let place = cause.place();
-        let random = self.profile.random();
-        let pause = self.backoff.next(kind, cause, cap, now, random)?;
-        if let Some(cause) = self.backoff.last_cause() {
-            io.report_retry(kind, pause, cause);
-            let (failures, attempts) = (self.backoff.failures(), self.backoff.attempts());
-            io.report_if_slow(failures, attempts, place, Duration::ZERO, Some(cause));
-        }
-        let timer = self.timer();
-        if !pause.is_zero() {
-            io.sleep_until(now + pause, Why::Backoff(kind)).await;
-        }
-        timer.stop(self, |pause| Measure::Backoff { kind, pause });
-        self.backoff.slept(kind, pause);
-        match self.backoff.is_past_deadline(io.now()) {
-            true => Err(self.deadline_exceeded(Why::Backoff(kind), None)),
-            false => Ok(()),
-        }
+    ) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let (io, now) = (self.io, self.now());
+            let place = cause.place();
+            let random = self.profile.random();
+            let pause = self.backoff.next(kind, cause, cap, now, random)?;
+            if let Some(cause) = self.backoff.last_cause() {
+                io.report_retry(kind, pause, cause);
+                let (failures, attempts) = (self.backoff.failures(), self.backoff.attempts());
+                io.report_if_slow(failures, attempts, place, Duration::ZERO, Some(cause));
+            }
+            let timer = self.timer();
+            if !pause.is_zero() {
+                io.sleep_until(now + pause, Why::Backoff(kind)).await;
+            }
+            timer.stop(self, |pause| Measure::Backoff { kind, pause });
+            self.backoff.slept(kind, pause);
+            match self.backoff.is_past_deadline(io.now()) {
+                true => Err(self.deadline_exceeded(Why::Backoff(kind), None)),
+                false => Ok(()),
+            }
+        })
     }
 
     /// Waits for something that others may wait for too, but no longer than to the call's deadline.

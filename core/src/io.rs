@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::action::{Action, Payload, Received, Reply, ResponseStream, Rpc, TsoRequest};
+use crate::boxed::boxed;
 use crate::command::Response;
 use crate::error::{Error, TransportError};
 use crate::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
@@ -261,7 +262,7 @@ where
 {
     let weak = Arc::downgrade(driver);
     let io = Io::begin(DriverRef::Weak(weak.clone()), label, driver.now(), false);
-    driver.spawn(Box::pin(async move {
+    driver.spawn(boxed(async move {
         let mut work = pin!(work(io));
         // Without its driver the work would be answered nothing but errors.
         poll_fn(|cx| match weak.upgrade() {

@@ -35,6 +35,7 @@
 mod action;
 mod backoff;
 pub mod batch_commands;
+mod boxed;
 mod call;
 mod client;
 mod cluster;

@@ -18,9 +18,11 @@
 
 mod address_book;
 mod by_key;
+#[cfg(feature = "sim")]
 pub mod check;
 pub mod cluster;
 mod handle;
+#[cfg(feature = "sim")]
 pub mod history;
 mod in_process;
 #[doc(hidden)] // For the tests of this workspace.
@@ -28,14 +30,19 @@ pub mod planted_bug;
 pub mod request;
 #[cfg(feature = "serve")]
 pub mod server;
+#[cfg(feature = "sim")]
 pub mod sim;
+#[cfg(feature = "sim")]
 mod simulate;
+#[cfg(any(feature = "workloads", all(test, feature = "sim")))]
 pub mod workload;
 
 pub use cluster::request_hook::{Failure, RequestInfo};
 pub use handle::{Cluster, Outage};
 pub use in_process::ClusterBuilder;
+#[cfg(feature = "sim")]
 pub use sim::{Faults, Sim, Simulation};
+#[cfg(feature = "sim")]
 pub use simulate::simulate;
 
 /// What tests need of the client.

@@ -8,13 +8,13 @@ use std::panic::{self, PanicHookInfo};
 use std::str::FromStr;
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 use std::{env, thread};
 
 use tikv_core::{KeyRange, Result};
 
 use crate::check::{CheckResult, Violation};
 use crate::sim::{Failure, FaultEvent, RunLimits, Sim, Simulation, shrink_fault_events};
-use crate::workload::resolve_all_locks;
 
 /// Runs `body` with 200 seeds on all cores, under random faults in virtual time.
 ///
@@ -131,6 +131,29 @@ async fn check(sim: &Sim) -> CheckResult {
     sim.check().clients_of_one_run()
 }
 
+/// How often, and how long apart, locks are looked for that may still expire.
+const LOCK_SCANS_MAX: u32 = 64;
+const LOCK_SCAN_PAUSE: Duration = Duration::from_secs(5);
+
+/// Resolves every lock in a range once faults have ended.
+///
+/// # Errors
+///
+/// A lock is left.
+pub(crate) async fn resolve_all_locks(sim: &Sim, range: &KeyRange) -> CheckResult {
+    let client = sim.client_on(&sim.driver()).await?;
+    let mut tries = 0;
+    loop {
+        client.locks().resolve(range.clone()).await?;
+        let verdict = sim.check().no_leftover_locks(range);
+        tries += 1;
+        if verdict.is_ok() || tries > LOCK_SCANS_MAX {
+            return verdict;
+        }
+        sim.sleep(LOCK_SCAN_PAUSE).await;
+    }
+}
+
 /// Runs seeds from 0 on all cores until one fails; the lowest seed that did.
 fn first_failure(
     runs: u64,
@@ -221,8 +244,6 @@ fn quietly<T>(act: impl FnOnce() -> T) -> T {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use tikv_core::TransactionClient;
 

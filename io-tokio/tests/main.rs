@@ -10,8 +10,6 @@ mod failures;
 mod forwarding;
 mod impaired;
 mod life_cycle;
-#[cfg(feature = "metrics")]
-mod metrics;
 mod requests;
 mod store_calls;
 mod timestamps;

@@ -7,6 +7,7 @@ mod faults;
 mod golden;
 mod liars;
 mod lock_wait;
+mod metrics;
 mod one_application;
 mod raw_cas;
 mod regions;

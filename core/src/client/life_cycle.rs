@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
 use tikv_proto::{kvrpcpb, metapb};
 
 use super::endpoints::one_of;
 use super::{Closed, Endpoints};
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Observers, Profile};
 use crate::cluster::Cluster;
 use crate::config::ProtocolConfig;
@@ -24,39 +26,41 @@ use crate::time::Instant;
 use crate::why::{BackoffKind, Why};
 
 /// What a new client knows of its cluster, once a member of PD has answered.
-pub(super) async fn connect(
+pub(super) fn connect(
     driver: &Arc<dyn Driver>,
     pd: Endpoints,
     mode: KeyMode,
     mut config: ProtocolConfig,
-) -> Result<Arc<Cluster>> {
-    let tls = pd.tls;
-    let (urls, keyspace) = pd.parse()?;
-    config.keyspace = one_of(config.keyspace, keyspace)?;
-    config.validate()?;
-    let mut profile = Profile::new(config, driver.seed());
-    if driver.measures() {
-        profile.set_observers(Observers::measure);
-    }
-    let mut profile = Arc::new(profile);
-    let pd = Arc::new(Pd::new(urls, tls, mode, profile.clone())?);
-    let io = Io::new(driver, "connect");
-    let until = io.now() + profile.config.connect_timeout;
-    Box::pin(find_leader(&io, &pd, &profile, until)).await?;
-    if let Some(keyspace) = &profile.config.keyspace {
-        let mut call = Call::new(&io, &profile, 0).with_deadline(Some(until));
-        let entered = Box::pin(pd.enter_keyspace(&mut call, keyspace)).await;
-        profile = Arc::new(in_keyspace(&profile, pd.codec(), entered?));
-    }
-    let cluster = Arc::new(Cluster::new(pd, profile));
-    let regions = Arc::downgrade(&cluster.regions);
-    let sweep = move |now| {
-        if let Some(regions) = regions.upgrade() {
-            regions.sweep_many(now);
+) -> BoxFuture<'_, Result<Arc<Cluster>>> {
+    boxed(async move {
+        let tls = pd.tls;
+        let (urls, keyspace) = pd.parse()?;
+        config.keyspace = one_of(config.keyspace, keyspace)?;
+        config.validate()?;
+        let mut profile = Profile::new(config, driver.seed());
+        if driver.measures() {
+            profile.set_observers(Observers::measure);
         }
-    };
-    cluster.stores.keep_current(&io, &cluster.background, sweep);
-    Ok(cluster)
+        let mut profile = Arc::new(profile);
+        let pd = Arc::new(Pd::new(urls, tls, mode, profile.clone())?);
+        let io = Io::new(driver, "connect");
+        let until = io.now() + profile.config.connect_timeout;
+        boxed(find_leader(&io, &pd, &profile, until)).await?;
+        if let Some(keyspace) = &profile.config.keyspace {
+            let mut call = Call::new(&io, &profile, 0).with_deadline(Some(until));
+            let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
+            profile = Arc::new(in_keyspace(&profile, pd.codec(), entered?));
+        }
+        let cluster = Arc::new(Cluster::new(pd, profile));
+        let regions = Arc::downgrade(&cluster.regions);
+        let sweep = move |now| {
+            if let Some(regions) = regions.upgrade() {
+                regions.sweep_many(now);
+            }
+        };
+        cluster.stores.keep_current(&io, &cluster.background, sweep);
+        Ok(cluster)
+    })
 }
 
 /// The options of a client in a keyspace.
@@ -152,12 +156,18 @@ fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
 const DISCONNECTED_NANOS: i64 = 20_000_000_000;
 
 /// Lets nothing new begin and waits up to `grace` for the work in the background.
-pub(super) async fn close(io: &Io<'_>, cluster: &Arc<Cluster>, grace: Duration) -> Closed {
-    cluster.background.close();
-    let deadline = Some(io.now() + grace);
-    let idle = cluster.background.idle();
-    let _ = until(io, deadline, Why::CloseGrace, idle).await;
-    Closed {
-        left: cluster.background.running(),
-    }
+pub(super) fn close<'a>(
+    io: &'a Io<'_>,
+    cluster: &'a Arc<Cluster>,
+    grace: Duration,
+) -> BoxFuture<'a, Closed> {
+    boxed(async move {
+        cluster.background.close();
+        let deadline = Some(io.now() + grace);
+        let idle = cluster.background.idle();
+        let _ = until(io, deadline, Why::CloseGrace, idle).await;
+        Closed {
+            left: cluster.background.running(),
+        }
+    })
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::transaction::Transaction;
+use crate::boxed::boxed;
 use crate::error::{Error, Result};
 use crate::key::Key;
 use crate::time::Timestamp;
@@ -173,7 +174,7 @@ impl IntoFuture for LockKeys {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        boxed(self.run())
     }
 }
 

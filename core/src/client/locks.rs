@@ -11,6 +11,7 @@ use tikv_proto::kvrpcpb;
 
 use super::regions::Regions;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Place;
 use crate::error::Result;
@@ -188,7 +189,7 @@ impl Locks {
 /// The calls themselves, without type parameters: compiled once.
 impl Locks {
     fn status_of<'a>(&'a self, lock: &'a lock::Lock) -> BoxFuture<'a, Result<TxnStatus>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("txn_status")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::CLEANUP_MS);
             Ok(match self.resolver.current_status(&mut call, lock).await? {
@@ -204,7 +205,7 @@ impl Locks {
         ts: Timestamp,
         locks: Vec<lock::Lock>,
     ) -> BoxFuture<'_, Result<ResolvedLocks>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("resolve_locks")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::CLEANUP_MS);
             let oracle = &self.regions.cluster.oracle;
@@ -271,7 +272,7 @@ impl LockScan {
     }
 
     fn read_page(&mut self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let regions = &self.locks.regions;
             let io = regions.io("scan_locks")?;
             let mut call = Call::new(&io, &regions.profile, budget::READ_MS);
@@ -428,7 +429,7 @@ impl IntoFuture for ResolveLocks {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        boxed(self.run())
     }
 }
 

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use super::locks::Lock;
 use super::regions::Regions;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::Result;
 use crate::time::Timestamp;
@@ -110,7 +111,7 @@ impl Oracle {
 /// The calls themselves, without type parameters: compiled once.
 impl Oracle {
     fn recent(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("timestamp")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
             self.regions.cluster.oracle.low_resolution(&mut call).await
@@ -118,7 +119,7 @@ impl Oracle {
     }
 
     fn external_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("external_timestamp")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
             self.regions.cluster.pd.external_timestamp(&mut call).await
@@ -126,7 +127,7 @@ impl Oracle {
     }
 
     fn set_external_timestamp(&self, at: Timestamp) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("set_external_timestamp")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
             self.regions
@@ -138,7 +139,7 @@ impl Oracle {
     }
 
     fn min_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("min_timestamp")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
             self.regions.cluster.pd.min_timestamp(&mut call).await
@@ -146,7 +147,7 @@ impl Oracle {
     }
 
     fn least_safe<'a>(&'a self, zone: Option<&'a str>) -> BoxFuture<'a, Result<Timestamp>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("safe_timestamp")?;
             let call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
             let safe = &self.regions.cluster.safe_timestamps;

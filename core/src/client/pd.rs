@@ -11,6 +11,7 @@ use tikv_proto::resource_manager::{
 
 use super::regions::Regions;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::command::{Command, PdRequest, Response};
 use crate::error::{Error, Result};
@@ -240,7 +241,7 @@ impl Pd {
     }
 
     fn send_command(&self, command: Command) -> BoxFuture<'_, Result<Response>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io(command.label())?;
             let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
             let pd = &self.regions.cluster.pd;
@@ -249,7 +250,7 @@ impl Pd {
     }
 
     fn list_keyspaces(&self) -> BoxFuture<'_, Result<Vec<KeyspaceInfo>>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("keyspaces")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
             let all = self.regions.cluster.pd.keyspaces(&mut call).await?;
@@ -266,7 +267,7 @@ impl Pd {
     }
 
     fn list_resource_groups(&self) -> BoxFuture<'_, Result<Vec<ResourceGroup>>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("resource_groups")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
             let groups = self.regions.cluster.pd.resource_groups(&mut call).await?;
@@ -275,7 +276,7 @@ impl Pd {
     }
 
     fn put(&self, group: ResourceGroup) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             if group.name.is_empty() {
                 return Err(Error::invalid_argument("a resource group must have a name"));
             }
@@ -287,7 +288,7 @@ impl Pd {
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.regions.io("delete_resource_group")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
             let pd = &self.regions.cluster.pd;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::driver::Driver;
 use crate::error::Result;
@@ -36,7 +37,7 @@ pub(super) fn batch_get<'a>(
     keys: Vec<Key>,
     wanted: Wanted,
 ) -> BoxFuture<'a, Result<Vec<Option<Found>>>> {
-    Box::pin(async move {
+    boxed(async move {
         let mut call = Call::new(&io, profile, budget::READ_MS);
         let mut sorted = keys.clone();
         sorted.sort();

@@ -8,6 +8,7 @@ use futures_util::{TryFutureExt, TryStreamExt, stream};
 
 use super::regions::Regions;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Part;
 use crate::error::{Error, Result};
@@ -104,7 +105,7 @@ impl<'t> IntoFuture for RangeTask<'t> {
     type IntoFuture = BoxFuture<'t, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        boxed(self.run())
     }
 }
 

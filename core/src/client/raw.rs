@@ -17,6 +17,7 @@ use super::runtime::Runtime;
 use super::scan::{Scan, Source};
 use super::{Closed, Endpoints};
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::Cluster;
 use crate::command::TikvRequest;
@@ -437,14 +438,14 @@ impl RawClient {
     }
 
     fn get_key(&self, key: Key) -> BoxFuture<'_, Result<Option<Bytes>>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, raw) = self.begin("raw_get")?;
             raw.get(&mut self.call(&io), &key).await
         })
     }
 
     fn get_keys(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, raw) = self.begin("raw_batch_get")?;
             let found = raw.batch_get(&mut self.call(&io), &keys).await?;
             Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
@@ -452,7 +453,7 @@ impl RawClient {
     }
 
     fn ttl_of(&self, key: Key) -> BoxFuture<'_, Result<Option<Ttl>>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, raw) = self.begin("raw_ttl")?;
             raw.ttl(&mut self.call(&io), &key, &self.has_ttl).await
         })
@@ -460,14 +461,14 @@ impl RawClient {
 
     /// Writes a value for so many seconds, for ever if zero.
     fn put_for(&self, key: Key, value: Value, ttl_secs: u64) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, raw) = self.begin("raw_put")?;
             raw.put(&mut self.call(&io), &key, &value, ttl_secs).await
         })
     }
 
     fn put_pairs(&self, pairs: Vec<Pair>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, raw) = self.begin("raw_batch_put")?;
             raw.batch_put(&mut self.call(&io), pairs).await
         })
@@ -480,28 +481,28 @@ impl RawClient {
         previous: Option<Value>,
         new: Option<Value>,
     ) -> BoxFuture<'_, Result<Swap>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, raw) = self.begin("raw_compare_and_swap")?;
             raw.swap(&mut self.call(&io), &key, previous, new).await
         })
     }
 
     fn delete_key(&self, key: Key) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, raw) = self.begin("raw_delete")?;
             raw.delete(&mut self.call(&io), &key).await
         })
     }
 
     fn delete_keys(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, raw) = self.begin("raw_batch_delete")?;
             raw.batch_delete(&mut self.call(&io), keys).await
         })
     }
 
     fn delete_all(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             check_key(&self.profile.config, range.start())?;
             range
                 .end()
@@ -519,7 +520,7 @@ impl RawClient {
     }
 
     fn sum_up(&self, range: KeyRange) -> BoxFuture<'_, Result<Checksum>> {
-        Box::pin(async move {
+        boxed(async move {
             if self.options.column_family != ColumnFamily::Default {
                 let message = "TiKV calculates checksums of the column family `default` only";
                 return Err(Error::invalid_argument(message));
@@ -553,7 +554,7 @@ impl RawClient {
     }
 
     fn until_ready(&self, timeout: Duration) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = Io::new(&self.driver, "ready");
             ready(&io, &self.cluster, io.now() + timeout).await
         })

@@ -10,6 +10,7 @@ use tikv_proto::metapb;
 use super::range_task::RangeTask;
 use super::split::Split;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::Cluster;
 use crate::driver::Driver;
@@ -215,7 +216,7 @@ impl Regions {
         F: Fn(KeyRange) -> Fut + Send + Sync + 't,
         Fut: Future<Output = Result<()>> + Send + 't,
     {
-        let task = move |part| -> BoxFuture<'t, Result<()>> { Box::pin(task(part)) };
+        let task = move |part| -> BoxFuture<'t, Result<()>> { boxed(task(part)) };
         RangeTask::new(self.clone(), range.into(), Box::new(task))
     }
 }
@@ -243,7 +244,7 @@ impl Regions {
     }
 
     fn locate_key(&self, key: Key) -> BoxFuture<'_, Result<Region>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.io("locate")?;
             let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
             let regions = &self.cluster.regions;
@@ -253,7 +254,7 @@ impl Regions {
     }
 
     fn locate_all(&self, range: KeyRange) -> BoxFuture<'_, Result<Vec<Region>>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.io("locate_range")?;
             let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
             let regions = self.cluster.regions.locate_range(&mut call, &range).await?;
@@ -262,7 +263,7 @@ impl Regions {
     }
 
     fn load(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.io("warm_up")?;
             let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
             Ok(self.cluster.regions.cover(&mut call, &[range]).await?.len())
@@ -270,7 +271,7 @@ impl Regions {
     }
 
     fn list_stores(&self) -> BoxFuture<'_, Result<Vec<Store>>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.io("stores")?;
             let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
             let stores = &self.cluster.stores;
@@ -287,7 +288,7 @@ impl Regions {
     }
 
     fn scatters(&self, region: u64) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.io("is_scattering")?;
             let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
             self.cluster.pd.is_scattering(&mut call, region).await

@@ -23,6 +23,7 @@ use tikv_proto::kvrpcpb;
 use self::ranges::{in_order, ranges_max, take, with_ranges};
 use super::regions::{Region, Regions};
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Place;
 use crate::command::{Command, Response, TikvRequest};
@@ -205,7 +206,7 @@ impl<M: TikvRequest> IntoFuture for Request<M> {
 
     fn into_future(self) -> Self::IntoFuture {
         let reply = self.sender.one();
-        Box::pin(async move { reply.await?.read(M::response) })
+        boxed(async move { reply.await?.read(M::response) })
     }
 }
 
@@ -321,7 +322,7 @@ impl Sender {
 
     /// Sends the request and waits for its one response.
     fn one(self) -> BoxFuture<'static, Result<Reply<Response>>> {
-        Box::pin(async move {
+        boxed(async move {
             let sender = self.prepare(false)?;
             let io = sender.regions.io(sender.call)?;
             let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
@@ -442,7 +443,7 @@ impl Sender {
                 let latest = response.latest_buckets_version;
                 cluster.regions.refresh_buckets(call.io(), &region, latest);
                 if let Some(lock) = response.locked.take() {
-                    Box::pin(self.pass(call, &mut options, *lock)).await?;
+                    boxed(self.pass(call, &mut options, *lock)).await?;
                     continue;
                 }
             }
@@ -460,7 +461,7 @@ impl Sender {
         let (oracle, newest) = (&self.regions.cluster.oracle, newest_of(&self.command));
         match oracle.has_reached(newest) {
             true => Ok(()),
-            false => Box::pin(oracle.check_reached(call, newest)).await,
+            false => boxed(oracle.check_reached(call, newest)).await,
         }
     }
 

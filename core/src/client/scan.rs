@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 
 use super::conflict::Conflict;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::Cluster;
 use crate::driver::Driver;
@@ -237,7 +238,7 @@ impl Scan {
         let limit = limit.min(self.rows_of_a_page());
         let (driver, profile) = (self.driver.clone(), self.profile.clone());
         let (source, before) = (self.source.clone(), self.cursor.clone());
-        Box::pin(async move {
+        boxed(async move {
             let io = Io::new(&driver, source.call());
             let mut call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
             let mut cursor = before.clone();

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::scan::Scan;
 use super::transaction::Transaction;
+use crate::boxed::boxed;
 use crate::error::{Error, Result};
 use crate::key::{Key, KeyRange, KvPair};
 use crate::txn::buffer::merge::{Overlay, overlay};
@@ -113,7 +114,7 @@ impl ScanForUpdate {
 
     /// Boxed, so that it is compiled once.
     fn next(&mut self) -> BoxFuture<'_, Result<Option<KvPair>>> {
-        Box::pin(async move {
+        boxed(async move {
             if self.left == 0 {
                 return Ok(None);
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::regions::Regions;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::Result;
 use crate::key::Key;
@@ -123,7 +124,7 @@ impl IntoFuture for Split {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        boxed(self.run())
     }
 }
 

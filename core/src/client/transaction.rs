@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 pub use self::fair_locking::FairLocking;
@@ -333,23 +334,25 @@ impl Transaction {
     }
 
     /// The newest versions of keys, which are locked then.
-    async fn lock_and_read(&self, keys: Vec<Key>) -> Result<Vec<Option<Bytes>>> {
-        let buffered = self.lock().batch_get(&keys)?;
-        let (own, ask) = overlay_batch(&keys, buffered);
-        let locked = self.lock_permanently(ask).return_values().await?;
-        if planted(Bug::ReadBeforeLock) {
-            return self.batch_get(keys).await;
-        }
-        if own.iter().any(|own| *own != Overlay::Unknown) {
-            // Buffered keys are already locked, unless they were written through `buffer()`.
-            self.lock_permanently(&keys).await?;
-        }
-        let visible = |(key, own)| match own {
-            Overlay::Value(value) => Some(value),
-            Overlay::Deleted => None,
-            Overlay::Unknown => locked.get(key)?.value.clone(),
-        };
-        Ok(keys.iter().zip(own).map(visible).collect())
+    fn lock_and_read(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
+        Box::pin(async move {
+            let buffered = self.lock().batch_get(&keys)?;
+            let (own, ask) = overlay_batch(&keys, buffered);
+            let locked = self.lock_permanently(ask).return_values().await?;
+            if planted(Bug::ReadBeforeLock) {
+                return self.batch_get(keys).await;
+            }
+            if own.iter().any(|own| *own != Overlay::Unknown) {
+                // Buffered keys are already locked, unless they were written through `buffer()`.
+                self.lock_permanently(&keys).await?;
+            }
+            let visible = |(key, own)| match own {
+                Overlay::Value(value) => Some(value),
+                Overlay::Deleted => None,
+                Overlay::Unknown => locked.get(key)?.value.clone(),
+            };
+            Ok(keys.iter().zip(own).map(visible).collect())
+        })
     }
 
     /// Whether a key has a value.

@@ -20,6 +20,7 @@ use super::snapshot::Snapshot;
 use super::transaction::{AssertionLevel, Begin, Mode, Transaction};
 use super::{Closed, Endpoints};
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::command::TikvRequest;
 use crate::config::ProtocolConfig;
@@ -420,7 +421,7 @@ impl TransactionClient {
         if options.mode != Mode::Optimistic && !oracle.has_reached(start_ts) {
             let io = self.io("begin");
             let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
-            Box::pin(oracle.check_reached(&mut call, start_ts)).await?;
+            boxed(oracle.check_reached(&mut call, start_ts)).await?;
         }
         let mut profile = self.profile.clone();
         options.set_context(&mut profile);
@@ -553,7 +554,7 @@ call_options!(clone TransactionClient);
 /// The calls themselves, without type parameters: compiled once.
 impl TransactionClient {
     fn timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
             let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
             match planted(Bug::BeginInThePast) {
@@ -565,7 +566,7 @@ impl TransactionClient {
 
     /// The timestamp of `age` ago by PD's clock, which is estimated if that is certain to be in the past.
     fn timestamp_of_past(&self, age: Duration) -> BoxFuture<'_, Result<Timestamp>> {
-        Box::pin(async move {
+        boxed(async move {
             let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
             let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
             let known = oracle.low_resolution(&mut call).await?;
@@ -582,7 +583,7 @@ impl TransactionClient {
     }
 
     fn until_ready(&self, timeout: Duration) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let io = self.io("ready");
             ready(&io, &self.shared.cluster, io.now() + timeout).await
         })

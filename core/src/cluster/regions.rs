@@ -6,10 +6,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tikv_proto::metapb;
 
 use super::stores::Stores;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::error::{Error, Result};
 use crate::flight::Flights;
@@ -127,7 +129,7 @@ impl Regions {
         match self.lookup(place, call.ended_at()) {
             Lookup::Hit(region) => Ok(region),
             // Rare, and its future is large: the callers' stays small without it.
-            found => Box::pin(self.locate_anew(call, place, found)).await,
+            found => boxed(self.locate_anew(call, place, found)).await,
         }
     }
 
@@ -494,25 +496,27 @@ impl Regions {
     }
 
     /// Loads the regions of sorted, disjoint ranges, a page at a time.
-    async fn load_ranges(
-        self: &Arc<Self>,
-        call: &mut Call<'_>,
+    fn load_ranges<'a>(
+        self: &'a Arc<Self>,
+        call: &'a mut Call<'_>,
         ranges: Vec<KeyRange>,
-    ) -> Result<Vec<Arc<Region>>> {
-        let (mut loaded, mut reached) = (Vec::new(), Key::EMPTY);
-        for ranges in ranges.chunks(RANGES_PER_SCAN) {
-            let mut left = remaining(ranges, Some(&reached));
-            while !left.is_empty() {
-                let page = self.load_page(call, &left, PAGE).await?;
-                loaded.extend(page.regions);
-                let Some(end) = page.end else {
-                    return Ok(loaded);
-                };
-                left = remaining(&left, Some(&end));
-                reached = end;
+    ) -> BoxFuture<'a, Result<Vec<Arc<Region>>>> {
+        boxed(async move {
+            let (mut loaded, mut reached) = (Vec::new(), Key::EMPTY);
+            for ranges in ranges.chunks(RANGES_PER_SCAN) {
+                let mut left = remaining(ranges, Some(&reached));
+                while !left.is_empty() {
+                    let page = self.load_page(call, &left, PAGE).await?;
+                    loaded.extend(page.regions);
+                    let Some(end) = page.end else {
+                        return Ok(loaded);
+                    };
+                    left = remaining(&left, Some(&end));
+                    reached = end;
+                }
             }
-        }
-        Ok(loaded)
+            Ok(loaded)
+        })
     }
 
     /// Loads the first regions of sorted, disjoint ranges, `limit` at most. Those that they replace are

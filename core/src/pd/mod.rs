@@ -21,9 +21,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tikv_proto::{metapb, pdpb};
 
 use crate::action::{Endpoint, Rpc};
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::command::{Command, PdRequest, Response};
 use crate::error::{Error, Result, TransportError};
@@ -152,10 +154,12 @@ impl Pd {
     }
 
     /// As [`Pd::refresh`], but no longer than the caller waits.
-    async fn refresh_for(self: &Arc<Self>, call: &Call<'_>) -> Result<()> {
-        let refresh = self.refresh(call.io());
-        let refreshed = call.wait(Why::MemberRefresh, refresh).await;
-        refreshed.map_err(|error| error.or_last(|| self.loss()))?
+    fn refresh_for<'a>(self: &'a Arc<Self>, call: &'a Call<'_>) -> BoxFuture<'a, Result<()>> {
+        boxed(async move {
+            let refresh = self.refresh(call.io());
+            let refreshed = call.wait(Why::MemberRefresh, refresh).await;
+            refreshed.map_err(|error| error.or_last(|| self.loss()))?
+        })
     }
 
     /// The last error from the PD members, for calls whose deadline passed while they waited for PD.
@@ -296,7 +300,7 @@ impl Pd {
         call: &mut Call<'_>,
         message: M,
     ) -> Result<M::Response> {
-        read::<M>(self.execute(call, message.into()).await?)
+        read::<M>(boxed(self.execute(call, message.into())).await?)
     }
 
     async fn execute(
@@ -403,19 +407,21 @@ impl Pd {
         read::<M>(self.repeat(call, &command, fails_for_good).await?)
     }
 
-    async fn repeat(
-        self: &Arc<Self>,
-        call: &mut Call<'_>,
-        command: &Command,
+    fn repeat<'a>(
+        self: &'a Arc<Self>,
+        call: &'a mut Call<'_>,
+        command: &'a Command,
         fails_for_good: fn(&Error) -> bool,
-    ) -> Result<Response> {
-        loop {
-            match self.execute(call, command.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(error) if fails_for_good(&error) => return Err(error),
-                Err(error) => call.back_off(BackoffKind::PdRpc, error).await?,
+    ) -> BoxFuture<'a, Result<Response>> {
+        boxed(async move {
+            loop {
+                match self.execute(call, command.clone()).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) if fails_for_good(&error) => return Err(error),
+                    Err(error) => call.back_off(BackoffKind::PdRpc, error).await?,
+                }
             }
-        }
+        })
     }
 
     /// A store, `None` if it was removed.

@@ -15,6 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use super::batch::cut;
 use super::place::Failed;
 use super::region::{Options, Outcome, send};
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::command::{RegionResponse, TikvRequest};
@@ -235,7 +236,7 @@ impl<W: Work> FanOut<'_, W> {
                 Outcome::Relocate(relocate) => {
                     relocate.back_off(call).await?;
                     let items = std::mem::take(&mut batch.items);
-                    let mut moved = Box::pin(self.group(call, items)).await?;
+                    let mut moved = boxed(self.group(call, items)).await?;
                     // A region that was split or merged holds another number of the items.
                     let range = batch.region.range();
                     let is_same = moved.iter().all(|one| one.region.range() == range);

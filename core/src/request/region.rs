@@ -11,6 +11,7 @@ use tikv_proto::errorpb;
 
 use super::commit_point::CommitParts;
 use crate::action::Rpc;
+use crate::boxed::boxed;
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
 use crate::command::{Command, RegionResponse, Response, TikvRequest};
@@ -114,6 +115,19 @@ pub(crate) enum Outcome<R> {
     Relocate(Relocate),
 }
 
+impl Outcome<Response> {
+    /// The same outcome, with the type of the response to `C`.
+    fn of<C: TikvRequest>(self) -> Result<Outcome<C::Response>> {
+        match self {
+            Outcome::Answer(response) => match C::response(response) {
+                Some(response) => Ok(Outcome::Answer(response)),
+                None => Err(Error::protocol("a response does not fit its request")),
+            },
+            Outcome::Relocate(relocate) => Ok(Outcome::Relocate(relocate)),
+        }
+    }
+}
+
 /// Why a region must be located again.
 #[derive(Debug)]
 pub(crate) struct Relocate {
@@ -130,7 +144,7 @@ impl Relocate {
     /// Waits, unless the server named the current region.
     pub(crate) async fn back_off(self, call: &mut Call<'_>) -> Result<()> {
         match self.backoff {
-            Some(kind) => Box::pin(call.back_off(kind, self.cause)).await,
+            Some(kind) => call.back_off(kind, self.cause).await,
             None => Ok(()),
         }
     }
@@ -154,29 +168,12 @@ where
     let mut command: Command = request.into();
     command.add_prefixes(cluster.regions.codec());
     async move {
-        let profile = call.profile();
-        let replicas = match options.kind {
-            Kind::Get | Kind::Scan => replica::Options {
-                is_impatient: call.attempt_timeout().is_some(),
-                ..profile.reads.of_request(options.keys, options.met_lock)
-            },
-            Kind::Write | Kind::WriteOnce => replica::Options::default(),
-        };
-        let replicas = replica::Options {
-            forwarding: call.config().forwarding,
-            ..replicas
-        };
-        let mut attempts = Attempts {
-            cluster,
-            selector: Selector::new(region, replicas, profile.random()),
-            options,
-            may_be_applied: false,
-            sends: 0,
-            first_read: None,
-            last: None,
-        };
+        let mut attempts = Attempts::new(cluster, call, region, options);
         Sent {
-            outcome: attempts.run::<C>(call, &command).await,
+            outcome: attempts
+                .run(call, &command)
+                .await
+                .and_then(Outcome::of::<C>),
             may_be_applied: attempts.may_be_applied,
             sends: attempts.sends,
         }
@@ -204,16 +201,37 @@ enum Failure {
 
 /// What is rare is boxed: the future of a request that goes well stays small, and is moved about
 /// cheaply.
-impl Attempts<'_> {
-    async fn run<C>(
-        &mut self,
-        call: &mut Call<'_>,
-        command: &Command,
-    ) -> Result<Outcome<C::Response>>
-    where
-        C: TikvRequest,
-        C::Response: RegionResponse,
-    {
+impl<'a> Attempts<'a> {
+    fn new(
+        cluster: &'a Arc<Cluster>,
+        call: &Call<'a>,
+        region: &'a Arc<Region>,
+        options: &'a Options,
+    ) -> Self {
+        let profile = call.profile();
+        let replicas = match options.kind {
+            Kind::Get | Kind::Scan => replica::Options {
+                is_impatient: call.attempt_timeout().is_some(),
+                ..profile.reads.of_request(options.keys, options.met_lock)
+            },
+            Kind::Write | Kind::WriteOnce => replica::Options::default(),
+        };
+        let replicas = replica::Options {
+            forwarding: call.config().forwarding,
+            ..replicas
+        };
+        Attempts {
+            cluster,
+            selector: Selector::new(region, replicas, profile.random()),
+            options,
+            may_be_applied: false,
+            sends: 0,
+            first_read: None,
+            last: None,
+        }
+    }
+
+    async fn run(&mut self, call: &mut Call<'_>, command: &Command) -> Result<Outcome<Response>> {
         loop {
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
@@ -221,19 +239,19 @@ impl Attempts<'_> {
                     call.end_attempt_timeout();
                 }
                 if let Some(pause) = self.selector.last_pause() {
-                    Box::pin(call.back_off(pause.kind, pause.cause)).await?;
+                    call.back_off(pause.kind, pause.cause).await?;
                 }
                 return Ok(Outcome::Relocate(self.out_of_replicas()));
             };
             if let Some(pause) = &target.pause {
-                Box::pin(call.back_off(pause.kind, pause.cause.clone())).await?;
+                call.back_off(pause.kind, pause.cause.clone()).await?;
                 now = call.now();
             }
             let mut units = None;
             if call.profile().resource_group.is_some() {
                 let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
                 let replicas = region.peers().len() + region.other_peers().len();
-                units = Box::pin(groups.acquire(call, command, replicas)).await?;
+                units = boxed(groups.acquire(call, command, replicas)).await?;
                 now = call.now();
             }
             let timeout = self.timeout(call);
@@ -266,41 +284,42 @@ impl Attempts<'_> {
             };
             drop(in_flight);
             self.selector.spent(call.ended_at().since(now));
-            let failure = match self.read::<C>(&target, sent) {
-                Ok(Some(mut response)) => match response.take_region_error() {
-                    None => {
-                        self.selector.on_success();
-                        return Ok(Outcome::Answer(response));
-                    }
-                    Some(error)
-                        if error.data_is_not_ready.is_some() && planted(Bug::NotReadyIsEmpty) =>
-                    {
-                        return Ok(Outcome::Answer(response));
-                    }
-                    Some(error) => Failure::Region(Box::new(error)),
+            let failure = match sent {
+                Ok(mut response) => match self.accept(&target, command, &mut response) {
+                    Ok(()) => return Ok(Outcome::Answer(response)),
+                    Err(failure) => failure,
                 },
-                Ok(None) => Failure::Transport(TransportError::Decode {
-                    address: target.endpoint.address().clone(),
-                    message: format!("no answer to {}", C::LABEL).into(),
-                }),
                 Err(error) => Failure::Transport(error),
             };
-            if let Some(relocate) = Box::pin(self.on_failure(call, target, failure)).await? {
+            if let Some(relocate) = boxed(self.on_failure(call, target, failure)).await? {
                 return Ok(Outcome::Relocate(relocate));
             }
         }
     }
 
-    /// The response with the caller's keys, `None` if it is one to another request.
-    fn read<C: TikvRequest>(
-        &self,
+    /// Checks that a response is the region's answer to `command`, and makes its keys the caller's.
+    fn accept(
+        &mut self,
         target: &Target<'_>,
-        sent: Result<Response, TransportError>,
-    ) -> Result<Option<C::Response>, TransportError> {
-        let mut response = sent?;
-        let codec = self.cluster.regions.codec();
-        response.remove_prefixes(codec, target.endpoint.address())?;
-        Ok(C::response(response))
+        command: &Command,
+        response: &mut Response,
+    ) -> Result<(), Failure> {
+        let (codec, address) = (self.cluster.regions.codec(), target.endpoint.address());
+        if response.label() != command.label() {
+            return Err(Failure::Transport(TransportError::Decode {
+                address: address.clone(),
+                message: format!("no answer to {}", command.label()).into(),
+            }));
+        }
+        response
+            .remove_prefixes(codec, address)
+            .map_err(Failure::Transport)?;
+        match response.take_region_error() {
+            None => self.selector.on_success(),
+            Some(error) if error.data_is_not_ready.is_some() && planted(Bug::NotReadyIsEmpty) => {}
+            Some(error) => return Err(Failure::Region(Box::new(error))),
+        }
+        Ok(())
     }
 
     /// How long the next attempt may take.

@@ -9,6 +9,7 @@ use tikv_proto::kvrpcpb;
 use super::batch::cut;
 use super::fan_out::{Answer, Batch, Policy, Work, fan_out};
 use super::region::{Kind, Options};
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
@@ -67,7 +68,7 @@ pub(crate) async fn until_scattered(
 /// To be called before many keys are written or locked. Splits the regions that would get very many of them, and
 /// has PD scatter the new ones, so that the load is not on one store. Items are sorted. What fails is left as it
 /// is: the split only helps. (client-go: `preSplitRegion`)
-pub(crate) async fn presplit<K>(
+pub(crate) async fn presplit<K: Sync>(
     cluster: &Arc<Cluster>,
     call: &Call<'_>,
     items: &[K],
@@ -78,7 +79,7 @@ pub(crate) async fn presplit<K>(
         return;
     }
     let mut call = call.step(PRESPLIT_MS);
-    let _ = Box::pin(presplit_all(cluster, &mut call, items, key, weight)).await;
+    let _ = boxed(presplit_all(cluster, &mut call, items, key, weight)).await;
 }
 
 async fn presplit_all<K>(

@@ -18,6 +18,7 @@ use futures_util::stream;
 use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::{Cluster, Place};
 use crate::command::{RegionResponse, TikvRequest};
@@ -199,7 +200,7 @@ impl LockResolver {
         }
         self.list_wait(call, caller.start_ts(), &locks);
         let (count, timer) = (locks.len() as u64, call.timer());
-        let resolved = self.resolve_all(call, caller, locks).await;
+        let resolved = boxed(self.resolve_all(call, caller, locks)).await;
         timer.stop(call, |time| Measure::ResolvedLocks { count, time });
         resolved
     }
@@ -250,7 +251,7 @@ impl LockResolver {
         if caller.is_reader() {
             self.clean_up_later(call, cleanups);
         } else {
-            self.clean_up(call, cleanups).await?;
+            boxed(self.clean_up(call, cleanups)).await?;
         }
         Ok(resolved)
     }
@@ -267,7 +268,7 @@ impl LockResolver {
             let call = Call::new(&io, &profile, budget::ASYNC_RESOLVE_MS);
             let mut call = call.in_background();
             // Best effort: the next request that meets these locks does it again.
-            let _ = resolver.clean_up(&mut call, cleanups).await;
+            let _ = boxed(resolver.clean_up(&mut call, cleanups)).await;
         });
     }
 
@@ -484,7 +485,7 @@ impl LockResolver {
             keys.sort();
             keys.dedup();
             let mut call = call.split();
-            work.push(Box::pin(async move {
+            work.push(boxed(async move {
                 let request = |keys: Vec<&Key>| resolve_request(txn, ending, to_bytes(keys));
                 let on_answer = |_, reply| resolved(reply);
                 self.for_each_region(&mut call, &keys, request, on_answer)
@@ -497,7 +498,7 @@ impl LockResolver {
             let region = self.cluster.regions.locate(call, Place::At(&key)).await?;
             if done.insert((txn, region.ver_id())) {
                 let call = call.split();
-                work.push(Box::pin(async move {
+                work.push(boxed(async move {
                     self.end_in_region(&call, region.id(), txn, ending, key)
                         .await
                 }));
@@ -516,7 +517,7 @@ impl LockResolver {
         }
         for lock in newest.into_values() {
             let mut call = call.split();
-            work.push(Box::pin(async move {
+            work.push(boxed(async move {
                 self.roll_back_pessimistic(&mut call, &lock).await
             }));
         }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
@@ -76,11 +77,11 @@ impl SafePoint {
                 true => Some(now),
                 false => call.deadline(),
             };
-            let loaded = Box::pin(self.load(call.io(), cluster, patience)).await;
+            let loaded = boxed(self.load(call.io(), cluster, patience)).await;
             known = *self.known();
             if loaded.is_err() && !known.is_fresh(call.now(), FRESH_WITHOUT_PD) {
                 // Another caller may have sent the request long ago.
-                Box::pin(self.load(call.io(), cluster, patience)).await?;
+                boxed(self.load(call.io(), cluster, patience)).await?;
                 known = *self.known();
             }
         }

@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 use hashbrown::HashMap;
 use tikv_proto::kvrpcpb;
 
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::{Cluster, Place};
 use crate::error::{Error, Result};
@@ -246,7 +247,7 @@ impl SnapshotReader {
         }
         let oracle = &self.cluster.oracle;
         if !oracle.has_reached(self.version) {
-            Box::pin(oracle.check_reached(call, self.version)).await?;
+            boxed(oracle.check_reached(call, self.version)).await?;
         }
         self.is_reached.store(true, Ordering::Relaxed);
         Ok(())
@@ -303,7 +304,7 @@ impl SnapshotReader {
                 return Ok(found);
             };
             let locks = locks_of(KeyFailure::from(*error))?;
-            Box::pin(self.pass(call, &mut met, locks, true)).await?;
+            boxed(self.pass(call, &mut met, locks, true)).await?;
         }
     }
 
@@ -584,7 +585,7 @@ impl Work for BatchGet<'_> {
         met: &'a mut EncounteredLocks,
         locks: Vec<Lock>,
     ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(self.reads.pass(call, met, locks, false))
+        boxed(self.reads.pass(call, met, locks, false))
     }
 }
 

@@ -25,7 +25,6 @@ use crate::cluster::error::GrpcError;
 use crate::cluster::lock_wait::{CommandReply, WaiterId};
 use crate::handle::Host;
 use crate::request;
-use crate::sim::SimRng;
 
 /// What the drivers and servers of a cluster share.
 pub(crate) struct Shared {
@@ -34,7 +33,7 @@ pub(crate) struct Shared {
     /// The cluster's clock at the start: the wall clock, and what [`Host::advance_time`] has added. It
     /// never goes back.
     epoch_ms: AtomicU64,
-    seeds: Mutex<SimRng>,
+    seeds: Mutex<oorandom::Rand64>,
     /// The threads of the clients, which also end lock waits.
     threads: Mutex<Vec<Weak<TimerThread>>>,
     /// Called when something has changed that clients can watch.
@@ -72,7 +71,7 @@ impl Shared {
             }),
             started: std::time::Instant::now(),
             epoch_ms: AtomicU64::new(epoch_ms),
-            seeds: Mutex::new(SimRng::stream(seed, "clients")),
+            seeds: Mutex::new(oorandom::Rand64::new(seed.into())),
             threads: Mutex::default(),
             on_change: OnceLock::new(),
         })
@@ -89,7 +88,7 @@ impl Shared {
     }
 
     fn next_seed(&self) -> u64 {
-        lock(&self.seeds).next_u64()
+        lock(&self.seeds).rand_u64()
     }
 
     /// Registers a thread that ends lock waits.

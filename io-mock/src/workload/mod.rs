@@ -30,10 +30,9 @@ pub mod write_skew;
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Key, KeyRange, Value};
+use tikv_core::{Key, Value};
 
 pub use self::recorded_client::{BoxedWork, RecordedClient, RecordedTransaction};
 
@@ -41,6 +40,7 @@ use crate::check::CheckResult;
 use crate::sim::{
     Failure, Fault, Faults, Report, RunLimits, SeededRun, Sim, SimConfig, Simulation,
 };
+use crate::simulate::resolve_all_locks;
 
 macro_rules! workloads {
     ($( $workload:ident = $module:ident, $name:literal; )*) => {
@@ -91,29 +91,6 @@ workloads! {
     PipelinedLoad = pipelined_load, "pipelined-load";
     ReplicaReads = replica_reads, "replica-reads";
     Gc = gc, "gc";
-}
-
-/// How often, and how long apart, locks are looked for that may still expire.
-const LOCK_SCANS_MAX: u32 = 64;
-const LOCK_SCAN_PAUSE: Duration = Duration::from_secs(5);
-
-/// Resolves every lock in a range once faults have ended.
-///
-/// # Errors
-///
-/// A lock is left.
-pub(crate) async fn resolve_all_locks(sim: &Sim, range: &KeyRange) -> CheckResult {
-    let client = sim.client_on(&sim.driver()).await?;
-    let mut tries = 0;
-    loop {
-        client.locks().resolve(range.clone()).await?;
-        let verdict = sim.check().no_leftover_locks(range);
-        tries += 1;
-        if verdict.is_ok() || tries > LOCK_SCANS_MAX {
-            return verdict;
-        }
-        sim.sleep(LOCK_SCAN_PAUSE).await;
-    }
 }
 
 /// Writes keys in one transaction, before faults begin.

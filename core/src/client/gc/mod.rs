@@ -22,6 +22,7 @@ pub use self::worker::GcWorker;
 use super::transactions::before;
 use super::{RangeTask, TransactionClient};
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, RequestSource};
 use crate::error::{Error, Result};
 use crate::key::{Key, KeyRange};
@@ -145,7 +146,7 @@ impl Gc {
     }
 
     fn destroy(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             // TiKV stops if one of the two bounds is empty. In a keyspace none is.
             let range = match self.client.regions().cluster.pd.codec().keyspace() {
                 Some(_) => range,
@@ -299,7 +300,7 @@ impl IntoFuture for GcRun {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        boxed(self.run())
     }
 }
 

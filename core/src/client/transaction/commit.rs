@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::{Inner, Mode, Transaction};
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::flight::{detached, until};
@@ -47,7 +48,7 @@ impl Transaction {
 
     /// Commits, also if `transact` manages the transaction.
     pub(in crate::client) fn commit_now(&self) -> BoxFuture<'_, Result<Committed>> {
-        Box::pin(self.commit_shared())
+        boxed(self.commit_shared())
     }
 
     async fn commit_shared(&self) -> Result<Committed> {
@@ -71,7 +72,7 @@ impl Transaction {
             }
             Err(error) => {
                 // This may be the last handle of a closed client, which has no background any more.
-                Box::pin(self.inner.roll_back(&io)).await;
+                self.inner.roll_back(&io).await;
                 Err(error)
             }
         }
@@ -216,12 +217,14 @@ impl Drop for RollBackOnDrop<'_> {
 
 impl Inner {
     /// Removes the locks, unless a commit or a rollback does, and waits for that until the call's timeout.
-    async fn roll_back(&self, io: &Io<'_>) {
-        let profile = self.profile.lock().clone();
-        if let Some(removal) = self.written.roll_back(&profile) {
-            let removed = detached(io, "rollback", removal);
-            let _ = until(io, profile.deadline(io.began()), Why::Response, removed).await;
-        }
+    fn roll_back<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, ()> {
+        boxed(async move {
+            let profile = self.profile.lock().clone();
+            if let Some(removal) = self.written.roll_back(&profile) {
+                let removed = detached(io, "rollback", removal);
+                let _ = until(io, profile.deadline(io.began()), Why::Response, removed).await;
+            }
+        })
     }
 
     /// Removes the locks in the background, unless a commit or a rollback does.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::Transaction;
+use crate::boxed::boxed;
 use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::txn::pessimistic::TxnLocks;
@@ -90,7 +91,7 @@ impl FairLocking {
     /// As after an error, or the next attempt has begun.
     pub async fn retry(&self) -> Result<()> {
         let (io, profile) = (self.io(), self.txn.profile());
-        Box::pin(self.locks.retry_statement(&io, &profile)).await
+        boxed(self.locks.retry_statement(&io, &profile)).await
     }
 
     /// Ends the statement. What its last attempt has locked stays locked until the transaction ends, and the other
@@ -105,7 +106,7 @@ impl FairLocking {
     /// The statement is finished or cancelled.
     pub async fn finish(mut self) -> Result<()> {
         let (io, profile) = (self.io(), self.txn.profile());
-        Box::pin(self.locks.finish_statement(&io, &profile)).await?;
+        boxed(self.locks.finish_statement(&io, &profile)).await?;
         drop(io);
         self.is_finished = true;
         Ok(())

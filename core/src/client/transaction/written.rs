@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use super::super::shared::Shared;
 use super::super::transactions::TransactionOptions;
 use super::{Mode, Transaction};
+use crate::boxed::boxed;
 use crate::call::Profile;
 use crate::error::{Error, Result};
 use crate::io::Io;
@@ -99,7 +100,7 @@ impl Transaction {
         let buffered = self.lock().get(key)?;
         match self.inner.written.pipeline() {
             Some(_) if buffered.is_none() => {
-                let own = Box::pin(self.own_writes(std::slice::from_ref(key))).await?;
+                let own = boxed(self.own_writes(std::slice::from_ref(key))).await?;
                 Ok(own.into_iter().next().flatten())
             }
             _ => Ok(buffered),
@@ -113,7 +114,7 @@ impl Transaction {
             return Ok(buffered);
         };
         let (io, profile) = (Io::unmeasured(&self.inner.driver, "get"), self.profile());
-        let flushed = Box::pin(pipeline.read(&io, &profile, keys)).await;
+        let flushed = boxed(pipeline.read(&io, &profile, keys)).await;
         let flushed = self.inner.conflict.note(flushed)?;
         let newest = buffered.into_iter().zip(flushed);
         Ok(newest
@@ -127,7 +128,7 @@ impl Transaction {
             return Ok(());
         };
         let (io, profile) = (Io::unmeasured(&self.inner.driver, "flush"), self.profile());
-        let flushed = Box::pin(pipeline.flush_if_needed(&io, &profile)).await;
+        let flushed = boxed(pipeline.flush_if_needed(&io, &profile)).await;
         self.inner.conflict.note(flushed)
     }
 

@@ -21,6 +21,7 @@ use super::phase::{self, Event, Phase, Proof, Step};
 use super::prewrite::PrewriteParams;
 use super::ttl::{lock_ttl_ms, millis};
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::{Cluster, Place};
 use crate::error::{AssertionFailed, Error, Result, Undetermined};
@@ -507,7 +508,7 @@ impl Committer {
         let is_settled = match phase::proof(&error) {
             _ if !commits.may_be_applied() => true,
             Proof::NotCommitted => true,
-            Proof::NoRecord => !Box::pin(self.may_be_garbage(&call, commit_ts)).await,
+            Proof::NoRecord => !boxed(self.may_be_garbage(&call, commit_ts)).await,
             Proof::None => false,
         };
         let refusal = KeyFailure::from(*error);

@@ -9,6 +9,7 @@ use tikv_proto::kvrpcpb;
 
 use super::ttl::millis;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::{Cluster, Place};
 use crate::error::Result;
@@ -60,7 +61,7 @@ pub(crate) async fn keep_alive(
         }
         // Boxed, since it is rare and large, and a part of the future of each commit.
         let mut heartbeat = call.step(budget::HEARTBEAT_MS).in_background();
-        let pause = match Box::pin(extend(&mut heartbeat, cluster, &lock, ttl)).await {
+        let pause = match boxed(extend(&mut heartbeat, cluster, &lock, ttl)).await {
             Ok(true) => {
                 lock.is_locked = true;
                 ttl / 2

@@ -19,6 +19,7 @@ use super::request::{LockParams, request};
 use super::statement::Held;
 use super::wait::LockWait;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::error::{Error, Result};
 use crate::flight::detached;
@@ -264,7 +265,7 @@ impl LockCall {
     /// Completes what is known of the keys, all of which are locked.
     async fn finish(&self, call: &mut Call<'_>) -> Result<()> {
         if self.options.shared {
-            Box::pin(self.read_absent(call)).await?;
+            boxed(self.read_absent(call)).await?;
         }
         self.record()
     }
@@ -531,7 +532,7 @@ impl Work for Locking<'_> {
         attempts: &'a mut Attempts,
         blocker: Blocker,
     ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let passed = self.wait(call, attempts, blocker).await;
             if passed.is_err() {
                 self.call.cancel();

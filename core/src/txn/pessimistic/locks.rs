@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
@@ -139,7 +140,7 @@ impl TxnLocks {
         let (locks, running) = (self.clone(), self.cluster.background.enter());
         let turn = self.turns.enter(Key::EMPTY);
         Some(move |io| -> BoxFuture<'static, ()> {
-            Box::pin(async move {
+            boxed(async move {
                 let _running = running;
                 turn.wait().await;
                 let keys = locks.take_keys();

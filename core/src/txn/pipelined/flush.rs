@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::pipeline::Pipeline;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::Result;
 use crate::io::Io;
@@ -84,7 +85,7 @@ impl Work for Flush<'_> {
         cleared: &'a mut Vec<Lock>,
         locks: Vec<Lock>,
     ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
+        boxed(async move {
             let (pipeline, start_ts) = (self.pipeline, self.pipeline.start_ts);
             let waiting =
                 pipeline

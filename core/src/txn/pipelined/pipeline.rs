@@ -11,6 +11,7 @@ use tikv_proto::kvrpcpb::{self, Op};
 use super::flush::Flush;
 use super::plan::{FlushTime, Next, PipelineOptions, next};
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::{Cluster, Running};
 use crate::error::{Error, Result};
@@ -496,7 +497,7 @@ impl Pipeline {
         let (pipeline, running) = (self.clone(), self.cluster.background.enter());
         let turn = self.turns.enter(Key::EMPTY);
         Some(move |io| -> BoxFuture<'static, ()> {
-            Box::pin(async move {
+            boxed(async move {
                 let _running = running;
                 turn.wait().await;
                 let flushed = pipeline.progress.lock().hand_over(&pipeline);

@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use tikv_proto::kvrpcpb;
 
 use super::{Asked, CLEANUP_CONCURRENCY, LockResolver, Statuses, question};
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::key::Key;
@@ -30,7 +31,7 @@ impl LockResolver {
         let distinct = locks.iter().filter(|lock| seen.insert(question(lock)));
         let ask = |lock| -> BoxFuture<'_, _> {
             let (mut part, lock): (Call<'_>, &Lock) = (call.split(), lock);
-            Box::pin(async move {
+            boxed(async move {
                 let is_known = self.ended().get(lock.txn).is_some();
                 let status = self.status_of(&mut part, lock, caller, false).await;
                 (part, lock, status.map(|status| Asked { status, is_known }))
@@ -168,7 +169,7 @@ impl LockResolver {
                         return Ok(not_found(lock));
                     }
                     let outcome = self.outcome_on(call, &lock.primary, lock.txn);
-                    if let Some(outcome) = Box::pin(outcome).await? {
+                    if let Some(outcome) = boxed(outcome).await? {
                         let status = outcome.status();
                         self.ended().put(lock.txn, &status)?;
                         return Ok(status);

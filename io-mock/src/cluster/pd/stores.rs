@@ -83,7 +83,7 @@ impl ClusterState {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "sim"))]
 mod tests {
     use std::time::Duration;
 

@@ -5,6 +5,7 @@ use tikv_proto::kvrpcpb;
 
 use super::Committer;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::request::{Answer, Batch, CommitParts, Kind, Options, Policy, Work, fan_out};
@@ -65,7 +66,7 @@ impl Committer {
                     is_again = true;
                     continue;
                 }
-                Err(_) => Box::pin(self.settle(&call, error)).await,
+                Err(_) => boxed(self.settle(&call, error)).await,
             };
             return (event, progress.modes.mode());
         };
@@ -76,7 +77,7 @@ impl Committer {
                 let (resolver, primary) =
                     (&self.input.resolver, self.input.mutations.primary_key());
                 let status = resolver.commit_ts_of(&mut call, &primary, self.start_ts);
-                let event = match Box::pin(status).await {
+                let event = match boxed(status).await {
                     Ok(Some(commit_ts)) => Event::CommittedByPrewrites(commit_ts),
                     Ok(None) => {
                         self.point.decide_by_primary();
@@ -220,6 +221,6 @@ impl Work for Prewrite<'_> {
     ) -> BoxFuture<'a, Result<()>> {
         let start_ts = self.params.start_ts;
         let (resolver, caller) = (&self.committer.input.resolver, Caller::Writer { start_ts });
-        Box::pin(resolver.wait_for_locks(call, caller, locks, cleared))
+        boxed(resolver.wait_for_locks(call, caller, locks, cleared))
     }
 }

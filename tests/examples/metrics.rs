@@ -1,11 +1,11 @@
 //! Metrics for Prometheus, at http://127.0.0.1:9000/metrics, while transactions run.
 //!
 //! ```text
-//! cargo run --features metrics --example metrics                     # on an embedded cluster
-//! cargo run --features metrics --example metrics -- 127.0.0.1:2379   # on a real one
+//! cargo run -p tikv-tests --example metrics                     # on an embedded cluster
+//! cargo run -p tikv-tests --example metrics -- 127.0.0.1:2379   # on a real one
 //! ```
 
-#[path = "support/mod.rs"]
+#[path = "../../io-tokio/examples/support/mod.rs"]
 mod support;
 
 use std::time::Duration;
