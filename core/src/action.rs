@@ -204,10 +204,6 @@ pub struct TsoGroup {
 /// The result of an [`Action`].
 #[derive(Debug)]
 #[non_exhaustive]
-#[allow(
-    clippy::large_enum_variant,
-    reason = "nearly every reply is a response"
-)]
 pub enum Reply {
     /// The response to a request, or why there is none.
     Response(Result<Received, TransportError>),
@@ -272,19 +268,15 @@ impl Received {
 
 impl From<Response> for Received {
     fn from(response: Response) -> Self {
-        Received::new(Payload::Decoded(response), Duration::ZERO)
+        Received::new(Payload::Decoded(Box::new(response)), Duration::ZERO)
     }
 }
 
 /// A response, decoded or not.
 #[derive(Clone, Debug)]
-#[allow(
-    clippy::large_enum_variant,
-    reason = "it is moved once, into the task that waits"
-)]
 pub enum Payload {
-    /// A message.
-    Decoded(Response),
+    /// A message. Boxed, so that the replies of drivers with a network stay small.
+    Decoded(Box<Response>),
     /// Its encoding. The task that waits decodes it, so that the one that reads a connection does
     /// not have to.
     Encoded(Answer),

@@ -12,11 +12,11 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use tikv_proto::kvrpcpb;
 
-use crate::action::{ResponseStream, Rpc, TsoRequest};
+use crate::action::{Action, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::backoff::Backoffer;
 use crate::batch_commands::mux::PRIORITY_HIGH;
 use crate::boxed::boxed;
-use crate::command::Response;
+use crate::command::{Details, Response};
 use crate::config::{Priority, ProtocolConfig};
 use crate::error::{Error, Result, TransportError};
 use crate::flight::until;
@@ -142,6 +142,7 @@ pub(crate) struct Call<'a> {
     is_patient: bool,
     /// Whether nobody waits for it.
     is_background: bool,
+    details: Details,
     /// When the last request ended, or the call began.
     ended_at: Instant,
     /// The store that got the last request, 0 for PD.
@@ -161,6 +162,10 @@ impl<'a> Call<'a> {
             backoff: backoff.with_deadline(profile.deadline(io.began())),
             is_patient: false,
             is_background: false,
+            details: match (&profile.observers, &profile.resource_group) {
+                (None, None) => Details::Skip,
+                _ => Details::Keep,
+            },
             ended_at: io.began(),
             last_store: 0,
             kept: None,
@@ -290,30 +295,42 @@ impl<'a> Call<'a> {
     /// # Errors
     ///
     /// No response came, or none that can be read.
-    pub(crate) async fn send(&mut self, rpc: Rpc<'_>) -> Result<Response, TransportError> {
-        let rpc = self.count(rpc);
-        match &self.profile.observers {
-            None => Ok(self.send_unobserved(rpc).await?.0),
-            Some(observers) => boxed(self.send_observed(observers, rpc)).await,
+    #[expect(clippy::manual_async_fn, reason = "it would keep the request twice")]
+    pub(crate) fn send(
+        &mut self,
+        mut rpc: Rpc<'_>,
+    ) -> impl Future<Output = Result<Response, TransportError>> + Send {
+        async move {
+            rpc = self.count(rpc);
+            if let Some(observers) = &self.profile.observers {
+                return boxed(self.send_observed(observers, rpc)).await;
+            }
+            let reply = self.io.perform(Action::Send(rpc)).await;
+            self.on_reply(&rpc, reply)
         }
     }
 
-    /// The response, and how long the request was queued.
-    async fn send_unobserved(
+    /// Ends a request, and returns its response.
+    fn on_reply(
         &mut self,
-        rpc: Rpc<'_>,
-    ) -> Result<(Response, Duration), TransportError> {
-        let sent = self.io.send_timed(rpc).await;
+        rpc: &Rpc<'_>,
+        reply: Option<Reply>,
+    ) -> Result<Response, TransportError> {
         self.ended_at = self.now();
         if self.io.is_slow(self.ended_at) {
             let (region, store) = (rpc.region(), rpc.to.store_id());
-            let (queued, cause) = match &sent {
-                Ok((_, queued)) => (*queued, None),
-                Err(error) => (Duration::ZERO, Some(error.clone().at(store))),
+            let cause = match &reply {
+                Some(Reply::Response(Err(error))) => Some(error.clone().at(store)),
+                _ => None,
             };
-            self.report_slow((region, store), queued, cause);
+            self.report_slow((region, store), queued(reply.as_ref()), cause);
         }
-        sent
+        self.io.response(rpc, reply, self.details)
+    }
+
+    /// The application gets the responses of this call as they are, execution details included.
+    pub(crate) fn keep_details(&mut self) {
+        self.details = Details::Keep;
     }
 
     /// Sends a request that is answered by a stream, once. The server has to accept it before its deadline.
@@ -353,7 +370,10 @@ impl<'a> Call<'a> {
         let timer = self.timer();
         let granted = self.io.timestamp(request).await;
         timer.stop(self, Measure::Timestamp);
-        self.report_if_slow();
+        self.ended_at = self.now();
+        if self.io.is_slow(self.ended_at) {
+            self.report_slow((None, None), Duration::ZERO, None);
+        }
         granted
     }
 
@@ -435,6 +455,14 @@ impl<'a> Call<'a> {
             Error::DeadlineExceeded(_) => self.deadline_exceeded(waiting_for, None),
             error => error,
         })
+    }
+}
+
+/// How long a request waited in this process.
+fn queued(reply: Option<&Reply>) -> Duration {
+    match reply {
+        Some(Reply::Response(Ok(received))) => received.queued,
+        _ => Duration::ZERO,
     }
 }
 

@@ -6,6 +6,7 @@
 //! of it when the request is encoded: a body is built once and shared by all attempts.
 //! (client-go: `tikvrpc.CmdType` and `tikvrpc.Request`)
 
+mod details;
 mod keys;
 mod pd;
 
@@ -16,6 +17,7 @@ use tikv_proto::{
     coprocessor, errorpb, keyspacepb, kvrpcpb, meta_storagepb, mpp, pdpb, resource_manager, tsopb,
 };
 
+pub(crate) use self::details::Details;
 pub use self::pd::PdRequest;
 use self::pd::{RequestHeader, header_error};
 use crate::context::RequestContext;
@@ -601,34 +603,43 @@ impl RegionResponse for kvrpcpb::BroadcastTxnStatusResponse {
 /// The field number of the context in every request to a store.
 const CONTEXT_FIELD: u32 = 1;
 
-/// How long the encoding of a request is.
-pub(crate) fn encoded_request_len(context: Option<&RequestContext>, command: &Command) -> usize {
-    command.body_len()
-        + context.map_or(0, |context| {
-            let len = context.encoded_len();
-            key_len(CONTEXT_FIELD) + encoded_len_varint(len as u64) + len
-        })
+/// A request with its context, whose length has been calculated.
+pub(crate) struct RequestEncoder<'a> {
+    context: Option<(&'a RequestContext, usize)>,
+    command: &'a Command,
+    /// How many bytes [`encode`](Self::encode) writes.
+    pub(crate) len: usize,
 }
 
-/// Writes a request: the context, then the body that has none.
-pub(crate) fn encode_request_into(
-    context: Option<&RequestContext>,
-    command: &Command,
-    buf: &mut impl BufMut,
-) {
-    if let Some(context) = context {
-        encode_key(CONTEXT_FIELD, WireType::LengthDelimited, buf);
-        encode_varint(context.encoded_len() as u64, buf);
-        context.encode(buf);
+impl<'a> RequestEncoder<'a> {
+    pub(crate) fn new(context: Option<&'a RequestContext>, command: &'a Command) -> Self {
+        let context = context.map(|context| (context, context.encoded_len()));
+        let field_len = |(_, len)| key_len(CONTEXT_FIELD) + encoded_len_varint(len as u64) + len;
+        let len = command.body_len() + context.map_or(0, field_len);
+        RequestEncoder {
+            context,
+            command,
+            len,
+        }
     }
-    command.encode_body(buf);
+
+    /// Writes the context, then the body that has none. prost writes into a vector three times as fast as into
+    /// `BytesMut`.
+    pub(crate) fn encode(&self, buf: &mut Vec<u8>) {
+        if let Some((context, len)) = self.context {
+            encode_key(CONTEXT_FIELD, WireType::LengthDelimited, buf);
+            encode_varint(len as u64, buf);
+            context.encode(buf);
+        }
+        self.command.encode_body(buf);
+    }
 }
 
 /// The encoding of a request, as it goes into a unary call.
 pub fn encode_request(context: Option<&RequestContext>, command: &Command) -> Bytes {
-    // prost writes into a vector three times as fast as into `BytesMut`.
-    let mut buf = Vec::with_capacity(encoded_request_len(context, command));
-    encode_request_into(context, command, &mut buf);
+    let request = RequestEncoder::new(context, command);
+    let mut buf = Vec::with_capacity(request.len);
+    request.encode(&mut buf);
     buf.into()
 }
 

@@ -11,9 +11,9 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use crate::action::{Action, Payload, Received, Reply, ResponseStream, Rpc, TsoRequest};
+use crate::action::{Action, Payload, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::boxed::boxed;
-use crate::command::Response;
+use crate::command::{Details, Response};
 use crate::error::{Error, TransportError};
 use crate::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::interface::{Driver, Ticket};
@@ -106,32 +106,29 @@ impl<'d> Io<'d> {
     ///
     /// No response came, or none that can be read.
     pub async fn send(&self, rpc: Rpc<'_>) -> Result<Response, TransportError> {
-        Ok(self.send_timed(rpc).await?.0)
+        let reply = self.perform(Action::Send(rpc)).await;
+        self.response(&rpc, reply, Details::Keep)
     }
 
-    /// As [`send`](Self::send), with how long the request was queued in this process.
-    #[expect(clippy::manual_async_fn, reason = "it would keep the request twice")]
-    pub(crate) fn send_timed<'a>(
-        &'a self,
-        rpc: Rpc<'a>,
-    ) -> impl Future<Output = Result<(Response, Duration), TransportError>> + Send {
-        async move {
-            let reply = self.perform(Action::Send(rpc)).await;
-            let address = rpc.to.address();
-            let Some(Reply::Response(received)) = reply else {
-                return Err(no_reply(address));
-            };
-            let Received { payload, queued } = received?;
-            let response = match payload {
-                Payload::Decoded(response) => response,
-                Payload::Encoded(answer) => {
-                    if let Some(score) = answer.slow_score {
-                        rpc.to.health().on_slow_score(score.get(), self.now());
-                    }
-                    answer.decode(rpc.command, address)?
+    /// The response in the driver's reply to a request.
+    pub(crate) fn response(
+        &self,
+        rpc: &Rpc<'_>,
+        reply: Option<Reply>,
+        details: Details,
+    ) -> Result<Response, TransportError> {
+        let address = rpc.to.address();
+        let Some(Reply::Response(received)) = reply else {
+            return Err(no_reply(address));
+        };
+        match received?.payload {
+            Payload::Decoded(response) => Ok(*response),
+            Payload::Encoded(answer) => {
+                if let Some(score) = answer.slow_score {
+                    rpc.to.health().on_slow_score(score.get(), self.now());
                 }
-            };
-            Ok((response, queued))
+                answer.decode_with(rpc.command, address, details)
+            }
         }
     }
 
@@ -225,7 +222,8 @@ impl<'d> Io<'d> {
         });
     }
 
-    fn perform<'a>(&'a self, action: Action<'a>) -> Perform<'a, 'd> {
+    /// Starts an action and waits for its reply.
+    pub(crate) fn perform<'a>(&'a self, action: Action<'a>) -> Perform<'a, 'd> {
         let stage = Stage::New(action);
         Perform { io: self, stage }
     }
@@ -283,7 +281,7 @@ fn no_reply(address: &Arc<str>) -> TransportError {
 
 /// Starts an action when it is first polled, and waits for the reply. `None`: the driver dropped the
 /// responder.
-struct Perform<'a, 'd> {
+pub(crate) struct Perform<'a, 'd> {
     io: &'a Io<'d>,
     stage: Stage<'a>,
 }

@@ -54,7 +54,6 @@ pub(crate) struct Wait {
     state: Mutex<State>,
 }
 
-/// A reply is large, so it is moved into its place once and out of it once.
 struct State {
     /// Whom to wake; `None` once the action has ended.
     waker: Option<Waker>,

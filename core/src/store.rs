@@ -5,10 +5,11 @@
 //! or probes a store: the loader and the upkeep tasks do, and tell the outcome.
 //! (client-go: `Store`, `storeCache`)
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tikv_proto::metapb;
@@ -31,6 +32,10 @@ pub(crate) struct Store {
     in_flight: AtomicU32,
     /// Nanoseconds on the driver's clock at which the store said its queue would be empty.
     busy_until: AtomicU64,
+    /// The endpoint that PD named first. Few stores ever move, so requests can borrow it without the lock.
+    first_endpoint: OnceLock<Arc<Endpoint>>,
+    /// Whether the store has moved, or was removed, since.
+    has_moved: AtomicBool,
     record: RwLock<Record>,
 }
 
@@ -144,6 +149,8 @@ impl Store {
             health: Arc::default(),
             in_flight: AtomicU32::new(0),
             busy_until: AtomicU64::new(0),
+            first_endpoint: OnceLock::new(),
+            has_moved: AtomicBool::new(false),
             record: RwLock::new(Record {
                 state: ResolveState::Unresolved,
                 meta: Arc::default(),
@@ -166,6 +173,14 @@ impl Store {
         match record.state {
             ResolveState::Unresolved | ResolveState::Tombstone => None,
             ResolveState::Resolved | ResolveState::NeedCheck => record.endpoint.clone(),
+        }
+    }
+
+    /// As [`endpoint`](Store::endpoint), without a write to shared memory unless the store has moved.
+    pub(crate) fn borrow_endpoint(&self) -> Option<Cow<'_, Arc<Endpoint>>> {
+        match self.has_moved.load(Ordering::Acquire) {
+            false => self.first_endpoint.get().map(Cow::Borrowed),
+            true => self.endpoint().map(Cow::Owned),
         }
     }
 
@@ -344,7 +359,11 @@ impl Store {
         }
         if record.meta.address != meta.address || record.endpoint.is_none() {
             let (address, health) = (meta.address.clone(), self.health.clone());
-            record.endpoint = Some(Endpoint::with_health(self.id, address, health));
+            let endpoint = Endpoint::with_health(self.id, address, health);
+            if self.first_endpoint.set(endpoint.clone()).is_err() {
+                self.has_moved.store(true, Ordering::Release);
+            }
+            record.endpoint = Some(endpoint);
         }
         record.meta = Arc::new(meta);
         Resolution::Changed
@@ -358,6 +377,7 @@ impl Store {
             // Regions that count on the store must stop doing so.
             self.fail_epoch.fetch_add(1, Ordering::AcqRel);
         }
+        self.has_moved.store(true, Ordering::Release);
         record.state = ResolveState::Tombstone;
         Resolution::Removed
     }

@@ -140,7 +140,7 @@ const LOCK_SCAN_PAUSE: Duration = Duration::from_secs(5);
 /// # Errors
 ///
 /// A lock is left.
-pub(crate) async fn resolve_all_locks(sim: &Sim, range: &KeyRange) -> CheckResult {
+async fn resolve_all_locks(sim: &Sim, range: &KeyRange) -> CheckResult {
     let client = sim.client_on(&sim.driver()).await?;
     let mut tries = 0;
     loop {

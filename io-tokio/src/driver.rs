@@ -434,6 +434,12 @@ impl Inner {
     }
 
     fn oracle(&self, request: &TsoRequest) -> Result<Arc<TsoStream>, TransportError> {
+        // There are one or two, and a search needs no key.
+        let known = self.oracles.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(oracle) = known.values().find(|oracle| oracle.serves(request)) {
+            return Ok(oracle.clone());
+        }
+        drop(known);
         let (cluster_id, group) = (request.cluster_id, request.group);
         let channel = self.channel(&request.url)?;
         let key = (request.url.clone(), cluster_id, group);

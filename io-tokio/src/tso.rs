@@ -105,6 +105,12 @@ impl TsoStream {
         self.id
     }
 
+    /// Whether this is the stream for a request.
+    pub(crate) fn serves(&self, request: &TsoRequest) -> bool {
+        (self.cluster_id, self.group) == (request.cluster_id, request.group)
+            && *self.channel.address() == request.url
+    }
+
     /// Asks for a timestamp. The reply comes at the request's deadline at the latest.
     pub(crate) fn push(
         self: &Arc<Self>,
@@ -118,10 +124,12 @@ impl TsoStream {
             match state.batcher.push(request.deadline, waiter) {
                 Ok(ticket) => {
                     state.deadlines.insert(request.deadline, ticket);
-                    state.last_used = self.clock.now();
                     let notify = request.deadline < state.wake_at;
+                    state.wake_at = state.wake_at.min(request.deadline);
                     let start = !std::mem::replace(&mut state.streaming, true);
-                    let writer = state.batcher.is_ready().then(|| state.writer.clone());
+                    // The first request of a batch wakes the writer for all of them.
+                    let wakes = state.batcher.queued() == 1 && state.batcher.is_ready();
+                    let writer = wakes.then(|| state.writer.clone());
                     (ticket, writer, notify, start)
                 }
                 Err(rejected) => {
@@ -275,6 +283,7 @@ impl TsoStream {
     fn next_batch(&self) -> Option<Bytes> {
         let now = self.clock.now();
         let batch = self.change(|batcher, done| batcher.poll_batch(now, done))?;
+        self.lock().last_used = now;
         Some(encode_request(self.cluster_id, self.group, batch.count))
     }
 

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-use crate::command::{Command, Response, encode_request_into, encoded_request_len};
+use crate::command::{Command, Details, RequestEncoder, Response};
 use crate::context::RequestContext;
 use crate::error::TransportError;
 use crate::time::Instant;
@@ -40,12 +40,11 @@ use crate::time::Instant;
 /// `encodeRequestCmd`)
 pub fn encode_part(context: Option<&RequestContext>, command: &Command) -> Option<Bytes> {
     let arm = command.batch_arm()?;
-    let body_len = encoded_request_len(context, command);
-    // A `Vec`, since prost writes byte by byte, which costs several times as much into a
-    // `BytesMut`. Full to the last byte, it becomes `Bytes` as it is.
-    let mut part = Vec::with_capacity(item_len(arm, body_len));
-    put_item_head(arm, body_len, &mut part);
-    encode_request_into(context, command, &mut part);
+    let request = RequestEncoder::new(context, command);
+    // Full to the last byte, it becomes `Bytes` without another allocation.
+    let mut part = Vec::with_capacity(item_len(arm, request.len));
+    put_item_head(arm, request.len, &mut part);
+    request.encode(&mut part);
     Some(part.into())
 }
 
@@ -253,6 +252,15 @@ impl Answer {
     ///
     /// The answer is to another command, or can't be read.
     pub fn decode(self, command: &Command, address: &Arc<str>) -> Result<Response, TransportError> {
+        self.decode_with(command, address, Details::Keep)
+    }
+
+    pub(crate) fn decode_with(
+        self,
+        command: &Command,
+        address: &Arc<str>,
+        details: Details,
+    ) -> Result<Response, TransportError> {
         let unreadable = |message: String| TransportError::Decode {
             address: address.clone(),
             message: message.into(),
@@ -264,8 +272,8 @@ impl Answer {
                 self.arm
             )));
         }
-        command
-            .decode_response(self.body)
+        details
+            .decode(command, self.body)
             .map_err(|error| unreadable(error.to_string()))
     }
 }

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use prost::Message;
 use tikv_proto::kvrpcpb;
 
-use super::Call;
 use super::source::is_internal;
-use crate::action::{ResponseStream, Rpc};
-use crate::command::{Command, RegionResponse, Response, encoded_request_len};
+use super::{Call, queued};
+use crate::action::{Action, ResponseStream, Rpc};
+use crate::command::{Command, RegionResponse, RequestEncoder, Response};
 use crate::context::RequestContext;
 use crate::error::{Result, TransportError};
 use crate::measure::{EndedRequest, Measure, ReadFrom};
@@ -259,12 +259,14 @@ impl<'a> Call<'a> {
             None => None,
         };
         let context = changed.as_ref().or(rpc.context);
-        let sent = self.send_unobserved(Rpc { context, ..rpc }).await;
+        let reply = self.io.perform(Action::Send(Rpc { context, ..rpc })).await;
+        let queued = queued(reply.as_ref());
+        let sent = self.on_reply(&rpc, reply);
         let time = self.ended_at.since(began);
         let seen = match &sent {
-            Ok((response, queued)) => Ok(ResponseInfo {
+            Ok(response) => Ok(ResponseInfo {
                 time,
-                queued: *queued,
+                queued,
                 bytes: response.encoded_len() as u64,
                 region_error: response
                     .region_error()
@@ -278,7 +280,7 @@ impl<'a> Call<'a> {
             let seen = seen.map_err(|error| error.clone().at(rpc.to.store_id()));
             observers.on_response(observers.interceptors.len(), &info, &seen);
         }
-        Ok(sent?.0)
+        sent
     }
 
     /// As [`send_observed`](Self::send_observed), for a request that is answered by a stream.
@@ -311,7 +313,7 @@ impl<'a> Call<'a> {
             store: rpc.to.store_id().unwrap_or_default(),
             address: rpc.to.address().clone(),
             attempt: self.attempts(),
-            bytes: encoded_request_len(rpc.context, rpc.command) as u64,
+            bytes: RequestEncoder::new(rpc.context, rpc.command).len as u64,
             is_write: !rpc.command.is_read(),
             is_background: self.is_background,
             resource_tag: Bytes::new(),

@@ -12,8 +12,9 @@ use crate::testing::TestDriver;
 use crate::time::Timestamp;
 use crate::txn::snapshot::Wanted;
 
-const ALLOCATIONS_MAX: u64 = 4;
-const LOCKS_MAX: usize = 7;
+/// One of them is the decoded response of this driver, which has no network.
+const ALLOCATIONS_MAX: u64 = 5;
+const LOCKS_MAX: usize = 6;
 /// It is a part of its caller's future, and a batch keeps many.
 const FUTURE_BYTES_MAX: usize = 2048;
 

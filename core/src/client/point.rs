@@ -39,14 +39,23 @@ pub(super) fn batch_get<'a>(
 ) -> BoxFuture<'a, Result<Vec<Option<Found>>>> {
     boxed(async move {
         let mut call = Call::new(&io, profile, budget::READ_MS);
-        let mut sorted = keys.clone();
-        sorted.sort();
-        sorted.dedup();
-        let rows = reads.batch_get(&mut call, sorted, wanted).await?;
-        let found = |key: &Key| {
-            let place = rows.binary_search_by(|(at, _)| at.cmp(key)).ok()?;
-            rows.get(place).map(|(_, found)| found.clone())
+        let mut asked: Vec<(Key, usize)> = keys.into_iter().zip(0..).collect();
+        asked.sort_unstable();
+        // For each key that was asked for, its index among the distinct ones.
+        let mut indexes = vec![0; asked.len()];
+        let mut distinct: Vec<Key> = Vec::with_capacity(asked.len());
+        for (key, position) in asked {
+            if distinct.last() != Some(&key) {
+                distinct.push(key);
+            }
+            indexes[position] = distinct.len() - 1;
+        }
+        let mut found = reads.batch_get(&mut call, &distinct, wanted).await?;
+        let has_duplicates = distinct.len() < indexes.len();
+        let value = |index: usize| match has_duplicates {
+            true => found[index].clone(),
+            false => found[index].take(),
         };
-        Ok(keys.iter().map(found).collect())
+        Ok(indexes.into_iter().map(value).collect())
     })
 }

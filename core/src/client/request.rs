@@ -326,6 +326,7 @@ impl Sender {
             let sender = self.prepare(false)?;
             let io = sender.regions.io(sender.call)?;
             let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
+            call.keep_details();
             let exact;
             let to = match &sender.to {
                 Destination::Key(key) => To::RegionOf(key),

@@ -489,7 +489,12 @@ impl TransactionClient {
     /// PD did not answer in time.
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
         self.check_open()?;
-        self.timestamp().await
+        let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
+        let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
+        match planted(Bug::BeginInThePast) {
+            true => boxed(oracle.low_resolution(&mut call)).await,
+            false => oracle.timestamp(&mut call).await,
+        }
     }
 
     /// The regions of the cluster.
@@ -553,17 +558,6 @@ call_options!(clone TransactionClient);
 
 /// The calls themselves, without type parameters: compiled once.
 impl TransactionClient {
-    fn timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        boxed(async move {
-            let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
-            let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
-            match planted(Bug::BeginInThePast) {
-                true => oracle.low_resolution(&mut call).await,
-                false => oracle.timestamp(&mut call).await,
-            }
-        })
-    }
-
     /// The timestamp of `age` ago by PD's clock, which is estimated if that is certain to be in the past.
     fn timestamp_of_past(&self, age: Duration) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {

@@ -1,6 +1,7 @@
 //! Timestamps: new ones from PD, and estimates by the newest that it granted.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::call::Call;
@@ -14,18 +15,25 @@ pub(crate) struct Oracle {
     pd: Arc<Pd>,
     /// The newest timestamp that PD granted, and when it came.
     granted: Mutex<(Timestamp, Instant)>,
+    /// The same timestamp, to be read without the lock.
+    newest: AtomicU64,
 }
 
 impl Oracle {
     pub(crate) fn new(pd: Arc<Pd>) -> Self {
         Oracle {
             pd,
+            newest: AtomicU64::new(0),
             granted: Mutex::new((Timestamp::ZERO, Instant::ZERO)),
         }
     }
 
     fn granted(&self) -> MutexGuard<'_, (Timestamp, Instant)> {
         self.granted.lock()
+    }
+
+    fn newest(&self) -> Timestamp {
+        self.newest.load(Ordering::Acquire).into()
     }
 
     /// A new timestamp.
@@ -35,7 +43,7 @@ impl Oracle {
     /// PD did not answer, or granted a timestamp that is not above all that it had granted before:
     /// what has been read or written at those can't be relied on then.
     pub(crate) async fn timestamp(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let before = self.granted().0;
+        let before = self.newest();
         let ts = self.pd.timestamp(call).await?;
         if ts <= before {
             return Err(Error::protocol(format!(
@@ -44,7 +52,8 @@ impl Oracle {
         }
         let mut granted = self.granted();
         if ts > granted.0 {
-            *granted = (ts, call.now());
+            *granted = (ts, call.ended_at());
+            self.newest.store(ts.as_u64(), Ordering::Release);
         }
         Ok(ts)
     }
@@ -62,7 +71,7 @@ impl Oracle {
 
     /// Whether PD is known to have granted a timestamp at or above `version`.
     pub(crate) fn has_reached(&self, version: Timestamp) -> bool {
-        version <= self.granted().0
+        version <= self.newest()
     }
 
     /// Checks that PD's time has reached `version`. What is read at a later one can still change: a

@@ -182,8 +182,9 @@ impl Pd {
     }
 
     /// Reports that PD is back, if it was lost. Called after each answer.
-    fn on_answer(self: &Arc<Self>, io: &Io<'_>, leader: &Arc<str>) {
-        self.refresh_if_old(io);
+    fn on_answer(self: &Arc<Self>, call: &Call<'_>, leader: &Arc<str>) {
+        let io = call.io();
+        self.refresh_if_old(io, call.ended_at());
         if self.lost_since.load(Ordering::Relaxed) == NOT_LOST {
             return;
         }
@@ -199,12 +200,12 @@ impl Pd {
 
     /// Asks the members again from time to time. One that has stopped leading goes on answering region
     /// look-ups, and new members can take over from those that are known.
-    fn refresh_if_old(self: &Arc<Self>, io: &Io<'_>) {
+    fn refresh_if_old(self: &Arc<Self>, io: &Io<'_>, now: Instant) {
         let asked_at = Instant::from_nanos(self.asked_at.load(Ordering::Relaxed));
-        if io.now() < asked_at + MEMBERS_MAX_AGE {
+        if now < asked_at + MEMBERS_MAX_AGE {
             return;
         }
-        self.asked_at.store(io.now().as_nanos(), Ordering::Relaxed);
+        self.asked_at.store(now.as_nanos(), Ordering::Relaxed);
         let pd = self.clone();
         io.spawn("pd_member_refresh", async move |io| {
             // If it fails, the next request to PD finds out, too.
@@ -321,7 +322,7 @@ impl Pd {
         match sent {
             Ok(response) => match response.header_error() {
                 None => {
-                    self.on_answer(call.io(), &leader);
+                    self.on_answer(call, &leader);
                     Ok(response)
                 }
                 Some(error) => {

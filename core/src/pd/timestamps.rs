@@ -18,6 +18,7 @@ use tikv_proto::{pdpb, tsopb};
 use super::gc::NULL_KEYSPACE;
 use super::{MEMBER_TIMEOUT, Pd, is_final, is_unimplemented};
 use crate::action::{TsoGroup, TsoRequest};
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::command::{Command, Response};
 use crate::error::{Error, Result};
@@ -95,9 +96,9 @@ impl Pd {
         let granted = call.timestamp(&request).await;
         let granted = granted.map_err(|error| error.at(None))?;
         if group.is_none() {
-            self.on_answer(call.io(), &request.url);
+            self.on_answer(call, &request.url);
         }
-        self.look_up_allocator_if_old(call.io());
+        self.look_up_allocator_if_old(call);
         Ok(granted)
     }
 
@@ -113,14 +114,14 @@ impl Pd {
             }
         }
         let look_up = self.look_up_allocator(call.io());
-        let found = call.wait(Why::MemberRefresh, look_up).await;
+        let found = boxed(call.wait(Why::MemberRefresh, look_up)).await;
         found.map_err(|error| error.or_last(|| self.loss()))?
     }
 
-    fn look_up_allocator_if_old(self: &Arc<Self>, io: &Io<'_>) {
+    fn look_up_allocator_if_old(self: &Arc<Self>, call: &Call<'_>) {
         let asked_at = Instant::from_nanos(self.timestamps.asked_at.load(Ordering::Relaxed));
-        if io.now() >= asked_at + ALLOCATOR_MAX_AGE {
-            drop(self.look_up_allocator(io));
+        if call.ended_at() >= asked_at + ALLOCATOR_MAX_AGE {
+            drop(self.look_up_allocator(call.io()));
         }
     }
 

@@ -11,6 +11,7 @@ mod score;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ pub(crate) struct Options<'a> {
 pub(crate) struct Target<'a> {
     pub(crate) peer: metapb::Peer,
     pub(crate) store: &'a Arc<Store>,
-    pub(crate) endpoint: Arc<Endpoint>,
+    pub(crate) endpoint: Cow<'a, Arc<Endpoint>>,
     /// The store that forwards the request, if the peer's can't be reached.
     pub(crate) via: Option<Via>,
     /// Whether the peer leads, as far as is known.
@@ -71,7 +72,7 @@ pub(crate) struct Target<'a> {
     /// For the request's context; zero for none.
     pub(crate) busy_threshold_ms: u32,
     /// What to wait for first: the store was busy when it was last asked.
-    pub(crate) pause: Option<Pause>,
+    pub(crate) pause: Option<Box<Pause>>,
 }
 
 /// A store that forwards requests.
@@ -234,7 +235,7 @@ impl<'a> Selector<'a> {
             return None;
         }
         let peer = &self.region().peers()[choice.place];
-        let Some(endpoint) = peer.store.endpoint() else {
+        let Some(endpoint) = peer.store.borrow_endpoint() else {
             // The store was removed from the cluster, and the region has moved.
             self.region.invalidate(InvalidReason::StoreNotFound, now);
             return None;
@@ -251,7 +252,7 @@ impl<'a> Selector<'a> {
         self.replicas[choice.place].attempts += 1;
         self.stays_stale = choice.stale_read;
         self.target = Some(choice);
-        let pause = self.take_pause(peer.store.id());
+        let pause = self.take_pause(peer.store.id()).map(Box::new);
         Some(Target {
             peer: peer.peer,
             store: &peer.store,

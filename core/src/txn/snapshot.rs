@@ -220,6 +220,9 @@ impl SnapshotReader {
 
     fn options(&self, met: &mut EncounteredLocks, kind: Kind, keys: u32) -> Options {
         let (resolved_locks, committed_locks) = self.with_known(met, |known| {
+            if known.count() == 0 {
+                return (Vec::new(), Vec::new());
+            }
             let ignore = known.ignore.iter().map(|ts| ts.as_u64()).collect();
             (ignore, known.access.iter().map(|ts| ts.as_u64()).collect())
         });
@@ -350,35 +353,34 @@ impl SnapshotReader {
             .await
     }
 
-    /// Those of `keys` that have a value, in order. The keys are sorted and distinct.
+    /// The values of `keys`, which are sorted and distinct.
     pub(crate) async fn batch_get(
         &self,
         call: &mut Call<'_>,
-        mut keys: Vec<Key>,
+        keys: &[Key],
         wanted: Wanted,
-    ) -> Result<Vec<(Key, Found)>> {
+    ) -> Result<Vec<Option<Found>>> {
         self.check(call)?;
         let is_kept = self.keeps(call);
-        let mut kept = Vec::new();
+        let mut found = vec![None; keys.len()];
+        let mut missing: Vec<usize> = (0..keys.len()).collect();
         if is_kept {
             let cache = self.cache();
-            keys.retain(|key| match cache.find(key, wanted) {
-                Some(found) => {
-                    kept.extend(found.clone().map(|found| (key.clone(), found)));
-                    false
-                }
-                None => true,
+            missing.retain(|item| {
+                let cached = cache.find(&keys[*item], wanted);
+                found[*item] = cached.cloned().flatten();
+                cached.is_none()
             });
         }
-        if keys.is_empty() {
-            return Ok(kept);
+        if missing.is_empty() {
+            return Ok(found);
         }
         self.check_reached(call).await?;
         let work = BatchGet {
             reads: self,
-            keys: &keys,
+            keys,
             wanted,
-            found: Mutex::new(Vec::with_capacity(keys.len())),
+            found: Mutex::new(found),
         };
         let policy = Policy {
             batch_limit: BATCH_GET_SIZE,
@@ -386,24 +388,15 @@ impl SnapshotReader {
             first: None,
             continue_on_error: false,
         };
-        let items = (0..keys.len()).collect();
-        fan_out(&self.cluster, call, &work, items, policy).await?;
+        fan_out(&self.cluster, call, &work, missing.clone(), policy).await?;
         self.check_safe_point(call, call.now()).await?;
-        let mut found = work.found.into_inner();
-        // Stable: each region's rows are in order, which only this sort makes use of.
-        found.sort_by(|a, b| a.0.cmp(&b.0));
+        let found = work.found.into_inner();
         if is_kept {
             let mut cache = self.cache();
-            let mut rest = found.iter().peekable();
-            for key in keys {
-                while rest.next_if(|(at, _)| *at < key).is_some() {}
-                let row = rest.next_if(|(at, _)| *at == key);
-                cache.insert(key, row.map(|(_, found)| found));
+            cache.values.reserve(missing.len());
+            for item in missing {
+                cache.insert(keys[item].clone(), found[item].as_ref());
             }
-        }
-        if !kept.is_empty() {
-            found.extend(kept);
-            found.sort_by(|a, b| a.0.cmp(&b.0));
         }
         Ok(found)
     }
@@ -498,9 +491,9 @@ impl SnapshotReader {
         if !locked.is_empty() {
             locked.sort();
             // The read meets the locks again, all of them together, and deals with them.
-            let found = self.batch_get(call, locked, Wanted::Value).await?;
-            let row = |(key, found): (Key, Found)| KvPair::new(key, found.value);
-            rows.extend(found.into_iter().map(row));
+            let found = self.batch_get(call, &locked, Wanted::Value).await?;
+            let row = |(key, found): (Key, Option<Found>)| Some(KvPair::new(key, found?.value));
+            rows.extend(locked.into_iter().zip(found).filter_map(row));
             rows.sort_by(|a, b| match page.reverse {
                 true => b.key().cmp(a.key()),
                 false => a.key().cmp(b.key()),
@@ -515,7 +508,19 @@ struct BatchGet<'a> {
     reads: &'a SnapshotReader,
     keys: &'a [Key],
     wanted: Wanted,
-    found: Mutex<Vec<(Key, Found)>>,
+    /// One for each key.
+    found: Mutex<Vec<Option<Found>>>,
+}
+
+impl BatchGet<'_> {
+    /// The index of a key in a response. Stores answer in order, so mostly it is `likely`.
+    fn item_of(&self, key: &[u8], likely: usize) -> Result<usize> {
+        if self.keys.get(likely).is_some_and(|known| **known == *key) {
+            return Ok(likely);
+        }
+        let found = self.keys.binary_search_by(|known| (**known).cmp(key));
+        found.map_err(|_| Error::protocol("a store returned a key that was not requested"))
+    }
 }
 
 impl Work for BatchGet<'_> {
@@ -557,11 +562,13 @@ impl Work for BatchGet<'_> {
             return Ok(Answer::Blocked(locks_of(KeyFailure::from(*error))?));
         }
         let (mut found, mut locks) = (self.found.lock(), Vec::new());
+        let mut next = 0;
         for pair in answer.pairs {
             match pair.error {
                 None => {
-                    let value = self.wanted.check(pair.value, pair.commit_ts)?;
-                    found.extend(value.map(|found| (pair.key.into(), found)));
+                    let item = self.item_of(&pair.key, next)?;
+                    found[item] = self.wanted.check(pair.value, pair.commit_ts)?;
+                    next = item + 1;
                 }
                 Some(error) => locks.extend(locks_of(KeyFailure::from(*error))?),
             }

@@ -40,7 +40,6 @@ use crate::check::CheckResult;
 use crate::sim::{
     Failure, Fault, Faults, Report, RunLimits, SeededRun, Sim, SimConfig, Simulation,
 };
-use crate::simulate::resolve_all_locks;
 
 macro_rules! workloads {
     ($( $workload:ident = $module:ident, $name:literal; )*) => {

@@ -287,10 +287,10 @@ impl LockCall {
         // Nobody else can commit to the keys now.
         let (cluster, resolver) = (self.locks.cluster.clone(), self.locks.resolver.clone());
         let newest = SnapshotReader::new(cluster, resolver, Arc::default(), Timestamp::MAX);
-        let rows = newest.batch_get(call, absent, Wanted::Value).await?;
+        let rows = newest.batch_get(call, &absent, Wanted::Value).await?;
         let mut found = self.found.lock();
-        for (key, row) in rows {
-            if let Ok(place) = self.keys.binary_search(&key) {
+        for (key, row) in absent.iter().zip(rows) {
+            if let (Ok(place), Some(row)) = (self.keys.binary_search(key), row) {
                 let met = found[place].as_ref().map(|found| found.conflict_ts);
                 found[place] = Some(Found {
                     value: self.options.return_values.then_some(row.value),
