@@ -35,6 +35,11 @@ peers-go *args:
     cargo build --locked -p tikv-mock --features serve --bin tikv-mock
     TIKV_MOCK="$(realpath "${CARGO_TARGET_DIR:-target}/debug/tikv-mock")" go -C tests/peers/go test -count=1 ./... {{ args }}
 
+# This client, client-go and tikv-client against the same server; needs a Go toolchain
+compare *args:
+    go -C tests/peers/go build -o ../target/go-load ./load
+    cargo bench --locked --manifest-path tests/peers/Cargo.toml --bench compare -- --go target/go-load {{ args }}
+
 # All benchmarks
 bench *args:
     cargo bench --workspace {{ args }}

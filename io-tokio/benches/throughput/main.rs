@@ -28,10 +28,13 @@ const VALUE_BYTES: usize = 64;
 #[derive(Debug, Parser)]
 struct Args {
     /// How long each measurement takes.
-    #[arg(long, default_value_t = 2.0)]
+    #[arg(long, default_value_t = 0.5)]
     seconds: f64,
+    /// How often each is repeated. The median is printed.
+    #[arg(long, default_value_t = 7)]
+    rounds: usize,
     /// How many callers there are at once.
-    #[arg(long, value_delimiter = ',', default_value = "1,64,256")]
+    #[arg(long, value_delimiter = ',', default_value = "1,64,256,1024")]
     callers: Vec<usize>,
     /// How many connections the driver keeps to the store.
     #[arg(long, value_delimiter = ',', default_value = "1,4")]
@@ -128,18 +131,35 @@ async fn measure_all(args: &Args, cluster: &GrpcCluster) {
         "client", "callers", "gets/s", "of bare", "client us/get", "of bare", "server us/get"
     );
     for &callers in &args.callers {
-        // What the others are held against is the first line: one bare stream.
-        let mut reference = None;
-        for &client in &args.clients {
-            for &connections in &args.connections {
-                let measured = match client {
-                    Client::Bare => measure_bare(args, callers, connections, &target).await,
-                    Client::Driver => measure_driver(args, callers, connections, &target).await,
-                    Client::Whole => measure_whole(args, callers, connections, cluster).await,
-                };
-                let reference = reference.get_or_insert(measured);
-                report(client, connections, callers, measured, *reference);
+        let with_connections = |client: &Client| {
+            let client = *client;
+            args.connections
+                .iter()
+                .map(move |count| (client, *count, Vec::new()))
+        };
+        let mut rows: Vec<_> = args.clients.iter().flat_map(with_connections).collect();
+        // In turns, since the speed of a shared machine changes within seconds.
+        for _ in 0..args.rounds.max(1) {
+            for (client, connections, rounds) in &mut rows {
+                rounds.push(match client {
+                    Client::Bare => measure_bare(args, callers, *connections, &target).await,
+                    Client::Driver => measure_driver(args, callers, *connections, &target).await,
+                    Client::Whole => measure_whole(args, callers, *connections, cluster).await,
+                });
             }
+        }
+        // The others are compared with the first line: one bare stream.
+        let mut reference = None;
+        for (client, connections, mut rounds) in rows {
+            rounds.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
+            let median = rounds[rounds.len() / 2];
+            report(
+                client,
+                connections,
+                callers,
+                median,
+                *reference.get_or_insert(median),
+            );
         }
     }
 }

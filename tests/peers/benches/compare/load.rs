@@ -1,0 +1,199 @@
+//! One measurement of a Rust client. `go/load` takes the same arguments and makes the same calls with client-go.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::{Parser, ValueEnum};
+
+use crate::numbers::{Latencies, processor_time};
+
+const KEYS: usize = 10_000;
+const VALUE: &[u8] = &[b'v'; 64];
+const BATCH_KEYS: usize = 100;
+const SCAN_ROWS: usize = 1000;
+const WRITES: usize = 10;
+
+#[derive(Parser)]
+pub struct Load {
+    client: Client,
+    pd: String,
+    operation: Operation,
+    callers: usize,
+    seconds: f64,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub enum Client {
+    Tikv,
+    TikvClient,
+}
+
+/// Each read has a new snapshot of the same version, so that no client answers from a cache.
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+pub enum Operation {
+    Get,
+    BatchGet,
+    Scan,
+    TwoPhase,
+    OnePhase,
+    Timestamp,
+}
+
+impl Load {
+    pub async fn run(self) {
+        match self.client {
+            Client::Tikv => {
+                let client = tikv::connect(self.pd.as_str()).await.unwrap();
+                let version = client.current_timestamp().await.unwrap();
+                self.report(Own { client, version }).await;
+            }
+            Client::TikvClient => {
+                let client = tikv_client::TransactionClient::new(vec![self.pd.clone()]);
+                let client = client.await.unwrap();
+                let version = client.current_timestamp().await.unwrap();
+                self.report(Other { client, version }).await;
+            }
+        }
+    }
+
+    async fn report(&self, client: impl Operate) {
+        let client = Arc::new(client);
+        // Opens connections and loads regions.
+        self.repeat(&client, self.seconds / 5.0).await;
+        let (began, cpu) = (Instant::now(), processor_time().unwrap_or_default());
+        let latencies = self.repeat(&client, self.seconds).await;
+        let count = latencies.count() as f64;
+        let rate = count / began.elapsed().as_secs_f64();
+        let cpu = processor_time().unwrap_or_default() - cpu;
+        let times = [latencies.percentile(50.0), latencies.percentile(99.0), cpu];
+        let [p50, p99, cpu] = times.map(|time| time.as_secs_f64() * 1e6);
+        println!("{rate} {p50} {p99} {}", cpu / count);
+    }
+
+    async fn repeat(&self, client: &Arc<impl Operate>, seconds: f64) -> Latencies {
+        let (operation, callers) = (self.operation, self.callers);
+        let end = Instant::now() + Duration::from_secs_f64(seconds);
+        let start = |caller| {
+            let client = client.clone();
+            tokio::spawn(async move {
+                let (mut times, mut at) = (Vec::new(), Instant::now());
+                while at < end {
+                    client
+                        .operate(operation, caller + callers * times.len())
+                        .await;
+                    let now = Instant::now();
+                    times.push(now - at);
+                    at = now;
+                }
+                times
+            })
+        };
+        let mut latencies = Latencies::new();
+        for task in (0..callers).map(start).collect::<Vec<_>>() {
+            for time in task.await.unwrap() {
+                latencies.record(time);
+            }
+        }
+        latencies
+    }
+}
+
+trait Operate: Send + Sync + 'static {
+    /// Runs operation number `n`, and checks its result.
+    fn operate(&self, operation: Operation, n: usize) -> impl Future<Output = ()> + Send;
+}
+
+struct Own {
+    client: tikv::TransactionClient,
+    version: tikv::Timestamp,
+}
+
+impl Operate for Own {
+    async fn operate(&self, operation: Operation, n: usize) {
+        let snapshot = || self.client.snapshot_at(self.version);
+        match operation {
+            Operation::Get => assert!(snapshot().get(key(n)).await.unwrap().is_some()),
+            Operation::BatchGet => {
+                let values = snapshot().batch_get(batch(n)).await.unwrap();
+                assert_eq!(values.iter().flatten().count(), BATCH_KEYS);
+            }
+            Operation::Scan => {
+                let scan = snapshot().scan(key(n % (KEYS - SCAN_ROWS))..);
+                let rows = scan.limit(SCAN_ROWS).into_vec().await.unwrap();
+                assert_eq!(rows.len(), SCAN_ROWS);
+            }
+            Operation::TwoPhase | Operation::OnePhase => {
+                let options = tikv::TransactionOptions::optimistic().async_commit(false);
+                let options = options.one_pc(operation == Operation::OnePhase);
+                let txn = self.client.begin_with(options).await.unwrap();
+                for key in written(n) {
+                    txn.put(key, VALUE).await.unwrap();
+                }
+                txn.commit().await.unwrap();
+            }
+            Operation::Timestamp => drop(self.client.current_timestamp().await.unwrap()),
+        }
+    }
+}
+
+struct Other {
+    client: tikv_client::TransactionClient,
+    version: tikv_client::Timestamp,
+}
+
+impl Operate for Other {
+    async fn operate(&self, operation: Operation, n: usize) {
+        let options = tikv_client::TransactionOptions::new_optimistic;
+        let snapshot = || self.client.snapshot(self.version.clone(), options());
+        match operation {
+            Operation::Get => assert!(snapshot().get(key(n)).await.unwrap().is_some()),
+            Operation::BatchGet => {
+                assert_eq!(
+                    snapshot().batch_get(batch(n)).await.unwrap().count(),
+                    BATCH_KEYS
+                );
+            }
+            Operation::Scan => {
+                let range = key(n % (KEYS - SCAN_ROWS))..;
+                let rows = snapshot().scan(range, SCAN_ROWS as u32).await.unwrap();
+                assert_eq!(rows.count(), SCAN_ROWS);
+            }
+            Operation::TwoPhase | Operation::OnePhase => {
+                let options = match operation {
+                    Operation::OnePhase => options().try_one_pc(),
+                    _ => options(),
+                };
+                let mut txn = self.client.begin_with_options(options).await.unwrap();
+                for key in written(n) {
+                    txn.put(key, VALUE).await.unwrap();
+                }
+                txn.commit().await.unwrap();
+            }
+            Operation::Timestamp => drop(self.client.current_timestamp().await.unwrap()),
+        }
+    }
+}
+
+/// Writes the keys that are read.
+pub async fn fill(pd: &str) {
+    let client = tikv::connect(pd).await.unwrap();
+    let txn = client.begin().await.unwrap();
+    txn.batch_put((0..KEYS).map(|n| (key(n), VALUE)))
+        .await
+        .unwrap();
+    txn.commit().await.unwrap();
+    client.close(Duration::from_secs(30)).await;
+}
+
+fn key(n: usize) -> String {
+    format!("load/{:08}", n % KEYS)
+}
+
+fn batch(n: usize) -> Vec<String> {
+    (0..BATCH_KEYS).map(|i| key(n + i * 397)).collect()
+}
+
+/// No two transactions write the same key at the same time.
+fn written(n: usize) -> impl Iterator<Item = String> {
+    (0..WRITES).map(move |i| format!("write/{n:08}/{i}"))
+}

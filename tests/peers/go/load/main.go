@@ -1,0 +1,129 @@
+// One measurement of client-go, for the benchmark `compare`: load PD OPERATION CALLERS SECONDS
+//
+// It makes the same calls as benches/compare/load.rs, and prints the same figures.
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/pingcap/log"
+	"github.com/tikv/client-go/v2/txnkv"
+	"go.uber.org/zap/zapcore"
+)
+
+const (
+	keys      = 10_000
+	batchKeys = 100
+	scanRows  = 1000
+	writes    = 10
+)
+
+var value = bytes.Repeat([]byte("v"), 64)
+
+func main() {
+	log.SetLevel(zapcore.FatalLevel)
+	operate := operation(must(txnkv.NewClient(os.Args[1:2])), os.Args[2])
+	callers := must(strconv.Atoi(os.Args[3]))
+	duration := must(time.ParseDuration(os.Args[4] + "s"))
+	// Opens connections and loads regions.
+	repeat(operate, callers, duration/5)
+	began, before := time.Now(), cpuTime()
+	times := repeat(operate, callers, duration)
+	elapsed, cpu := time.Since(began), cpuTime()-before
+	slices.Sort(times)
+	count := float64(len(times))
+	p50, p99 := times[len(times)/2], times[len(times)*99/100]
+	fmt.Println(count/elapsed.Seconds(), p50.Seconds()*1e6, p99.Seconds()*1e6, cpu.Seconds()*1e6/count)
+}
+
+// operation returns a function that runs operation number n, and checks its result.
+func operation(client *txnkv.Client, name string) func(n int) {
+	ctx := context.Background()
+	version := must(client.GetTimestamp(ctx))
+	switch name {
+	case "get":
+		return func(n int) { must(client.GetSnapshot(version).Get(ctx, key(n))) }
+	case "batch-get":
+		return func(n int) {
+			batch := make([][]byte, batchKeys)
+			for i := range batch {
+				batch[i] = key(n + i*397)
+			}
+			if len(must(client.GetSnapshot(version).BatchGet(ctx, batch))) != batchKeys {
+				panic("keys are missing")
+			}
+		}
+	case "scan":
+		return func(n int) {
+			rows := must(client.GetSnapshot(version).Iter(key(n%(keys-scanRows)), nil))
+			defer rows.Close()
+			for range scanRows - 1 {
+				check(rows.Next())
+			}
+			if !rows.Valid() {
+				panic("rows are missing")
+			}
+		}
+	case "two-phase", "one-phase":
+		return func(n int) {
+			txn := must(client.Begin())
+			txn.SetEnable1PC(name == "one-phase")
+			for i := range writes {
+				check(txn.Set(fmt.Appendf(nil, "write/%08d/%d", n, i), value))
+			}
+			check(txn.Commit(ctx))
+		}
+	case "timestamp":
+		return func(int) { must(client.GetTimestamp(ctx)) }
+	}
+	panic("no such operation: " + name)
+}
+
+// repeat returns the latency of each operation.
+func repeat(operate func(n int), callers int, duration time.Duration) []time.Duration {
+	end := time.Now().Add(duration)
+	all := make([][]time.Duration, callers)
+	var running sync.WaitGroup
+	for caller := range callers {
+		running.Go(func() {
+			var times []time.Duration
+			for at := time.Now(); at.Before(end); {
+				operate(caller + callers*len(times))
+				now := time.Now()
+				times, at = append(times, now.Sub(at)), now
+			}
+			all[caller] = times
+		})
+	}
+	running.Wait()
+	return slices.Concat(all...)
+}
+
+func key(n int) []byte {
+	return fmt.Appendf(nil, "load/%08d", n%keys)
+}
+
+func cpuTime() time.Duration {
+	var usage syscall.Rusage
+	check(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+func must[T any](result T, err error) T {
+	check(err)
+	return result
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
