@@ -74,6 +74,15 @@ impl CommitPoint {
         }
     }
 
+    /// All prewrites are about to be sent again. A refusal of these says nothing of those that were sent before.
+    pub(crate) fn repeat_prewrites(&self) {
+        for part in &mut self.state.lock().parts[PRIMARY + 1..] {
+            if *part == Part::Sent {
+                *part = Part::Lost;
+            }
+        }
+    }
+
     /// What a request to commit the primary contributes.
     pub(crate) fn primary(self: &Arc<Self>, commit_ts: Timestamp) -> CommitParts {
         CommitParts {

@@ -424,6 +424,7 @@ impl Committer {
             }
             false => error,
         })?;
+        self.point.decide_by_primary();
         let after = self.input.commit_after;
         let above = above.max(after.commit_ts);
         loop {

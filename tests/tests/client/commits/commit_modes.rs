@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use tikv_core::wire::Command;
 use tikv_core::{
     CommitMode, Committed, Error, ErrorKind, Result, Timestamp, TransactionClient,
     TransactionOptions,
@@ -623,6 +624,85 @@ fn rollback_async_commit_enforces_fallback() {
         assert_eq!(later.batch_get(["a", "z"]).await?, [None, None]);
         assert!(lock_on(&sim, "z").is_none());
         assert_eq!(commit.await?.mode, CommitMode::TwoPhase);
+        Ok(())
+    });
+}
+
+/// All keys are prewritten, so other clients may commit them at any time.
+#[test]
+fn a_prewritten_async_commit_is_not_rolled_back_when_its_repetition_is_refused() {
+    let requests = Requests::default();
+    calm(&["b"]).event_log(requests.clone()).run(async |sim| {
+        let store_of = |key| sim.with_cluster(|cluster, _| leader_of(cluster, key).0);
+        if store_of("a") == store_of("b") {
+            assert!(sim.cluster().move_leader_of("b"));
+        }
+        let client = sim.client().await?;
+        client.snapshot().await?.batch_get(["a", "b"]).await?;
+        sim.delay_replies(store_of("b"), Duration::from_secs(1));
+        let late = client.with_timeout(Duration::from_millis(500));
+        let writes = &[("a", "1"), ("b", "1")];
+        let committed = sim.spawn(async move { commit(&late, async_commit(), writes).await });
+        until_locked(&sim, "a").await;
+        keep_busy(&sim, "a", "Prewrite", u32::MAX);
+        assert!(committed.await.unwrap_err().is_undetermined());
+        sim.delay_replies(store_of("b"), Duration::ZERO);
+        sim.sleep(Duration::from_secs(1000)).await;
+        assert_eq!(requests.count(&["BatchRollback"]), 0);
+        let now = client.current_timestamp().await?;
+        assert_value(&client, now, "a", Some("1")).await;
+        assert_value(&client, now, "b", Some("1")).await;
+        Ok(())
+    });
+}
+
+/// Another client commits the lost prewrites, and the records become garbage. Of the repeated prewrites, one falls
+/// back to two phases, and the other one meets a conflict.
+#[test]
+fn a_conflict_after_a_fallback_does_not_hide_a_commit() {
+    calm(&["b"]).run(async |sim| {
+        let (client, other) = (sim.client().await?, sim.client().await?);
+        client.snapshot().await?.batch_get(["a", "b"]).await?;
+        let txn = client.begin_with(async_commit()).await?;
+        txn.delete("a").await?;
+        txn.put("b", "1").await?;
+        sim.cluster().on_request(|request| {
+            let Command::Prewrite(prewrite) = request.message else {
+                return None;
+            };
+            Some(match prewrite.context.as_ref()?.is_retry_request {
+                false => Failure::LoseReply,
+                true if request.keys() == ["a".into()] => Failure::Delay(Duration::from_secs(15)),
+                true => Failure::Delay(Duration::from_secs(17)),
+            })
+        });
+        let committed = sim.spawn(txn.commit());
+        sim.sleep(Duration::from_secs(2)).await;
+        until_locked(&sim, "a").await;
+        other.locks().resolve(..).roll_back_open().await?;
+        sim.sleep(Duration::from_secs(1)).await;
+        assert_eq!(sim.cluster().get("b"), Some("1".into()));
+        sim.cluster().put("b", "2");
+        collect_garbage(&sim, other.current_timestamp().await?);
+        read_in_the_future(&sim, "a");
+        let error = committed.await.unwrap_err();
+        assert!(error.is_undetermined(), "{error}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_one_phase_commit_is_one_request_after_its_timestamp() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin().await?;
+        txn.get("a").await?;
+        txn.batch_put([("a", "1"), ("b", "1")]).await?;
+        let (began, before) = (sim.now(), sim.cluster().requests());
+        assert_eq!(txn.commit().await?.mode, CommitMode::OnePhase);
+        assert_eq!(sim.now() - began, WAY * 4);
+        sim.sleep(Duration::from_secs(1)).await;
+        assert_eq!(sim.cluster().requests() - before, 1);
         Ok(())
     });
 }

@@ -64,6 +64,7 @@ impl Committer {
                 Err(_) if is_late && !is_again => {
                     call = call.step(budget::PREWRITE_MS).with_deadline(None);
                     is_again = true;
+                    self.point.repeat_prewrites();
                     continue;
                 }
                 Err(_) => boxed(self.settle(&call, error)).await,
@@ -79,10 +80,7 @@ impl Committer {
                 let status = resolver.commit_ts_of(&mut call, &primary, self.start_ts);
                 let event = match boxed(status).await {
                     Ok(Some(commit_ts)) => Event::CommittedByPrewrites(commit_ts),
-                    Ok(None) => {
-                        self.point.decide_by_primary();
-                        Event::Prewritten
-                    }
+                    Ok(None) => Event::Prewritten,
                     Err(error) => Event::PrewriteFailed {
                         error,
                         may_be_committed: true,
@@ -195,7 +193,9 @@ impl Work for Prewrite<'_> {
             let mut progress = self.progress.lock();
             let is_retry = self.is_again || batch.is_retry;
             progress.on_locked(one_phase.into(), least.into(), is_retry)?;
-            if progress.needs_primary() {
+            // Lost prewrites may have committed the transaction, and its records may be garbage by now. Only the
+            // check of the safe point rules that out.
+            if progress.needs_primary() && !self.committer.point.has_lost_prewrites() {
                 self.committer.point.decide_by_primary();
             }
             return Ok(Answer::Done);
