@@ -175,6 +175,12 @@ impl TransactionClient {
                 "`transact` resolves the locks that it meets: `resolve_locks` can't be off";
             return Err(Error::invalid_argument(message).into());
         }
+        if options.start_ts.is_some() {
+            // TiKV would take all attempts for one transaction.
+            let message =
+                "each attempt of `transact` needs a new timestamp: `start_ts` can't be set";
+            return Err(Error::invalid_argument(message).into());
+        }
         let client = self.until(self.deadline());
         let io = self.io(LABEL);
         let mut conflicts = Conflicts::new(io.now());
@@ -234,7 +240,7 @@ impl TransactionClient {
                     let own = turn.take().filter(is_same);
                     Some(own.unwrap_or_else(|| client.shared().turns.enter(key)))
                 }
-                None => turn.take(),
+                None => turn.take().filter(Turn::is_queued),
             };
             match place {
                 Some(place) if !place.is_first() => {

@@ -1,11 +1,13 @@
 //! `transact` on a key that many want.
 
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tikv_core::{ErrorKind, TransactionClient, TransactionOptions};
+use tikv_core::{Error, ErrorKind, TransactionClient, TransactionOptions};
 use tikv_mock::sim::Sim;
 
-use crate::{Requests, WAY, calm, keep_busy};
+use crate::{Requests, WAY, calm, keep_busy, two_phase};
 
 /// An application's own error.
 #[derive(Debug, thiserror::Error)]
@@ -279,6 +281,59 @@ fn a_closure_that_never_returns_ends_with_its_call_and_holds_up_no_other() {
                 .expect("it is passed over");
             assert!(sim.now() - began < 2 * second);
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn transact_refuses_a_start_timestamp() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let options = TransactionOptions::optimistic().start_ts(client.current_timestamp().await?);
+        let written = client.transact_with(options, async |txn| txn.put("k", "v").await);
+        assert_eq!(
+            written.await.unwrap_err().kind(),
+            ErrorKind::InvalidArgument
+        );
+        Ok(())
+    });
+}
+
+/// The first attempt conflicts. The second one loses its place in the queue, and fails without naming a key.
+#[test]
+fn a_call_that_was_passed_over_does_not_wait_for_an_empty_queue() {
+    calm(&[]).run(async |sim| {
+        let (client, attempts) = (sim.client().await?, Cell::new(0));
+        let end = sim.now() + Duration::from_secs(20);
+        let others = sim.race(8, async |_| {
+            while sim.now() < end {
+                client
+                    .transact(async |txn| txn.put("k", "v").await)
+                    .await
+                    .unwrap();
+            }
+        });
+        let has_failed = AtomicBool::new(false);
+        let options =
+            two_phase().commit_check(move |_| match has_failed.swap(true, Ordering::Relaxed) {
+                true => Ok(()),
+                false => Err(Error::Restart {
+                    message: "once".into(),
+                }),
+            });
+        let slow = async {
+            let body = async |txn: tikv_core::Transaction| {
+                let attempt = attempts.replace(attempts.get() + 1);
+                sim.sleep(Duration::from_secs(3)).await;
+                txn.put(if attempt == 0 { "k" } else { "other" }, "v").await
+            };
+            client
+                .transact_with(options, body)
+                .await
+                .map(|()| sim.now())
+        };
+        assert!(futures_util::join!(slow, others).0? < end);
+        assert_eq!(attempts.get(), 3);
         Ok(())
     });
 }
