@@ -11,7 +11,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::conflict::{AssertionFailed, ConflictReason, Deadlock, Locked, WriteConflict};
+pub use self::conflict::{
+    AssertionFailed, ConflictReason, Deadlock, Locked, WaitFor, WriteConflict,
+};
 use crate::key::Key;
 use crate::time::Timestamp;
 pub use crate::why::{BackoffKind, Why};

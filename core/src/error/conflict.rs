@@ -94,7 +94,21 @@ pub struct Deadlock {
     /// The transaction that holds the lock, by its start timestamp.
     pub held_by: Timestamp,
     /// The cycle: each transaction waits for the next one, as far as TiKV reported.
-    pub cycle: Vec<(Timestamp, Timestamp)>,
+    pub cycle: Vec<WaitFor>,
+}
+
+/// One transaction of a [`Deadlock`], and the lock that it waits for (client-go: `WaitForEntry`).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitFor {
+    /// The start timestamp of the transaction that waits.
+    pub txn: Timestamp,
+    /// The start timestamp of the lock holder.
+    pub held_by: Timestamp,
+    /// The locked key.
+    pub key: Key,
+    /// The resource tag of the request that waits, such as the digest of its statement.
+    pub resource_tag: bytes::Bytes,
 }
 
 impl fmt::Display for Deadlock {
@@ -183,7 +197,7 @@ impl AssertionFailed {
 
 impl Deadlock {
     /// A deadlock met at `key`.
-    pub fn new(key: Key, held_by: Timestamp, cycle: Vec<(Timestamp, Timestamp)>) -> Self {
+    pub fn new(key: Key, held_by: Timestamp, cycle: Vec<WaitFor>) -> Self {
         Deadlock {
             key,
             held_by,

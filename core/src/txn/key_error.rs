@@ -6,7 +6,7 @@
 use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 
 use super::lock::Lock;
-use crate::error::{AssertionFailed, ConflictReason, Deadlock, Error, WriteConflict};
+use crate::error::{AssertionFailed, ConflictReason, Deadlock, Error, WaitFor, WriteConflict};
 use crate::key::Key;
 use crate::time::Timestamp;
 
@@ -113,8 +113,13 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
     if let Some(deadlock) = error.deadlock {
         let cycle = deadlock
             .wait_chain
-            .iter()
-            .map(|wait| (wait.txn.into(), wait.wait_for_txn.into()))
+            .into_iter()
+            .map(|wait| WaitFor {
+                txn: wait.txn.into(),
+                held_by: wait.wait_for_txn.into(),
+                key: wait.key.into(),
+                resource_tag: wait.resource_group_tag,
+            })
             .collect();
         let held_by = deadlock.lock_ts.into();
         return Error::Deadlock(Box::new(Deadlock::new(

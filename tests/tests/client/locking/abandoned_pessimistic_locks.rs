@@ -536,3 +536,24 @@ fn a_lost_lock_settles_a_prewrite_without_an_answer() {
         Ok(())
     });
 }
+
+#[test]
+fn removing_a_lock_of_a_failed_call_keeps_later_locks() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let (txn, holder) = (
+            client.begin_pessimistic().await?,
+            client.begin_pessimistic().await?,
+        );
+        holder.lock_keys(["a"]).await?;
+        assert!(txn.lock_keys(["a", "b"]).no_wait().await.is_err());
+        holder.rollback().await?;
+        txn.put("x", "1").await?;
+        // As if a request of the failed call had arrived late.
+        lock(&client, txn.start_timestamp(), "a", &["b"], 100).await?;
+        sim.sleep(Duration::from_secs(3)).await;
+        assert!(is_free(&client, "b").await?);
+        assert!(lock_on(&sim, "x").is_some());
+        Ok(())
+    });
+}

@@ -334,7 +334,12 @@ async fn wait_in_a_circle(sim: &Sim, keys: &'static [&str]) -> tikv_core::Result
         (deadlock.key.clone(), deadlock.held_by),
         (keys[0].into(), starts[0])
     );
-    let mut cycle: Vec<_> = deadlock.cycle.clone();
+    assert!(deadlock.cycle.iter().any(|wait| wait.key == deadlock.key));
+    let mut cycle: Vec<_> = deadlock
+        .cycle
+        .iter()
+        .map(|wait| (wait.txn, wait.held_by))
+        .collect();
     cycle.sort();
     let next = starts.iter().cycle().skip(1);
     let expected: Vec<_> = starts.iter().copied().zip(next.copied()).collect();
