@@ -138,7 +138,10 @@ impl From<AssertionLevel> for kvrpcpb::AssertionLevel {
 
 /// A point in a transaction to go back to.
 #[derive(Clone, Copy, Debug)]
-pub struct Savepoint(Checkpoint);
+pub struct Savepoint {
+    start_ts: Timestamp,
+    checkpoint: Checkpoint,
+}
 
 impl Transaction {
     pub(super) fn new(driver: Arc<dyn Driver>, begin: Begin) -> Self {
@@ -454,7 +457,7 @@ impl Transaction {
             self.lock_permanently([&key]).await?;
         }
         self.flush_if_needed().await?;
-        self.write(|buffer| buffer.put_shared(&key, value.as_bytes(), &[]))
+        self.write(|buffer| buffer.try_put_shared(&key, value.as_bytes(), &[]))
     }
 
     /// Writes many values. A pessimistic transaction locks all keys first, by one request for each region.
@@ -484,7 +487,7 @@ impl Transaction {
         self.write(|buffer| {
             let before = buffer.checkpoint();
             let mut put =
-                |(key, value): &(Key, Value)| buffer.put_shared(key, value.as_bytes(), &[]);
+                |(key, value): &(Key, Value)| buffer.try_put_shared(key, value.as_bytes(), &[]);
             let written = pairs.iter().try_for_each(&mut put);
             written.or_else(|error| buffer.revert_to(before).and(Err(error)))
         })
@@ -511,7 +514,7 @@ impl Transaction {
                 // Another insertion of this transaction came first.
                 Overlay::Value(_) => Err(Error::KeyExists { key: key.clone() }),
                 Overlay::Deleted | Overlay::Unknown => {
-                    buffer.put_shared(&key, value.as_bytes(), &[])
+                    buffer.try_put_shared(&key, value.as_bytes(), &[])
                 }
             });
         }
@@ -531,7 +534,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// As [`delete`](Self::delete). If a key can't be locked, nothing is deleted.
+    /// As [`delete`](Self::delete). If a key can't be locked, nothing is deleted. If a limit is exceeded, the keys
+    /// before that one are.
     pub async fn batch_delete<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -541,7 +545,7 @@ impl Transaction {
             self.lock_permanently(&keys).await?;
         }
         self.flush_if_needed().await?;
-        self.write(|buffer| keys.iter().try_for_each(|key| buffer.delete(key)))
+        self.write(|buffer| keys.iter().try_for_each(|key| buffer.try_delete(key)))
     }
 
     /// Locks keys without writing them. In an optimistic transaction, the commit fails if another transaction
@@ -655,7 +659,10 @@ impl Transaction {
 
     /// Marks a point to [go back to](Self::rollback_to). Costs nothing.
     pub fn savepoint(&self) -> Savepoint {
-        Savepoint(self.lock().checkpoint())
+        Savepoint {
+            start_ts: self.start_timestamp(),
+            checkpoint: self.lock().checkpoint(),
+        }
     }
 
     /// Undoes the writes since a savepoint; it and those before it stay usable. Keys stay locked.
@@ -665,7 +672,12 @@ impl Transaction {
     /// The savepoint is not one of this transaction, or lies after one gone back to already; or the transaction
     /// is pipelined, and has written to TiKV since.
     pub fn rollback_to(&self, savepoint: Savepoint) -> Result<()> {
-        self.lock().revert_to(savepoint.0)
+        if savepoint.start_ts != self.start_timestamp() {
+            return Err(Error::invalid_argument(
+                "the savepoint belongs to another transaction",
+            ));
+        }
+        self.lock().revert_to(savepoint.checkpoint)
     }
 
     /// How many times its writes were flushed.

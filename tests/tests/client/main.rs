@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Result, Transaction, TransactionClient, TransactionOptions, wire};
+use tikv_core::{ProtocolConfig, Result, Transaction, TransactionClient, TransactionOptions, wire};
 use tikv_mock::cluster::ClusterState;
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::mvcc::lock::{KeyLock, Lock};
@@ -54,6 +54,16 @@ fn calm(regions: &[&'static str]) -> SeededRun {
                 max: WAY,
             };
         })
+}
+
+/// A client with other options than the defaults.
+async fn client_with(
+    sim: &Sim,
+    change: impl FnOnce(&mut ProtocolConfig),
+) -> Result<TransactionClient> {
+    let mut config = ProtocolConfig::default();
+    change(&mut config);
+    TransactionClient::connect_on(Arc::new(sim.driver()), sim.pd_endpoints(), config).await
 }
 
 /// The requests of a run, line by line.

@@ -151,9 +151,9 @@ impl Transaction {
             match overlay(buffer.get(key)?.or(flushed)) {
                 Overlay::Value(_) => return Err(Error::KeyExists { key: key.clone() }),
                 // Whatever the cluster has of the key, this transaction has deleted it.
-                Overlay::Deleted => buffer.put_shared(key, value, &[])?,
+                Overlay::Deleted => buffer.try_put_shared(key, value, &[])?,
                 Overlay::Unknown => {
-                    buffer.put_shared(key, value, &[FlagOp::SetPresumeKeyNotExists])?;
+                    buffer.try_put_shared(key, value, &[FlagOp::SetPresumeKeyNotExists])?;
                 }
             }
             drop(buffer);

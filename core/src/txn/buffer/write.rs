@@ -28,13 +28,15 @@ impl MemBuffer {
         self.key_limit = bytes.min(KEY_SIZE_MAX);
     }
 
-    /// Takes out everything that was written, to be flushed. The limits stay, and earlier checkpoints become
-    /// invalid.
+    /// Takes out everything that was written, to be flushed. The limits stay, and earlier checkpoints, cursors
+    /// and snapshots become invalid.
     pub(crate) fn take_writes(&mut self) -> MemBuffer {
         let empty = MemBuffer {
             key_limit: self.key_limit,
             entry_limit: self.entry_limit,
             total_limit: self.total_limit,
+            write_seq: self.write_seq + 1,
+            snapshot_seq: self.snapshot_seq + 1,
             checkpoint_serial: self.checkpoint_serial,
             ..MemBuffer::new()
         };
@@ -130,6 +132,18 @@ impl MemBuffer {
         self.check_write(key, &Change::FlagsOnly)
     }
 
+    /// As [`put_shared`](Self::put_shared), but nothing is stored after an error.
+    pub(crate) fn try_put_shared(
+        &mut self,
+        key: &[u8],
+        value: &Bytes,
+        ops: &[FlagOp],
+    ) -> Result<()> {
+        self.check_put(key, value)?;
+        self.check_total(key, value.len())?;
+        self.put_shared(key, value, ops)
+    }
+
     fn write(&mut self, key: &[u8], change: Change<'_>, ops: &[FlagOp]) -> Result<()> {
         self.check_write(key, &change)?;
         let in_stage = !self.stages.is_empty();
@@ -219,6 +233,9 @@ impl MemBuffer {
 
     /// Fails if a value of `value_len` bytes for `key` would make the buffer too large.
     fn check_total(&self, key: &[u8], value_len: usize) -> Result<()> {
+        if self.size + key.len() + value_len <= self.total_limit {
+            return Ok(());
+        }
         let held = self
             .entry(key)
             .map_or(0, |entry| entry.key().len() + entry.value_len());

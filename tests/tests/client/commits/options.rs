@@ -10,7 +10,7 @@ use tikv_core::{
 };
 use tikv_mock::cluster::store::DiskUsage;
 
-use crate::{calm, lock_on, two_phase, writing};
+use crate::{calm, client_with, lock_on, two_phase, writing};
 
 #[test]
 fn commit_on_tikv_disk_full_opt() {
@@ -239,5 +239,39 @@ fn set_memory_footprint_change_hook() {
         assert_eq!(reported(), txn.buffer().memory());
         txn.rollback().await?;
         Ok(())
+    });
+}
+
+#[test]
+fn a_write_beyond_the_size_limit_is_not_committed() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |config| config.txn.max_bytes = 4).await?;
+        sim.cluster().put("old", "0");
+        let txn = writing(&client, &["a"]).await?;
+        for refused in [
+            txn.put("b", "long").await,
+            txn.insert("c", "long").await,
+            txn.delete("old").await,
+        ] {
+            assert!(
+                matches!(refused, Err(Error::TransactionTooLarge { .. })),
+                "{refused:?}"
+            );
+        }
+        txn.commit().await?;
+        let found = ["a", "b", "c", "old"].map(|key| sim.cluster().get(key).is_some());
+        assert_eq!(found, [true, false, false, true]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_savepoint_of_another_transaction_is_refused() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let (txn, other) = (client.begin().await?, client.begin().await?);
+        let (own, foreign) = (txn.savepoint(), other.savepoint());
+        assert!(txn.rollback_to(foreign).is_err());
+        Ok(txn.rollback_to(own)?)
     });
 }
