@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use crate::action::Action;
+use crate::action::{Action, Endpoint};
 use crate::event::Event;
 use crate::measure::Measure;
 use crate::responder::Responder;
@@ -36,6 +36,12 @@ pub trait Driver: Send + Sync + 'static {
     /// The root of every random choice of a client. Asked once for each client; two clients must get
     /// different answers, two simulations of one seed the same.
     fn seed(&self) -> u64;
+
+    /// Closes the connections to an address at which another store has answered. The next request resolves the name
+    /// again. Requests in flight fail.
+    fn reconnect(&self, store: &Endpoint) {
+        let _ = store;
+    }
 
     /// Writes something to the application's log, or ignores it.
     fn report(&self, event: &Event) {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use crate::action::{Action, Payload, Reply, ResponseStream, Rpc, TsoRequest};
+use crate::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::boxed::boxed;
 use crate::command::{Details, Response};
 use crate::error::{Error, TransportError};
@@ -169,6 +169,11 @@ impl<'d> Io<'d> {
         Fut: Future<Output = ()> + Send + 'static,
     {
         self.with_driver(|driver| spawn(driver, label, work));
+    }
+
+    /// See [`Driver::reconnect`].
+    pub(crate) fn reconnect(&self, store: &Endpoint) {
+        self.with_driver(|driver| driver.reconnect(store));
     }
 
     /// Reports something that is worth a line in a log.

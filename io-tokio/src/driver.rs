@@ -228,6 +228,14 @@ impl Driver for TokioDriver {
         random_seed()
     }
 
+    fn reconnect(&self, store: &Endpoint) {
+        let inner = &self.handle.inner;
+        inner.pool(store, None).reconnect();
+        if let Ok(channel) = inner.channel(store.address()) {
+            channel.reconnect();
+        }
+    }
+
     fn report(&self, event: &Event) {
         log::write(event);
         #[cfg(feature = "metrics")]

@@ -24,6 +24,9 @@ use crate::stream;
 use crate::tasks::Tasks;
 use crate::writer::Writer;
 
+/// How often [`Pool::reconnect`] has an effect.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The connections to one store. They open with the first request and close when none has come for
 /// a while; the pool itself stays.
 #[derive(Debug)]
@@ -51,6 +54,7 @@ struct State {
     wake_at: Instant,
     /// The tasks of the open connections, which stop together. `None` while there are none.
     connections: Option<Tasks>,
+    reconnect_from: Instant,
     closed: bool,
 }
 
@@ -118,6 +122,7 @@ impl Pool {
                 deadlines: Deadlines::new(),
                 wake_at: Instant::FAR_FUTURE,
                 connections: None,
+                reconnect_from: Instant::ZERO,
                 closed: false,
             }),
             address,
@@ -224,9 +229,35 @@ impl Pool {
     }
 
     /// The connection is open; `writer` is woken when it is its turn to send.
-    pub(crate) fn on_connected(self: &Arc<Self>, link: Link, writer: Arc<Writer>) {
-        self.lock().writers[link.connection()] = writer;
-        self.change(&mut Vec::new(), |mux, _, _| mux.on_connected(link));
+    /// Returns `false` if it is no longer wanted.
+    pub(crate) fn on_connected(&self, link: Link, writer: Arc<Writer>) -> bool {
+        let mut state = self.lock();
+        let is_wanted = state.mux.on_connected(link);
+        if is_wanted {
+            state.writers[link.connection()] = writer;
+        }
+        is_wanted
+    }
+
+    /// Replaces all connections, unless that has just been done: many requests find out at the same time.
+    pub(crate) fn reconnect(self: &Arc<Self>) {
+        let (now, mut ended) = (self.clock.now(), Vec::new());
+        let old = {
+            let mut state = self.lock();
+            if state.connections.is_none() || now < state.reconnect_from {
+                return;
+            }
+            state.reconnect_from = now + RECONNECT_INTERVAL;
+            let error = TransportError::Broken {
+                address: self.address.clone(),
+                message: "closed, because another store has answered at this address".into(),
+                sent: true,
+            };
+            state.mux.on_all_broken(&error, &mut ended);
+            state.connections.replace(self.tasks.child())
+        };
+        old.iter().for_each(Tasks::stop);
+        self.change(&mut ended, |_, _, _| ());
     }
 
     pub(crate) fn on_connect_failed(self: &Arc<Self>, link: Link, message: &Arc<str>) {

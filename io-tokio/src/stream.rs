@@ -29,7 +29,9 @@ pub(crate) async fn run(pool: Arc<Pool>, link: Link) {
     match pool.connector().connect(pool.address()).await {
         Ok(channel) => {
             let life = StreamGuard::begin();
-            pool.on_connected(link, life.writer());
+            if !pool.on_connected(link, life.writer()) {
+                return;
+            }
             let error = run_stream(&pool, link, channel, &life).await;
             drop(life);
             pool.on_broken(link, &error);

@@ -83,6 +83,14 @@ impl UnaryChannel {
         &self.address
     }
 
+    /// Makes the next request open a new connection.
+    pub(crate) fn reconnect(&self) {
+        let current = self.lock().channel.as_ref().map(|(number, _)| *number);
+        if let Some(number) = current {
+            self.discard(number);
+        }
+    }
+
     /// Sends a request; the encoded response, at the latest at the deadline.
     pub(crate) async fn call(
         self: &Arc<Self>,

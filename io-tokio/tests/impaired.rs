@@ -240,3 +240,36 @@ async fn a_slow_link_is_connected_in_several_attempts() {
     let client = config.connect_raw(format!("https://{near}"));
     client.await.unwrap().put("k", "v").await.unwrap();
 }
+
+/// At first, the address of each store leads to another one, as outdated DNS records do after a restart.
+#[tokio::test]
+async fn close_connection_on_store_not_match() {
+    let cluster = serve().await;
+    let stores: Vec<_> = cluster.stores().collect();
+    for (&(id, right), &(_, wrong)) in stores.iter().zip(stores.iter().cycle().skip(1)) {
+        let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = proxy.local_addr().unwrap().to_string();
+        cluster.with(|cluster, _| cluster.set_store_address(id, address));
+        tokio::spawn(async move {
+            for target in std::iter::once(wrong).chain(std::iter::repeat(right)) {
+                let (mut near, _) = proxy.accept().await.unwrap();
+                let mut far = tokio::net::TcpStream::connect(target).await.unwrap();
+                tokio::spawn(
+                    async move { tokio::io::copy_bidirectional(&mut near, &mut far).await },
+                );
+            }
+        });
+    }
+    let mut config = tikv::Config::default();
+    config.grpc.connections = 1;
+    let client = config.connect_raw(cluster.pd_endpoints()).await.unwrap();
+    let stats = tikv::stats::Stats::new();
+    client
+        .with_timeout(PATIENCE)
+        .with_stats(&stats)
+        .put("k", "v")
+        .await
+        .unwrap();
+    let report = stats.report().to_string();
+    assert!(report.contains("store_not_match"), "{report}");
+}

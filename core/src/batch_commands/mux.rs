@@ -241,12 +241,16 @@ impl<T> Mux<T> {
 
     /// The connection is open, as far as the transport knows: a server may send its first header
     /// with its first answer, so no driver waits for that.
-    pub fn on_connected(&mut self, link: Link) {
-        if let Some(connection) = self.live(link)
-            && matches!(connection.state, State::Connecting)
-        {
+    ///
+    /// Returns `false` if the connection is no longer wanted.
+    pub fn on_connected(&mut self, link: Link) -> bool {
+        let Some(connection) = self.live(link) else {
+            return false;
+        };
+        if matches!(connection.state, State::Connecting) {
             connection.state = State::Up(Writer::Awake);
         }
+        true
     }
 
     /// An attempt to connect failed. If no other connection is open, all queued requests fail, too: other
@@ -471,6 +475,14 @@ impl<T> Mux<T> {
             // No link names this life, so no later event reaches it.
             self.connections[index].begin();
         }
+    }
+
+    /// The driver has closed all connections in order to open new ones. Requests that were sent fail with `error`.
+    pub fn on_all_broken(&mut self, error: &TransportError, done: &mut Vec<Done<T>>) {
+        for index in 0..self.connections.len() {
+            self.fail_sent(index, &as_sent(error), done);
+        }
+        self.on_idle_closed();
     }
 
     /// The driver has closed the connections because the store is [idle](Self::idle_since). They open

@@ -221,6 +221,8 @@ impl RegionError {
     pub(crate) fn relocation_backoff(&self) -> Option<BackoffKind> {
         match self {
             RegionError::EpochNotMatch { current } if !current.is_empty() => None,
+            RegionError::IsWitness => Some(BackoffKind::IsWitness),
+            RegionError::RecoveryInProgress => Some(BackoffKind::RegionRecoveryInProgress),
             _ => Some(BackoffKind::RegionMiss),
         }
     }
@@ -414,6 +416,8 @@ pub(crate) enum Effect {
     MarkSlow,
     /// Of the store: PD should be asked where it is.
     NeedCheck,
+    /// Of the store: its name may have been resolved to the address of another one.
+    Reconnect,
     /// Of the store: it failed.
     FailStore,
 }
@@ -491,7 +495,11 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> Verdict {
         E::StaleCommand => idle(route, None),
         E::StoreNotMatch { .. } => Verdict::new(
             Then::Relocate,
-            smallvec![Effect::NeedCheck, Invalidate(InvalidReason::Other)],
+            smallvec![
+                Effect::NeedCheck,
+                Effect::Reconnect,
+                Invalidate(InvalidReason::Other)
+            ],
         ),
         E::RaftEntryTooLarge { .. } | E::InvalidMaxTsUpdate { .. } => Verdict::plain(Then::Fail),
         E::MaxTimestampNotSynced => Verdict::plain(Then::Backoff(BackoffKind::MaxTsNotSynced)),

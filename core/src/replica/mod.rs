@@ -602,7 +602,7 @@ impl<'a> Selector<'a> {
                     }
                 }
                 // The sender's.
-                Effect::InsertRegions | Effect::ReplaceBuckets => {}
+                Effect::InsertRegions | Effect::ReplaceBuckets | Effect::Reconnect => {}
             }
         }
     }

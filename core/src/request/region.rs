@@ -502,6 +502,7 @@ impl<'a> Attempts<'a> {
                     }
                 }
                 Effect::NeedCheck => self.cluster.stores.recheck_later(call.io()),
+                Effect::Reconnect => call.io().reconnect(&target.endpoint),
                 // The selector has done these.
                 Effect::Invalidate(_)
                 | Effect::SwitchLeader(_)

@@ -301,7 +301,7 @@ fn every_region_error_has_its_verdict() {
             error(|e| e.store_not_match = Some(Default::default())),
             to_leader(),
             Relocate,
-            vec![Effect::NeedCheck, Invalidate(Other)],
+            vec![Effect::NeedCheck, Effect::Reconnect, Invalidate(Other)],
         ),
         (
             error(|e| e.raft_entry_too_large = Some(Default::default())),
@@ -487,4 +487,17 @@ fn should_not_retry_flashback() {
         &*refusal.message,
         "region 9 is in flashback progress, FlashbackStartTS is 77"
     );
+}
+
+#[test]
+fn witnesses_and_recoveries_have_pauses_of_their_own() {
+    for (error, kind) in [
+        (RegionError::IsWitness, BackoffKind::IsWitness),
+        (
+            RegionError::RecoveryInProgress,
+            BackoffKind::RegionRecoveryInProgress,
+        ),
+    ] {
+        assert_eq!(error.relocation_backoff(), Some(kind));
+    }
 }
