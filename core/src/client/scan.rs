@@ -93,6 +93,8 @@ pub(super) enum Source {
 const DOUBLINGS_MAX: u32 = 4;
 /// Pages with more bytes do not grow.
 const GROWING_PAGE_BYTES: usize = 512 * 1024;
+/// After a larger page, the next one has as few rows as the first.
+const LARGE_PAGE_BYTES: usize = 4 * GROWING_PAGE_BYTES;
 
 impl Scan {
     pub(super) fn new(
@@ -278,13 +280,19 @@ impl Scan {
             return Poll::Pending;
         };
         self.cursor = cursor;
-        let is_full = |rows: &Vec<KvPair>| rows.len() >= self.rows_of_a_page() as usize;
-        let is_small = |rows: &Vec<KvPair>| {
+        let size = |rows: &Vec<KvPair>| {
             let bytes = rows.iter().map(|row| row.key().len() + row.value().len());
-            bytes.sum::<usize>() <= GROWING_PAGE_BYTES
+            (
+                rows.len() >= self.rows_of_a_page() as usize,
+                bytes.sum::<usize>(),
+            )
         };
-        let grows = |rows: &Vec<KvPair>| is_full(rows) && is_small(rows);
-        self.full_pages += u32::from(rows.as_ref().is_ok_and(grows));
+        self.full_pages = match rows.as_ref().map(size) {
+            Ok((true, ..=GROWING_PAGE_BYTES)) => self.full_pages.saturating_add(1),
+            Ok((_, ..=LARGE_PAGE_BYTES)) => self.full_pages,
+            // The rows have become larger, perhaps too large for one response.
+            Ok(_) | Err(_) => 0,
+        };
         self.ahead_failed = rows.is_err();
         match rows {
             Err(error) if !page.is_ahead => {

@@ -3,7 +3,7 @@
 use tikv_core::{Error, KeyRange, KvPair, Result, TransactionClient};
 use tikv_mock::sim::Sim;
 
-use crate::{Requests, WAY, calm, keep_busy};
+use crate::{Requests, WAY, calm, client_with, keep_busy};
 
 #[test]
 fn locked_rows_are_read_together() {
@@ -146,6 +146,25 @@ fn a_sample_has_every_nth_row() {
         let snapshot = alphabet(&sim).await?.snapshot().await?;
         let rows = snapshot.scan(..).sample(5).into_vec().await?;
         assert_eq!(letters(&rows), "afkpuz");
+        Ok(())
+    });
+}
+
+#[test]
+fn pages_shrink_when_rows_become_large() {
+    calm(&[]).run(async |sim| {
+        for row in 1..=12_u8 {
+            sim.cluster()
+                .put([row], vec![b'v'; if row <= 3 { 1 } else { 600_000 }]);
+        }
+        let client = client_with(&sim, |config| config.requests.page_size = 1).await?;
+        let before = sim.cluster().requests();
+        assert_eq!(
+            client.snapshot().await?.scan(..).into_vec().await?.len(),
+            12
+        );
+        // Pages of 1, 2 and 4 rows, five of one row, and an empty one.
+        assert_eq!(sim.cluster().requests() - before, 9);
         Ok(())
     });
 }
