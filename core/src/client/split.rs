@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use super::regions::Regions;
 use crate::boxed::boxed;
 use crate::call::Call;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::key::Key;
 use crate::request::{split, until_scattered};
 
@@ -68,7 +68,7 @@ impl Split {
     }
 
     /// As [`scatter`](Self::scatter), and waits until PD has moved the new regions. If that takes longer
-    /// than `timeout` the call fails with [`Error::DeadlineExceeded`](crate::Error::DeadlineExceeded), and PD goes on.
+    /// than `timeout` the call fails with [`Error::DeadlineExceeded`], and PD goes on.
     /// (client-go: `WaitScatterRegionFinish`)
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.wait = Some(timeout);
@@ -93,12 +93,18 @@ impl Split {
         let (new, split) = split(cluster, &mut call, &self.keys).await;
         if self.scatter {
             // Those that were split before something failed, too: nobody would do it later.
-            let mut failed = None;
+            let (mut call, mut failed) = (call.step(budget_ms), None);
             for region in &new {
+                let Err(error) = cluster.pd.scatter(&mut call, *region, &self.group).await else {
+                    continue;
+                };
                 // One that has been merged away does not keep the others from being scattered.
-                let mut call = call.step(BUDGET_PER_KEY_MS);
-                let scattered = cluster.pd.scatter(&mut call, *region, &self.group).await;
-                failed = failed.or(scattered.err());
+                let is_refused =
+                    matches!(&error, Error::Unavailable(it) if matches!(it.last, Error::Pd { .. }));
+                failed.get_or_insert(error);
+                if !is_refused {
+                    break;
+                }
             }
             split.clone()?;
             failed.map_or(Ok(()), Err)?;

@@ -495,6 +495,17 @@ impl Regions {
         }
     }
 
+    /// As [`invalidate`](Self::invalidate), for the cached region that starts at `key`, if there is one.
+    pub(crate) fn invalidate_if_starts_at(&self, key: &Key, now: Instant) {
+        if let Some(region) = self
+            .cache
+            .covering(key)
+            .filter(|region| region.start() == key)
+        {
+            region.invalidate(InvalidReason::Other, now);
+        }
+    }
+
     /// Loads the regions of sorted, disjoint ranges, a page at a time.
     fn load_ranges<'a>(
         self: &'a Arc<Self>,

@@ -13,9 +13,10 @@ use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
+use crate::io::Io;
 use crate::key::Key;
 use crate::keyspace::KeyMode;
-use crate::region::Region;
+use crate::region::{InvalidReason, Region};
 use crate::sync::Mutex;
 use crate::why::BackoffKind;
 
@@ -32,7 +33,12 @@ pub(crate) async fn split(
     call: &mut Call<'_>,
     keys: &[Key],
 ) -> (Vec<u64>, Result<()>) {
+    for key in keys {
+        // Such a key would be skipped, although its region may have been merged since it was cached.
+        cluster.regions.invalidate_if_starts_at(key, call.now());
+    }
     let work = SplitWork {
+        io: call.io(),
         keys,
         is_raw: cluster.regions.codec().mode() == KeyMode::Raw,
         new: Mutex::new(Vec::new()),
@@ -93,27 +99,20 @@ async fn presplit_all<K>(
         items.iter().map(key).collect::<Vec<_>>(),
         &call.config().txn,
     );
-    let (mut split_keys, mut old) = (Vec::new(), Vec::new());
-    for (region, places) in cluster.regions.group(call, &keys).await? {
+    let mut split_keys = Vec::new();
+    for (_, places) in cluster.regions.group(call, &keys).await? {
         if places.len() < config.presplit_keys {
             continue;
         }
         let places: Vec<usize> = places.collect();
         let parts = cut(&places, config.presplit_bytes, |item| weight(&items[item]));
         let starts = parts.iter().skip(1).filter_map(|part| part.first());
-        let before = split_keys.len();
         split_keys.extend(starts.map(|item| Key::from(keys[*item].to_vec())));
-        if split_keys.len() > before {
-            old.push(region.ver_id());
-        }
     }
     if split_keys.is_empty() {
         return Ok(());
     }
     let (new, split) = split(cluster, call, &split_keys).await;
-    for ver_id in old {
-        cluster.regions.invalidate(ver_id, call.now());
-    }
     // Those that were split although another one failed, too.
     for region in &new {
         cluster.pd.scatter(call, *region, "").await?;
@@ -126,6 +125,7 @@ async fn presplit_all<K>(
 }
 
 struct SplitWork<'a> {
+    io: &'a Io<'a>,
     keys: &'a [Key],
     is_raw: bool,
     /// The new regions.
@@ -171,6 +171,9 @@ impl Work for SplitWork<'_> {
         let parts = answer.regions.iter().map(|region| region.id);
         let new = parts.filter(|id| *id != batch.region.id());
         self.new.lock().extend(new);
+        batch
+            .region
+            .invalidate(InvalidReason::EpochNotMatch, self.io.now());
         Ok(Answer::Done)
     }
 

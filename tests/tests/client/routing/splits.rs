@@ -208,3 +208,33 @@ fn split_region_in_2pc() {
         });
     }
 }
+
+#[test]
+fn a_split_does_not_rely_on_cached_borders() {
+    calm(&["m"]).run(async |sim| {
+        let regions = sim.client().await?.regions();
+        regions.warm_up(..).await?;
+        assert!(sim.cluster().merge_at("m"));
+        assert_eq!(regions.split_at(["m"]).await?.len(), 1);
+        assert_eq!(regions.locate_range(..).await?.len(), 2);
+        Ok(())
+    });
+}
+
+#[test]
+fn scattering_has_one_budget_for_all_regions() {
+    calm(&[]).run(async |sim| {
+        let regions = sim.client().await?.regions();
+        regions.warm_up(..).await?;
+        let (_outage, began) = (sim.cluster().stop_pd(), sim.now());
+        assert!(
+            regions
+                .split_at((b'a'..=b'z').map(|key| [key]))
+                .scatter()
+                .await
+                .is_err()
+        );
+        assert!(sim.now() - began < Duration::from_secs(300));
+        Ok(())
+    });
+}
