@@ -4,6 +4,7 @@
 //! What is sent is a [`Command`], so the code is compiled once for all messages.
 
 mod ranges;
+mod reads;
 
 use std::collections::VecDeque;
 use std::future::{IntoFuture, poll_fn};
@@ -18,10 +19,10 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
-use tikv_proto::kvrpcpb;
+use tikv_proto::{kvrpcpb, metapb};
 
 use self::ranges::{in_order, ranges_max, take, with_ranges};
-use super::regions::{Region, Regions};
+use super::regions::{Peer, Region, Regions};
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::Call;
@@ -149,12 +150,34 @@ impl<M: TikvRequest> Request<M> {
         self.to(Destination::Store(store))
     }
 
+    /// To one of the [replicas](Region::peers) of a region, such as one on TiFlash. It is sent once, as by
+    /// [`to_store`](Self::to_store). A region error is returned in the response: [invalidate](Regions::invalidate)
+    /// the region then, and look it up again (client-go: `GetTiFlashRPCContext`).
+    pub fn to_peer(mut self, region: &Region, peer: &Peer) -> Self {
+        let role = match peer.is_learner {
+            true => metapb::PeerRole::Learner,
+            false => metapb::PeerRole::Voter,
+        };
+        Arc::make_mut(&mut self.sender.regions.profile).set_context(|context| {
+            context.region_id = region.id;
+            context.region_epoch = Some(region.ver_id().epoch());
+            context.peer = Some(metapb::Peer {
+                id: peer.id,
+                store_id: peer.store,
+                role: role.into(),
+                ..Default::default()
+            });
+        });
+        self.to_store(peer.store)
+    }
+
     /// To every region that has keys in these ranges, each time with the part of the ranges that the region
     /// holds. Where regions have changed, and where a lock keeps a coprocessor request from reading, it is
     /// sent again, so each key is covered once. Read the responses as a [`stream`](Self::stream).
     ///
     /// For messages that have ranges: coprocessor requests, checksums, deletions of ranges and flashbacks.
-    /// A coprocessor request with paging is refused, as a response does not cover what it was sent for.
+    /// A coprocessor request with paging or `max_keys_read` is refused, as a response
+    /// does not cover what it was sent for.
     pub fn over<R: Into<KeyRange>>(self, ranges: impl IntoIterator<Item = R>) -> Self {
         let ranges = ranges.into_iter().map(Into::into).collect();
         self.to(Destination::Ranges(ranges))
@@ -289,6 +312,7 @@ impl Sender {
     /// Checks the request, and moves what its context says to the options of the call.
     fn prepare(mut self, as_stream: bool) -> Result<Self> {
         check(&self.command, &self.to, as_stream)?;
+        self.check_read_options()?;
         if self.concurrency == 0 {
             return Err(Error::invalid_argument(
                 "the concurrency of a request must not be zero",
@@ -326,7 +350,6 @@ impl Sender {
             let sender = self.prepare(false)?;
             let io = sender.regions.io(sender.call)?;
             let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
-            call.keep_details();
             let exact;
             let to = match &sender.to {
                 Destination::Key(key) => To::RegionOf(key),
@@ -418,6 +441,9 @@ impl Sender {
     ) -> Result<(Arc<region::Region>, Reply<Response>)> {
         let cluster = &self.regions.cluster;
         let mut options = Options::new(kind_of(&self.command));
+        options.is_batched =
+            matches!(&self.command, Command::Coprocessor(request) if !request.tasks.is_empty());
+        call.keep_details();
         let version = version_of(&self.command);
         self.check_reached(call).await?;
         loop {
@@ -477,6 +503,7 @@ impl Sender {
             Command::Coprocessor(request) => request.start_ts.into(),
             _ => Timestamp::MAX,
         };
+        options.met_lock = true;
         let locks = Lock::expand(lock);
         let cause = locked(&locks);
         let caller = Caller::Reader { ts, lite: false };
@@ -526,6 +553,7 @@ impl Sender {
     /// Sends the request to a store, once.
     async fn ask_store(&self, call: &mut Call<'_>, id: u64) -> Result<Reply<Response>> {
         self.check_reached(call).await?;
+        call.keep_details();
         let stores = &self.regions.cluster.stores;
         let to = stores.endpoint(call, id).await?;
         let timeout = call.config().requests.range_timeout;
@@ -620,7 +648,9 @@ fn check(command: &Command, to: &Destination, as_stream: bool) -> Result<()> {
         Destination::Ranges(_) if !as_stream => {
             "has a response of each region: read them by `stream`"
         }
-        Destination::Ranges(_) if is_paged(command) => "can't have `paging_size` over ranges",
+        Destination::Ranges(_) if is_paged(command) => {
+            "can't have `paging_size`, `paging_size_bytes` or `max_keys_read` over ranges"
+        }
         _ => return Ok(()),
     };
     let message = format!("{} {problem}", command.label());
@@ -628,7 +658,7 @@ fn check(command: &Command, to: &Destination, as_stream: bool) -> Result<()> {
 }
 
 fn is_paged(command: &Command) -> bool {
-    matches!(command, Command::Coprocessor(request) if request.paging_size != 0)
+    matches!(command, Command::Coprocessor(request) if request.paging_size | request.paging_size_bytes | request.max_keys_read != 0)
 }
 
 /// The version that a request reads, unless it is the latest.

@@ -15,7 +15,6 @@ use crate::error::Result;
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
 use crate::replica::{Isolation, ReplicaChoice, ReplicaRead};
-use crate::store::Label;
 use crate::time::Timestamp;
 use crate::txn::snapshot::{Found, SnapshotReader, Wanted};
 
@@ -101,11 +100,7 @@ impl Snapshot {
         &self,
         labels: impl IntoIterator<Item = (K, V)>,
     ) -> Self {
-        let labels = labels.into_iter().map(|(key, value)| Label {
-            key: key.into(),
-            value: value.into(),
-        });
-        self.with(|profile| profile.reads.labels = labels.collect())
+        self.with(|profile| profile.reads.set_labels(labels))
     }
 
     /// Returns the same snapshot, read from any replica that has the data of its timestamp already,

@@ -104,10 +104,7 @@ impl ReadOptions {
     pub(crate) fn check(&self, version: Timestamp) -> Result<()> {
         let leader = matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Leader));
         let mixed = matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Mixed));
-        let only_leader = leader
-            && !self.stale_read
-            && self.busy_threshold.is_zero()
-            && self.attempt_timeout.is_none();
+        let only_leader = self.is_for_leaders();
         let wrong = if self.stale_read && version == Timestamp::MAX {
             "a stale read needs the version of a timestamp; Timestamp::MAX is none"
         } else if self.stale_read && !leader && !mixed {
@@ -125,6 +122,25 @@ impl ReadOptions {
             return Ok(());
         };
         Err(Error::invalid_argument(wrong))
+    }
+
+    /// Whether no option lets another replica than the leader answer.
+    pub(crate) fn is_for_leaders(&self) -> bool {
+        matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Leader))
+            && !self.stale_read
+            && self.busy_threshold.is_zero()
+            && self.attempt_timeout.is_none()
+    }
+
+    pub(crate) fn set_labels<K: Into<Arc<str>>, V: Into<Arc<str>>>(
+        &mut self,
+        labels: impl IntoIterator<Item = (K, V)>,
+    ) {
+        let label = |(key, value): (K, V)| Label {
+            key: key.into(),
+            value: value.into(),
+        };
+        self.labels = labels.into_iter().map(label).collect();
     }
 
     /// What one request wants that reads so many keys. A stale read that has `met_lock` goes on at the

@@ -67,6 +67,8 @@ pub(crate) struct Options {
     pub(crate) keys: u32,
     /// Whether an earlier request for the same read met a lock.
     pub(crate) met_lock: bool,
+    /// Whether it carries the coprocessor tasks of several regions.
+    pub(crate) is_batched: bool,
     /// Transactions whose locks do not matter to it.
     pub(crate) resolved_locks: Vec<u64>,
     /// Transactions whose locks hold what it is to read.
@@ -82,6 +84,7 @@ impl Options {
             is_retry: false,
             keys: 1,
             met_lock: false,
+            is_batched: false,
             resolved_locks: Vec::new(),
             committed_locks: Vec::new(),
             commits: None,
@@ -211,6 +214,7 @@ impl<'a> Attempts<'a> {
         let profile = call.profile();
         let replicas = match options.kind {
             Kind::Get | Kind::Scan => replica::Options {
+                is_batched: options.is_batched,
                 is_impatient: call.attempt_timeout().is_some(),
                 ..profile.reads.of_request(options.keys, options.met_lock)
             },

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tikv_core::{Error, KeyRange, Result, Timestamp, TransactionClient, wire};
+use tikv_core::{Error, KeyRange, ReplicaRead, Result, Timestamp, TransactionClient, wire};
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use tikv_mock::sim::SeededRun;
 use tikv_proto::{coprocessor, kvrpcpb, mpp};
@@ -255,6 +255,63 @@ fn a_coprocessor_request_reads_no_version_that_is_incomplete() {
             matches!(refused, Error::InvalidArgument { .. }),
             "{refused}"
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn a_coprocessor_request_goes_to_the_chosen_replica() {
+    with_keys(&[]).run(async |sim| {
+        for store in 1..=3 {
+            sim.with_cluster(|cluster, _| cluster.label_store(store, "zone", &store.to_string()));
+        }
+        let client = sim.client().await?;
+        let (plan, region) = (plan(&client).await?, client.regions().locate("a").await?);
+        for peer in &region.peers {
+            let any = client
+                .send(plan.clone())
+                .to_key("a")
+                .replica_read(ReplicaRead::Mixed);
+            assert_eq!(
+                any.labels([("zone", peer.store.to_string())]).await?.store,
+                peer.store
+            );
+
+            let reply = client.send(plan.clone()).to_peer(&region, peer).await?;
+            assert_eq!(reply.store, peer.store);
+            let not_leader = reply
+                .message
+                .region_error
+                .map(|error| error.not_leader.is_some());
+            assert_eq!(not_leader, (region.leader != Some(*peer)).then_some(true));
+        }
+        let write = client.send(kvrpcpb::CommitRequest::default()).to_key("a");
+        let refused = write.replica_read(ReplicaRead::Follower).await;
+        assert!(
+            matches!(refused, Err(Error::InvalidArgument { .. })),
+            "{refused:?}"
+        );
+        Ok(())
+    });
+}
+
+/// The rest of each region would be missing.
+#[test]
+fn a_request_that_may_end_early_is_not_sent_over_ranges() {
+    with_keys(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        for (paging_size_bytes, max_keys_read) in [(1, 0), (0, 1)] {
+            let request = coprocessor::Request {
+                paging_size_bytes,
+                max_keys_read,
+                ..plan(&client).await?
+            };
+            let refused = client.send(request).over([..]).stream().try_next().await;
+            assert!(
+                matches!(refused, Err(Error::InvalidArgument { .. })),
+                "{refused:?}"
+            );
+        }
         Ok(())
     });
 }
