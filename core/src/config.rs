@@ -95,6 +95,10 @@ pub struct PdConfig {
     /// How long one request to PD may take. Default 3 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub timeout: Duration,
+    /// Whether the first look-up of a key's region goes to one of PD's followers, which takes load off its leader.
+    /// The leader is asked if that fails, and for regions that have changed. Default off (PD Go client:
+    /// `EnableFollowerHandle`).
+    pub follower_reads: bool,
     /// Stops region look-ups while PD is overloaded. Default never.
     pub circuit_breaker: Option<CircuitBreaker>,
 }
@@ -320,6 +324,7 @@ impl Default for PdConfig {
     fn default() -> Self {
         PdConfig {
             timeout: Duration::from_secs(3),
+            follower_reads: false,
             circuit_breaker: None,
         }
     }

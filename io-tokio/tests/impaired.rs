@@ -249,7 +249,7 @@ async fn close_connection_on_store_not_match() {
     for (&(id, right), &(_, wrong)) in stores.iter().zip(stores.iter().cycle().skip(1)) {
         let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = proxy.local_addr().unwrap().to_string();
-        cluster.with(|cluster, _| cluster.set_store_address(id, address));
+        cluster.with(|cluster, _| cluster.store_mut(id).unwrap().meta.address = address);
         tokio::spawn(async move {
             for target in std::iter::once(wrong).chain(std::iter::repeat(right)) {
                 let (mut near, _) = proxy.accept().await.unwrap();
@@ -272,4 +272,24 @@ async fn close_connection_on_store_not_match() {
         .unwrap();
     let report = stats.report().to_string();
     assert!(report.contains("store_not_match"), "{report}");
+}
+
+#[tokio::test]
+async fn regions_come_from_followers_of_pd_and_else_from_its_leader() {
+    let builder = GrpcCluster::builder().pd_members(3).raw_regions(["b", "c"]);
+    let cluster = builder.start().await.unwrap();
+    let mut config = tikv::Config::default();
+    config.pd.follower_reads = true;
+    let client = config
+        .connect_raw(cluster.pd_endpoints())
+        .await
+        .unwrap()
+        .with_timeout(PATIENCE);
+    client.get("a").await.unwrap();
+    cluster.pause_pd(0, true);
+    client.get("b").await.unwrap();
+    cluster.pause_pd(0, false);
+    cluster.stop_pd_member(1).await;
+    cluster.stop_pd_member(2).await;
+    client.get("c").await.unwrap();
 }

@@ -17,7 +17,7 @@ use crate::driver::Driver;
 use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
-use crate::region::{self, RegionVerId};
+use crate::region::{self, RegionVerId, in_order};
 use crate::store::{self, Engine, Liveness};
 
 /// The regions of a cluster, for builders of databases and for services that warm up before they take
@@ -135,7 +135,31 @@ impl Regions {
     ///
     /// PD did not answer in time, or a region has no available replica.
     pub async fn locate_range(&self, range: impl Into<KeyRange>) -> Result<Vec<Region>> {
-        self.locate_all(range.into()).await
+        self.locate_all(vec![range.into()]).await
+    }
+
+    /// The regions that hold the keys of some ranges, in order, each once. Those that are not cached are looked up
+    /// together (client-go: `BatchLocateKeyRanges`).
+    ///
+    /// # Errors
+    ///
+    /// As [`locate_range`](Self::locate_range); or the ranges overlap.
+    pub async fn locate_ranges<R: Into<KeyRange>>(
+        &self,
+        ranges: impl IntoIterator<Item = R>,
+    ) -> Result<Vec<Region>> {
+        self.locate_all(ranges.into_iter().map(Into::into).collect())
+            .await
+    }
+
+    /// The region with this id, from the cache if it is there. `None` if there is none, or if it is outside of the
+    /// client's keyspace (client-go: `LocateRegionByID`).
+    ///
+    /// # Errors
+    ///
+    /// PD did not answer in time, or the region has no available replica.
+    pub async fn locate_id(&self, id: u64) -> Result<Option<Region>> {
+        self.find(id).await
     }
 
     /// Loads the regions of a range, so that the first requests need not; how many there are.
@@ -253,11 +277,24 @@ impl Regions {
         })
     }
 
-    fn locate_all(&self, range: KeyRange) -> BoxFuture<'_, Result<Vec<Region>>> {
+    fn find(&self, id: u64) -> BoxFuture<'_, Result<Option<Region>>> {
+        boxed(async move {
+            let io = self.io("locate")?;
+            let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
+            let found = self.cluster.regions.locate_id(&mut call, id).await?;
+            Ok(found.as_deref().map(Region::of))
+        })
+    }
+
+    fn locate_all(&self, ranges: Vec<KeyRange>) -> BoxFuture<'_, Result<Vec<Region>>> {
         boxed(async move {
             let io = self.io("locate_range")?;
             let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
-            let regions = self.cluster.regions.locate_range(&mut call, &range).await?;
+            let regions = self
+                .cluster
+                .regions
+                .locate_ranges(&mut call, &in_order(ranges)?)
+                .await?;
             Ok(regions.iter().map(|region| Region::of(region)).collect())
         })
     }

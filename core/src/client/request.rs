@@ -21,7 +21,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 use tikv_proto::{kvrpcpb, metapb};
 
-use self::ranges::{in_order, ranges_max, take, with_ranges};
+use self::ranges::{ranges_max, take, with_ranges};
 use super::regions::{Peer, Region, Regions};
 use crate::backoff::budget;
 use crate::boxed::boxed;
@@ -32,7 +32,7 @@ use crate::error::{Error, Result, Undetermined};
 use crate::flight::until;
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
-use crate::region;
+use crate::region::{self, in_order};
 use crate::request::{Failed, Kind, Options, Outcome, send, send_to};
 use crate::time::Timestamp;
 use crate::txn::lock::verdict::Caller;

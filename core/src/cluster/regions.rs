@@ -21,8 +21,8 @@ use crate::keyspace::KeyCodec;
 use crate::measure::Measure;
 use crate::pd::{Pd, PdRegion};
 use crate::region::{
-    Buckets, Flag, GC_REGIONS, InsertMode, InvalidReason, Lookup, Region, RegionCache, RegionData,
-    RegionVerId, Ttl, adjoin, covers, merge, remaining,
+    Buckets, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup, Region, RegionCache,
+    RegionData, RegionVerId, Ttl, adjoin, covers, merge, remaining,
 };
 use crate::sync::Mutex;
 use crate::time::Instant;
@@ -217,10 +217,18 @@ impl Regions {
         wanted: Wanted,
     ) -> Result<Arc<Region>> {
         let regions = self.clone();
+        // A follower could return the very region that a store has just refused.
+        let asks_follower = call.config().pd.follower_reads && matches!(of, LoadOf::Part(_));
         // Several callers wait for the load, so it has a budget of its own; the caller's deadline
         // bounds only the caller's wait.
         let load = move |io: Io<'static>| async move {
             let mut call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
+            if asks_follower
+                && let Wanted::Holding(key) = &wanted
+                && let Some(region) = regions.load_from_follower(&call, key).await
+            {
+                return Ok(region);
+            }
             regions.load_now(&mut call, &wanted, true).await
         };
         let load = self.loads.join(call.io(), "load_region", of, load);
@@ -259,23 +267,45 @@ impl Regions {
                 call.back_off(BackoffKind::PdRpc, cause).await?;
                 continue;
             };
-            self.resolve_stores(call, std::slice::from_ref(&found))
-                .await?;
-            let table = &self.stores.table;
-            match self.cache.load(found, table, mode, call.now()) {
-                Ok(inserted) => {
-                    self.sweep(call.now());
-                    return Ok(inserted.region().clone());
+            match self.insert(call, found, mode).await {
+                Ok(inserted) => return Ok(inserted.region().clone()),
+                Err(unusable @ Error::Pd { .. }) => {
+                    call.back_off(BackoffKind::PdRpc, unusable).await?
                 }
-                Err(unusable) => {
-                    let cause = Error::Pd {
-                        call: "QueryRegion",
-                        message: unusable.to_string().into(),
-                    };
-                    call.back_off(BackoffKind::PdRpc, cause).await?;
-                }
+                Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Loads a region from one of PD's followers. `None`: the leader has to be asked.
+    async fn load_from_follower(&self, call: &Call<'_>, key: &Key) -> Option<Arc<Region>> {
+        let found = self.decode(self.pd.region_from_follower(call, key).await?)?;
+        let mode = InsertMode {
+            invalidate_old: true,
+            from_pd_leader: false,
+        };
+        match self.insert(call, found, mode).await.ok()? {
+            Inserted::Added(region) | Inserted::Kept(region) => Some(region),
+            Inserted::Stale(_) => None,
+        }
+    }
+
+    /// Caches a region that PD has returned.
+    async fn insert(
+        &self,
+        call: &Call<'_>,
+        found: RegionData,
+        mode: InsertMode,
+    ) -> Result<Inserted> {
+        self.resolve_stores(call, std::slice::from_ref(&found))
+            .await?;
+        let inserted = self.cache.load(found, &self.stores.table, mode, call.now());
+        let inserted = inserted.map_err(|unusable| Error::Pd {
+            call: "QueryRegion",
+            message: unusable.to_string().into(),
+        })?;
+        self.sweep(call.now());
+        Ok(inserted)
     }
 
     /// Asks PD about the stores of regions that are not known yet.
@@ -358,6 +388,29 @@ impl Regions {
             self.load_buckets(call, key.clone()).await?;
         }
         self.locate(call, Place::At(key)).await
+    }
+
+    /// The region with this id, if there is one. (client-go: `LocateRegionByID`)
+    pub(crate) async fn locate_id(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        id: u64,
+    ) -> Result<Option<Arc<Region>>> {
+        if let Lookup::Hit(region) = self.cache.lookup_id(id, call.now()) {
+            return Ok(Some(region));
+        }
+        let found = self.pd.region_by_id(call, id).await?;
+        let Some(found) = found
+            .and_then(|found| self.decode(found))
+            .filter(|found| !found.range.is_empty())
+        else {
+            return Ok(None);
+        };
+        let mode = InsertMode {
+            invalidate_old: false,
+            from_pd_leader: true,
+        };
+        Ok(Some(self.insert(call, found, mode).await?.region().clone()))
     }
 
     /// The id of the region of `key`, if that is cached.
@@ -448,15 +501,24 @@ impl Regions {
         Ok(merge(cover.regions, loaded))
     }
 
-    /// The regions of a range, in order, each beginning where the one before it ends.
-    pub(crate) async fn locate_range(
+    /// The regions of sorted, disjoint ranges, in order. Within a range, each begins where the one before it ends.
+    pub(crate) async fn locate_ranges(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        range: &KeyRange,
+        ranges: &[KeyRange],
     ) -> Result<Vec<Arc<Region>>> {
         loop {
-            let regions = self.cover(call, std::slice::from_ref(range)).await?;
-            if adjoin(range, regions.iter().map(|region| region.range())) {
+            let regions = self.cover(call, ranges).await?;
+            let is_whole = |range: &KeyRange| {
+                let first =
+                    regions.partition_point(|it| it.end().is_some_and(|end| end <= range.start()));
+                let held = regions[first..].iter().map(|region| region.range());
+                adjoin(
+                    range,
+                    held.take_while(|held| !held.intersect(range).is_empty()),
+                )
+            };
+            if ranges.iter().all(is_whole) {
                 return Ok(regions);
             }
             let cause = Error::Pd {

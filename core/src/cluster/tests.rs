@@ -182,7 +182,10 @@ fn region_cache_valid_after_loading() {
                     .locate(&mut call, Place::Before(Some(&"b5".into())))
                     .await
                     .map(|_| ()),
-                2 => regions.locate_range(&mut call, &range).await.map(|_| ()),
+                2 => regions
+                    .locate_ranges(&mut call, std::slice::from_ref(&range))
+                    .await
+                    .map(|_| ()),
                 3 => regions.group(&mut call, &["a", "b", "c"]).await.map(|_| ()),
                 _ => regions
                     .first_part(&mut call, range.clone(), 10)
@@ -310,4 +313,57 @@ fn set_last_ts_always_push_ts() {
             assert_eq!(known, ts);
         }
     });
+}
+
+/// The first answer, which is a follower's, is older than what is cached. The leader is asked without a pause.
+#[test]
+fn follower_get_stale_region() {
+    let mut answers = [("a", "b", 2), ("a", "", 1), ("b", "", 2)].into_iter();
+    let driver = TestDriver::new(move |command| match crate::testing::one_region(command) {
+        Response::GetMembers(mut response) => {
+            let client_urls = vec!["http://pd:2".into()];
+            response.members.push(pdpb::Member {
+                client_urls,
+                ..Default::default()
+            });
+            Response::GetMembers(response)
+        }
+        Response::QueryRegion(mut response) => {
+            let (start, end, version) = answers.next().unwrap();
+            let region = response
+                .regions_by_id
+                .values_mut()
+                .next()
+                .unwrap()
+                .region
+                .as_mut()
+                .unwrap();
+            (region.id, region.start_key, region.end_key) =
+                (start.as_bytes()[0].into(), start.into(), end.into());
+            region.region_epoch.get_or_insert_default().version = version;
+            Response::QueryRegion(response)
+        }
+        other => other,
+    });
+    let mut config = ProtocolConfig::default();
+    config.pd.follower_reads = true;
+    driver.block_on(async {
+        let client = crate::RawClient::connect_on(driver.clone(), "pd:1", config)
+            .await
+            .unwrap();
+        for key in ["a", "b"] {
+            let reply = client
+                .send(tikv_proto::kvrpcpb::GetRequest::default())
+                .to_key(key)
+                .await
+                .unwrap();
+            assert_eq!(reply.region, Some(key.as_bytes()[0].into()));
+        }
+    });
+    assert!(
+        !driver
+            .sleeps()
+            .iter()
+            .any(|(_, why)| matches!(why, crate::why::Why::Backoff(_)))
+    );
 }

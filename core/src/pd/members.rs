@@ -17,6 +17,8 @@ pub(crate) struct Members {
     /// Everyone worth asking: the leader first, then in order of name.
     urls: Vec<Arc<str>>,
     leader: Option<Arc<str>>,
+    /// The followers that have not failed since the members were last listed.
+    followers: Vec<Arc<str>>,
     /// The scheme of the endpoints that the user gave.
     scheme: &'static str,
 }
@@ -59,6 +61,7 @@ impl Members {
             cluster_id: 0,
             urls,
             leader: None,
+            followers: Vec::new(),
             scheme,
         })
     }
@@ -71,6 +74,17 @@ impl Members {
     /// The member to send to, if one is known to lead.
     pub(crate) fn leader(&self) -> Option<&Arc<str>> {
         self.leader.as_ref()
+    }
+
+    /// One of the followers, chosen by a random number.
+    pub(crate) fn follower(&self, random: u64) -> Option<Arc<str>> {
+        let index = random.checked_rem(self.followers.len() as u64)?;
+        self.followers.get(index as usize).cloned()
+    }
+
+    /// A follower has not answered. It is not chosen until the members are listed again.
+    pub(crate) fn skip_follower(&mut self, url: &Arc<str>) {
+        self.followers.retain(|follower| follower != url);
     }
 
     /// Everyone worth asking, the last known leader first.
@@ -123,6 +137,7 @@ impl Members {
             .collect();
         others.sort();
         others.dedup();
+        self.followers.clone_from(&others);
         self.cluster_id = header.cluster_id;
         let learned = if self.leader.as_ref() == Some(&leader) {
             Learned::SameLeader

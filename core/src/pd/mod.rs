@@ -92,6 +92,7 @@ pub(crate) struct Pd {
     /// When the members were asked last, in nanoseconds on the driver's clock.
     asked_at: AtomicU64,
     queries: Queries,
+    follower_queries: Queries,
     timestamps: Timestamps,
     breaker: Mutex<Breaker>,
     profile: Arc<Profile>,
@@ -116,6 +117,7 @@ impl Pd {
             refreshes: Arc::default(),
             asked_at: AtomicU64::new(0),
             queries: Queries::default(),
+            follower_queries: Queries::default(),
             timestamps: Timestamps::default(),
             breaker: Mutex::default(),
             profile,

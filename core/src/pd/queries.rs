@@ -104,17 +104,15 @@ impl Place {
             Place::PrevKey(index) => response.prev_key_id_map.get(index),
         };
         let id = id.ok_or_else(|| Error::protocol("PD left out a region that was asked for"))?;
-        let found = response.regions_by_id.get(id).cloned().unwrap_or_default();
-        let (down, pending) = (found.down_peers, found.pending_peers);
-        let buckets = found.buckets;
-        Ok(PdRegion::new(
-            found.region,
-            found.leader,
-            down,
-            pending,
-            buckets,
-        ))
+        Ok(region_in(response, *id))
     }
+}
+
+/// The region with this id in a response.
+pub(super) fn region_in(response: &QueryRegionResponse, id: u64) -> Option<PdRegion> {
+    let found = response.regions_by_id.get(&id)?.clone();
+    let (down, pending) = (found.down_peers, found.pending_peers);
+    PdRegion::new(found.region, found.leader, down, pending, found.buckets)
 }
 
 /// The most look-ups in one request (PD Go client: `defaultMaxRouterRequestBatchSize`).

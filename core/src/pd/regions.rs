@@ -6,14 +6,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::pdpb;
 
-use super::queries::{Batch, Query};
-use super::{Pd, PdRegion, is_final, is_unimplemented};
+use super::queries::{Batch, Query, region_in};
+use super::{MEMBER_TIMEOUT, Pd, PdRegion, is_final, is_unimplemented, read};
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::flight::until;
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
 use crate::why::{BackoffKind, Why};
+
+/// Which member of PD is asked.
+#[derive(Clone, Copy)]
+enum Member {
+    Leader,
+    Follower,
+}
 
 impl Pd {
     /// The region that holds a key. An answer without a region counts as a failure and is asked
@@ -27,6 +34,32 @@ impl Pd {
         let key = self.codec().encode_key(key);
         self.region(call, Query::Holding { key, with_buckets })
             .await
+    }
+
+    /// The region with this id, if there is one.
+    pub(crate) async fn region_by_id(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        id: u64,
+    ) -> Result<Option<PdRegion>> {
+        let request = pdpb::QueryRegionRequest {
+            ids: vec![id],
+            ..Default::default()
+        };
+        Ok(region_in(&self.ask(call, request).await?, id))
+    }
+
+    /// The region that holds a key according to a follower, which may lag. `None` if it fails or finds none.
+    pub(crate) async fn region_from_follower(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        key: &Key,
+    ) -> Option<PdRegion> {
+        let query = Query::Holding {
+            key: self.codec().encode_key(key),
+            with_buckets: false,
+        };
+        self.query(call.io(), Member::Follower, query).await.ok()?
     }
 
     /// The region that ends at, or holds, the key before `end`; the last region for `None`.
@@ -104,7 +137,7 @@ impl Pd {
         query: Query,
     ) -> Result<Option<PdRegion>> {
         loop {
-            let asked = self.query(call.io(), query.clone());
+            let asked = self.query(call.io(), Member::Leader, query.clone());
             let asked = call.wait(Why::Response, asked).await;
             match asked.map_err(|error| error.or_last(|| self.loss()))? {
                 Ok(found) => return Ok(found),
@@ -116,13 +149,21 @@ impl Pd {
     }
 
     /// Looks up a region once, together with all that are looked up at the same time.
-    async fn query(self: &Arc<Self>, io: &Io<'_>, query: Query) -> Result<Option<PdRegion>> {
-        let (batch, place, is_new) = self.queries.add(query);
+    async fn query(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        to: Member,
+        query: Query,
+    ) -> Result<Option<PdRegion>> {
+        let (batch, place, is_new) = match to {
+            Member::Leader => self.queries.add(query),
+            Member::Follower => self.follower_queries.add(query),
+        };
         if is_new {
             let (pd, batch) = (self.clone(), batch.clone());
             let answer = batch.answer.clone();
             answer.run(io, "query_regions", move |io| async move {
-                pd.send_queries(&io, &batch).await
+                pd.send_queries(&io, to, &batch).await
             });
         }
         place.region(&*batch.answer.wait().await??)
@@ -131,6 +172,7 @@ impl Pd {
     async fn send_queries(
         self: &Arc<Self>,
         io: &Io<'_>,
+        to: Member,
         batch: &Batch,
     ) -> Result<Arc<pdpb::QueryRegionResponse>> {
         if let Some(before) = &batch.before {
@@ -140,7 +182,24 @@ impl Pd {
         }
         // Each caller has a deadline of its own.
         let mut call = Call::new(io, &self.profile, 0).with_deadline(None);
-        self.call_once(&mut call, batch.take()).await.map(Arc::new)
+        let response = match to {
+            Member::Leader => self.call_once(&mut call, batch.take()).await,
+            Member::Follower => self.ask_follower(&mut call, batch.take()).await,
+        };
+        response.map(Arc::new)
+    }
+
+    async fn ask_follower(
+        &self,
+        call: &mut Call<'_>,
+        mut request: pdpb::QueryRegionRequest,
+    ) -> Result<pdpb::QueryRegionResponse> {
+        let url = self.members().follower(self.profile.random().draw());
+        let url = url.ok_or_else(no_region)?;
+        request.header = Some(self.header(self.cluster_id()));
+        let deadline = call.now() + MEMBER_TIMEOUT.min(call.config().pd.timeout);
+        let sent = self.send(call, &url, request.into(), deadline).await;
+        read::<pdpb::QueryRegionRequest>(sent.inspect_err(|_| self.members().skip_follower(&url))?)
     }
 
     /// The regions of sorted ranges, `limit` at most, in order, without their buckets. PD may leave some

@@ -135,7 +135,6 @@ impl RegionCache {
     }
 
     /// The region of this id. (client-go: `LocateRegionByID`)
-    #[cfg_attr(not(test), expect(dead_code, reason = "regions by id"))]
     pub(crate) fn lookup_id(&self, id: u64, now: Instant) -> Lookup {
         judge_found(self.read().by_id(id), now)
     }

@@ -42,7 +42,7 @@ pub(crate) use build::{BuildError, RegionData};
 pub(crate) use cache::MissReason;
 pub(crate) use cache::{GC_REGIONS, Lookup, RegionCache};
 pub(crate) use index::{InsertMode, Inserted};
-pub(crate) use ranges::{adjoin, covers, merge, remaining};
+pub(crate) use ranges::{adjoin, covers, in_order, merge, remaining};
 pub(crate) use verdict::{
     Effect, Hint, RegionError, ReplicaFlag, Route, Then, Verdict, judge, judge_probe,
     transport_verdict,

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::error::{Error, Result};
 use crate::key::{Key, KeyRange};
 use crate::region::Region;
 
@@ -104,6 +105,20 @@ fn is_covered(region: &Region, reached: Option<&Region>) -> bool {
         (None, Some(_)) => false,
         (Some(end), Some(reached)) => end <= reached,
     })
+}
+
+/// Ranges that are not empty, by their keys.
+pub(crate) fn in_order(mut ranges: Vec<KeyRange>) -> Result<Vec<KeyRange>> {
+    ranges.retain(|range| !range.is_empty());
+    ranges.sort_by(|a, b| a.start().cmp(b.start()));
+    let overlap = |pair: &&[KeyRange]| pair[0].end().is_none_or(|end| end > pair[1].start());
+    match ranges.windows(2).find(overlap) {
+        Some(pair) => Err(Error::invalid_argument(format!(
+            "the ranges {:?} and {:?} overlap",
+            pair[0], pair[1]
+        ))),
+        None => Ok(ranges),
+    }
 }
 
 #[cfg(test)]

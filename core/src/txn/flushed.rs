@@ -66,7 +66,8 @@ impl FlushedLocks {
         ending: TxnOutcome,
     ) -> Result<()> {
         let mut call = Call::new(io, profile, budget::LOCATE_MS).in_background();
-        let regions = cluster.regions.locate_range(&mut call, &self.range).await?;
+        let ranges = std::slice::from_ref(&self.range);
+        let regions = cluster.regions.locate_ranges(&mut call, ranges).await?;
         let parts = regions
             .iter()
             .map(|region| region.range().intersect(&self.range));

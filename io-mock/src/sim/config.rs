@@ -27,6 +27,10 @@ pub struct SimConfig {
     /// Whether requests to stores travel in `BatchCommands` streams. Otherwise each is a call of
     /// its own.
     pub batch_commands: bool,
+    /// Whether clients reach leaders through other stores, and look up regions at PD's followers.
+    pub indirect_routes: bool,
+    /// Whether the commits of a client take local latches.
+    pub latches: bool,
     /// The size limit of a client's prewrite and commit requests.
     pub commit_batch_bytes: usize,
     /// The number of rows that a client's scans fetch at a time.
@@ -99,6 +103,8 @@ impl SimConfig {
             latency,
             in_order_delivery: rng.bool(),
             batch_commands: rng.bool(),
+            indirect_routes: false,
+            latches: false,
             commit_batch_bytes: rng.log_uniform(1..=16_384) as usize,
             scan_page_size: rng.log_uniform(1..=256) as u32,
             // No client can keep a lock alive that expires before a heartbeat arrives.
@@ -157,6 +163,12 @@ impl fmt::Display for SimConfig {
             self.managed_lock_ttl,
             self.fault_duration,
         )?;
+        if self.indirect_routes {
+            writeln!(f, "forwarding, and reads from followers of PD")?;
+        }
+        if self.latches {
+            writeln!(f, "local latches")?;
+        }
         write!(f, "{}", self.faults)
     }
 }

@@ -38,7 +38,7 @@ pub use self::recorded_client::{BoxedWork, RecordedClient, RecordedTransaction};
 
 use crate::check::CheckResult;
 use crate::sim::{
-    Failure, Fault, Faults, Report, RunLimits, SeededRun, Sim, SimConfig, Simulation,
+    Failure, Fault, Faults, Report, RunLimits, SeededRun, Sim, SimConfig, SimRng, Simulation,
 };
 
 macro_rules! workloads {
@@ -158,6 +158,8 @@ impl Workload {
 
     /// Changes what the seed drew, where a workload needs it.
     fn configure(self, config: &mut SimConfig) {
+        let rng = &mut SimRng::stream(config.seed, "client options");
+        (config.indirect_routes, config.latches) = (rng.below(4) == 0, rng.below(8) == 0);
         if self == Workload::Gc {
             gc::configure(config);
         }

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use tikv_proto::{coprocessor, kvrpcpb};
 
 use crate::command::Command;
-use crate::error::{Error, Result};
 use crate::key::{Key, KeyRange};
 
 /// How many ranges one request can have.
@@ -54,20 +53,6 @@ pub(super) fn with_ranges(mut command: Command, ranges: &VecDeque<KeyRange>) -> 
     command
 }
 
-/// Ranges that are not empty, by their keys.
-pub(super) fn in_order(mut ranges: Vec<KeyRange>) -> Result<Vec<KeyRange>> {
-    ranges.retain(|range| !range.is_empty());
-    ranges.sort_by(|a, b| a.start().cmp(b.start()));
-    let overlap = |pair: &&[KeyRange]| pair[0].end().is_none_or(|end| end > pair[1].start());
-    match ranges.windows(2).find(overlap) {
-        Some(pair) => Err(Error::invalid_argument(format!(
-            "the ranges {:?} and {:?} overlap",
-            pair[0], pair[1]
-        ))),
-        None => Ok(ranges),
-    }
-}
-
 /// Takes off the front what comes before `end`, `None` being the end of all keys: `max` ranges at most.
 pub(super) fn take(
     rest: &mut VecDeque<KeyRange>,
@@ -94,6 +79,7 @@ pub(super) fn take(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::region::in_order;
 
     fn ranges(text: &str) -> Vec<KeyRange> {
         let range = |word: &str| {

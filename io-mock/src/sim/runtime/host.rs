@@ -1,5 +1,6 @@
 //! The host of a simulated run's cluster: every change happens at the present virtual time.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,9 @@ impl Host for Shared {
     fn client_config(&self) -> ProtocolConfig {
         let drawn = &self.lock().config;
         let mut config = ProtocolConfig::default();
+        config.forwarding = drawn.indirect_routes;
+        config.pd.follower_reads = drawn.indirect_routes;
+        config.txn.local_latches = NonZeroUsize::new(16).filter(|_| drawn.latches);
         config.txn.commit_batch_bytes = drawn.commit_batch_bytes;
         config.txn.flush_min_keys = drawn.flush_keys;
         config.txn.flush_min_bytes = 0;

@@ -313,3 +313,39 @@ fn buckets() {
         Ok(())
     });
 }
+
+#[test]
+fn locate_region_by_id_from_pd() {
+    calm(&["m"]).run(async |sim| {
+        let regions = sim.client().await?.regions();
+        let id = sim.with_cluster(|cluster, _| region_of(cluster, "x"));
+        let found = regions.locate_id(id).await?.expect("it exists");
+        assert_eq!((found.id, &found.range), (id, &("m"..).into()));
+        let began = sim.now();
+        assert_eq!(
+            (regions.locate_id(id).await?, sim.now()),
+            (Some(found), began)
+        );
+        assert_eq!(regions.locate_id(12_345).await?, None);
+        Ok(())
+    });
+}
+
+#[test]
+fn many_ranges_are_looked_up_by_one_request() {
+    let requests = Requests::default();
+    calm(&["c", "f", "m"])
+        .event_log(requests.clone())
+        .run(async |sim| {
+            let regions = sim.client().await?.regions();
+            let found = regions
+                .locate_ranges(["g".."n", "a".."aa", "b".."c"])
+                .await?;
+            assert_eq!(
+                ranges(&found),
+                [(.."c").into(), ("f".."m").into(), ("m"..).into()]
+            );
+            assert_eq!(requests.count(&[" BatchScanRegions"]), 1);
+            Ok(())
+        });
+}
