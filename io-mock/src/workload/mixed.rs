@@ -1,5 +1,6 @@
 //! Many kinds of calls on few keys: gets, batch gets, limited scans in both directions, puts,
-//! inserts and deletions, in transactions of any size, and statements with fair locking. Values are short and long,
+//! inserts and deletions, savepoints, and statements with fair locking, in transactions of all kinds and sizes.
+//! Values are short and long,
 //! since TiKV stores them in different places.
 
 use bytes::Bytes;
@@ -128,7 +129,10 @@ async fn transaction(client: &mut RecordedClient, size: Size) -> Result<()> {
     }
     let steps = client.rng.range(1..=size.steps);
     let sim = client.sim().clone();
-    let txn = client.begin_any().await?;
+    let txn = match client.rng.below(8) {
+        0 => client.begin_pipelined().await?,
+        _ => client.begin_any().await?,
+    };
     for _ in 0..steps {
         let step = step(&txn, &mut client.rng, size);
         match sim.maybe_cancel(step).await {
@@ -155,7 +159,11 @@ async fn step(txn: &RecordedTransaction, rng: &mut SimRng, size: Size) -> Result
         let keys: Vec<Key> = (0..rng.range(1..=3)).map(|_| some_key(rng)).collect();
         return txn.update(&keys, &some_value(rng)).await;
     }
-    match rng.below(10) {
+    let is_pipelined = txn.inner().mode() == Mode::Pipelined;
+    match rng.below(11) {
+        // It can neither lock, nor scan, nor undo what it has flushed.
+        1 | 3 | 6 if is_pipelined => txn.put(&some_key(rng), some_value(rng)).await,
+        6 => txn.put_and_undo(&some_key(rng), some_value(rng)).await,
         0 => txn.get(&some_key(rng)).await.map(|_| ()),
         1 => {
             let keys = [some_key(rng), some_key(rng)];

@@ -339,6 +339,15 @@ impl RecordedTransaction {
         &self.inner
     }
 
+    /// Writes a value and goes back to a savepoint before it. Nobody may ever see the value.
+    pub(super) async fn put_and_undo(&self, key: &Key, value: Value) -> Result<()> {
+        let savepoint = self.inner.savepoint();
+        self.will_write(key);
+        self.inner.put(key.clone(), value).await?;
+        self.is_locked(key);
+        self.inner.rollback_to(savepoint)
+    }
+
     fn saw(&self, query: Query, rows: Vec<(Key, Value)>) {
         self.sim.history().lock().read(self.id, query, rows);
     }
