@@ -46,7 +46,7 @@ pub(crate) struct Backoffer {
     budget_ms: u32,
     excluded_ms_max: u32,
     deadline: Option<Instant>,
-    /// Pauses of each kind that ran to their end since the last reset.
+    /// Pauses of each kind that ran to their end.
     completed: [u8; BackoffKind::COUNT],
     /// How many limits in a row were below [`SHORT_CAP_MS`].
     short_caps: u8,
@@ -162,10 +162,7 @@ impl Backoffer {
         if is_excluded(kind) {
             history.excluded += pause;
         }
-        let of_kind = &mut history.kinds[kind as usize];
-        of_kind.count += 1;
-        of_kind.stage += pause;
-        of_kind.life += pause;
+        history.kinds[kind as usize] += pause;
     }
 
     /// A backoffer for one of several branches: knows what was waited so far, but begins each
@@ -194,23 +191,7 @@ impl Backoffer {
         self.history.clone_from(&fork.history);
     }
 
-    /// Begins a new stage with the whole budget. (client-go: `Backoffer.Reset`)
-    #[cfg_attr(
-        not(test),
-        expect(dead_code, reason = "flushes of pipelined transactions")
-    )]
-    pub(crate) fn reset(&mut self) {
-        self.completed = [0; BackoffKind::COUNT];
-        if let Some(history) = &mut self.history {
-            history.total = Duration::ZERO;
-            history.excluded = Duration::ZERO;
-            for kind in &mut history.kinds {
-                kind.stage = Duration::ZERO;
-            }
-        }
-    }
-
-    /// How long was waited in this stage, for whatever reason.
+    /// How long was waited, for whatever reason.
     pub(crate) fn waited(&self) -> Duration {
         self.history.as_ref().map_or(Duration::ZERO, |h| h.total)
     }
@@ -228,15 +209,6 @@ impl Backoffer {
     /// How often something went wrong.
     pub(crate) fn failures(&self) -> u32 {
         self.history.as_ref().map_or(0, |h| h.failures)
-    }
-
-    /// How often and how long was waited for `kind`, over all stages.
-    #[cfg_attr(not(test), expect(dead_code, reason = "statistics of a call"))]
-    pub(crate) fn waited_for(&self, kind: BackoffKind) -> (u32, Duration) {
-        self.history
-            .as_ref()
-            .map(|history| &history.kinds[kind as usize])
-            .map_or((0, Duration::ZERO), |of_kind| (of_kind.count, of_kind.life))
     }
 
     pub(crate) fn is_past_deadline(&self, now: Instant) -> bool {
@@ -281,7 +253,7 @@ impl Backoffer {
             .filter(|kind| !is_excluded(*kind))
             .map(|kind| {
                 (
-                    history.map_or(Duration::ZERO, |h| h.kinds[kind as usize].stage),
+                    history.map_or(Duration::ZERO, |h| h.kinds[kind as usize]),
                     kind,
                 )
             })
@@ -327,22 +299,13 @@ struct History {
     causes: SmallVec<[Cause; CAUSES_KEPT]>,
     /// The last lock that was waited for.
     lock: Option<Box<Locked>>,
-    kinds: [KindHistory; BackoffKind::COUNT],
+    kinds: [Duration; BackoffKind::COUNT],
 }
 
 #[derive(Clone, Debug)]
 struct Cause {
     at: Instant,
     error: Error,
-}
-
-#[derive(Clone, Debug, Default)]
-struct KindHistory {
-    count: u32,
-    /// Since the last reset; decides who is blamed.
-    stage: Duration,
-    /// Since the beginning; for statistics.
-    life: Duration,
 }
 
 impl History {

@@ -70,8 +70,8 @@ fn backoff_error_type() {
         .find_map(|_| pause(&mut backoffer, MaxTsNotSynced).err())
         .unwrap();
     let blamed = dominant(error);
-    let (_, by_probe) = backoffer.waited_for(MaxTsNotSynced);
-    let (_, by_witness) = backoffer.waited_for(IsWitness);
+    let kinds = backoffer.history.as_ref().unwrap().kinds;
+    let [by_probe, by_witness] = [MaxTsNotSynced, IsWitness].map(|kind| kinds[kind as usize]);
     assert_eq!(
         blamed,
         if by_probe > by_witness {
@@ -140,22 +140,6 @@ fn pauses_double_up_to_their_cap() {
             "{pause:?} of {whole:?}"
         );
     }
-}
-
-#[test]
-fn a_new_stage_has_the_whole_budget_and_its_own_blame() {
-    let mut backoffer = Backoffer::new(2, ONE);
-    while pause(&mut backoffer, RegionMiss).is_ok() {}
-    backoffer.reset();
-    assert_eq!(
-        pause(&mut backoffer, MaxTsNotSynced).unwrap(),
-        Duration::from_millis(2)
-    );
-    assert_eq!(
-        dominant(pause(&mut backoffer, TikvRpc).unwrap_err()),
-        MaxTsNotSynced
-    );
-    assert_eq!(backoffer.waited_for(RegionMiss).0, 1);
 }
 
 #[test]
@@ -249,7 +233,6 @@ enum Step {
     Return {
         merges: bool,
     },
-    Reset,
 }
 
 fn steps() -> impl Strategy<Value = Step> {
@@ -257,7 +240,6 @@ fn steps() -> impl Strategy<Value = Step> {
         20 => (0..BackoffKind::COUNT).prop_map(|n| Step::Pause(BackoffKind::ALL[n])),
         2 => Just(Step::Fork),
         2 => any::<bool>().prop_map(|merges| Step::Return { merges }),
-        1 => Just(Step::Reset),
     ]
 }
 
@@ -276,15 +258,15 @@ proptest! {
                     Step::Pause(kind) => match pause(&mut stack[last], kind) {
                         Ok(_) => {}
                         Err(error) => {
-                            let of_stage = |kind: BackoffKind| {
+                            let of_kind = |kind: BackoffKind| {
                                 let history = stack[last].history.as_ref();
-                                history.map_or(Duration::ZERO, |h| h.kinds[kind as usize].stage)
+                                history.map_or(Duration::ZERO, |h| h.kinds[kind as usize])
                             };
                             let charged = BackoffKind::ALL
                                 .into_iter()
                                 .filter(|kind| *kind != TikvServerBusy);
-                            let most = charged.clone().map(of_stage).max();
-                            let first = charged.clone().find(|k| Some(of_stage(*k)) == most);
+                            let most = charged.clone().map(of_kind).max();
+                            let first = charged.clone().find(|k| Some(of_kind(*k)) == most);
                             assert_eq!(Some(dominant(error)), first);
                         }
                     },
@@ -299,7 +281,6 @@ proptest! {
                         }
                     }
                     Step::Return { .. } => {}
-                    Step::Reset => stack[last].reset(),
                 }
                 let backoffer = &stack[stack.len() - 1];
                 if let Some(history) = &backoffer.history {
