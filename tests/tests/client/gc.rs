@@ -420,3 +420,37 @@ fn a_range_is_destroyed_on_all_stores() {
         Ok(())
     });
 }
+
+#[test]
+fn one_of_many_workers_that_start_together_runs_the_round() {
+    let requests = Requests::default();
+    calm(&[]).event_log(requests.clone()).run(async |sim| {
+        let clients = [
+            sim.client().await?,
+            sim.client().await?,
+            sim.client().await?,
+        ];
+        let _workers = clients.map(|client| client.gc().worker(HOUR));
+        sim.sleep(5 * MINUTE).await;
+        assert_eq!(requests.count(&[" AdvanceGcSafePoint"]), 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_move_that_was_given_up_does_not_undo_the_next_one() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let (gc, at) = (client.gc(), client.current_timestamp().await?);
+        let _short = gc.barrier("b", at, MINUTE).await?;
+        assert!(
+            sim.within(WAY, gc.barrier("b", at, 6 * HOUR))
+                .await
+                .is_none()
+        );
+        let _long = gc.barrier("b", at, 6 * HOUR).await?;
+        sim.sleep(HOUR).await;
+        assert_eq!(gc.run(MINUTE).await?.safe_point, at);
+        Ok(())
+    });
+}

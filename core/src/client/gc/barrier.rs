@@ -35,6 +35,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// with the same name there.
 ///
 /// A barrier replaces an earlier one with its name. To move a barrier, assign the new one to the same variable.
+/// If the first call for a name fails or is dropped, PD may keep the barrier until its time to live is over.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -89,20 +90,11 @@ impl Drop for Replacing<'_> {
             return;
         }
         let (gc, name) = (self.gc.clone().without_deadline(), self.name.to_owned());
-        self.gc.client.runtime().spawn(async move {
-            let replaced = gc
-                .client
-                .shared()
-                .barriers
-                .renewals
-                .lock()
-                .get(&name)
-                .cloned();
-            if let Some(Renewal { at, ttl, .. }) = replaced {
-                // If it fails, the next renewal does it.
-                let _ = gc.set_barrier(&name, at, ttl).await;
-            }
-        });
+        // If it fails, the next renewal does it.
+        self.gc
+            .client
+            .runtime()
+            .spawn(async move { gc.restore_barrier(&name).await });
     }
 }
 
@@ -198,6 +190,25 @@ impl Gc {
         let pd = &regions.cluster.pd;
         pd.set_gc_barrier(&mut call, name, at, ttl).await?;
         Ok(turn)
+    }
+
+    /// Sets a barrier again as this client last set it with success, if it has.
+    async fn restore_barrier(&self, name: &str) -> Result<()> {
+        let barriers = &self.client.shared().barriers;
+        let turn = barriers.turns.enter(name.into());
+        turn.wait().await;
+        // Only now: a request before this one may have replaced it.
+        let Some(Renewal { at, ttl, .. }) = barriers.renewals.lock().get(name).cloned() else {
+            return Ok(());
+        };
+        let regions = self.client.regions();
+        let io = regions.io("set_gc_barrier")?;
+        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
+        regions
+            .cluster
+            .pd
+            .set_gc_barrier(&mut call, name, at, ttl)
+            .await
     }
 
     /// Renews a barrier no longer, and removes it unless it is left. Does nothing if another one has replaced it.

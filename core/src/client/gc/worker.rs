@@ -74,10 +74,16 @@ impl fmt::Debug for GcWorker {
 
 /// Runs a round if one is due. `unfinished` is the safe point of a round that had not ended the last time.
 async fn round(gc: &Gc, keep: Duration, unfinished: &mut Option<Timestamp>) -> Result<()> {
-    let target = before(gc.client.current_timestamp().await?, keep)?;
+    let now = gc.client.current_timestamp().await?;
+    // The logical part makes it differ from the targets of other processes.
+    let target = Timestamp::new(before(now, keep)?.physical_ms(), now.logical());
     let state = gc.state().await?;
     if is_due(state.txn_safe_point, target) {
-        let advanced = gc.advance(target).await?;
+        let advanced = match gc.advance(target).await {
+            // Another process has moved it further just before.
+            Err(Error::Pd { .. }) if gc.state().await?.txn_safe_point > target => return Ok(()),
+            advanced => advanced?,
+        };
         if is_won(&advanced, target) {
             // If it fails, the next round goes on with it.
             *unfinished = Some(advanced.new);
