@@ -78,9 +78,9 @@ pub use call::{RequestSource, TraceContext};
 pub use client::{
     AssertionLevel, Barrier, Burstable, Closed, DiskFullPolicy, Endpoints, FairLocking, Gc,
     GcReport, GcRun, GcWorker, JoinHandle, KeyspaceInfo, Lock, LockKeys, LockScan, LockedKeys,
-    Locks, Mode, Oracle, Pd, Peer, RangeTask, RawClient, Region, RegionEpoch, Regions, Replies,
-    Reply, Request, ResolveLocks, ResolvedLocks, ResolvingLock, ResourceGroup, Runtime, Savepoint,
-    Scan, ScanForUpdate, Snapshot, Split, Store, Transaction, TransactionClient,
+    Locks, Mode, Oracle, Pd, Peer, Progress, RangeTask, RawClient, Region, RegionEpoch, Regions,
+    Replies, Reply, Request, ResolveLocks, ResolvedLocks, ResolvingLock, ResourceGroup, Runtime,
+    Savepoint, Scan, ScanForUpdate, Snapshot, Split, Store, Transaction, TransactionClient,
     TransactionOptions, TxnStatus,
 };
 pub use config::{CircuitBreaker, Priority, ProtocolConfig};

@@ -99,7 +99,7 @@ pub use tikv_core::txn::buffer;
 /// The regions and stores of a cluster, for builders of databases. Begin at `regions()` of a client.
 pub mod regions {
     pub use tikv_core::{
-        Engine, Liveness, Peer, RangeTask, Region, RegionEpoch, Regions, Split, Store,
+        Engine, Liveness, Peer, Progress, RangeTask, Region, RegionEpoch, Regions, Split, Store,
     };
 }
 

@@ -38,7 +38,7 @@ pub use lock_keys::{LockKeys, LockedKeys};
 pub use locks::{Lock, LockScan, Locks, ResolveLocks, ResolvedLocks, ResolvingLock, TxnStatus};
 pub use oracle::Oracle;
 pub use pd::{Burstable, KeyspaceInfo, Pd, ResourceGroup};
-pub use range_task::RangeTask;
+pub use range_task::{Progress, RangeTask};
 pub use raw::RawClient;
 pub use regions::{Peer, Region, RegionEpoch, Regions, Store};
 pub use request::{Replies, Reply, Request};

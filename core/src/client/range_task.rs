@@ -1,9 +1,11 @@
 //! Tasks over a range: each on a number of whole regions, several at once.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::IntoFuture;
+use std::pin::pin;
 
-use futures_util::future::{self, BoxFuture};
+use futures_util::future::BoxFuture;
 use futures_util::{TryFutureExt, TryStreamExt, stream};
 
 use super::regions::Regions;
@@ -13,11 +15,26 @@ use crate::call::Call;
 use crate::cluster::Part;
 use crate::error::{Error, Result};
 use crate::flight::until;
-use crate::key::KeyRange;
+use crate::key::{Key, KeyRange};
+use crate::region::remaining;
 use crate::why::Why;
 
 /// What is done to a part of the range.
 type Task<'t> = Box<dyn Fn(KeyRange) -> BoxFuture<'t, Result<()>> + Send + Sync + 't>;
+
+/// Receives the progress of a task over a range.
+pub(super) type OnProgress<'t> = Box<dyn FnMut(&Progress) + Send + Sync + 't>;
+
+/// How far a task over a range has come (client-go: `rangetask.TaskStat`).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// How many regions are done.
+    pub regions: usize,
+    /// The keys from the first part that is not done; `None` if all are. Run the task on this range to resume it.
+    /// Parts end in any order, so some of these keys may be done already.
+    pub remaining: Option<KeyRange>,
+}
 
 /// Runs a task on each part of a range, from [`Regions::for_each`]. It begins when it is awaited, and
 /// returns in how many regions the parts were. (client-go: `rangetask.Runner`)
@@ -40,6 +57,7 @@ pub struct RangeTask<'t> {
     regions: Regions,
     range: KeyRange,
     task: Task<'t>,
+    on_progress: OnProgress<'t>,
     concurrency: usize,
     regions_per_task: usize,
 }
@@ -50,6 +68,7 @@ impl<'t> RangeTask<'t> {
             regions,
             range,
             task,
+            on_progress: Box::new(|_| ()),
             concurrency: 8,
             regions_per_task: 128,
         }
@@ -68,7 +87,27 @@ impl<'t> RangeTask<'t> {
         self
     }
 
-    async fn run(self) -> Result<usize> {
+    /// Calls `report` whenever a part is done.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let mut rest = Some(tikv_core::KeyRange::prefix("log/"));
+    /// while let Some(range) = rest.clone() {
+    ///     let delete = client.gc().delete_range(range);
+    ///     match delete.on_progress(|progress| rest = progress.remaining.clone()).await {
+    ///         Err(error) if error.is_temporary() => continue,
+    ///         ended => return ended.map(drop),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn on_progress(mut self, report: impl FnMut(&Progress) + Send + Sync + 't) -> Self {
+        self.on_progress = Box::new(report);
+        self
+    }
+
+    async fn run(mut self) -> Result<usize> {
         if self.concurrency == 0 || self.regions_per_task == 0 {
             let message = "concurrency and regions_per_task of a range task must not be zero";
             return Err(Error::invalid_argument(message));
@@ -77,10 +116,28 @@ impl<'t> RangeTask<'t> {
         let deadline = self.regions.profile.deadline(io.began());
         let range = Some(self.range).filter(|range| !range.is_empty());
         let (regions, limit) = (&self.regions, self.regions_per_task);
+        let mut progress = Progress {
+            regions: 0,
+            remaining: range.clone(),
+        };
         let parts = stream::try_unfold(range, |rest| next_part(regions.clone(), rest, limit));
-        let tasks = parts.map_ok(|part| (self.task)(part.range).map_ok(move |()| part.regions));
-        let done = tasks.try_buffer_unordered(self.concurrency);
-        let count = done.try_fold(0, |sum, regions| future::ok(sum + regions));
+        let tasks = parts.map_ok(|part| (self.task)(part.range.clone()).map_ok(move |()| part));
+        let mut done = pin!(tasks.try_buffer_unordered(self.concurrency));
+        let count = async {
+            // Parts that have ended before an earlier one, by their start.
+            let mut ahead: BTreeMap<Key, KeyRange> = BTreeMap::new();
+            while let Some(part) = done.try_next().await? {
+                progress.regions += part.regions;
+                ahead.insert(part.range.start().clone(), part.range);
+                while let Some(rest) = &progress.remaining
+                    && let Some(first) = ahead.remove(rest.start())
+                {
+                    progress.remaining = remaining(std::slice::from_ref(rest), first.end()).pop();
+                }
+                (self.on_progress)(&progress);
+            }
+            Ok(progress.regions)
+        };
         until(&io, deadline, Why::RangeTask, count).await?
     }
 }

@@ -19,8 +19,9 @@ use tikv_proto::kvrpcpb;
 pub use self::barrier::Barrier;
 pub(super) use self::barrier::Barriers;
 pub use self::worker::GcWorker;
+use super::range_task::OnProgress;
 use super::transactions::before;
-use super::{RangeTask, TransactionClient};
+use super::{Progress, RangeTask, TransactionClient};
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, RequestSource};
@@ -79,6 +80,7 @@ impl Gc {
             gc: self.clone(),
             keep,
             concurrency: 8,
+            on_progress: Box::new(|_| ()),
         }
     }
 
@@ -105,7 +107,7 @@ impl Gc {
     /// Deletes all versions of all keys in a range, region by region. Snapshots of the past lose them, too, and
     /// open transactions do not notice; so this is for data that nobody uses any more. It returns in how many
     /// regions the range was (client-go: `DeleteRange`).
-    pub fn delete_range(&self, range: impl Into<KeyRange>) -> RangeTask<'static> {
+    pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
         let client = self.client.clone();
         let regions = client.regions();
         regions.for_each(range, move |part| {
@@ -175,7 +177,12 @@ impl Gc {
     }
 
     /// Resolves the locks of all transactions that began before a safe point, and lets TiKV collect.
-    async fn collect(&self, advanced: Advanced, concurrency: usize) -> Result<GcReport> {
+    async fn collect(
+        &self,
+        advanced: Advanced,
+        concurrency: usize,
+        mut report: OnProgress<'_>,
+    ) -> Result<GcReport> {
         let runtime = self.client.runtime();
         let (began, safe_point) = (runtime.now(), advanced.new);
         // The safe point can't pass a barrier, but it can reach one, and with it the start of the transaction that
@@ -194,6 +201,13 @@ impl Gc {
                     resolved.fetch_add(part.roll_back_open().await?, Ordering::Relaxed);
                     Ok(())
                 }
+            });
+            let before = regions;
+            let resolving = resolving.on_progress(|progress| {
+                report(&Progress {
+                    regions: before + progress.regions,
+                    ..progress.clone()
+                })
             });
             regions += resolving.concurrency(concurrency).await?;
         }
@@ -279,6 +293,7 @@ pub struct GcRun {
     gc: Gc,
     keep: Duration,
     concurrency: usize,
+    on_progress: OnProgress<'static>,
 }
 
 impl GcRun {
@@ -288,10 +303,18 @@ impl GcRun {
         self
     }
 
+    /// Calls `report` whenever a part of the keys has been searched for locks.
+    pub fn on_progress(mut self, report: impl FnMut(&Progress) + Send + Sync + 'static) -> Self {
+        self.on_progress = Box::new(report);
+        self
+    }
+
     async fn run(self) -> Result<GcReport> {
         let now = self.gc.client.current_timestamp().await?;
         let advanced = self.gc.advance(before(now, self.keep)?).await?;
-        self.gc.collect(advanced, self.concurrency).await
+        self.gc
+            .collect(advanced, self.concurrency, self.on_progress)
+            .await
     }
 }
 

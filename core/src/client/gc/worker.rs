@@ -87,7 +87,7 @@ async fn round(gc: &Gc, keep: Duration, unfinished: &mut Option<Timestamp>) -> R
         if is_won(&advanced, target) {
             // If it fails, the next round goes on with it.
             *unfinished = Some(advanced.new);
-            gc.collect(advanced, CONCURRENCY).await?;
+            gc.collect(advanced, CONCURRENCY, Box::new(|_| ())).await?;
             return Ok(());
         }
     }
@@ -97,7 +97,7 @@ async fn round(gc: &Gc, keep: Duration, unfinished: &mut Option<Timestamp>) -> R
             new: state.txn_safe_point,
             ..Advanced::default()
         };
-        gc.collect(advanced, CONCURRENCY).await?;
+        gc.collect(advanced, CONCURRENCY, Box::new(|_| ())).await?;
     }
     Ok(())
 }

@@ -160,3 +160,24 @@ fn a_range_task_ends_with_the_clients_timeout_and_refuses_zero() {
         Ok(())
     });
 }
+
+#[test]
+fn progress_names_the_first_part_that_is_not_done() {
+    calm(&["b", "c", "d"]).run(async |sim| {
+        let (regions, mut seen) = (sim.client().await?.regions(), Vec::new());
+        let task = regions.for_each("a".."e", async |part| {
+            let seconds = if part.contains(b"b") { 9 } else { 1 };
+            sim.sleep(Duration::from_secs(seconds)).await;
+            Ok(())
+        });
+        task.regions_per_task(1)
+            .on_progress(|it| seen.push((it.regions, it.remaining.clone())))
+            .await?;
+        let from_b = || Some(KeyRange::from("b".."e"));
+        assert_eq!(
+            seen,
+            [(1, from_b()), (2, from_b()), (3, from_b()), (4, None)]
+        );
+        Ok(())
+    });
+}
