@@ -76,6 +76,7 @@ struct DriverHandle {
 #[derive(Debug)]
 pub(crate) struct Inner {
     config: GrpcConfig,
+    pd_timeout: Duration,
     connector: Arc<Connector>,
     pub(crate) runtime: Handle,
     pub(crate) clock: Clock,
@@ -117,7 +118,7 @@ struct KeptPool {
 
 impl TokioDriver {
     /// A driver on the current tokio runtime, with no connection yet. Of the options it uses those of the
-    /// connections: [`Config::grpc`] and [`Config::tls`].
+    /// connections: [`Config::grpc`], [`Config::tls`] and the timeout of [`Config::pd`].
     ///
     /// # Errors
     ///
@@ -143,6 +144,7 @@ impl TokioDriver {
         let inner = Inner {
             connector: Arc::new(Connector::new(config.grpc.clone(), config.tls.clone())),
             config: config.grpc.clone(),
+            pd_timeout: config.pd.timeout,
             background: io.child(),
             io,
             runtime,
@@ -455,7 +457,15 @@ impl Inner {
             let (id, idle_timeout) = (self.next_id(), self.config.idle_timeout);
             let (clock, tasks) = (self.clock, self.io.clone());
             let asked = (cluster_id, group);
-            TsoStream::new(id, channel, asked, clock, tasks, idle_timeout)
+            TsoStream::new(
+                id,
+                channel,
+                asked,
+                clock,
+                tasks,
+                idle_timeout,
+                self.pd_timeout,
+            )
         })
     }
 

@@ -27,9 +27,6 @@ use crate::tasks::Tasks;
 use crate::unary::UnaryChannel;
 use crate::writer::{Outgoing, StreamGuard, Writer};
 
-/// How long PD may take to answer before its stream is given up.
-const BATCH_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// The timestamp stream of one server.
 #[derive(Debug)]
 pub(crate) struct TsoStream {
@@ -41,6 +38,8 @@ pub(crate) struct TsoStream {
     clock: Clock,
     tasks: Tasks,
     idle_timeout: Duration,
+    /// How long PD may take to answer before its stream is given up.
+    batch_timeout: Duration,
     state: Mutex<State>,
     /// Notified when a deadline is earlier than the task knows.
     earlier: Notify,
@@ -74,11 +73,12 @@ impl TsoStream {
         clock: Clock,
         tasks: Tasks,
         idle_timeout: Duration,
+        batch_timeout: Duration,
     ) -> Arc<Self> {
         let config = TsoConfig {
             // Each request has a task that waits for it and does nothing else.
             queue_max: usize::MAX,
-            batch_timeout: BATCH_TIMEOUT,
+            batch_timeout,
             ..TsoConfig::default()
         };
         Arc::new(TsoStream {
@@ -97,6 +97,7 @@ impl TsoStream {
             clock,
             tasks,
             idle_timeout,
+            batch_timeout,
             earlier: Notify::new(),
         })
     }
@@ -339,7 +340,7 @@ impl TsoStream {
                 // wake this task: looking this often is enough.
                 let look_at = match state.batcher.next_deadline() {
                     Some(at) => at,
-                    None if used => now + BATCH_TIMEOUT.min(self.idle_timeout),
+                    None if used => now + self.batch_timeout.min(self.idle_timeout),
                     None => idle_at,
                 };
                 state.wake_at = state.deadlines.first().min(look_at);

@@ -97,8 +97,9 @@ impl Oracle {
         self.set_external_timestamp(at).await
     }
 
-    /// Where keyspaces have timestamp oracles of their own, the least timestamp that these have come to. All that
-    /// was committed in any keyspace before can be read at it (client-go: `GetAllTSOKeyspaceGroupMinTS`).
+    /// Where keyspaces have timestamp oracles of their own, the least timestamp that these have come to. It is in
+    /// the future of no keyspace. Keyspaces whose oracle is ahead may have later commits
+    /// (client-go: `GetAllTSOKeyspaceGroupMinTS`).
     ///
     /// # Errors
     ///

@@ -60,7 +60,10 @@ impl Breaker {
             Phase::Closed if !has_lasted(config.window) => None,
             Phase::Closed => {
                 let ended = u64::from(self.succeeded) + u64::from(self.failed);
-                let enough = config.window.as_secs() * u64::from(config.min_requests_per_second);
+                let enough = config
+                    .window
+                    .saturating_mul(config.min_requests_per_second)
+                    .as_secs();
                 let percent = u64::from(self.failed) * 100 / ended.max(1);
                 let trips = ended >= enough && percent >= u64::from(config.error_percent);
                 Some(if trips { Phase::Open } else { Phase::Closed })

@@ -41,6 +41,13 @@ impl Pd {
         let reply = self.ask(call, pdpb::GetMinTsRequest::default()).await?;
         let ts = reply.timestamp.unwrap_or_default();
         let [physical, logical] = [ts.physical, ts.logical].map(i64::unsigned_abs);
+        if physical == 0 {
+            // PD answers like this, without an error, if a keyspace group has not answered.
+            return Err(Error::Pd {
+                call: "GetMinTS",
+                message: "not all keyspace groups have a timestamp; try again".into(),
+            });
+        }
         Ok(Timestamp::new(physical, logical))
     }
 }

@@ -223,7 +223,7 @@ impl Pd {
         self.asked_at
             .store(call.now().as_nanos(), Ordering::Relaxed);
         let mut last = Error::Closed;
-        let mut none_is_pd = true;
+        let (mut none_is_pd, mut mismatch) = (true, None);
         for url in urls {
             let request = pdpb::GetMembersRequest {
                 header: Some(self.header(cluster_id)),
@@ -241,9 +241,10 @@ impl Pd {
                 });
             match learned {
                 Ok(Learned::SameLeader | Learned::NewLeader) => return Ok(()),
-                Err(error @ (Error::ClusterIdMismatch { .. } | Error::Closed)) => {
-                    return Err(error);
-                }
+                Err(Error::Closed) => return Err(Error::Closed),
+                // Another cluster may have got the address of a former member. Its error is final, so it counts
+                // only if no other member could be one of this cluster.
+                Err(error @ Error::ClusterIdMismatch { .. }) => mismatch = Some(error),
                 // Prefer the error of a PD member over that of an endpoint that is no PD member.
                 Err(error) if is_not_pd(&error) && !none_is_pd => {}
                 Err(error) => {
@@ -252,7 +253,7 @@ impl Pd {
                 }
             }
         }
-        Err(last)
+        Err(mismatch.filter(|_| none_is_pd).unwrap_or(last))
     }
 
     /// The error if no PD member responded in time.

@@ -148,3 +148,36 @@ fn a_pd_without_region_queries_is_too_old() {
     assert!(error.contains("PD is older than 26.3"), "{error}");
     assert!(driver.sleeps().is_empty());
 }
+
+#[test]
+fn a_member_of_another_cluster_is_skipped() {
+    let mut ids = [7, 8, 7, 8, 8].into_iter();
+    let driver = TestDriver::new(move |_| {
+        let member = |url: &str| pdpb::Member {
+            client_urls: vec![url.into()],
+            ..Default::default()
+        };
+        Response::GetMembers(pdpb::GetMembersResponse {
+            header: Some(pdpb::ResponseHeader {
+                cluster_id: ids.next().unwrap(),
+                error: None,
+            }),
+            leader: Some(member("http://pd:1").into()),
+            members: vec![member("http://pd:2")],
+            ..Default::default()
+        })
+    });
+    let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
+    let refresh = || driver.block_on(pd.refresh(&Io::new(&on, "test")));
+    assert_eq!((refresh(), refresh()), (Ok(()), Ok(())));
+    assert!(matches!(refresh(), Err(Error::ClusterIdMismatch { .. })));
+}
+
+#[test]
+fn zero_is_no_minimal_timestamp() {
+    let driver = TestDriver::new(|_| Response::GetMinTs(Default::default()));
+    let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
+    let io = Io::new(&on, "test");
+    let found = driver.block_on(pd.min_timestamp(&mut Call::new(&io, &pd.profile, 1)));
+    assert!(matches!(found, Err(Error::Pd { .. })), "{found:?}");
+}

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use tikv_core::{Error, Result, Timestamp};
+use tikv_core::{Error, Result, Timestamp, TransactionClient};
 use tikv_mock::cluster::pd::tso::service::TsoService;
 
-use crate::{Requests, calm};
+use crate::{Requests, WAY, calm};
 
 #[test]
 fn timestamps_rise_while_the_microservice_starts_fails_over_and_ends() {
@@ -99,4 +99,34 @@ fn a_lock_has_time_left_until_it_expires() {
         assert_eq!(client.oracle().time_left(&lock), Duration::ZERO);
         Ok(())
     });
+}
+
+#[test]
+fn ten_thousand_callers_get_increasing_timestamps_while_pd_changes() {
+    calm(&[])
+        .configure(|config| config.pd_members = 3)
+        .run(async |sim| {
+            let (client, mut newest) = (sim.client().await?, Timestamp::ZERO);
+            for leader in [1, 2, 0] {
+                let ask = |client: TransactionClient| {
+                    sim.spawn(async move { client.current_timestamp().await })
+                };
+                let callers: Vec<_> = std::iter::repeat_n(client.clone(), 10_000)
+                    .map(ask)
+                    .collect();
+                sim.sleep(WAY * 3 / 2).await;
+                sim.with_cluster(|cluster, now_ms| {
+                    cluster.pd_mut().set_leader(now_ms, Some(leader))
+                });
+                let mut granted = Vec::new();
+                for caller in callers {
+                    granted.push(caller.await?);
+                }
+                granted.sort();
+                for timestamp in granted {
+                    assert!(timestamp > std::mem::replace(&mut newest, timestamp));
+                }
+            }
+            Ok(())
+        });
 }
