@@ -116,6 +116,13 @@ impl ResourceGroup {
     }
 
     fn into_wire(self) -> resource_manager::ResourceGroup {
+        let before = ResourceGroup::from_wire(self.wire.clone());
+        let is_same = (before.fill_rate, before.burstable) == (self.fill_rate, self.burstable);
+        let kept = self
+            .wire
+            .r_u_settings
+            .and_then(|it| it.r_u?.settings)
+            .filter(|_| is_same);
         let limits = TokenLimitSettings {
             fill_rate: self.fill_rate,
             burst_limit: match self.burstable {
@@ -130,7 +137,7 @@ impl ResourceGroup {
         // PD adds the tokens that are given here to those that it has.
         wire.r_u_settings = Some(GroupRequestUnitSettings {
             r_u: Some(TokenBucket {
-                settings: Some(limits),
+                settings: kept.or(Some(limits)),
                 tokens: 0.0,
             }),
         });
@@ -313,6 +320,8 @@ mod tests {
         new.background.push("br".into());
         let mut wire = new.into_wire();
         assert_eq!((wire.mode(), wire.priority), (GroupMode::RuMode, 8));
+        let bucket = wire.r_u_settings.as_mut().unwrap().r_u.as_mut().unwrap();
+        bucket.settings.as_mut().unwrap().burst_limit = 50_000;
         wire.runaway_settings = Some(Default::default());
         for burstable in [Burstable::Off, Burstable::Moderated, Burstable::Unlimited] {
             let mut group = ResourceGroup::from_wire(wire.clone());

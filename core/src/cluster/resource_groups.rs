@@ -116,8 +116,12 @@ impl ResourceGroups {
                 }
                 Err(refused) => refused,
             };
+            // Other requests may have used up what was granted for this one.
+            let may_get_more =
+                group.lock().has_reserve() && now < began + WAIT_MAX && refused.asked_at < now;
             // The first time may have been too late for PD to know of this request.
-            if has_asked && refused.asked_at >= began || refused.ask_from >= until {
+            if has_asked && refused.asked_at >= began && !may_get_more || refused.ask_from >= until
+            {
                 return Err(Error::Throttled {
                     resource_group: name.into(),
                     wait: Some(refused.wait).filter(|wait| *wait != Duration::MAX),
@@ -133,11 +137,14 @@ impl ResourceGroups {
 
     async fn group(self: &Arc<Self>, call: &Call<'_>, name: &str) -> Result<Arc<Mutex<Group>>> {
         let known = || self.groups.read().get(name).cloned();
-        if let Some(group) = known() {
-            return Ok(group);
+        // Twice: a list that is under way may have been made before the group was.
+        for _ in 0..2 {
+            if let Some(group) = known() {
+                return Ok(group);
+            }
+            let listed = call.wait(Why::ResourceGroups, self.list(call.io())).await;
+            listed.map_err(|error| error.or_last(|| self.pd.loss()))??;
         }
-        let listed = call.wait(Why::ResourceGroups, self.list(call.io())).await;
-        listed.map_err(|error| error.or_last(|| self.pd.loss()))??;
         let missing = || format!("resource group {name:?} does not exist");
         known().ok_or_else(|| Error::invalid_argument(missing()))
     }

@@ -65,6 +65,8 @@ pub(crate) struct Group {
     /// The average in a second.
     per_second: f64,
     asked_at: Instant,
+    /// Whether PD's last grant could be used at once, which means that it has more.
+    has_reserve: bool,
     /// What answered requests have used since the beginning, and how much of that each store knows.
     answered: Consumption,
     known_to: BTreeMap<u64, Consumption>,
@@ -89,6 +91,7 @@ impl Group {
             wanted: 0.0,
             per_second: 0.0,
             asked_at: now,
+            has_reserve: false,
             answered: Consumption::default(),
             known_to: BTreeMap::new(),
         }
@@ -148,6 +151,11 @@ impl Group {
         self.wanted > 0.0 || units(&self.unreported) > 0.0
     }
 
+    /// Whether PD is likely to grant more tokens at once.
+    pub(crate) fn has_reserve(&self) -> bool {
+        self.has_reserve
+    }
+
     /// Whether PD is to be asked for tokens now.
     pub(crate) fn is_low(&self, now: Instant) -> bool {
         self.bucket.ask_from(now).is_some_and(|from| from <= now)
@@ -182,6 +190,7 @@ impl Group {
     pub(crate) fn on_answer(&mut self, now: Instant, answer: Option<&TokenBucketResponse>) {
         let granted = answer.and_then(|answer| answer.granted_r_u_tokens.first());
         let Some(granted) = granted else {
+            self.has_reserve = false;
             self.bucket.refill_without_pd(now, self.settings.fill_rate);
             return;
         };
@@ -192,11 +201,13 @@ impl Group {
             over: Duration::from_millis(granted.trickle_time_ms.try_into().unwrap_or(0)),
             capacity: tokens.settings.unwrap_or_default().burst_limit.into(),
         };
+        self.has_reserve = is_number && grant.over.is_zero();
         self.bucket.refill(now, grant, self.needed());
     }
 
     /// PD has not answered: the next request reports the same consumption again.
     pub(crate) fn on_silence(&mut self, now: Instant, asked: &TokenBucketRequest) {
+        self.has_reserve = false;
         self.report(&asked.consumption_since_last_request.unwrap_or_default());
         self.bucket.refill_without_pd(now, self.settings.fill_rate);
     }

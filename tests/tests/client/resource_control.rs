@@ -338,3 +338,24 @@ fn send_request_does_not_settle_and_keeps_ru_details_on_transport_failure() {
         Ok(())
     });
 }
+
+/// Large responses are charged afterwards, and use up what PD has just granted to other requests.
+#[test]
+fn a_group_with_units_at_pd_is_not_throttled() {
+    calm(&[]).run(async |sim| {
+        let (client, mut group) = (member(&sim).await?, ResourceGroup::new("g", 1));
+        group.burstable = Burstable::Moderated;
+        client.pd().put_resource_group(group).await?;
+        sim.cluster().put("large", vec![b'v'; 4 << 20]);
+        let latest = client.snapshot_at(Timestamp::MAX);
+        latest.get("a").await?;
+        let reads = sim.race(20, async |number| match number {
+            0 => latest.scan(..).count().await.map(drop),
+            _ => {
+                sim.sleep(WAY).await;
+                latest.get("a").await.map(drop)
+            }
+        });
+        Ok(reads.await.into_iter().collect::<Result<()>>()?)
+    });
+}
