@@ -178,6 +178,10 @@ impl<'a> Call<'a> {
         self.with_deadline(None)
     }
 
+    pub(crate) fn is_background(&self) -> bool {
+        self.is_background
+    }
+
     pub(crate) fn with_deadline(mut self, deadline: Option<Instant>) -> Self {
         self.backoff = self.backoff.with_deadline(deadline);
         self

@@ -36,6 +36,9 @@ pub struct ProtocolConfig {
     /// Whether requests with a resource group wait for its request units. Default on. If it is off, only TiKV looks
     /// at their group (client-go: `EnableResourceControl`).
     pub resource_control: bool,
+    /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then, whatever their
+    /// options say, and there is no fair locking. Default off (client-go: the build tag `nextgen`).
+    pub next_gen: bool,
     /// Requests to PD.
     pub pd: PdConfig,
     /// Timestamps.
@@ -310,6 +313,7 @@ impl Default for ProtocolConfig {
             backoff_weight: NonZeroU32::new(2).unwrap_or(NonZeroU32::MIN),
             forwarding: false,
             resource_control: true,
+            next_gen: false,
             pd: PdConfig::default(),
             oracle: OracleConfig::default(),
             regions: RegionConfig::default(),

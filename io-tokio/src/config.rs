@@ -49,6 +49,9 @@ pub struct Config {
     /// Whether requests with a resource group wait for request units of it. Default on. If it is off, only
     /// TiKV looks at their group (client-go: `EnableResourceControl`).
     pub resource_control: bool,
+    /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then, whatever their
+    /// options say, and there is no fair locking. Default off (client-go: the build tag `nextgen`).
+    pub next_gen: bool,
     /// Connections.
     pub grpc: GrpcConfig,
     /// Requests to PD.
@@ -163,6 +166,7 @@ impl Default for Config {
             backoff_weight,
             forwarding,
             resource_control,
+            next_gen,
             pd,
             oracle,
             regions,
@@ -178,6 +182,7 @@ impl Default for Config {
             backoff_weight,
             forwarding,
             resource_control,
+            next_gen,
             grpc: GrpcConfig::default(),
             pd,
             oracle,
@@ -224,6 +229,7 @@ impl Config {
         config.oracle = self.oracle;
         config.forwarding = self.forwarding;
         config.resource_control = self.resource_control;
+        config.next_gen = self.next_gen;
         config.regions = self.regions;
         config.stores = self.stores;
         config.requests = self.requests;
@@ -349,6 +355,7 @@ mod tests {
             backoff_weight: NonZeroU32::MIN,
             forwarding: true,
             resource_control: false,
+            next_gen: true,
             ..Default::default()
         };
         config.pd.timeout = Duration::from_secs(2);
@@ -363,6 +370,7 @@ mod tests {
             backoff_weight,
             forwarding,
             resource_control,
+            next_gen,
             pd,
             oracle,
             regions,
@@ -371,7 +379,7 @@ mod tests {
             txn,
             ..
         } = config.clone().protocol();
-        assert!(!resource_control);
+        assert!(!resource_control && next_gen);
         assert!(forwarding && stores == config.stores);
         assert_eq!(keyspace, config.keyspace);
         assert_eq!(connect_timeout, config.connect_timeout);

@@ -249,7 +249,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 /// Each row names what takes the place of an exported name of client-go, or says why nothing does.
 #[test]
 fn every_exported_name_of_client_go_has_its_place() {
-    let (items, mut pending) = (Items::of_sources(), 0);
+    let items = Items::of_sources();
     let mut broken = Vec::new();
     let rows = include_str!("data/client-go-api-map.tsv").lines().skip(1);
     assert_eq!(rows.clone().count(), 1694);
@@ -260,12 +260,10 @@ fn every_exported_name_of_client_go_has_its_place() {
         };
         match place {
             "n/a" if !note.is_empty() => {}
-            "pending" => pending += 1,
-            _ if items.have(place) => {}
+            _ if place != "pending" && items.have(place) => {}
             _ => broken.push(format!("{symbol}: {place}")),
         }
     }
-    println!("{pending} names of client-go have no place yet");
     assert!(broken.is_empty(), "\n{}\n", broken.join("\n"));
 }
 

@@ -25,6 +25,8 @@ use crate::why::Why;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// After this time without an answer of PD, units come in at the group's own rate (PD: `ltb-token-rpc-max-delay`).
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The type of the coprocessor requests that collect statistics of tables.
+const ANALYZE: i64 = 104;
 /// Where PD has the prices.
 const COSTS_KEY: &[u8] = b"resource_group/controller";
 
@@ -74,7 +76,9 @@ impl ResourceGroups {
         let name = &*of.resource_group_name;
         let group = self.group(call, name).await?;
         let source = profile.source.as_deref().unwrap_or_default();
-        if group.lock().settings.is_free(source) {
+        let is_analyze = matches!(command, Command::Coprocessor(request) if request.tp == ANALYZE);
+        let is_exempt = call.config().next_gen && is_analyze && source.contains("stats");
+        if is_exempt || group.lock().settings.is_free(source) {
             return Ok(None);
         }
         self.report(call.io());
@@ -154,7 +158,8 @@ impl ResourceGroups {
         let groups = self.clone();
         let list = move |io: Io<'static>| async move {
             let mut call = Call::new(&io, &groups.profile, budget::LOCATE_MS);
-            let costs = Costs::read(&groups.pd.metadata(&mut call, COSTS_KEY).await?);
+            let mut costs = Costs::read(&groups.pd.metadata(&mut call, COSTS_KEY).await?);
+            costs.counts_all_versions = call.config().next_gen;
             let listed = groups.pd.resource_groups(&mut call).await?;
             // Its jobs in the background are those of all groups without any.
             let default = listed.iter().find(|group| group.name == DEFAULT_GROUP);

@@ -213,6 +213,12 @@ impl<'a> Attempts<'a> {
     ) -> Self {
         let profile = call.profile();
         let replicas = match options.kind {
+            Kind::Get | Kind::Scan if call.config().next_gen => replica::Options {
+                is_read: true,
+                leader_only: true,
+                is_impatient: call.attempt_timeout().is_some(),
+                ..replica::Options::default()
+            },
             Kind::Get | Kind::Scan => replica::Options {
                 is_batched: options.is_batched,
                 is_impatient: call.attempt_timeout().is_some(),

@@ -23,6 +23,8 @@ pub(crate) struct Costs {
     write_batch: f64,
     write_byte: f64,
     cpu_ms: f64,
+    /// Whether a read pays for the versions that it skips, too, as in next-generation clusters.
+    pub(crate) counts_all_versions: bool,
 }
 
 /// What a request has TiKV do, as far as that is known before.
@@ -89,6 +91,7 @@ impl Costs {
             write_batch: cost("write-per-batch-base-cost", 1.0),
             write_byte: cost("write-cost-per-byte", 1.0 / 1024.0),
             cpu_ms: cost("read-cpu-ms-cost", 1.0 / 3.0),
+            counts_all_versions: false,
         }
     }
 
@@ -116,7 +119,7 @@ impl Costs {
     /// What was used besides, by the response.
     pub(super) fn of_response(&self, work: Work, response: &Response) -> Consumption {
         let (bytes, cpu) = match work {
-            Work::Read => read(response),
+            Work::Read => read(response, self.counts_all_versions),
             Work::Write { .. } => (0, Duration::ZERO),
         };
         let cpu_ms = cpu.as_secs_f64() * 1000.0;
@@ -130,7 +133,8 @@ impl Costs {
 }
 
 /// How many bytes TiKV has read for a response, and how long it has worked on that.
-fn read(response: &Response) -> (u64, Duration) {
+fn read(response: &Response, all_versions: bool) -> (u64, Duration) {
+    let executed = |details, result_len| executed(details, result_len, all_versions);
     match response {
         Response::Get(response) => executed(&response.exec_details_v2, 0),
         Response::BatchGet(response) => executed(&response.exec_details_v2, 0),
@@ -148,12 +152,19 @@ fn read(response: &Response) -> (u64, Duration) {
 }
 
 /// As [`read`], by what TiKV says of one execution, or by its result if it says nothing.
-fn executed(details: &Option<Box<kvrpcpb::ExecDetailsV2>>, result_len: usize) -> (u64, Duration) {
+fn executed(
+    details: &Option<Box<kvrpcpb::ExecDetailsV2>>,
+    result_len: usize,
+    all_versions: bool,
+) -> (u64, Duration) {
     let details = details.as_deref();
     let scan = details.and_then(|details| details.scan_detail_v2.as_ref());
     let time = details.and_then(|details| details.time_detail_v2.as_ref());
     (
-        scan.map_or(result_len as u64, |scan| scan.processed_versions_size),
+        scan.map_or(result_len as u64, |scan| match all_versions {
+            true => scan.processed_versions_size.max(scan.total_versions_size),
+            false => scan.processed_versions_size,
+        }),
         time.map_or(Duration::ZERO, |time| {
             Duration::from_nanos(time.process_wall_time_ns)
         }),
@@ -261,8 +272,8 @@ mod tests {
                 ..Default::default()
             })
         };
-        assert_eq!(read(&response(details(80, 0))), (80, Duration::ZERO));
-        assert_eq!(read(&response(None)), (4, Duration::ZERO));
+        assert_eq!(read(&response(details(80, 0)), false), (80, Duration::ZERO));
+        assert_eq!(read(&response(None), false), (4, Duration::ZERO));
     }
 
     #[test]
@@ -282,7 +293,7 @@ mod tests {
             ..Default::default()
         });
         let nanos = Duration::from_nanos(1000 + 100 + 200);
-        assert_eq!(read(&response), (80 + 10 + 20 + 8, nanos));
+        assert_eq!(read(&response, false), (80 + 10 + 20 + 8, nanos));
     }
 
     // PD's client: TestRequestAndResponseConsumption
@@ -323,6 +334,25 @@ mod tests {
                 Costs::read(document.as_bytes()),
                 Costs::default(),
                 "{document}"
+            );
+        }
+    }
+
+    #[test]
+    fn next_generation_clusters_count_skipped_versions() {
+        for (total_versions_size, expected) in [(100, [80, 100]), (0, [80, 80])] {
+            let scan = kvrpcpb::ScanDetailV2 {
+                processed_versions_size: 80,
+                total_versions_size,
+                ..Default::default()
+            };
+            let details = Some(Box::new(kvrpcpb::ExecDetailsV2 {
+                scan_detail_v2: Some(scan),
+                ..Default::default()
+            }));
+            assert_eq!(
+                [false, true].map(|all| executed(&details, 0, all).0),
+                expected
             );
         }
     }

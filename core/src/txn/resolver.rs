@@ -45,14 +45,15 @@ pub(crate) struct LockResolver {
     ended: Mutex<StatusCache>,
     /// What is being cleaned up in the background, of which transaction.
     under_way: Mutex<BTreeSet<(Timestamp, Target)>>,
-    /// Requests that remove all locks of a transaction from a region, by transaction and region.
-    regions: Arc<Flights<(Timestamp, u64), Result<()>>>,
+    /// Requests that remove all locks of a transaction from a region, by transaction, region and `is_async`.
+    regions: Arc<RegionsResolved>,
     /// Requests to the secondaries of a transaction with async commit, by transaction and
     /// [interval](SHARED_MS). `None`: its primary decides after all.
     secondaries: Arc<SecondariesAsked>,
     waits: Arc<LockWaits>,
 }
 
+type RegionsResolved = Flights<(Timestamp, u64, bool), Result<()>>;
 type SecondariesAsked = Flights<(Timestamp, u64), Result<Option<TxnStatus>>>;
 
 /// The result of resolving the locks that a request met.
@@ -539,13 +540,18 @@ impl LockResolver {
         key: Key,
     ) -> Result<()> {
         let resolver = self.clone();
+        // Such a store can answer at once, and remove the locks later.
+        let is_async = call.config().next_gen && call.is_background();
         let work = move |io: Io<'static>| async move {
             let profile = &resolver.cluster.profile;
             let mut call = Call::new(&io, profile, budget::ASYNC_RESOLVE_MS);
-            let request = |_: &Region| resolve_request(txn, ending, Vec::new());
+            let request = |_: &Region| kvrpcpb::ResolveLockRequest {
+                is_async,
+                ..resolve_request(txn, ending, Vec::new())
+            };
             resolved(resolver.send(&mut call, &key, request).await?)
         };
-        let key = (txn, region);
+        let key = (txn, region, is_async);
         let ended = self.regions.join(call.io(), "resolve_region", key, work);
         call.wait(Why::Response, ended).await??
     }

@@ -7,6 +7,7 @@ mod deadlines;
 mod gc;
 mod keyspaces;
 mod locking;
+mod next_gen;
 mod pd;
 mod raw;
 mod reads;

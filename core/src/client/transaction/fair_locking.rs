@@ -64,6 +64,11 @@ impl Transaction {
                 "fair locking applies to pessimistic transactions only",
             ));
         };
+        if self.profile().config.next_gen {
+            return Err(Error::invalid_argument(
+                "next-generation clusters have no fair locking (Config::next_gen)",
+            ));
+        }
         locks.begin_statement()?;
         Ok(FairLocking {
             txn: self.clone(),

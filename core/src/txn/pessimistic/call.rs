@@ -413,7 +413,10 @@ impl LockCall {
 
     /// Whether it locks by `WakeUpModeForceLock` (client-go: only with `StartAggressiveLocking`).
     fn is_forced(&self) -> bool {
-        self.keys.len() == 1 && self.options.for_update_ts.is_none() && !self.options.shared
+        self.keys.len() == 1
+            && self.options.for_update_ts.is_none()
+            && !self.options.shared
+            && !self.profile.config.next_gen
     }
 
     fn cancel(&self) {
