@@ -18,6 +18,7 @@ pub(crate) enum Node {
     Pd(usize),
 }
 
+#[cfg(feature = "sim")]
 impl Node {
     /// A number that identifies the node among all nodes.
     pub(crate) fn number(self) -> u64 {

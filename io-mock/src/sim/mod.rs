@@ -42,6 +42,7 @@
 
 mod config;
 mod context;
+mod corrupt;
 pub(crate) mod faults;
 mod protocol_checks;
 mod report;

@@ -23,9 +23,9 @@ use crate::check::{GroundTruth, RawWrite};
 use crate::cluster::ClusterState;
 use crate::cluster::lock_wait::{CommandReply, WaiterId};
 use crate::cluster::store::CrashPoint;
-use crate::planted_bug;
 use crate::request;
 use crate::sim::config::SimConfig;
+use crate::sim::corrupt;
 use crate::sim::faults::effect::FaultEffect;
 use crate::sim::faults::events::FaultEvents;
 use crate::sim::faults::list::Fault;
@@ -544,15 +544,13 @@ impl SimState {
         whole: Command,
         address: &Arc<str>,
     ) -> Result<CommandReply<Response>, TransportError> {
-        let whole = match planted_bug::fake_reply(&whole) {
+        let whole = match corrupt::fake_reply(&whole) {
             Some(lie) => return Ok(CommandReply::Ready(lie)),
-            None => planted_bug::corrupt_request(whole),
+            None => corrupt::corrupt_request(whole),
         };
         let answer = request::call(&mut self.cluster, now_ms, node, whole, address)?;
         let answer = match answer {
-            CommandReply::Ready(response) => {
-                CommandReply::Ready(planted_bug::corrupt_reply(response))
-            }
+            CommandReply::Ready(response) => CommandReply::Ready(corrupt::corrupt_reply(response)),
             CommandReply::Waiting(ticket) => CommandReply::Waiting(ticket),
         };
         Ok(answer)

@@ -303,7 +303,7 @@ impl SimState {
         }
         let now_ms = self.now_ms();
         let result = request::timestamp(&mut self.cluster, now_ms, node, &request, count);
-        let result = result.map(|last| crate::planted_bug::corrupt_timestamp(client.0, last));
+        let result = result.map(|last| crate::sim::corrupt::corrupt_timestamp(client.0, last));
         self.recorder
             .timestamp(self.now, client, node, count, &result);
         if request.group.is_some() && result.is_ok() {
