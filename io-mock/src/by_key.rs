@@ -7,7 +7,9 @@ use tikv_core::{Key, Keyspace, Value};
 use tikv_proto::kvrpcpb::{self, ApiVersion};
 
 use crate::cluster::ClusterState;
-use crate::cluster::key::encode;
+use crate::cluster::key::{self, encode};
+use crate::cluster::mvcc::lock::{KeyLock, Lock, LockKind};
+use crate::cluster::mvcc::write_record::WriteKind;
 use crate::cluster::region::Region;
 use crate::cluster::types::{RegionId, StoreId};
 
@@ -50,8 +52,53 @@ fn leader(cluster: &mut ClusterState, now_ms: u64, key: &Key) -> (StoreId, kvrpc
     (store, context)
 }
 
+/// The lock that a prewrite has left on a key.
+fn prewrite_lock<'a>(cluster: &'a ClusterState, key: &[u8]) -> Option<&'a Lock> {
+    match cluster.engine().lock(&key::Key::encode(key))? {
+        KeyLock::Exclusive(lock) if lock.kind != LockKind::Pessimistic => Some(lock),
+        _ => None,
+    }
+}
+
+/// The commit timestamp of the transaction of a lock; `None` if it is not committed.
+fn commit_ts(cluster: &ClusterState, lock: &Lock) -> Option<u64> {
+    let committed = |key: &[u8]| {
+        let mut records = cluster
+            .engine()
+            .history(&key::Key::encode(key))?
+            .from(u64::MAX);
+        let (at, record) = records.find(|(_, record)| record.start_ts == lock.start_ts)?;
+        (record.kind != WriteKind::Rollback).then_some(at)
+    };
+    let async_lock = |key: &[u8]| {
+        prewrite_lock(cluster, key).filter(|it| it.start_ts == lock.start_ts && it.async_commit)
+    };
+    committed(&lock.primary).or_else(|| {
+        // With async commit, a transaction is committed once all of its keys are prewritten.
+        let primary = async_lock(&lock.primary)?;
+        primary
+            .secondaries
+            .iter()
+            .try_fold(primary.min_commit_ts, |max, key| {
+                let at = async_lock(key).map(|lock| lock.min_commit_ts);
+                Some(max.max(at.or_else(|| committed(key))?))
+            })
+    })
+}
+
+/// Commits the lock on a key if its transaction is committed. Clients do that only after `commit` has returned.
+fn finish_commit(cluster: &mut ClusterState, now_ms: u64, key: &Key) {
+    if let Some(lock) = prewrite_lock(cluster, key)
+        && let Some(commit_ts) = commit_ts(cluster, lock)
+    {
+        let start_ts = lock.start_ts;
+        commit(cluster, now_ms, key, start_ts, commit_ts);
+    }
+}
+
 /// Writes the lock of a transaction of one key. Returns its start timestamp.
 fn prewrite(cluster: &mut ClusterState, now_ms: u64, key: &Key, value: Bytes, ttl_ms: u64) -> u64 {
+    finish_commit(cluster, now_ms, key);
     let (store, context) = leader(cluster, now_ms, key);
     let start_version = cluster.pd_mut().next_tso(now_ms);
     let mutation = kvrpcpb::Mutation {
@@ -77,12 +124,23 @@ fn prewrite(cluster: &mut ClusterState, now_ms: u64, key: &Key, value: Bytes, tt
 
 pub(crate) fn put(cluster: &mut ClusterState, now_ms: u64, key: &Key, value: &Value) {
     let start_version = prewrite(cluster, now_ms, key, value.as_bytes().clone(), 3_000);
+    let commit_version = cluster.pd_mut().next_tso(now_ms);
+    commit(cluster, now_ms, key, start_version, commit_version);
+}
+
+fn commit(
+    cluster: &mut ClusterState,
+    now_ms: u64,
+    key: &Key,
+    start_version: u64,
+    commit_version: u64,
+) {
     let (store, context) = leader(cluster, now_ms, key);
     let request = kvrpcpb::CommitRequest {
         context: Some(Box::new(context)),
         start_version,
         keys: vec![key.as_bytes().clone()],
-        commit_version: cluster.pd_mut().next_tso(now_ms),
+        commit_version,
         ..Default::default()
     };
     let reply = cluster.kv_commit(now_ms, store, request);
@@ -90,18 +148,20 @@ pub(crate) fn put(cluster: &mut ClusterState, now_ms: u64, key: &Key, value: &Va
     assert!(is_committed, "key {key} can't be committed: {reply:?}");
 }
 
-pub(crate) fn get(cluster: &mut ClusterState, now_ms: u64, key: &Key) -> Option<Bytes> {
-    let (store, mut context) = leader(cluster, now_ms, key);
-    // Locks are ignored.
-    context.isolation_level = kvrpcpb::IsolationLevel::Rc.into();
-    let request = kvrpcpb::GetRequest {
-        context: Some(Box::new(context)),
-        key: key.as_bytes().clone(),
-        version: cluster.pd_mut().next_tso(now_ms),
-        ..Default::default()
+/// Reads the storage engine, so that it works whatever stores are down, and changes nothing.
+pub(crate) fn get(cluster: &ClusterState, key: &Key) -> Option<Bytes> {
+    let history = cluster.engine().history(&key::Key::encode(key));
+    let value = |short: &Option<Bytes>, start_ts| {
+        short.clone().or_else(|| history?.value(start_ts).cloned())
     };
-    let reply = cluster.kv_get(now_ms, store, request);
-    (!reply.not_found && !reply.value.is_empty()).then_some(reply.value)
+    match prewrite_lock(cluster, key).filter(|lock| commit_ts(cluster, lock).is_some()) {
+        Some(lock) if lock.kind == LockKind::Put => return value(&lock.short_value, lock.start_ts),
+        Some(lock) if lock.kind == LockKind::Delete => return None,
+        _ => {}
+    }
+    let mut records = history?.from(u64::MAX).map(|(_, record)| record);
+    let newest = records.find(|it| matches!(it.kind, WriteKind::Put | WriteKind::Delete))?;
+    (newest.kind == WriteKind::Put).then(|| value(&newest.short_value, newest.start_ts))?
 }
 
 pub(crate) fn leave_lock(cluster: &mut ClusterState, now_ms: u64, key: &Key, ttl: Duration) {
@@ -118,7 +178,11 @@ pub(crate) fn leave_lock(cluster: &mut ClusterState, now_ms: u64, key: &Key, ttl
 pub(crate) fn locked_keys(cluster: &ClusterState) -> Vec<Key> {
     let all = Bytes::new();
     let locks = cluster.engine().locks(&all, &all);
-    locks.map(|(key, _)| Key::from(key.decode())).collect()
+    let is_committed = |key: &Key| {
+        prewrite_lock(cluster, key).is_some_and(|lock| commit_ts(cluster, lock).is_some())
+    };
+    let keys = locks.map(|(key, _)| Key::from(key.decode()));
+    keys.filter(|key| !is_committed(key)).collect()
 }
 
 /// Reports all regions to PD, which learns of changes late in some clusters.
@@ -192,7 +256,7 @@ pub(crate) fn lag_followers(
     let stores = peers.into_iter().flatten().map(|peer| peer.store_id);
     let followers = stores.filter(|store| *store != leader);
     followers
-        .filter(|store| cluster.pause_replication(region, *store))
+        .filter(|store| cluster.block_replica_reads(region, *store))
         .map(|store| (region, store))
         .collect()
 }
@@ -271,5 +335,54 @@ mod tests {
         tikv.on_request(move |_| inner.get("a").map(|_| Failure::Crash));
         let command = Command::GetMembers(Default::default());
         tikv.with(|cluster, _| cluster.take_failure(None, None, &command));
+    }
+
+    #[test]
+    fn a_commit_is_visible_before_its_locks_are_gone() -> tikv_core::Result<()> {
+        for is_async in [false, true] {
+            let tikv = Cluster::builder()
+                .keyspace("shop")
+                .start()
+                .in_keyspace("shop");
+            tikv.split_at("m");
+            tikv.put("y", "old");
+            tikv.on_request(move |request| {
+                let is_background =
+                    request.command == "Commit" && (is_async || request.keys() != ["a".into()]);
+                is_background.then_some(Failure::Delay(Duration::from_secs(3_600)))
+            });
+            let long = "v".repeat(300);
+            let client = pollster::block_on(tikv.client())?;
+            pollster::block_on(async {
+                let options = tikv_core::TransactionOptions::optimistic().async_commit(is_async);
+                let txn = client.begin_with(options).await?;
+                txn.batch_put([("a", "1"), ("z", &*long)]).await?;
+                txn.delete("y").await?;
+                txn.commit().await
+            })?;
+            assert_eq!(
+                ["a", "y", "z"].map(|key| tikv.get(key)),
+                [Some("1".into()), None, Some(long.into())]
+            );
+            tikv.assert_no_locks();
+            tikv.put("z", "2");
+            assert_eq!(tikv.get("z"), Some("2".into()));
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_read_from_lagging_followers_falls_back_to_the_leader() -> tikv_core::Result<()> {
+        let tikv = Cluster::start();
+        let _lag = tikv.lag_followers_of("a");
+        tikv.put("a", "1");
+        pollster::block_on(async {
+            let snapshot = tikv.client().await?.snapshot().await?;
+            let snapshot = snapshot.with_replica_read(tikv_core::ReplicaRead::Follower);
+            let snapshot = snapshot.with_attempt_timeout(Duration::from_millis(5));
+            assert_eq!(snapshot.get("a").await?, Some("1".into()));
+            assert!(tikv.requests() > 1);
+            Ok(())
+        })
     }
 }

@@ -168,10 +168,11 @@ impl Cluster {
         self.with(|cluster, now_ms| by_key::put(cluster, now_ms, &key, &value));
     }
 
-    /// The committed value of a key, without a client; `None` if it has none.
+    /// The committed value of a key, without a client; `None` if it has none. Raw values are read with a
+    /// [`raw_client`](Self::raw_client).
     pub fn get(&self, key: impl Into<Key>) -> Option<Bytes> {
         let key = self.stored(key);
-        self.with(|cluster, now_ms| by_key::get(cluster, now_ms, &key))
+        self.with(|cluster, _| by_key::get(cluster, &key))
     }
 
     /// Leaves a lock on a key, as a client does that crashes while it commits. Others can remove it after
@@ -185,7 +186,8 @@ impl Cluster {
         self.with(|cluster, now_ms| by_key::leave_lock(cluster, now_ms, &key, ttl));
     }
 
-    /// Checks that no transaction has left a lock, in any keyspace.
+    /// Checks that no transaction has left a lock, in any keyspace. Locks of committed transactions do not count:
+    /// clients remove them in the background.
     ///
     /// # Panics
     ///

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tikv_core::Key;
 use tikv_core::wire::{Command, Response};
 use tikv_proto::errorpb;
+use tikv_proto::kvrpcpb::ApiVersion;
 
 use super::ClusterState;
 use super::key::encode;
@@ -73,12 +74,15 @@ pub struct RequestInfo<'a> {
     pub store: Option<StoreId>,
     /// The whole request.
     pub message: &'a Command,
+    /// The length of the keyspace prefix of its keys.
+    prefix_len: usize,
 }
 
 impl RequestInfo<'_> {
     /// The keys that the request names, as the application wrote them. A scan names its start.
     pub fn keys(&self) -> Vec<Key> {
-        keys(self.message).into_iter().map(Key::from).collect()
+        let without_prefix = |key: Bytes| key.slice(self.prefix_len.min(key.len())..).into();
+        keys(self.message).into_iter().map(without_prefix).collect()
     }
 }
 
@@ -96,6 +100,8 @@ pub(crate) fn keys(command: &Command) -> Vec<Bytes> {
             let mutations = lock.mutations.iter();
             mutations.map(|mutation| mutation.key.clone()).collect()
         }
+        Command::Flush(flush) => flush.mutations.iter().map(|it| it.key.clone()).collect(),
+        Command::BufferBatchGet(get) => get.keys.clone(),
         Command::PessimisticRollback(rollback) => rollback.keys.clone(),
         Command::Commit(commit) => commit.keys.clone(),
         Command::BatchRollback(rollback) => rollback.keys.clone(),
@@ -208,6 +214,11 @@ impl ClusterState {
         let command = message.label();
         let _inside = InsideHook::enter();
         hook(&RequestInfo {
+            prefix_len: if self.config.api_version == ApiVersion::V2 {
+                4
+            } else {
+                0
+            },
             command,
             store,
             message,

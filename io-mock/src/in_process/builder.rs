@@ -86,7 +86,10 @@ impl ClusterBuilder {
     /// Raw values may have a time to live. Transactions are not supported then, as in a TiKV with
     /// `storage.enable-ttl`.
     pub fn raw_ttl(mut self) -> Self {
-        self.config.api_version = ApiVersion::V1ttl;
+        // API v2 always has it.
+        if self.keyspaces.is_empty() {
+            self.config.api_version = ApiVersion::V1ttl;
+        }
         self
     }
 
