@@ -19,8 +19,8 @@ use crate::sim::{Failure, FaultEvent, RunLimits, Sim, Simulation, shrink_fault_e
 /// Runs `body` with 200 seeds on all cores, under random faults in virtual time.
 ///
 /// Each run is checked: reads return a consistent snapshot, no commit is lost, no transaction is
-/// committed that its client has rolled back, and no lock is left. A run without faults, or in which
-/// no client of the simulation sends a request, fails, since it has checked nothing.
+/// committed that its client has rolled back, and no lock is left. A run without faults, or without
+/// a client of the simulation, fails, since it has checked nothing.
 ///
 /// ```
 /// tikv_mock::simulate("a_value_is_written_at_most_once", async |sim| {
@@ -69,6 +69,7 @@ impl Simulation {
             return;
         }
         let runs = variable("TIKV_SIM_RUNS").unwrap_or(self.runs);
+        assert!(runs > 0, "a simulation needs at least one run");
         let limits = self.limits(None);
         let Some((seed, failure)) =
             first_failure(runs, |seed| self.run_once(seed, &limits, None, &body))
@@ -300,5 +301,11 @@ mod tests {
         assert!(no_client.contains("no client of"), "{no_client}");
         let no_faults = failure(async |sim| write(&sim.client().await?).await);
         assert!(no_faults.contains("no fault happened"), "{no_faults}");
+        let only_stopped = failure(async |sim| {
+            write(&sim.client().await?).await?;
+            sim.stop_faults().await;
+            Ok(())
+        });
+        assert!(only_stopped.contains("no fault happened"), "{only_stopped}");
     }
 }

@@ -240,7 +240,7 @@ impl Sim {
     /// Whether faults have been started at any time, or the run has none.
     pub(crate) fn met_faults(&self) -> bool {
         let state = self.shared.lock();
-        state.phase != Phase::BeforeFaults || state.config.faults.faults() == Faults::none()
+        state.had_faults || state.config.faults.faults() == Faults::none()
     }
 
     /// Whether faults may happen now.

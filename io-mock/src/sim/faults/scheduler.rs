@@ -17,6 +17,7 @@ impl SimState {
             return;
         }
         self.phase = Phase::Faults;
+        self.had_faults = true;
         self.recorder.log(self.now, || "faults begin".into());
         self.fault_events.set_active(true);
         let recurring: Vec<_> = self.config.faults.recurring().collect();

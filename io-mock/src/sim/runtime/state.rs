@@ -62,6 +62,8 @@ pub(crate) struct SimState {
     pub(crate) epoch_ms: u64,
     pub(crate) config: SimConfig,
     pub(crate) phase: Phase,
+    /// Whether the run has been in [`Phase::Faults`].
+    pub(crate) had_faults: bool,
     pub(crate) operations: RunningOperations,
     pub(crate) cluster: ClusterState,
     pub(crate) network: Network,
@@ -152,6 +154,7 @@ impl SimState {
             now: Instant::ZERO,
             epoch_ms: EPOCH_MS,
             phase: Phase::BeforeFaults,
+            had_faults: false,
             operations: RunningOperations::default(),
             network: Network::new(&config),
             faults: FaultState::default(),
