@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tikv_core::{KeyRange, ProtocolConfig, RawClient, Result, TransactionClient};
 
+use crate::faulty_server::KEYS;
 use crate::script::Script;
-use crate::server::KEYS;
 use crate::world::World;
 
 /// So many bytes of the input say what the application does.

@@ -7,7 +7,7 @@
 //! | [`frame`] | laws of the frames of the BatchCommands stream |
 //! | [`application`] | calls of an application over a [`world`] in which anything is answered |
 //! | [`world`] | a driver in virtual time |
-//! | [`server`] | who answers: a simulated cluster, as honest as the script lets it be |
+//! | [`faulty_server`] | a simulated cluster whose responses the script changes |
 //! | [`script`] | the input, taken byte by byte |
 //!
 //! A law that does not hold is a panic; so is an operation that never ends.
@@ -16,7 +16,7 @@
 
 pub mod application;
 pub mod codec;
+pub mod faulty_server;
 pub mod frame;
 pub mod script;
-pub mod server;
 pub mod world;

@@ -13,8 +13,8 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use tikv_core::driver::{Action, Driver, Instant, Reply, Responder, Task, Ticket};
 
+use crate::faulty_server::Server;
 use crate::script::Script;
-use crate::server::Server;
 
 /// So many things may happen in one run. An honest end takes a small part of it: every wait of the
 /// protocol has a budget.

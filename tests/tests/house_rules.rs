@@ -285,7 +285,7 @@ fn no_file_is_too_long() {
 fn nothing_is_left_unfinished_or_belongs_elsewhere() {
     let words = [
         ("TODO", "finish it, or open an issue"),
-        ("FIXME", "mend it, or open an issue"),
+        ("FIXME", "fix it, or open an issue"),
         ("XXX", "say what is meant"),
         ("/home/", "a path of one machine"),
         ("/root/", "a path of one machine"),
@@ -305,6 +305,10 @@ fn nothing_is_left_unfinished_or_belongs_elsewhere() {
         ("buried", "tombstone, removed"),
         ("believes", "uses, trusts"),
         ("errand", "task"),
+        ("doorway", "interface"),
+        ("parcel", "batch"),
+        ("mend", "repair"),
+        ("liar", "invalid response"),
     ];
     let endings = [".rs", ".md", ".toml", ".yml", ".proto", "justfile", "run"];
     let mut broken = Vec::new();

@@ -5,7 +5,7 @@ mod book_testing;
 mod budgets;
 mod faults;
 mod golden;
-mod liars;
+mod invalid_responses;
 mod lock_wait;
 mod metrics;
 mod one_application;

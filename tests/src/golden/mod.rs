@@ -7,14 +7,14 @@
 //! | subject | where |
 //! |---|---|
 //! | the form of a file | [`scenario`] |
-//! | what is cleared before answers are compared | [`normal`] |
+//! | what is cleared before answers are compared | [`normalize`] |
 //! | sending the requests and comparing | [`replay`] |
-//! | what was special about the server | [`circumstances`] |
+//! | what was special about the server | [`server_config`] |
 //!
 //! Used by the program `golden`, for whole recordings, and by the test of that name, for those that
 //! are kept in the repository.
 
-pub mod circumstances;
-pub mod normal;
+pub mod normalize;
 pub mod replay;
 pub mod scenario;
+pub mod server_config;

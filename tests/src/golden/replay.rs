@@ -14,9 +14,9 @@ use tikv_mock::cluster::{ClusterState, Config};
 use tikv_mock::request;
 use tikv_proto::kvrpcpb::ApiVersion;
 
-use super::circumstances;
-use super::normal::Normal;
+use super::normalize::Normal;
 use super::scenario::{Asked, Scenario, Step};
+use super::server_config;
 
 /// When a replay begins. Recorded timestamps are compared only with each other.
 const START_MS: u64 = 1_700_000_000_000;
@@ -80,7 +80,7 @@ impl Replayer {
             // The servers were told to go on when a read is ahead of PD.
             invalid_max_ts: InvalidMaxTsAction::Allow,
             in_memory_pessimistic_locks: self.config.in_memory_pessimistic_locks
-                && !circumstances::had_full_memory(&scenario.name),
+                && !server_config::had_full_memory(&scenario.name),
             ..self.config.clone()
         };
         let mut run = Run {

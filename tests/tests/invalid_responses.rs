@@ -132,7 +132,7 @@ const STATES: [(&str, Lie); 6] = [
 ];
 
 #[test]
-fn a_lock_that_never_goes_is_waited_for_and_given_up() {
+fn unresolvable_lock_exhausts_the_budget() {
     for (name, lie) in STATES {
         let ended = |error: Error| match error.kind() {
             ErrorKind::LockTimeout => assert!(error.to_string().contains("locked"), "{error}"),
