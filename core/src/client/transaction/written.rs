@@ -122,6 +122,26 @@ impl Transaction {
             .collect())
     }
 
+    /// Sends the writes of a pipelined transaction to TiKV now, and waits until they are locked there. Writes do
+    /// this by themselves when the buffer is large; an earlier flush shows conflicts earlier. In other transactions it
+    /// does nothing. (client-go: `Flush(true)`, `FlushWait`)
+    ///
+    /// If the future is dropped, a flush that has begun continues.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::WriteConflict`], [`Error::KeyExists`] or another failure of this or an earlier flush: the transaction
+    /// cannot be committed. [`Error::InvalidArgument`] while a stage of the [buffer](Self::buffer) is open.
+    pub async fn flush(&self) -> Result<()> {
+        self.check_open()?;
+        let Some(pipeline) = self.inner.written.pipeline() else {
+            return Ok(());
+        };
+        let (io, profile) = (Io::new(&self.inner.driver, "flush"), self.profile());
+        let flushed = boxed(pipeline.flush_all(&io, &profile)).await;
+        self.inner.conflict.note(flushed)
+    }
+
     /// Flushes the writes of a pipelined transaction if there are enough.
     pub(super) async fn flush_if_needed(&self) -> Result<()> {
         let Some(pipeline) = self.inner.written.pipeline() else {

@@ -116,6 +116,34 @@ impl Progress {
 }
 
 impl Pipeline {
+    /// Flushes all writes so far, and waits until TiKV has them.
+    pub(crate) async fn flush_all(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        profile: &Arc<Profile>,
+    ) -> Result<()> {
+        let flush = loop {
+            self.wait_for_flush(io, profile).await?;
+            let mut progress = self.progress.lock();
+            progress.check_open()?;
+            let mut buffer = self.buffer.lock();
+            if buffer.stage_depth() > 0 {
+                return Err(Error::invalid_argument(
+                    "writes cannot be flushed while a stage of the buffer is open",
+                ));
+            }
+            match progress.flushing {
+                // Another task has begun a flush meanwhile.
+                Some(_) => {}
+                None if buffer.is_empty() => return Ok(()),
+                None => break self.begin_flush(&mut progress, &mut buffer)?,
+            }
+        };
+        flush.spawn(io, profile.clone());
+        self.wait_for_flush(io, profile).await?;
+        self.progress.lock().check()
+    }
+
     /// To be called before each write: flushes if there is enough to flush, and waits if there is too much.
     ///
     /// # Errors
