@@ -133,6 +133,14 @@ jobs:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
     timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { api: v1 }
+          # With TTL in API v1, TiKV serves raw data only.
+          - { api: v1ttl, tests: raw_calls }
+          - { api: v2, keyspace: DEFAULT }
     steps:
       - uses: actions/checkout@v4
       - uses: dtolnay/rust-toolchain@stable
@@ -140,11 +148,12 @@ jobs:
       - run: curl --proto '=https' --tlsv1.2 -sSf https://tiup-mirrors.pingcap.com/install.sh | sh
       - run: |
           export PATH="$HOME/.tiup/bin:$PATH"
-          .ci/playground nightly > playground.log 2>&1 &
+          .ci/playground nightly ${{ matrix.api }} > playground.log 2>&1 &
           for _ in $(seq 180); do
             if grep -q 'PD answers' playground.log; then break; fi
             sleep 1
           done
-          cargo test --locked -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture
+          cargo test --locked -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture ${{ matrix.tests }}
         env:
           PD_ADDRS: 127.0.0.1:2379
+          KEYSPACE: ${{ matrix.keyspace }}

@@ -20,6 +20,10 @@ pub async fn transactions(client: &TransactionClient) -> Result<()> {
     savepoints(client).await?;
     large(client).await?;
     closures(client).await?;
+    commit_modes(client).await?;
+    pessimistic_locks(client).await?;
+    shared_and_fair_locks(client).await?;
+    pipelined(client).await?;
     deadlines(client).await
 }
 
@@ -448,4 +452,111 @@ async fn put(client: &TransactionClient, key: &'static str, value: &'static str)
 fn number(value: Option<impl AsRef<[u8]>>) -> u64 {
     let text = value.map(|value| String::from_utf8_lossy(value.as_ref()).into_owned());
     text.and_then(|text| text.parse().ok()).expect("a number")
+}
+
+/// Reads the newest value of a key.
+async fn newest(client: &TransactionClient, key: &str) -> Result<Option<bytes::Bytes>> {
+    client.snapshot().await?.get(key).await
+}
+
+/// Optimistic and pessimistic transactions commit in each mode. A store may always fall back to two phases.
+async fn commit_modes(client: &TransactionClient) -> Result<()> {
+    for options in [
+        TransactionOptions::optimistic(),
+        TransactionOptions::pessimistic(),
+    ] {
+        for mode in [
+            CommitMode::TwoPhase,
+            CommitMode::Async,
+            CommitMode::OnePhase,
+        ] {
+            let options = options.clone().async_commit(mode == CommitMode::Async);
+            let txn = client
+                .begin_with(options.one_pc(mode == CommitMode::OnePhase))
+                .await?;
+            let value = txn.start_timestamp().to_string();
+            txn.batch_put([("mode/a", &*value), ("mode/b", &*value)])
+                .await?;
+            let used = txn.commit().await?.mode;
+            assert!(
+                used == mode || used == CommitMode::TwoPhase,
+                "{used:?} for {mode:?}"
+            );
+            assert_eq!(newest(client, "mode/b").await?, Some(value.into()));
+        }
+    }
+    Ok(())
+}
+
+/// Whether another transaction would have to wait for a key.
+async fn is_locked(client: &TransactionClient, key: &str) -> Result<bool> {
+    let txn = client.begin_pessimistic().await?;
+    match txn.lock_keys([key]).no_wait().await {
+        Ok(_) => txn.rollback().await.map(|()| false),
+        Err(Error::Locked(_)) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+async fn pessimistic_locks(client: &TransactionClient) -> Result<()> {
+    let (first, second) = (
+        client.begin_pessimistic().await?,
+        client.begin_pessimistic().await?,
+    );
+    first.put("lock/a", "1").await?;
+    assert!(is_locked(client, "lock/a").await?);
+    assert_eq!(newest(client, "lock/a").await?, None, "reads do not wait");
+    first.commit().await?;
+    assert_eq!(second.get_for_update("lock/a").await?, Some("1".into()));
+    second.rollback().await?;
+    assert!(!is_locked(client, "lock/a").await?);
+    Ok(())
+}
+
+async fn shared_and_fair_locks(client: &TransactionClient) -> Result<()> {
+    let mut holders = Vec::new();
+    for primary in ["lock/b", "lock/c"] {
+        let txn = client.begin_pessimistic().await?;
+        txn.put(primary, "1").await?;
+        txn.lock_keys(["lock/shared"]).shared().no_wait().await?;
+        holders.push(txn);
+    }
+    for txn in holders {
+        assert!(is_locked(client, "lock/shared").await?);
+        txn.commit().await?;
+    }
+
+    let txn = client.begin_pessimistic().await?;
+    let statement = txn.fair_locking()?;
+    txn.lock_keys(["lock/fair"]).await?;
+    statement.retry().await?;
+    assert!(
+        is_locked(client, "lock/fair").await?,
+        "a retry keeps the lock"
+    );
+    txn.put("lock/fair", "1").await?;
+    statement.finish().await?;
+    txn.commit().await?;
+    assert_eq!(newest(client, "lock/fair").await?, Some("1".into()));
+    Ok(())
+}
+
+async fn pipelined(client: &TransactionClient) -> Result<()> {
+    for commits in [false, true] {
+        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+        txn.batch_put([("flush/a", "1"), ("flush/b", "1")]).await?;
+        txn.flush().await?;
+        assert_eq!(txn.get("flush/b").await?, Some("1".into()));
+        assert_eq!(newest(client, "flush/b").await?, None);
+        txn.put("flush/b", "2").await?;
+        match commits {
+            true => drop(txn.commit().await?),
+            false => txn.rollback().await?,
+        }
+        assert_eq!(
+            newest(client, "flush/b").await?,
+            commits.then(|| "2".into())
+        );
+    }
+    Ok(())
 }

@@ -1,4 +1,5 @@
-//! The suite for a real cluster, which `PD_ADDRS` names: `host:port`, several separated by commas.
+//! The suite for a real cluster, which `PD_ADDRS` names: `host:port`, several separated by commas. A cluster
+//! with API v2 needs `KEYSPACE` as well.
 //!
 //! Without it every test returns at once, with a note. All keys stand under prefixes that are
 //! removed first, so that the suite can be run again on the same cluster; no range without an end
@@ -25,10 +26,19 @@ fn pd() -> Option<Vec<String>> {
     }
 }
 
+fn config() -> tikv::Config {
+    let name = std::env::var("KEYSPACE")
+        .ok()
+        .filter(|name| !name.is_empty());
+    let mut config = tikv::Config::default();
+    config.keyspace = name.as_deref().map(Into::into);
+    config
+}
+
 const READY: Duration = Duration::from_secs(60);
 
 async fn connect(pd: Vec<String>) -> Result<TransactionClient> {
-    let client = tikv::connect(pd).await?;
+    let client = config().connect(pd).await?;
     client.ready(READY).await?;
     Ok(client)
 }
@@ -58,7 +68,17 @@ async fn remove(client: &TransactionClient, range: KeyRange) -> Result<()> {
 async fn the_suite_of_all_drivers() -> Result<()> {
     let Some(pd) = pd() else { return Ok(()) };
     let client = connect(pd).await?;
-    for prefix in ["rw/", "conflict/", "insert/", "scan/", "save/", "count"] {
+    for prefix in [
+        "rw/",
+        "conflict/",
+        "insert/",
+        "scan/",
+        "save/",
+        "count",
+        "mode/",
+        "lock/",
+        "flush/",
+    ] {
         remove(&client, KeyRange::prefix(prefix)).await?;
     }
     for letter in 'a'..='z' {
@@ -166,7 +186,7 @@ async fn long_scans_are_complete_in_both_directions() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn raw_calls() -> Result<()> {
     let Some(pd) = pd() else { return Ok(()) };
-    let client = tikv::connect_raw(pd).await?;
+    let client = config().connect_raw(pd).await?;
     client.ready(READY).await?;
     let all = KeyRange::prefix("raw/");
     client.delete_range(all.clone()).await?;
