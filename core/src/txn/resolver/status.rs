@@ -67,10 +67,10 @@ impl LockResolver {
     ) -> Result<Vec<Lock>> {
         let start_ts = Timestamp::ZERO;
         let caller = Caller::Writer { start_ts };
-        let statuses = self.ask_primaries(call, caller, &locks).await?;
+        let mut statuses = self.ask_primaries(call, caller, &locks).await?;
         let mut open = BTreeSet::new();
-        for (asked, Asked { status, .. }) in statuses {
-            if let Some(lock) = locks.iter().find(|lock| question(lock) == asked)
+        for lock in &locks {
+            if let Some((asked, Asked { status, .. })) = statuses.remove_entry(&question(lock))
                 && let TxnStatus::Alive { .. } = self.end_expired(call, lock, status).await?
             {
                 open.insert(asked);
