@@ -306,7 +306,7 @@ impl<'a> Call<'a> {
     ) -> impl Future<Output = Result<Response, TransportError>> + Send {
         async move {
             rpc = self.count(rpc);
-            if let Some(observers) = &self.profile.observers {
+            if let Some(observers) = self.observers() {
                 return boxed(self.send_observed(observers, rpc)).await;
             }
             let reply = self.io.perform(Action::Send(rpc)).await;
@@ -344,7 +344,7 @@ impl<'a> Call<'a> {
     /// The server did not accept it.
     pub(crate) async fn open(&mut self, rpc: Rpc<'_>) -> Result<ResponseStream, TransportError> {
         let rpc = self.count(rpc);
-        match &self.profile.observers {
+        match self.observers() {
             None => self.io.open(rpc).await,
             Some(observers) => boxed(self.open_observed(observers, rpc)).await,
         }

@@ -83,7 +83,7 @@ pub use crate::action::{
 pub use crate::context::{AttemptContext, RequestContext};
 pub use crate::error::TransportError;
 pub use crate::event::Event;
-pub use crate::interface::{Driver, Task, Ticket};
+pub use crate::interface::{Driver, Span, Task, Ticket};
 pub use crate::io::Io;
 pub use crate::measure::{EndedRequest, Measure, ReadFrom};
 pub use crate::responder::Responder;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::Error;
+use crate::time::Timestamp;
 use crate::why::BackoffKind;
 
 /// Something that an operator may want to know.
@@ -28,6 +29,27 @@ pub enum Event {
         queued: Duration,
         /// What went wrong last; `None` if an answer merely took long.
         cause: Option<Error>,
+    },
+    /// A request of a [traced](crate::driver::Driver::span) call has ended. Level: debug.
+    Attempt {
+        /// The name of the request, such as `Prewrite`.
+        command: &'static str,
+        /// Its region, if it has one.
+        region: Option<u64>,
+        /// Its store; `None` for PD.
+        store: Option<u64>,
+        /// The time until its response or failure.
+        elapsed: Duration,
+        /// The name of its region error or transport error.
+        failure: Option<&'static str>,
+    },
+    /// The locks of an ended transaction could not be removed. Its outcome stands; other transactions that meet the
+    /// locks resolve them. Level: warning.
+    LocksLeft {
+        /// The transaction.
+        start_ts: Timestamp,
+        /// What went wrong.
+        cause: Error,
     },
     /// Something failed and is tried again after a pause. Level: debug.
     Retry {

@@ -1,6 +1,7 @@
 //! What the protocol needs of its driver.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
 use crate::action::{Action, Endpoint};
 use crate::event::Event;
@@ -15,6 +16,12 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// [`Driver::cancel`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64, pub u64);
+
+/// The part of a trace that stands for one call. It is dropped when the call ends.
+pub trait Span: Send + Sync {
+    /// Calls `report`, so that what it [reports](Driver::report) belongs to this span.
+    fn in_scope(&self, report: &dyn Fn());
+}
 
 /// Carries out what the protocol asks for.
 ///
@@ -46,6 +53,12 @@ pub trait Driver: Send + Sync + 'static {
     /// Writes something to the application's log, or ignores it.
     fn report(&self, event: &Event) {
         let _ = event;
+    }
+
+    /// Begins the span of a call, on the caller's task. `None`: the call is not traced.
+    fn span(&self, call: &'static str) -> Option<Arc<dyn Span>> {
+        let _ = call;
+        None
     }
 
     /// Whether [`measure`](Self::measure) does anything. Asked once for each client, and for each call that ends.

@@ -16,7 +16,7 @@ use crate::boxed::boxed;
 use crate::command::{Details, Response};
 use crate::error::{Error, TransportError};
 use crate::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
-use crate::interface::{Driver, Ticket};
+use crate::interface::{Driver, Span, Ticket};
 use crate::measure::Measure;
 use crate::responder::Wait;
 use crate::time::{Instant, Timestamp};
@@ -43,6 +43,14 @@ pub struct Io<'d> {
     reported_slow: AtomicBool,
     /// Whether it is a whole call of the application, whose time is measured.
     is_call: bool,
+    span: Option<SpanRef>,
+}
+
+enum SpanRef {
+    /// The span ends with this call.
+    Owned(Arc<dyn Span>),
+    /// Work that a call has spawned reports to its span, but does not prolong it.
+    Spawned(Weak<dyn Span>),
 }
 
 enum DriverRef<'d> {
@@ -72,12 +80,28 @@ impl<'d> Io<'d> {
     }
 
     fn begin(driver: DriverRef<'d>, label: &'static str, began: Instant, is_call: bool) -> Self {
-        Io {
+        let mut io = Io {
             driver,
             label,
             began,
             reported_slow: AtomicBool::new(false),
             is_call,
+            span: None,
+        };
+        if is_call {
+            io.span = io
+                .with_driver(|driver| driver.span(label))
+                .flatten()
+                .map(SpanRef::Owned);
+        }
+        io
+    }
+
+    /// The span of the call, if it is traced and has not ended.
+    pub(crate) fn span(&self) -> Option<Arc<dyn Span>> {
+        match self.span.as_ref()? {
+            SpanRef::Owned(span) => Some(span.clone()),
+            SpanRef::Spawned(span) => span.upgrade(),
         }
     }
 
@@ -168,6 +192,13 @@ impl<'d> Io<'d> {
         F: FnOnce(Io<'static>) -> Fut + Send + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
+        let span = self
+            .span()
+            .map(|span| SpanRef::Spawned(Arc::downgrade(&span)));
+        let work = |mut io: Io<'static>| {
+            io.span = span;
+            work(io)
+        };
         self.with_driver(|driver| spawn(driver, label, work));
     }
 
@@ -178,7 +209,10 @@ impl<'d> Io<'d> {
 
     /// Reports something that is worth a line in a log.
     pub fn report(&self, event: &Event) {
-        self.with_driver(|driver| driver.report(event));
+        self.with_driver(|driver| match self.span() {
+            Some(span) => span.in_scope(&|| driver.report(event)),
+            None => driver.report(event),
+        });
     }
 
     /// Hands a figure to the driver.
@@ -194,6 +228,13 @@ impl<'d> Io<'d> {
             pause,
             cause: cause.clone(),
         });
+    }
+
+    /// Reports it if the locks of an ended transaction could not be removed.
+    pub(crate) fn report_cleanup(&self, start_ts: Timestamp, result: Result<(), impl Into<Error>>) {
+        if let Err(cause) = result.map_err(Into::into) {
+            self.report(&Event::LocksLeft { start_ts, cause });
+        }
     }
 
     /// Whether this call takes long enough for a line in a log, and has none yet.

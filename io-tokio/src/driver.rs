@@ -244,6 +244,11 @@ impl Driver for TokioDriver {
         self.handle.inner.metrics.on_event(event);
     }
 
+    #[cfg(feature = "tracing")]
+    fn span(&self, call: &'static str) -> Option<Arc<dyn tikv_core::driver::Span>> {
+        Some(Arc::new(log::CallSpan::begin(call)?))
+    }
+
     #[cfg(feature = "metrics")]
     fn measures(&self) -> bool {
         true

@@ -1,6 +1,27 @@
-//! Writes the core's events to `tracing`, if the feature is on. The target is `tikv`.
+//! Writes the core's spans and events to `tracing`, if the feature is on. The target is `tikv`.
 
 use tikv_core::driver::Event;
+
+/// The span of a call.
+#[cfg(feature = "tracing")]
+pub(crate) struct CallSpan(tracing::Span);
+
+#[cfg(feature = "tracing")]
+impl CallSpan {
+    /// A child of the caller's span; `None` if the subscriber does not want it.
+    pub(crate) fn begin(call: &'static str) -> Option<Self> {
+        let span =
+            tracing::debug_span!(target: "tikv", "tikv", otel.name = call, otel.kind = "client");
+        (!span.is_disabled()).then_some(CallSpan(span))
+    }
+}
+
+#[cfg(feature = "tracing")]
+impl tikv_core::driver::Span for CallSpan {
+    fn in_scope(&self, report: &dyn Fn()) {
+        self.0.in_scope(report);
+    }
+}
 
 /// Hands an event to the application's subscriber.
 #[cfg(feature = "tracing")]
@@ -27,6 +48,16 @@ pub(crate) fn write(event: &Event) {
                 .as_ref()
                 .map(|cause| tracing::field::display(text(cause)));
             warn!(target: "tikv", call, region, store, ?elapsed, attempts, ?queued, cause, "slow call");
+        }
+        Event::Attempt {
+            command,
+            region,
+            store,
+            elapsed,
+            failure,
+        } => debug!(target: "tikv", command, region, store, ?elapsed, failure, "attempt"),
+        Event::LocksLeft { start_ts, cause } => {
+            warn!(target: "tikv", %start_ts, %cause, "locks were not removed");
         }
         Event::Retry {
             call,

@@ -18,6 +18,7 @@ use crate::action::{Action, ResponseStream, Rpc};
 use crate::command::{Command, RegionResponse, RequestEncoder, Response};
 use crate::context::RequestContext;
 use crate::error::{Result, TransportError};
+use crate::event::Event;
 use crate::measure::{EndedRequest, Measure, ReadFrom};
 use crate::region::RegionError;
 use crate::stats::{ServerStats, Stats};
@@ -207,6 +208,19 @@ impl Timer {
 }
 
 impl<'a> Call<'a> {
+    /// Who sees the requests of this call; `None` if they need not be described.
+    pub(super) fn observers(&self) -> Option<&'a Observers> {
+        static ONLY_TRACED: Observers = Observers {
+            interceptors: Vec::new(),
+            stats: None,
+            is_measured: false,
+        };
+        match &self.profile.observers {
+            Some(observers) => Some(observers),
+            None => self.io.span().map(|_| &ONLY_TRACED),
+        }
+    }
+
     /// Adds a figure to the statistics of the caller and the metrics of the application, if there are any.
     pub(crate) fn record(&self, measure: &Measure<'_>) {
         let Some(observers) = &self.profile.observers else {
@@ -236,14 +250,24 @@ impl<'a> Call<'a> {
         response: &Result<ResponseInfo, &TransportError>,
     ) {
         let source = self.profile.source.as_deref();
-        self.record(&Measure::Request(&EndedRequest {
+        let ended = EndedRequest {
             request,
             read_from: read_from(rpc),
             is_internal: source.is_some_and(is_internal),
             time,
             response: response.as_ref().ok(),
             error: response.as_ref().err().map(|error| label(error)),
-        }));
+        };
+        self.record(&Measure::Request(&ended));
+        if self.io.span().is_some() {
+            self.io.report(&Event::Attempt {
+                command: request.command,
+                region: request.region,
+                store: rpc.to.store_id(),
+                elapsed: time,
+                failure: ended.failure(),
+            });
+        }
     }
 
     /// Sends a request and shows it, and its response, to the observers.

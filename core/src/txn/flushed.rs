@@ -53,9 +53,11 @@ impl FlushedLocks {
             is_completed,
         };
         broadcast(io, cluster, Duration::ZERO, status(false));
-        if self.end_all(io, cluster, profile, ending).await.is_ok() {
+        let removed = self.end_all(io, cluster, profile, ending).await;
+        if removed.is_ok() {
             broadcast(io, cluster, GRACE, status(true));
         }
+        io.report_cleanup(self.start_ts, removed);
     }
 
     async fn end_all(

@@ -599,7 +599,7 @@ impl Committer {
             continue_on_error: true,
         };
         // What fails is left to the next transactions that meet the locks.
-        let _ = match ending {
+        let removed = match ending {
             TxnOutcome::Committed(commit_ts) => {
                 let mut call = call.step(budget::COMMIT_SECONDARIES_MS);
                 let work = KeyWork {
@@ -629,6 +629,7 @@ impl Committer {
                 fan_out(&self.input.cluster, &mut call, &work, items, policy).await
             }
         };
+        call.io().report_cleanup(self.start_ts, removed);
     }
 }
 

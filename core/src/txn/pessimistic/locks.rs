@@ -216,7 +216,8 @@ impl TxnLocks {
             },
         };
         let all = (0..keys.len()).collect();
-        let _ = fan_out(&self.cluster, &mut call, &work, all, policy).await;
+        let removed = fan_out(&self.cluster, &mut call, &work, all, policy).await;
+        io.report_cleanup(self.start_ts, removed);
     }
 
     pub(super) fn has_ended(&self) -> bool {
