@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use metrics::{Key, KeyName, Label, Level, Metadata, Unit, with_recorder};
 use tikv_core::CommitMode;
-use tikv_core::driver::{EndedRequest, Event, Measure, ReadFrom};
+use tikv_core::driver::{BackoffKind, EndedRequest, Event, Measure, ReadFrom};
 
 use crate::config::MetricsConfig;
 use crate::stats::IoStats;
@@ -79,13 +79,13 @@ impl Metrics {
     pub(crate) fn record(&self, measure: &Measure<'_>) {
         match *measure {
             Measure::Call { call, time } => match call.strip_prefix("raw_") {
-                Some(call) => self.time(&self.raw_calls, time, [("type", call)]),
+                Some(call) => self.time(&self.raw_calls, time, [("type", raw_label(call))]),
                 None => self.time(&self.txn_calls, time, [("type", call)]),
             },
             Measure::Request(ended) => self.record_request(ended),
             Measure::Timestamp(time) => self.time(&self.timestamps, time, []),
             Measure::Backoff { kind, pause } => {
-                self.time(&self.backoffs, pause, [("type", kind.name())]);
+                self.time(&self.backoffs, pause, [("type", backoff_label(kind))]);
             }
             Measure::ResolvedLocks { count, time } => {
                 self.count(&self.locks, count, []);
@@ -215,6 +215,25 @@ impl Metrics {
 
     fn gauge(&self, name: &KeyName, value: usize) {
         set(&self.key(name, [], None), value as f64);
+    }
+}
+
+/// client-go's label of a raw call.
+fn raw_label(call: &'static str) -> &'static str {
+    match call {
+        "scan" => "raw_scan",
+        "checksum" => "raw_checksum",
+        other => other,
+    }
+}
+
+/// client-go's label of a pause, which is not always its name in errors.
+fn backoff_label(kind: BackoffKind) -> &'static str {
+    match kind {
+        BackoffKind::TiflashRpc => "tikvRPC",
+        BackoffKind::TxnLockFast => "tikvLockFast",
+        BackoffKind::TikvServerBusy | BackoffKind::TiflashServerBusy => "serverBusy",
+        other => other.name(),
     }
 }
 

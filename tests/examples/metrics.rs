@@ -14,7 +14,12 @@ use std::time::Duration;
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let target = support::Target::new(support::pd_from_args()).await?;
     // ANCHOR: prometheus
-    metrics_exporter_prometheus::PrometheusBuilder::new()
+    use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
+
+    // Without buckets, times are exported as summaries, which `histogram_quantile` cannot use.
+    let buckets: Vec<f64> = (0..20).map(|n| 0.0005 * 2_f64.powi(n)).collect();
+    PrometheusBuilder::new()
+        .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &buckets)?
         .with_http_listener(([127, 0, 0, 1], 9000))
         .idle_timeout(
             metrics_util::MetricKindMask::ALL,

@@ -63,6 +63,7 @@ async fn every_panel_of_the_dashboard_has_data() {
 
     let text = recorder.handle().render();
     for counter in [
+        r#"backoff_seconds_count{type="serverBusy"} 1"#,
         r#"commit_txn_counter{type="ok"} 1"#,
         r#"commit_txn_counter{type="err"} 1"#,
         r#"async_commit_txn_counter{type="ok"} 1"#,
@@ -111,7 +112,7 @@ async fn each_call_is_measured_once() {
     });
     let samples: BTreeSet<String> = samples.collect();
     let expected = [
-        r#"{type="checksum"} 1"#,
+        r#"{type="raw_checksum"} 1"#,
         r#"{type="commit"} 1"#,
         r#"{type="connect"} 2"#,
         r#"{type="delete_range"} 1"#,
@@ -120,4 +121,28 @@ async fn each_call_is_measured_once() {
         r#"{type="timestamp"} 2"#,
     ];
     assert_eq!(samples, BTreeSet::from(expected.map(str::to_owned)));
+}
+
+#[tokio::test]
+async fn all_series_have_the_prefix_and_labels_of_their_client() {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&recorder);
+    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let mut config = Config::default();
+    config.metrics.prefix = "shop_".into();
+    config.metrics.labels.insert("client".into(), "cart".into());
+    let raw = config.connect_raw(cluster.pd_endpoints()).await.unwrap();
+    raw.put("k", "v").await.unwrap();
+
+    let text = recorder.handle().render();
+    assert!(text.contains("shop_rawkv_cmd_seconds"), "{text}");
+    for line in text
+        .lines()
+        .filter(|line| line.starts_with(char::is_alphabetic))
+    {
+        assert!(
+            line.starts_with("shop_") && line.contains(r#"client="cart""#),
+            "{line}"
+        );
+    }
 }
