@@ -147,6 +147,7 @@ macro_rules! bytes_newtype {
 /// use tikv_core::{Key, redact_keys};
 ///
 /// redact_keys(true);
+/// assert_eq!(format!("{:?}", tikv_core::KvPair::new("card", "4111")), "(?, ?)");
 /// assert_eq!(Key::from("name/Miller").to_string(), "?");
 /// ```
 pub fn redact_keys(on: bool) {
@@ -258,7 +259,7 @@ impl KvPair {
 
 impl fmt::Debug for KvPair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "({:?}, \"{}\")", self.key, self.value.escape_ascii())
+        write!(f, "({:?}, {:?})", self.key, Value::from(self.value.clone()))
     }
 }
 
