@@ -439,7 +439,7 @@ impl ProtocolConfig {
             ("txn.max_age", txn.max_age),
         ] {
             if value < Duration::from_millis(1) {
-                let message = format!("{name} must be at least 1 ms");
+                let message = format!("{name} is {value:?}, the minimum is 1 ms");
                 return Err(Error::invalid_argument(message));
             }
         }
@@ -452,19 +452,30 @@ impl ProtocolConfig {
             ("txn.max_entry_bytes", txn.max_entry_bytes),
             ("txn.max_bytes", txn.max_bytes),
             ("txn.presplit_bytes", txn.presplit_bytes),
+            ("txn.flush_max_bytes", txn.flush_max_bytes),
         ] {
             if value == 0 {
-                let message = format!("{name} must not be zero");
+                let message = format!("{name} is 0, the minimum is 1");
                 return Err(Error::invalid_argument(message));
             }
         }
         if let Some(breaker) = &pd.circuit_breaker {
             if !(1..=100).contains(&breaker.error_percent) {
-                let message = "pd.circuit_breaker.error_percent must be from 1 to 100";
+                let message = format!(
+                    "pd.circuit_breaker.error_percent is {}, the range is 1 to 100",
+                    breaker.error_percent
+                );
+                return Err(Error::invalid_argument(message));
+            }
+            if breaker.window < Duration::from_millis(1) {
+                let message = format!(
+                    "pd.circuit_breaker.window is {:?}, the minimum is 1 ms",
+                    breaker.window
+                );
                 return Err(Error::invalid_argument(message));
             }
             if breaker.probes == 0 {
-                let message = "pd.circuit_breaker.probes must not be zero";
+                let message = "pd.circuit_breaker.probes is 0, the minimum is 1";
                 return Err(Error::invalid_argument(message));
             }
         }
@@ -511,6 +522,7 @@ mod tests {
             (|breaker| breaker.error_percent = 0) as fn(&mut CircuitBreaker),
             |breaker| breaker.error_percent = 101,
             |breaker| breaker.probes = 0,
+            |breaker| breaker.window = Duration::ZERO,
         ] {
             let mut config = ProtocolConfig::default();
             change(config.pd.circuit_breaker.insert(CircuitBreaker::default()));

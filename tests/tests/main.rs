@@ -3,6 +3,7 @@
 mod book_driver;
 mod book_testing;
 mod budgets;
+mod configuration;
 mod faults;
 mod golden;
 mod invalid_responses;
