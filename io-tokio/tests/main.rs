@@ -3,6 +3,8 @@
 
 mod common;
 
+#[cfg(feature = "tls")]
+mod certificates;
 mod clients;
 mod disasters;
 mod endings;

@@ -8,12 +8,15 @@ use rcgen::{CertificateParams, CertifiedKey, KeyPair};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ServerConfig, crypto};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::{RootCertStore, ServerConfig, crypto};
 
 /// The file of the certificate. Clients must trust it.
 const CERTIFICATE: &str = "cert.pem";
 /// The file of its private key.
 const PRIVATE_KEY: &str = "key.pem";
+/// The authority of the certificates of clients. Without this file, clients need none.
+const CLIENT_CA: &str = "client-ca.pem";
 /// The names in a created certificate.
 const NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
 
@@ -42,10 +45,23 @@ pub(super) fn acceptor(directory: &Path) -> io::Result<Tls> {
         .map_err(|error| invalid(&certificate, error))?;
     let key = PrivateKeyDer::from_pem_file(&key).map_err(|error| invalid(&key, error))?;
     let provider = Arc::new(crypto::ring::default_provider());
+    let client_ca = directory.join(CLIENT_CA);
+    let clients = if client_ca.exists() {
+        let authority = CertificateDer::from_pem_file(&client_ca)
+            .map_err(|error| invalid(&client_ca, error))?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates([authority]);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+        verifier
+            .build()
+            .map_err(|error| invalid(&client_ca, error))?
+    } else {
+        WebPkiClientVerifier::no_client_auth()
+    };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
-        .with_no_client_auth()
+        .with_client_cert_verifier(clients)
         .with_single_cert(chain, key)
         .map_err(|error| invalid(&certificate, error))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

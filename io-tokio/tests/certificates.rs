@@ -1,0 +1,89 @@
+//! Which certificates of servers and clients are accepted, under a private authority.
+
+use std::time::Duration;
+
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use tikv::{Config, Tls};
+use tikv_mock::server::GrpcCluster;
+
+type Authority = CertifiedIssuer<'static, KeyPair>;
+/// A certificate and its key, in PEM.
+type Identity = (String, String);
+
+fn authority(name: &str) -> Authority {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+}
+
+fn issue(by: &Authority, name: &str, until_year: i32) -> Identity {
+    let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+    params.not_after = rcgen::date_time_ymd(until_year, 1, 1);
+    let key = KeyPair::generate().unwrap();
+    (
+        params.signed_by(&key, by).unwrap().pem(),
+        key.serialize_pem(),
+    )
+}
+
+/// Writes a key to a cluster that has the identity `server`. Both sides trust `ca`.
+async fn write(
+    ca: &Authority,
+    server: Identity,
+    client: Option<Identity>,
+    timeout: Duration,
+) -> tikv::Result<()> {
+    let directory = std::env::temp_dir().join(format!("tikv-certificates-{}", std::process::id()));
+    std::fs::create_dir_all(&directory).unwrap();
+    for (file, pem) in [
+        ("cert.pem", server.0),
+        ("key.pem", server.1),
+        ("client-ca.pem", ca.pem()),
+    ] {
+        std::fs::write(directory.join(file), pem).unwrap();
+    }
+    let cluster = GrpcCluster::builder()
+        .tls(&directory)
+        .start()
+        .await
+        .unwrap();
+    std::fs::remove_dir_all(&directory).unwrap();
+    let mut tls = Tls::ca_pem(ca.pem()).server_name("tikv");
+    if let Some((certificate, key)) = client {
+        tls = tls.identity_pem(certificate, key);
+    }
+    let mut config = Config::default().with_tls(tls);
+    config.connect_timeout = timeout;
+    config
+        .connect_raw(cluster.pd_endpoints())
+        .await?
+        .put("k", "v")
+        .await
+}
+
+#[tokio::test]
+async fn both_sides_need_a_valid_certificate_of_the_authority() {
+    let (ca, other) = (authority("ours"), authority("other"));
+    let valid = || issue(&ca, "tikv", 4000);
+    write(&ca, valid(), Some(valid()), Duration::from_secs(30))
+        .await
+        .unwrap();
+
+    let short = Duration::from_secs(1);
+    for (server, reason) in [
+        (issue(&ca, "tikv", 2000), "expired"),
+        (issue(&ca, "elsewhere", 4000), "not valid for name"),
+        (issue(&other, "tikv", 4000), "UnknownIssuer"),
+    ] {
+        let error = write(&ca, server, Some(valid()), short).await.unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+    for client in [
+        None,
+        Some(issue(&ca, "app", 2000)),
+        Some(issue(&other, "app", 4000)),
+    ] {
+        assert!(write(&ca, valid(), client, short).await.is_err());
+    }
+}
