@@ -19,6 +19,7 @@
 //! background work have threads of their own, which all clients from here share.
 //!
 //! In a tokio runtime, where a thread must not wait, every function here returns an error. There, await the call.
+//! That includes the threads of `spawn_blocking`, which can use tokio's `Handle::block_on`.
 
 use std::future::IntoFuture;
 use std::sync::OnceLock;

@@ -163,6 +163,17 @@ pub(crate) struct BenchArgs {
 }
 
 impl Args {
+    /// Writes with a new client, and waits for its background work. Ending the process earlier would leave locks.
+    pub(crate) async fn with_client(
+        &self,
+        write: impl AsyncFnOnce(&TransactionClient) -> tikv::Result<()>,
+    ) -> tikv::Result<()> {
+        let client = self.client().await?;
+        let written = write(&client).await;
+        client.close(self.timeout).await;
+        written
+    }
+
     fn config(&self) -> Config {
         let mut config = Config::default();
         config.connect_timeout = self.timeout;

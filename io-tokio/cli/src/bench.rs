@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -38,6 +38,24 @@ impl Client {
         }
     }
 
+    /// Writes all keys, so that reads find values.
+    async fn fill(&self, bench: &BenchArgs) -> tikv::Result<()> {
+        let step = ((1 << 20) / bench.value_bytes.max(1)).clamp(1, 1000);
+        for first in (0..bench.keys).step_by(step) {
+            let row = |number: u32| (key(number.into()), vec![b'v'; bench.value_bytes]);
+            let rows = || (first..bench.keys).take(step).map(row);
+            match self {
+                Client::Raw(client) => client.batch_put(rows()).await?,
+                Client::Transactions(client) => {
+                    client
+                        .transact(async |txn| txn.batch_put(rows()).await)
+                        .await?
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn delete_all(&self) -> tikv::Result<()> {
         let all = KeyRange::prefix(PREFIX);
         match self {
@@ -67,6 +85,17 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
         true => Client::Raw(args.raw_client().await?),
         false => Client::Transactions(args.client().await?),
     };
+    let measured = measure(&client, out, bench).await;
+    // Also after a failure.
+    let deleted = client.delete_all().await;
+    if let Client::Transactions(client) = client {
+        client.close(args.timeout).await;
+    }
+    measured.and(deleted.map_err(Into::into))
+}
+
+async fn measure(client: &Client, out: Output, bench: &BenchArgs) -> Result<(), Failure> {
+    client.fill(bench).await?;
     let progress = ProgressBar::new(bench.time.as_secs().max(1));
     progress.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} s")?);
     let (began, until) = (Instant::now(), Instant::now() + bench.time);
@@ -80,17 +109,15 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
             progress.set_position(began.elapsed().as_secs());
         }
     };
-    let (measured, ()) = tokio::join!(try_join_all(callers), tick);
+    let (measured, ()) = tokio::join!(join_all(callers), tick);
     progress.finish_and_clear();
     let elapsed = began.elapsed();
-    // Also after a failure.
-    let deleted = client.delete_all().await;
     let mut all = [times(), times()];
-    for [reads, writes] in measured? {
+    for caller in measured {
+        let [reads, writes] = caller?;
         all[0].add(reads)?;
         all[1].add(writes)?;
     }
-    deleted?;
     for (name, times) in ["reads", "writes"].into_iter().zip(&all) {
         let per_second = times.len() as f64 / elapsed.as_secs_f64();
         let at = |part: f64| times.value_at_quantile(part) as f64 / 1000.0;
@@ -101,6 +128,10 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
         out.line(name, text, &json);
     }
     Ok(())
+}
+
+fn key(number: u64) -> String {
+    format!("{PREFIX}{number:010}")
 }
 
 /// Times in microseconds.
@@ -123,7 +154,7 @@ async fn call(
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
         let random = number >> 33;
-        let key = format!("{PREFIX}{:010}", random % u64::from(bench.keys));
+        let key = key(random % u64::from(bench.keys));
         let is_read = (random / u64::from(bench.keys)) % 100 < u64::from(bench.reads);
         let began = Instant::now();
         match is_read {

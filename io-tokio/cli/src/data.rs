@@ -51,7 +51,8 @@ pub(crate) async fn put(
         (true, None) => args.raw_client().await?.put(key, value).await?,
         (false, _) => {
             let write = async |txn: tikv::Transaction| txn.put(key, value.clone()).await;
-            args.client().await?.transact(write).await?;
+            args.with_client(async |client| client.transact(write).await)
+                .await?;
         }
     }
     Ok(())
@@ -63,7 +64,8 @@ pub(crate) async fn delete(args: &Args, keys: &[Key]) -> Result<(), Failure> {
         return Ok(());
     }
     let delete = async |txn: tikv::Transaction| txn.batch_delete(keys).await;
-    args.client().await?.transact(delete).await?;
+    args.with_client(async |client| client.transact(delete).await)
+        .await?;
     Ok(())
 }
 

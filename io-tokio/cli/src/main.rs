@@ -51,6 +51,9 @@ async fn run(args: Args) -> Result<(), Failure> {
         Command::Scan(scan) => data::scan(&args, out, scan).await,
         Command::Stores => cluster::stores(&args, out).await,
         Command::Regions { range } => cluster::regions(&args, out, range).await,
+        Command::Locks { .. } | Command::Gc { .. } if args.raw => {
+            Err("raw data has neither locks nor old versions; leave out `--raw`".into())
+        }
         Command::Locks {
             range,
             older_than,

@@ -61,10 +61,26 @@ async fn the_cluster_is_shown_and_measured() {
     holder.rollback().await.unwrap();
     for raw in ["", " --raw"] {
         let measured = run(&format!(
-            "bench --time 300ms --callers 2 --reads 50 --json{raw}"
+            "bench --time 300ms --keys 50 --callers 2 --reads 50 --json{raw}"
         ))
         .await;
         assert_eq!(measured.lines().count(), 2, "{measured}");
         assert_eq!(run(&format!("scan --prefix tikv-bench/{raw}")).await, "");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_leave_no_locks() {
+    let cluster = GrpcCluster::builder().regions(["m"]).start().await.unwrap();
+    // One request in the background needs a second attempt.
+    let is_first = std::sync::atomic::AtomicBool::new(true);
+    cluster.cluster().on_request(move |request| {
+        let fails = request.command == "Commit"
+            && is_first.swap(false, std::sync::atomic::Ordering::Relaxed);
+        fails.then_some(tikv_mock::Failure::DiskFull)
+    });
+    prints(&cluster, "delete a z").await;
+    assert!(!prints(&cluster, "locks").await.contains("held by"));
+
+    assert!(!tikv(&cluster, "gc --keep 1h --raw").await.status.success());
 }
