@@ -14,6 +14,7 @@ mod reads;
 mod requests;
 mod resource_control;
 mod routing;
+mod same_requests;
 mod timestamps;
 mod typed_requests;
 

@@ -8,4 +8,3 @@ mod latches;
 mod options;
 mod pipelined;
 pub(crate) mod safe_point;
-mod same_requests;

@@ -12,7 +12,7 @@ use tikv_mock::sim::{SeededRun, Sim};
 use crate::calm;
 
 /// A calm cluster whose regions begin at these raw keys.
-fn calm_raw(regions: &[&'static str]) -> SeededRun {
+pub(crate) fn calm_raw(regions: &[&'static str]) -> SeededRun {
     let borders = regions.iter().map(|key| Bytes::from_static(key.as_bytes()));
     let count = regions.len() as u64 + 1;
     calm(&[])
@@ -21,7 +21,7 @@ fn calm_raw(regions: &[&'static str]) -> SeededRun {
 }
 
 /// Splits the region of each key there. The client is not told.
-fn split_raw_at(sim: &Sim, keys: &[&'static str]) {
+pub(crate) fn split_raw_at(sim: &Sim, keys: &[&'static str]) {
     for key in keys.iter().map(|key| Bytes::from_static(key.as_bytes())) {
         sim.with_cluster(|cluster, now_ms| {
             let region = cluster.regions().find(&key);
