@@ -14,7 +14,8 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use tikv_proto::{
-    coprocessor, errorpb, keyspacepb, kvrpcpb, meta_storagepb, mpp, pdpb, resource_manager, tsopb,
+    coprocessor, debugpb, errorpb, keyspacepb, kvrpcpb, meta_storagepb, mpp, pdpb,
+    resource_manager, tsopb,
 };
 
 pub(crate) use self::details::Details;
@@ -441,6 +442,10 @@ catalogue! {
         ModifyResourceGroup: "/resource_manager.ResourceManager/ModifyResourceGroup", resource_manager::PutResourceGroupRequest, resource_manager::PutResourceGroupResponse;
         DispatchMppTask: "/tikvpb.Tikv/DispatchMPPTask", mpp::DispatchTaskRequest, mpp::DispatchTaskResponse;
         CancelMppTask: "/tikvpb.Tikv/CancelMPPTask", mpp::CancelTaskRequest, mpp::CancelTaskResponse;
+        MppIsAlive: "/tikvpb.Tikv/IsAlive", mpp::IsAliveRequest, mpp::IsAliveResponse;
+        Compact: "/tikvpb.Tikv/Compact", kvrpcpb::CompactRequest, kvrpcpb::CompactResponse;
+        GetTiFlashSystemTable: "/tikvpb.Tikv/GetTiFlashSystemTable", kvrpcpb::TiFlashSystemTableRequest, kvrpcpb::TiFlashSystemTableResponse;
+        GetRegionProperties: "/debugpb.Debug/GetRegionProperties", debugpb::GetRegionPropertiesRequest, debugpb::GetRegionPropertiesResponse;
         // Answered by streams. The first one is of use only where a plan runs longer than a request may.
         CoprocessorStream [context]: "/tikvpb.Tikv/CoprocessorStream", coprocessor::Request, coprocessor::Response;
         BatchCoprocessor [context]: "/tikvpb.Tikv/BatchCoprocessor", coprocessor::BatchRequest, coprocessor::BatchResponse;
@@ -467,6 +472,30 @@ request!(
     CancelMppTask,
     mpp::CancelTaskRequest,
     mpp::CancelTaskResponse
+);
+request!(
+    TikvRequest,
+    MppIsAlive,
+    mpp::IsAliveRequest,
+    mpp::IsAliveResponse
+);
+request!(
+    TikvRequest,
+    Compact,
+    kvrpcpb::CompactRequest,
+    kvrpcpb::CompactResponse
+);
+request!(
+    TikvRequest,
+    GetTiFlashSystemTable,
+    kvrpcpb::TiFlashSystemTableRequest,
+    kvrpcpb::TiFlashSystemTableResponse
+);
+request!(
+    TikvRequest,
+    GetRegionProperties,
+    debugpb::GetRegionPropertiesRequest,
+    debugpb::GetRegionPropertiesResponse
 );
 request!(
     TikvRequest,

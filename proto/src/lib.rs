@@ -76,6 +76,11 @@ package! {
 }
 
 package! {
+    /// The storage properties of a region.
+    debugpb
+}
+
+package! {
     /// Locking of files in shared object storage, used where compute and storage nodes are
     /// separate.
     disaggregated

@@ -33,6 +33,9 @@ trait Visitor {
 
     /// The description of a task for TiFlash.
     fn task(&mut self, _: &mut mpp::TaskMeta) {}
+
+    /// A compaction of TiFlash. Its start key is TiFlash's own, and is not changed.
+    fn compaction(&mut self, _: &mut kvrpcpb::CompactRequest) {}
 }
 
 fn visit_request(command: &mut Command, v: &mut impl Visitor) {
@@ -136,6 +139,7 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
             }
             v.task(request.meta.get_or_insert_default());
         }
+        Command::Compact(request) => v.compaction(request),
         Command::BatchCoprocessor(request) => {
             regions_of_task(&mut request.regions, v);
             for table in &mut request.table_regions {
@@ -152,6 +156,9 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         | Command::MvccGetByStartTs(_)
         | Command::GetLockWaitInfo(_)
         | Command::CancelMppTask(_)
+        | Command::MppIsAlive(_)
+        | Command::GetTiFlashSystemTable(_)
+        | Command::GetRegionProperties(_)
         | Command::EstablishMppConnection(_)
         | Command::HealthCheck(_)
         | Command::FindGroupByKeyspaceId(_) => {}
@@ -248,6 +255,10 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
         | Response::RawChecksum(_)
         | Response::UnsafeDestroyRange(_)
         | Response::CancelMppTask(_)
+        | Response::MppIsAlive(_)
+        | Response::Compact(_)
+        | Response::GetTiFlashSystemTable(_)
+        | Response::GetRegionProperties(_)
         | Response::EstablishMppConnection(_)
         | Response::GetStoreSafeTs(_)
         | Response::HealthCheck(_)

@@ -315,3 +315,49 @@ fn a_request_that_may_end_early_is_not_sent_over_ranges() {
         Ok(())
     });
 }
+
+#[test]
+fn requests_for_tiflash_and_debugging_reach_a_store() {
+    with_keys(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let errors = [
+            (
+                "Tikv/IsAlive",
+                client
+                    .send(tikv_proto::mpp::IsAliveRequest {})
+                    .to_store(1)
+                    .await
+                    .err(),
+            ),
+            (
+                "Tikv/Compact",
+                client
+                    .send(kvrpcpb::CompactRequest::default())
+                    .to_store(1)
+                    .await
+                    .err(),
+            ),
+            (
+                "Tikv/GetTiFlashSystemTable",
+                client
+                    .send(kvrpcpb::TiFlashSystemTableRequest::default())
+                    .to_store(1)
+                    .await
+                    .err(),
+            ),
+            (
+                "Debug/GetRegionProperties",
+                client
+                    .send(tikv_proto::debugpb::GetRegionPropertiesRequest::default())
+                    .to_store(1)
+                    .await
+                    .err(),
+            ),
+        ];
+        // Simulated stores refuse them by name.
+        for (path, error) in errors {
+            assert!(format!("{error:?}").contains(path), "{error:?}");
+        }
+        Ok(())
+    });
+}

@@ -142,6 +142,15 @@ impl Visitor for Add {
             .map(mpp::task_meta::Keyspace::KeyspaceId);
         meta.keyspace = id;
     }
+
+    fn compaction(&mut self, request: &mut kvrpcpb::CompactRequest) {
+        request.api_version = kvrpcpb::ApiVersion::V2.into();
+        let id = self
+            .codec
+            .keyspace()
+            .map(kvrpcpb::compact_request::Keyspace::KeyspaceId);
+        request.keyspace = id;
+    }
 }
 
 struct Remove {

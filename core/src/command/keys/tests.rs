@@ -19,7 +19,7 @@ fn in_keyspace() -> KeyCodec {
 }
 
 /// Fields of bytes that are no keys.
-const NO_KEYS: [&str; 12] = [
+const NO_KEYS: [&str; 15] = [
     "chunks",
     "data",
     "encoded_plan",
@@ -33,6 +33,9 @@ const NO_KEYS: [&str; 12] = [
     "shard_infos.ranges.end",
     "retry_shards.ranges.start",
     "retry_shards.ranges.end",
+    "Compact.start_key",
+    "compacted_start_key",
+    "compacted_end_key",
 ];
 
 /// A message that has `bytes` in every field of bytes, and one message in every field of messages.
@@ -63,7 +66,7 @@ fn wrong_fields(message: &DynamicMessage, path: &str, is_wrong: fn(&[u8]) -> boo
         let path = format!("{path}.{}", field.name());
         let is_key = !NO_KEYS
             .iter()
-            .any(|name| path.ends_with(&format!(".{name}")));
+            .any(|name| path == *name || path.ends_with(&format!(".{name}")));
         match value {
             Value::Bytes(bytes) if is_key && is_wrong(bytes) => vec![path],
             Value::Message(inner) => wrong_fields(inner, &path, is_wrong),
