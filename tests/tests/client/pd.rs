@@ -138,3 +138,37 @@ fn keyspaces_are_listed() {
         Ok(())
     });
 }
+
+#[test]
+fn service_safe_points_and_global_barriers_hold_back_gc() {
+    use std::time::Duration;
+    use tikv_proto::pdpb::{SetGlobalGcBarrierRequest, UpdateServiceGcSafePointRequest};
+
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let (older, newer) = (
+            client.current_timestamp().await?,
+            client.current_timestamp().await?,
+        );
+        let service = UpdateServiceGcSafePointRequest {
+            service_id: "backup".into(),
+            ttl: 90,
+            safe_point: older.into(),
+            header: None,
+        };
+        client.pd().send(service).await?;
+        let barrier = SetGlobalGcBarrierRequest {
+            barrier_id: "export".into(),
+            barrier_ts: newer.into(),
+            ttl_seconds: 3_600,
+            header: None,
+        };
+        client.pd().send(barrier).await?;
+        for held_at in [older, newer] {
+            sim.sleep(Duration::from_secs(60)).await;
+            client.gc().run(Duration::from_secs(1)).await?;
+            assert_eq!(client.gc().safe_point().await?, held_at);
+        }
+        Ok(())
+    });
+}
