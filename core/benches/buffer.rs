@@ -3,6 +3,7 @@
 //! The shapes are those of client-go's `memdb_bench_test.go`: keys of 16 bytes and values of 128,
 //! in order and at random; keys with a shared prefix as a SQL table has them; long keys.
 
+use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
@@ -176,5 +177,43 @@ fn small(c: &mut Criterion) {
     });
 }
 
-criterion_group!(benches, points, stages, small);
+/// The buffer beside a map that has neither flags nor stages.
+fn against_map(c: &mut Criterion) {
+    let mapped = |keys: &[Vec<u8>]| {
+        let mut map = BTreeMap::new();
+        for key in keys {
+            map.insert(key.clone(), VALUE.to_vec());
+        }
+        map
+    };
+    for count in [1_000, 10_000, 100_000, 1_000_000] {
+        let keys = Shape::Random.keys(count);
+        let (mut buffer, mut map) = (MemBuffer::new(), BTreeMap::new());
+        let bytes =
+            |fill: &mut dyn FnMut()| allocation_counter::measure(fill).bytes_current as u64 / count;
+        let (ours, theirs) = (
+            bytes(&mut || buffer = filled(&keys)),
+            bytes(&mut || map = mapped(&keys)),
+        );
+        println!("{count} keys: {ours} bytes a key, {theirs} in a map");
+        let mut group = c.benchmark_group(format!("against map/{count}"));
+        group.sample_size(10);
+        group.bench_function("buffer put", |b| b.iter(|| filled(&keys)));
+        group.bench_function("map put", |b| b.iter(|| mapped(&keys)));
+        group.bench_function("buffer get", |b| {
+            b.iter(|| {
+                keys.iter()
+                    .flat_map(|key| buffer.get_ref(key))
+                    .flatten()
+                    .count()
+            })
+        });
+        group.bench_function("map get", |b| {
+            b.iter(|| keys.iter().filter_map(|key| map.get(key)).count())
+        });
+        group.finish();
+    }
+}
+
+criterion_group!(benches, against_map, points, stages, small);
 criterion_main!(benches);

@@ -1,5 +1,5 @@
-//! What reads of many keys cost: batch gets by the number of regions that hold the keys, with regions
-//! cached or not, and a scan of a million rows. Measured is the client's own work and that of the simulated
+//! What calls with many keys cost: batch gets by the number of regions that hold the keys, with regions
+//! cached or not, a scan of a million rows, and commits. Measured is the client's own work and that of the simulated
 //! cluster, in one process.
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
@@ -86,5 +86,31 @@ fn scan(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, batch_get, scan);
+/// From `begin` until `commit` returns.
+fn commit(c: &mut Criterion) {
+    let mut group = c.benchmark_group("commit");
+    group.sample_size(10);
+    for regions in [1, 100] {
+        for keys in [1, 10, 1_000, 100_000] {
+            let step = regions.max(keys) / keys;
+            let prepare = || {
+                let cluster = cluster(regions.max(keys), regions);
+                let client = connect(&cluster);
+                pollster::block_on(client.regions().warm_up(..)).expect("no fault");
+                client
+            };
+            let write = |client: &mut TransactionClient| {
+                let rows = || (0..keys).map(|number| (key(number * step), VALUE));
+                pollster::block_on(client.transact(async |txn| txn.batch_put(rows()).await))
+                    .expect("no fault");
+            };
+            group.bench_function(format!("{keys} keys in {regions} regions"), |b| {
+                b.iter_batched_ref(prepare, write, BatchSize::PerIteration)
+            });
+        }
+    }
+    group.finish();
+}
+
+criterion_group!(benches, batch_get, scan, commit);
 criterion_main!(benches);
