@@ -196,7 +196,10 @@ impl ClusterState {
         if let Some(peer) = served.lagging_peers.get(&id) {
             return Some(&peer.region);
         }
-        region.filter(|region| served.lagging_peer_at(&region.meta.start_key).is_none())
+        region.filter(|Region { meta, .. }| {
+            let mut lagging = served.lagging_peers.values();
+            !lagging.any(|peer| overlap(&peer.region, &meta.start_key, &meta.end_key))
+        })
     }
 
     /// The data of the peer on a store whose region contains an encoded key.
