@@ -28,7 +28,7 @@ pub struct ProtocolConfig {
     pub keyspace: Option<Keyspace>,
     /// How long connecting may take in all. Default 10 s.
     pub connect_timeout: Duration,
-    /// By how much every budget of waiting is multiplied. Default 2 (client-go: `BackOffWeight`).
+    /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store. Default off
     /// (client-go: `enable-forwarding`).
@@ -126,12 +126,12 @@ pub struct CircuitBreaker {
     /// The percentage of requests that must fail to open the breaker: by timeout, broken connection or
     /// `ResourceExhausted`. Default 50.
     pub error_percent: u32,
-    /// How long requests are counted before it is judged how many have failed. Default 30 s.
+    /// The time window over which the error rate is measured. Default 30 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub window: Duration,
-    /// How many requests a second there have to be on average; fewer do not overload PD. Default 10.
+    /// The minimum average request rate at which the breaker can open. Default 10.
     pub min_requests_per_second: u32,
-    /// How long all requests are held back then. Default 10 s.
+    /// How long the breaker stays open. Default 10 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub cool_down: Duration,
     /// How many requests have to succeed after that before all are sent again. Default 1.
@@ -147,7 +147,7 @@ pub struct CircuitBreaker {
     serde(default, deny_unknown_fields)
 )]
 pub struct OracleConfig {
-    /// How often the timestamp is fetched by which locks are judged expired. Default 2 s.
+    /// The maximum age of the cached timestamp that is used to check lock expiry. Default 2 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub low_resolution_interval: Duration,
 }
@@ -182,7 +182,7 @@ pub struct StoreConfig {
     /// How many requests of this client to the regions of one store may wait for a response at once. More
     /// fail with [`Error::TooManyRequests`]. Default none (client-go: `store-limit`).
     pub max_in_flight: Option<NonZeroU32>,
-    /// How long a store that may be lost has to answer a health check. Default 1 s
+    /// The timeout of a health check of a store that may be unreachable. Default 1 s
     /// (client-go: `store-liveness-timeout`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub liveness_timeout: Duration,
@@ -251,25 +251,25 @@ pub struct TxnConfig {
     /// otherwise; zero does not wait. Default 50 s (client-go: for ever).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub lock_timeout: Duration,
-    /// Up to which size of keys and values the mutations of one region travel in one request.
+    /// The size of keys and values at which a region's mutations are split into several requests.
     /// Default 16 KiB (client-go: `TxnCommitBatchSize`).
     pub commit_batch_bytes: usize,
     /// How many requests of one commit may be in flight at once. Default 128.
     pub commit_concurrency: usize,
-    /// Whether the locks of a small transaction may commit it, so that its caller waits for one request
-    /// less. Default on (client-go: `SetEnableAsyncCommit`, off).
+    /// Whether small transactions use async commit, which saves one round trip. Default on
+    /// (client-go: `SetEnableAsyncCommit`, off).
     pub async_commit: bool,
-    /// The most keys of a transaction that its locks may commit. Default 256
+    /// The maximum number of keys in an async commit. Default 256
     /// (client-go: `AsyncCommit.KeysLimit`).
     pub async_commit_max_keys: usize,
-    /// The most bytes that these keys may have in all. Default 4 KiB
+    /// The maximum total size of the keys in an async commit, in bytes. Default 4 KiB
     /// (client-go: `AsyncCommit.TotalKeySizeLimit`).
     pub async_commit_max_bytes: usize,
-    /// Whether a transaction that fits into one request is committed by it. Default on
+    /// Whether a transaction that fits into one request uses one-phase commit (1PC). Default on
     /// (client-go: `SetEnable1PC`, off).
     pub one_pc: bool,
-    /// How far ahead of PD's time the commit timestamp may be that a store calculates for one of these
-    /// two. A higher one leads to a two-phase commit. Default 2 s (client-go: `AsyncCommit.SafeWindow`).
+    /// How far the timestamp of an async or one-phase commit may be ahead of PD's time. Beyond this, the commit falls
+    /// back to two phases. Default 2 s (client-go: `AsyncCommit.SafeWindow`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub safe_window: Duration,
     /// The age at which heartbeats end, and the locks of a transaction expire. Pipelined transactions have 24 h.

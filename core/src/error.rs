@@ -25,8 +25,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another transaction committed a write to a key after this one began, or holds a lock it
-    /// began later. Begin again.
+    /// Another transaction committed a write to a key after this one began, or a newer transaction holds a lock on the
+    /// key. Retry in a new transaction.
     #[error("{0}")]
     WriteConflict(Box<WriteConflict>),
     /// A key that was to be inserted is there already.
@@ -52,7 +52,7 @@ pub enum Error {
         /// TiKV's own words.
         message: Arc<str>,
     },
-    /// TiKV refused for good. The text is TiKV's.
+    /// TiKV rejected the request with an error that is not retryable.
     #[error("the server refused: {message}")]
     Aborted {
         /// TiKV's own words.
@@ -68,7 +68,7 @@ pub enum Error {
     /// The caller's deadline passed.
     #[error("{0}")]
     DeadlineExceeded(Box<DeadlineExceeded>),
-    /// One request failed on its way.
+    /// A request failed with a transport error.
     #[error("{0}")]
     Transport(Box<RequestFailure>),
     /// No replica of a region is available: its stores do not respond, or the region has changed.
@@ -77,7 +77,7 @@ pub enum Error {
         /// The region.
         region: u64,
     },
-    /// So many requests of this client wait for a store already that no more are sent there
+    /// The client has reached its limit of in-flight requests to a store
     /// (`Config::stores.max_in_flight`).
     #[error(
         "{limit} requests to store {store} are in flight, which is the limit \
@@ -119,7 +119,7 @@ pub enum Error {
         /// Who answered.
         from: Arc<str>,
     },
-    /// A key is longer than TiKV takes one (`Config::requests.max_key_bytes`). Nothing was stored or sent.
+    /// A key exceeds the maximum key size (`Config::requests.max_key_bytes`). Nothing was stored or sent.
     #[error(
         "key is {size} bytes, the limit is {limit} (Config::requests.max_key_bytes, which for transactions counts \
          the encoded key)"
@@ -153,7 +153,7 @@ pub enum Error {
         /// Bytes allowed.
         limit: usize,
     },
-    /// An empty value was to be written. TiKV's transactions know no empty value.
+    /// The value is empty. Transactions cannot store empty values.
     #[error("the value of key {key} is empty, which a transaction can't store")]
     EmptyValue {
         /// The key.
@@ -163,7 +163,9 @@ pub enum Error {
     #[error("the transaction has been committed or rolled back already")]
     TransactionEnded,
     /// The transaction began longer ago than a transaction may take.
-    #[error("the transaction takes too much time: it began {age:?} ago, the limit is {limit:?}")]
+    #[error(
+        "the transaction is too old: it began {age:?} ago, the limit is {limit:?} (Config::txn.max_age)"
+    )]
     TransactionTooOld {
         /// How long ago it began.
         age: Duration,
@@ -224,7 +226,7 @@ pub enum Error {
 fn next_units(wait: &Option<Duration>) -> String {
     match wait {
         Some(wait) => format!("retry in {wait:.1?}"),
-        None => "PD grants none".into(),
+        None => "PD grants no request units; check the fill rate of the group".into(),
     }
 }
 
@@ -232,7 +234,7 @@ fn next_units(wait: &Option<Duration>) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// Another transaction was faster.
+    /// A write conflict or a deadlock with another transaction.
     Conflict,
     /// A key exists that should not, or an assertion failed.
     Constraint,
@@ -250,7 +252,7 @@ pub enum ErrorKind {
     TooLarge,
     /// The caller asked for something that makes no sense.
     InvalidArgument,
-    /// The server refused, or answered what it must not.
+    /// The server rejected the request or sent an invalid response.
     Server,
     /// The client or the transaction has ended.
     Closed,
@@ -267,7 +269,7 @@ impl Error {
     }
 
     /// Whether the same call may succeed later: the cluster was not available in time, or a key
-    /// stayed locked. A commit that failed so is not committed; begin a new transaction for it.
+    /// stayed locked. A commit that fails with such an error has not taken effect; retry in a new transaction.
     pub fn is_temporary(&self) -> bool {
         matches!(
             self.kind(),
@@ -280,7 +282,7 @@ impl Error {
         matches!(self, Error::Undetermined(_))
     }
 
-    /// Whether another transaction's write was in the way.
+    /// Whether this is a write conflict or a deadlock.
     pub fn is_conflict(&self) -> bool {
         self.kind() == ErrorKind::Conflict
     }
@@ -409,11 +411,11 @@ impl fmt::Display for Undetermined {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unavailable {
-    /// What most of the time was waited for.
+    /// The kind of backoff that took the most time.
     pub reason: BackoffKind,
     /// How often it was tried.
     pub attempts: u32,
-    /// How long it was waited in all.
+    /// The total backoff time.
     pub waited: Duration,
     /// The last error before giving up.
     pub last: Error,
@@ -529,10 +531,10 @@ impl fmt::Display for RequestFailure {
     }
 }
 
-/// A request that failed on its way: no answer, or none that can be read.
+/// A transport failure: the request got no response, or an unreadable one.
 ///
-/// The driver alone knows whether the request may have reached the server; it says so in
-/// [`TransportError::may_have_been_sent`], and a lost commit is judged by it.
+/// The driver alone knows whether the request may have reached the server; it reports this in
+/// [`TransportError::may_have_been_sent`], which decides whether a commit without a response is undetermined.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
@@ -554,7 +556,7 @@ pub enum TransportError {
         message: Arc<str>,
     },
     /// No answer came in time.
-    #[error("no answer from {address} within the deadline")]
+    #[error("no response from {address} within the deadline")]
     Deadline {
         /// From whom.
         address: Arc<str>,
@@ -582,7 +584,7 @@ pub enum TransportError {
         message: Arc<str>,
     },
     /// An answer came that can't be read, or is of another kind than asked for.
-    #[error("unreadable answer from {address}: {message}")]
+    #[error("cannot decode the response from {address}: {message}")]
     Decode {
         /// From whom.
         address: Arc<str>,

@@ -22,7 +22,7 @@ use crate::cluster::types::StoreId;
 /// A simulated TiKV cluster with PD. Cheap to clone; a clone is the same cluster.
 ///
 /// [`start`](Cluster::start) begins one in this process, in real time; [`Sim::cluster`](crate::Sim::cluster)
-/// is the one of a simulation. Methods name regions and stores by keys of the application's transactions.
+/// is the one of a simulation. Methods select a region or store by a transactional key.
 ///
 /// ```
 /// use tikv_mock::{Cluster, Failure, Result};
@@ -308,8 +308,8 @@ impl Cluster {
         self.with(|cluster, _| cluster.requests())
     }
 
-    /// Moves the clock of the cluster forward: locks and raw values expire, and timestamps grow. Timeouts of
-    /// clients do not pass.
+    /// Moves the clock of the cluster forward: locks and raw values expire, and timestamps grow. Client timeouts are
+    /// not affected.
     pub fn advance_time(&self, by: Duration) {
         self.host.advance_time(by);
     }
@@ -335,7 +335,7 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// Something that does not work until this is dropped.
+/// A guard for a simulated outage. Dropping it ends the outage.
 #[must_use = "the outage ends when this is dropped"]
 pub struct Outage {
     cluster: Cluster,

@@ -33,9 +33,8 @@ use crate::sim::{Failure, FaultEvent, RunLimits, Sim, Simulation, shrink_fault_e
 /// });
 /// ```
 ///
-/// `name` is the test's: a failure prints the command that repeats it. `TIKV_SIM_SEED` repeats one
-/// run, and `TIKV_SIM_HTML=run.html` draws it; `TIKV_SIM_RUNS=5000` searches longer. More options:
-/// [`Simulation`].
+/// `name` must be the name of the test function: a failure prints the command that repeats it. `TIKV_SIM_SEED` repeats
+/// one run, and `TIKV_SIM_HTML=run.html` draws it; `TIKV_SIM_RUNS=5000` searches longer. More options: [`Simulation`].
 ///
 /// # Panics
 ///

@@ -15,7 +15,7 @@
 //! # }
 //! ```
 //!
-//! The types are the same as for async programs, and so are their calls; [`Wait`] ends each. Sockets and
+//! The types are the same as for async programs, and so are their calls; use [`Wait`] instead of `.await`. Sockets and
 //! background work have threads of their own, which all clients from here share.
 //!
 //! In a tokio runtime, where a thread must not wait, every function here returns an error. There, await the call.
@@ -132,7 +132,7 @@ fn check_thread() -> Result<()> {
     match Handle::try_current() {
         Err(_) => Ok(()),
         Ok(_) => Err(Error::invalid_argument(
-            "`tikv::blocking` would stop a thread of the tokio runtime that it is called in; await the call \
+            "`tikv::blocking` would block a thread of the tokio runtime that it is called in; await the call \
              instead",
         )),
     }

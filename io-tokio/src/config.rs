@@ -41,7 +41,7 @@ pub struct Config {
     /// How long connecting may take in all. Default 10 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub connect_timeout: Duration,
-    /// By how much every budget of waiting is multiplied. Default 2 (client-go: `BackOffWeight`).
+    /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store. Default off
     /// (client-go: `enable-forwarding`).
@@ -82,10 +82,10 @@ pub struct Config {
     serde(default, deny_unknown_fields)
 )]
 pub struct MetricsConfig {
-    /// What the names begin with. Default `tikv_client_`. Existing dashboards expect `tikv_client_go_` or
+    /// The prefix of metric names. Default `tikv_client_`. Existing dashboards expect `tikv_client_go_` or
     /// `tidb_tikvclient_` (client-go: `InitMetrics`).
     pub prefix: String,
-    /// Names and values of labels that all of them get. Default none (client-go: `InitMetricsWithConstLabels`).
+    /// Constant labels that are added to every metric. Default none (client-go: `InitMetricsWithConstLabels`).
     pub labels: BTreeMap<String, String>,
 }
 
@@ -125,7 +125,7 @@ pub struct GrpcConfig {
     /// How long an attempt to connect may take. Default 5 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub connect_timeout: Duration,
-    /// After how much silence a connection in use is probed. Default 10 s
+    /// How long a connection in use may receive nothing before a keepalive ping is sent. Default 10 s
     /// (client-go: `grpc-keepalive-time`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub keepalive_interval: Duration,
@@ -269,8 +269,7 @@ impl Config {
         }
         if cfg!(not(feature = "gzip")) && grpc.compression == Compression::Gzip {
             return refused(
-                "grpc.compression needs the feature `gzip`, without which this program was built"
-                    .into(),
+                "grpc.compression needs the feature `gzip`, which is not enabled".into(),
             );
         }
         // HTTP/2 knows no larger window, and a smaller one than its default helps nobody.

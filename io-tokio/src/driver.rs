@@ -167,11 +167,11 @@ impl TokioDriver {
         })
     }
 
-    /// Waits up to `grace` for what runs in the background to end, then closes every connection.
-    /// Requests that are waited for, and all later ones, fail with
+    /// Waits up to `grace` for background tasks to finish, then closes every connection.
+    /// Pending requests, and all later ones, fail with
     /// [`TransportError::Closed`].
     ///
-    /// Returns how many background tasks were cut off.
+    /// Returns how many background tasks were aborted.
     ///
     /// # Cancellation
     ///

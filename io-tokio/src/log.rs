@@ -83,7 +83,7 @@ pub(crate) fn write(event: &Event) {
             warn!(target: "tikv", %cause, "garbage collection failed");
         }
         Event::BarrierLost { name, cause } => {
-            warn!(target: "tikv", barrier = name, %cause, "old versions are no longer kept");
+            warn!(target: "tikv", barrier = name, %cause, "GC barrier has expired");
         }
         other => debug!(target: "tikv", event = ?other),
     }

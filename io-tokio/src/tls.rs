@@ -46,7 +46,7 @@ impl Pem {
             (true, _) => Ok(pem),
             (false, Pem::File(path)) => Err(format!("{} is not in PEM", path.display())),
             (false, Pem::Bytes(_)) => Err(
-                "a certificate or key is not in PEM; this takes what the file holds, `Tls::ca_file` and \
+                "a certificate or key is not in PEM; pass the contents of the file; `Tls::ca_file` and \
                  `Tls::identity_files` take paths"
                     .into(),
             ),
@@ -113,7 +113,7 @@ impl Tls {
 
     #[cfg(not(feature = "tls"))]
     pub(crate) fn check(&self) -> Result<(), String> {
-        Err("TLS needs the feature `tls`, without which this program was built".into())
+        Err("TLS needs the feature `tls`, which is not enabled".into())
     }
 
     /// Makes connections to an endpoint secure.

@@ -100,7 +100,7 @@ async fn calls_end_while_all_stores_are_paused() {
     let stores: Vec<u64> = cluster.stores().map(|(store, _)| store).collect();
     stores.iter().for_each(|store| cluster.pause_store(*store));
     for _ in 0..2 {
-        all_failed(&call_all(&client, &raw).await, &["no answer", "deadline"]);
+        all_failed(&call_all(&client, &raw).await, &["no response", "deadline"]);
     }
     stores.iter().for_each(|store| cluster.resume_store(*store));
     client.ready(PATIENCE).await.unwrap();

@@ -83,7 +83,7 @@ impl Lock {
         &self.0.key
     }
 
-    /// The key whose lock or record decides how the transaction stands.
+    /// The key whose lock or record determines the status of the transaction.
     pub fn primary(&self) -> &Key {
         &self.0.primary
     }

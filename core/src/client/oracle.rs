@@ -30,7 +30,7 @@ impl Oracle {
 
     /// The newest timestamp that this client has got from PD, if that was less than two seconds ago
     /// ([`OracleConfig::low_resolution_interval`](crate::config::OracleConfig::low_resolution_interval)),
-    /// else a new one. Good for what may be a little old, and mostly free
+    /// else a new one. Use it where a slightly stale timestamp is acceptable; it usually needs no request
     /// (client-go: `GetLowResolutionTimestamp`).
     ///
     /// # Errors
@@ -40,7 +40,7 @@ impl Oracle {
         self.recent().await
     }
 
-    /// Up to which time all replicas have the data: a stale read of this version, or an older one, succeeds
+    /// The timestamp up to which all replicas have the data: a stale read of this version, or an older one, succeeds
     /// on any of them. With a `zone`, only replicas on stores with this label `zone` count
     /// (client-go: `GetMinSafeTS`).
     ///
@@ -72,9 +72,9 @@ impl Oracle {
         lock.ttl().saturating_sub(age)
     }
 
-    /// The timestamp that somebody has [set](Self::set_external) for all clients of the cluster, and
-    /// [`Timestamp::ZERO`] before that. Such is the last one that a replicated cluster can be read at
-    /// (client-go: `GetExternalTimestamp`).
+    /// The external timestamp that was [set](Self::set_external) for all clients of the cluster, and
+    /// [`Timestamp::ZERO`] if none was set. An example is the latest timestamp at which a replicated cluster can be
+    /// read (client-go: `GetExternalTimestamp`).
     ///
     /// # Errors
     ///
@@ -97,9 +97,8 @@ impl Oracle {
         self.set_external_timestamp(at).await
     }
 
-    /// Where keyspaces have timestamp oracles of their own, the least timestamp that these have come to. It is in
-    /// the future of no keyspace. Keyspaces whose oracle is ahead may have later commits
-    /// (client-go: `GetAllTSOKeyspaceGroupMinTS`).
+    /// The minimum current timestamp of the timestamp oracles of all keyspace groups. It is not ahead of any keyspace's
+    /// time. Keyspaces whose oracle is ahead may have later commits (client-go: `GetAllTSOKeyspaceGroupMinTS`).
     ///
     /// # Errors
     ///

@@ -20,7 +20,7 @@ use crate::pd::keyspace_id;
 /// PD, which manages the cluster, for operators and builders of databases. From `pd()` of a client
 /// (client-go: `GetPDClient`).
 ///
-/// What has no method here, PD does for a message: see [`send`](Self::send).
+/// For PD requests that have no method here, use [`send`](Self::send).
 ///
 /// Cheap to clone. The client's timeout applies to each call.
 #[derive(Clone)]

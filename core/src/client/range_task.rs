@@ -37,10 +37,10 @@ pub struct Progress {
 }
 
 /// Runs a task on each part of a range, from [`Regions::for_each`]. It begins when it is awaited, and
-/// returns in how many regions the parts were. (client-go: `rangetask.Runner`)
+/// returns the number of regions processed. (client-go: `rangetask.Runner`)
 ///
-/// Together the parts are the range; no key is in two of them. Parts end where regions do at the time the
-/// part is begun. Regions may split and merge while a task runs.
+/// The parts cover the range and do not overlap. They are cut at the region boundaries known when each part starts.
+/// Regions may split and merge while a task runs.
 ///
 /// The tasks run within the future that is awaited, not on threads of their own.
 ///

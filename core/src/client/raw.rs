@@ -76,8 +76,8 @@ impl RawClient {
         client
     }
 
-    /// A client whose writes are atomic with compare-and-swap of the same keys. All writers of a
-    /// key must be, or none.
+    /// A client whose writes are atomic with compare-and-swap of the same keys. Do not mix atomic and non-atomic
+    /// writers on one key.
     ///
     /// Its writes are sent once: repeated after a lost response, they could overwrite what a
     /// compare-and-swap has written since. They fail as
@@ -235,8 +235,8 @@ impl RawClient {
         self.put_pairs(pairs?).await
     }
 
-    /// Writes a value if the key holds `previous` at that moment; `None` is a key that is not there,
-    /// which an empty value is not. (client-go: `CompareAndSwap`)
+    /// Writes a value if the key holds `previous` at that moment; `None` means that the key must not exist. A key with
+    /// an empty value exists. (client-go: `CompareAndSwap`)
     ///
     /// Only atomic writers may change such keys: the client must be one of
     /// [`with_atomic`](Self::with_atomic).
@@ -338,8 +338,8 @@ impl RawClient {
         self.delete_all(range.into()).await
     }
 
-    /// Calculates the checksum of a range, several regions at once. TiKV reads all of it, each region at a
-    /// moment of its own: compare checksums of data that nobody changes. (client-go: `Checksum`)
+    /// Calculates the checksum of a range, several regions at once. TiKV reads all of it, each region at a different
+    /// time: compare checksums of data that nobody changes. (client-go: `Checksum`)
     ///
     /// A large range can be summed up in parts, so that an error costs one part:
     ///

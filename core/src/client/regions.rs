@@ -162,7 +162,7 @@ impl Regions {
         self.find(id).await
     }
 
-    /// Loads the regions of a range, so that the first requests need not; how many there are.
+    /// Loads the regions of a range into the cache, and returns their number.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

@@ -44,9 +44,8 @@ use crate::why::{BackoffKind, Why};
 /// A request that is described by its message, from `send` of a client. It needs a destination, and is then
 /// awaited for one [`Reply`] or read as a [`stream`](Request::stream). (client-go: `RegionRequestSender`)
 ///
-/// The client fills in what the message says of region, store, cluster and keyspace, and its keys are the
-/// caller's, without the prefix of a keyspace. What else its context says, such as an isolation level or a
-/// resource group, is sent along.
+/// The client sets the region, store, cluster and keyspace fields of the message. Pass keys without the keyspace
+/// prefix. Other context fields, such as the isolation level or resource group, are sent with the request.
 ///
 /// ```
 /// use tikv_core::wire::proto::coprocessor;
@@ -76,7 +75,7 @@ use crate::why::{BackoffKind, Why};
 /// - [undetermined](Error::is_undetermined) for a compare-and-swap, or a raw write with `for_cas`, whose
 ///   response was lost.
 ///
-/// What the message itself reports, such as a key error, is no error of the call.
+/// An error inside the response, such as a key error, does not fail the call.
 ///
 /// # Dropping the future
 ///
@@ -99,7 +98,7 @@ pub struct Reply<T> {
     pub store: u64,
     /// The address of that store.
     pub address: Arc<str>,
-    /// How many requests it took, those for locks in the way included.
+    /// The number of requests sent, including those caused by blocking locks.
     pub attempts: u32,
 }
 
@@ -139,7 +138,8 @@ impl<M: TikvRequest> Request<M> {
         self.to(Destination::Key(key.into()))
     }
 
-    /// To this very region. The call fails if the region has changed since it was looked up.
+    /// Sends the request to this version of the region. The call fails if the region has changed since it was looked
+    /// up.
     pub fn to_region(self, region: &Region) -> Self {
         self.to(Destination::Region(Box::new(region.clone())))
     }
@@ -183,7 +183,8 @@ impl<M: TikvRequest> Request<M> {
         self.to(Destination::Ranges(ranges))
     }
 
-    /// The call fails if it takes longer, retries included. Of [`over`](Self::over), the call for each region.
+    /// The call fails if it takes longer, retries included. With [`over`](Self::over), the timeout applies to each
+    /// region separately.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         Arc::make_mut(&mut self.sender.regions.profile).timeout = Some(timeout);
         self
@@ -573,7 +574,9 @@ impl Sender {
     async fn open(self) -> Result<impl Stream<Item = Result<Reply<Response>>> + Send + 'static> {
         let sender = self.prepare(true)?;
         let Destination::Store(id) = sender.to else {
-            return Err(Error::invalid_argument("only a store answers by a stream"));
+            return Err(Error::invalid_argument(
+                "a streaming request needs `to_store`",
+            ));
         };
         sender.regions.check_open()?;
         let io = Io::owned(sender.regions.driver.clone(), sender.call);
@@ -646,7 +649,7 @@ fn check(command: &Command, to: &Destination, as_stream: bool) -> Result<()> {
         _ if needs_a_region && !command.has_context() => "can only go to a store",
         Destination::Ranges(_) if ranges_max(command) == 0 => "has no ranges",
         Destination::Ranges(_) if !as_stream => {
-            "has a response of each region: read them by `stream`"
+            "returns one response per region: read them by `stream`"
         }
         Destination::Ranges(_) if is_paged(command) => {
             "can't have `paging_size`, `paging_size_bytes` or `max_keys_read` over ranges"
@@ -749,7 +752,7 @@ mod tests {
             ),
             (get(), over(), true, Some("has no ranges")),
             (plan(), over(), true, None),
-            (plan(), over(), false, Some("has a response of each region")),
+            (plan(), over(), false, Some("one response per region")),
             (
                 paged.clone(),
                 over(),

@@ -45,7 +45,7 @@ impl Runtime {
         Runtime { driver }
     }
 
-    /// Waits for so long. Dropping the future ends that.
+    /// Sleeps for `time`. Dropping the future cancels the sleep.
     pub async fn sleep(&self, time: Duration) {
         let io = Io::unmeasured(&self.driver, "sleep");
         io.sleep_until(io.now() + time, Why::Application).await;

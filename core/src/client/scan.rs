@@ -138,7 +138,7 @@ impl Scan {
         self
     }
 
-    /// Fetches so many rows at a time. Default: as many as the client's options say at first
+    /// Sets the number of rows per page. Default: the configured number for the first page
     /// ([`page_size`](crate::config::RequestConfig::page_size)), and twice as many after each full page, up to 16 times as many, unless the rows are large.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.page_size = Some(rows.max(1));
@@ -161,7 +161,7 @@ impl Scan {
         self
     }
 
-    /// What has not been taken yet: scan it at the same version to go on, also in another process.
+    /// The range that has not been returned yet. To resume, even in another process, scan it at the same version.
     /// A [`limit`](Self::limit) does not count here.
     ///
     /// ```
@@ -191,7 +191,7 @@ impl Scan {
     /// # Errors
     ///
     /// The region was not available within the budget, or a lock could not be resolved. The scan
-    /// stands where it stood, and may be tried again.
+    /// keeps its position, and the call can be retried.
     ///
     /// # Dropping the future
     ///

@@ -93,9 +93,8 @@ impl Snapshot {
     }
 
     /// Returns the same snapshot, whose reads prefer stores that have all of these labels in PD. Where no
-    /// such store can answer, others do. It takes an option that lets replicas other than the leader
-    /// answer, or reads fail as [invalid](crate::Error::InvalidArgument)
-    /// (client-go: `SetMatchStoreLabels`).
+    /// such store can answer, others do. Requires an option that allows reads from replicas other than the leader;
+    /// otherwise reads fail as [invalid](crate::Error::InvalidArgument) (client-go: `SetMatchStoreLabels`).
     pub fn with_labels<K: Into<Arc<str>>, V: Into<Arc<str>>>(
         &self,
         labels: impl IntoIterator<Item = (K, V)>,
@@ -104,7 +103,7 @@ impl Snapshot {
     }
 
     /// Returns the same snapshot, read from any replica that has the data of its timestamp already,
-    /// without a question to the leader. If the first replica does not have it yet, the leader is asked.
+    /// without contacting the leader. If the first replica does not have it yet, the leader is asked.
     /// Replicas are mostly a few seconds behind, so this is for snapshots of the past, such as those of
     /// [`stale_snapshot`](crate::TransactionClient::stale_snapshot). Default off
     /// (client-go: `SetIsStalenessReadOnly`).
@@ -128,7 +127,7 @@ impl Snapshot {
         self.with(|profile| profile.reads.attempt_timeout = Some(timeout))
     }
 
-    /// Returns the same snapshot, whose reads treat transactions that are under way in this way.
+    /// Returns the same snapshot with this isolation level.
     /// Default [`Isolation::Snapshot`] (client-go: `SetIsolationLevel`).
     pub fn with_isolation(&self, isolation: Isolation) -> Self {
         self.with(|profile| profile.set_isolation(isolation))
@@ -141,8 +140,8 @@ impl Snapshot {
         self.with(|profile| profile.set_context(|context| context.task_id = task))
     }
 
-    /// Returns the same snapshot, whose reads put what they read into TiKV's block cache or not. A large
-    /// scan that does not leaves the data of others there. Default on (client-go: `SetNotFillCache`).
+    /// Returns the same snapshot, and sets whether its reads fill TiKV's block cache. Turn this off for large scans, so
+    /// that they do not evict other data. Default on (client-go: `SetNotFillCache`).
     pub fn with_fill_cache(&self, on: bool) -> Self {
         self.with(|profile| profile.set_context(|context| context.not_fill_cache = !on))
     }

@@ -53,7 +53,7 @@ impl Split {
         }
     }
 
-    /// Has PD spread the new regions over the stores. Without this they stay where the old ones are, until
+    /// Asks PD to spread the new regions over the stores. Without this they stay where the old ones are, until
     /// PD balances the cluster.
     pub fn scatter(mut self) -> Self {
         self.scatter = true;
@@ -93,8 +93,9 @@ impl Split {
         let (new, split) = split(cluster, &mut call, &self.keys).await;
         if self.scatter {
             // Those that were split before something failed, too: nobody would do it later.
-            let (mut call, mut failed) = (call.step(budget_ms), None);
+            let (mut spent_ms, mut failed) = (0, None);
             for region in &new {
+                let mut call = call.step(BUDGET_PER_KEY_MS);
                 let Err(error) = cluster.pd.scatter(&mut call, *region, &self.group).await else {
                     continue;
                 };
@@ -102,7 +103,8 @@ impl Split {
                 let is_refused =
                     matches!(&error, Error::Unavailable(it) if matches!(it.last, Error::Pd { .. }));
                 failed.get_or_insert(error);
-                if !is_refused {
+                spent_ms += BUDGET_PER_KEY_MS;
+                if !is_refused || spent_ms >= BUDGET_MAX_MS {
                     break;
                 }
             }

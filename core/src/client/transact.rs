@@ -78,12 +78,12 @@ impl Conflicts {
 }
 
 impl TransactionClient {
-    /// Runs `body` in an optimistic transaction and commits it; all of it again after a conflict, until it
-    /// commits, `body` fails by itself, or the client's [timeout](Self::with_timeout) has passed
-    /// since the beginning.
+    /// Runs `body` in an optimistic transaction and commits it. Retries the whole transaction after a conflict, until
+    /// it commits, `body` fails for another reason, or the client's [timeout](Self::with_timeout) has passed since the
+    /// beginning.
     ///
     /// A conflict is recognised whatever type of error `body` turns it into. Since `body` may run
-    /// several times, what it does besides the transaction should not matter. A commit of
+    /// several times, its side effects must be safe to repeat. A commit of
     /// [unknown outcome](Error::is_undetermined) is never repeated. The commit starts when `body`
     /// returns: it does not include what a task that `body` has spawned writes after that.
     ///
@@ -115,7 +115,7 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// What `body` failed with, or the commit.
+    /// The error of `body` or of the commit.
     ///
     /// # Dropping the future
     ///

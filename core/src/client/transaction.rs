@@ -188,7 +188,7 @@ impl Transaction {
         self
     }
 
-    /// The version it reads, and by which it is known to others.
+    /// The start timestamp, which identifies the transaction and is the version that it reads.
     pub fn start_timestamp(&self) -> Timestamp {
         self.inner.reads.version()
     }
@@ -268,7 +268,7 @@ impl Transaction {
     /// transaction does not notice conflicts on keys that are written here and not
     /// [locked](Self::lock_keys).
     ///
-    /// Held, it keeps every other call of this transaction waiting; do not hold it across an
+    /// The returned guard blocks all other calls of this transaction; do not hold it across an
     /// `await`.
     pub fn buffer(&self) -> impl DerefMut<Target = MemBuffer> + '_ {
         BufferGuard(self.lock())
@@ -296,7 +296,7 @@ impl Transaction {
         }
     }
 
-    /// The value of a key that this transaction is about to decide by.
+    /// Reads a key and protects it against concurrent writes, like `SELECT FOR UPDATE`.
     ///
     /// A pessimistic transaction locks the key, and reads its newest version in the same request. An
     /// optimistic one reads the version of its start, and its commit fails if another transaction has written
@@ -399,8 +399,8 @@ impl Transaction {
         Ok(own.into_iter().map(visible).collect())
     }
 
-    /// The rows of a range, in order: a stream that fetches page by page. Writes made while it
-    /// runs show where it has not been yet.
+    /// The rows of a range, in order: a stream that fetches page by page. Writes that the transaction makes during the
+    /// scan are visible for keys that the scan has not reached yet.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         self.scan_of(self.inner.reads.clone(), range.into())
     }
@@ -669,8 +669,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// The savepoint is not one of this transaction, or lies after one gone back to already; or the transaction
-    /// is pipelined, and has written to TiKV since.
+    /// The savepoint belongs to another transaction, or was invalidated by a rollback to an earlier one; or the
+    /// transaction is pipelined, and has written to TiKV since.
     pub fn rollback_to(&self, savepoint: Savepoint) -> Result<()> {
         if savepoint.start_ts != self.start_timestamp() {
             return Err(Error::invalid_argument(

@@ -189,7 +189,7 @@ impl TransactionOptions {
         self
     }
 
-    /// Whether the transaction is committed by its first request if that holds all of it. Default
+    /// Whether the transaction uses one-phase commit (1PC) if it fits into one request. Default
     /// [`TxnConfig::one_pc`](crate::config::TxnConfig::one_pc) (client-go: `SetEnable1PC`).
     pub fn one_pc(mut self, on: bool) -> Self {
         self.one_pc = Some(on);
@@ -229,10 +229,9 @@ impl TransactionOptions {
         self
     }
 
-    /// Asks `check` whether the transaction may be committed at a timestamp, before it is: for databases whose
-    /// leases or schema versions end. What it allows at one timestamp it must allow at every earlier one as well.
-    /// The commit fails with the error that `check` returns; [`Error::Restart`] has
-    /// [`transact`](TransactionClient::transact) begin again.
+    /// Calls `check` to validate the commit timestamp before the commit, for databases whose leases or schema versions
+    /// expire. What it allows at one timestamp it must allow at every earlier one as well. The commit fails with the
+    /// error that `check` returns; [`Error::Restart`] has [`transact`](TransactionClient::transact) begin again.
     ///
     /// An async or one-phase commit gets its timestamp from TiKV. So `check` is asked about the latest one that is
     /// possible, which is [`safe_window`](crate::config::TxnConfig::safe_window) ahead of PD's time. If that is
@@ -268,7 +267,7 @@ impl TransactionOptions {
         self
     }
 
-    /// Tells `hook` after each call that writes how many bytes all writes of the transaction take in memory. If it
+    /// Calls `hook` after each write call with the memory size of all buffered writes, in bytes. If it
     /// returns an error, the call fails with it. What the call has written is kept: roll back, or
     /// [go back to a savepoint](Transaction::rollback_to) (client-go: `SetMemoryFootprintChangeHook`).
     ///
@@ -454,11 +453,11 @@ impl TransactionClient {
         Snapshot::new(self.driver.clone(), reads, self.profile.clone())
     }
 
-    /// A view of the data as it was `age` ago, read from any replica that has it, without a question to
-    /// its leader. Mostly no request is sent for this: the timestamp follows from one that PD returned
-    /// not long ago (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`).
+    /// A view of the data as it was `age` ago, read from any replica that has it, without contacting the leader. This
+    /// call usually sends no request: the timestamp is derived from a recent one from PD
+    /// (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`).
     ///
-    /// Stores tell replicas every few seconds how far their data is complete. An `age` of 5 s is enough in
+    /// The safe timestamp of each replica advances every few seconds. An `age` of 5 s is enough in
     /// most clusters; if it is not, the leader answers.
     ///
     /// ```
@@ -503,7 +502,7 @@ impl TransactionClient {
         Regions::new(self.driver.clone(), cluster, self.profile.clone())
     }
 
-    /// PD's time, and how far the replicas have followed it.
+    /// The timestamp oracle: low-resolution, safe and external timestamps.
     pub fn oracle(&self) -> Oracle {
         Oracle::new(self.regions())
     }

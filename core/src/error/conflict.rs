@@ -115,7 +115,7 @@ impl fmt::Display for Deadlock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "deadlock on key {}, locked by the transaction of {}; begin again",
+            "deadlock on key {}, locked by transaction {}; begin again",
             self.key, self.held_by
         )
     }

@@ -27,8 +27,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Keeps the versions that a snapshot needs, such as one that a backup reads for hours, from
 /// [`Gc::barrier`]. (client-go: `SetGCBarrier`)
 ///
-/// A transaction that has to stay open for longer than garbage is kept needs one at its
-/// [start](crate::Transaction::start_timestamp): others are rolled back.
+/// A transaction that has to stay open for longer than the GC retention time needs a barrier at its
+/// [start](crate::Transaction::start_timestamp): without one, it is rolled back.
 ///
 /// It is renewed in the background, and removed when it is dropped; if this process ends otherwise, PD removes
 /// it when its time to live is over. To continue in another process, [`leave`](Self::leave) it, and set one

@@ -41,7 +41,7 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Garbage collection, from [`TransactionClient::gc`].
 ///
-/// TiKV keeps every version of every value until somebody says which are old enough to go. TiDB does so for
+/// TiKV keeps every version of every value until a client advances the GC safe point. TiDB does so for
 /// its clusters. In a cluster without TiDB, let one or more processes run a [`worker`](Self::worker):
 ///
 /// ```
@@ -105,8 +105,8 @@ impl Gc {
     }
 
     /// Deletes all versions of all keys in a range, region by region. Snapshots of the past lose them, too, and
-    /// open transactions do not notice; so this is for data that nobody uses any more. It returns in how many
-    /// regions the range was (client-go: `DeleteRange`).
+    /// open transactions do not notice; so this is for data that nobody uses any more. It returns the number of regions
+    /// in the range (client-go: `DeleteRange`).
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
         let client = self.client.clone();
         let regions = client.regions();
@@ -122,9 +122,9 @@ impl Gc {
         })
     }
 
-    /// As [`delete_range`](Self::delete_range), on all stores at once and past Raft: it is much faster, and frees
-    /// the disk at once. Nobody may read or write the range, then or later, until a region there has been
-    /// written anew (client-go: `UnsafeDestroyRange`).
+    /// As [`delete_range`](Self::delete_range), but on all stores at once and bypassing Raft: it is much faster, and
+    /// frees the disk at once. Nobody may read or write the range, then or later, until a region there has been written
+    /// anew (client-go: `UnsafeDestroyRange`).
     ///
     /// # Errors
     ///
@@ -193,7 +193,8 @@ impl Gc {
         };
         let (locks, resolved) = (self.client.locks(), AtomicU64::new(0));
         let mut regions = 0;
-        for range in self.ranges().await? {
+        let mut ranges = self.ranges().await?.into_iter().peekable();
+        while let Some(range) = ranges.next() {
             let resolving = self.client.regions().for_each(range, |part| {
                 let part = locks.resolve(part).started_before(valid_from);
                 let resolved = &resolved;
@@ -206,7 +207,7 @@ impl Gc {
             let resolving = resolving.on_progress(|progress| {
                 report(&Progress {
                     regions: before + progress.regions,
-                    ..progress.clone()
+                    remaining: progress.remaining.as_ref().or(ranges.peek()).cloned(),
                 })
             });
             regions += resolving.concurrency(concurrency).await?;
@@ -333,7 +334,7 @@ impl IntoFuture for GcRun {
 pub struct GcReport {
     /// Versions that are not visible at this timestamp, or later, are removed.
     pub safe_point: Timestamp,
-    /// What has kept the safe point lower than `keep` said, in PD's words: mostly a barrier.
+    /// PD's description of what blocked the safe point from advancing further, usually a barrier.
     pub blocker: Option<String>,
     /// How many locks of old transactions were removed.
     pub resolved_locks: u64,
