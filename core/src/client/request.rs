@@ -145,7 +145,7 @@ impl<M: TikvRequest> Request<M> {
     }
 
     /// To a store, whatever its regions. It is sent once, and may take as long as `requests.range_timeout`
-    /// says.
+    /// says. Resource control and `stores.max_in_flight` do not apply.
     pub fn to_store(self, store: u64) -> Self {
         self.to(Destination::Store(store))
     }
@@ -445,7 +445,6 @@ impl Sender {
         options.is_batched =
             matches!(&self.command, Command::Coprocessor(request) if !request.tasks.is_empty());
         call.keep_details();
-        let version = version_of(&self.command);
         self.check_reached(call).await?;
         loop {
             let answered = match to {
@@ -475,12 +474,21 @@ impl Sender {
                     continue;
                 }
             }
-            // TiKV does not check it.
-            if let Some(version) = version {
-                self.safe_point.check(call, cluster, version).await?;
-            }
+            self.check_safe_point(call).await?;
             let reply = self.reply(call, Some(region.id()), message);
             return Ok((region, reply));
+        }
+    }
+
+    /// Checks that GC has not passed the version that was read. TiKV does not check it.
+    async fn check_safe_point(&self, call: &mut Call<'_>) -> Result<()> {
+        match version_of(&self.command) {
+            Some(version) => self
+                .safe_point
+                .check(call, &self.regions.cluster, version)
+                .await
+                .map(drop),
+            None => Ok(()),
         }
     }
 
@@ -561,11 +569,17 @@ impl Sender {
         let deadline = call.request_deadline(call.now(), timeout)?;
         let command = self.command.clone();
         match stores.send(call, &to, command, deadline).await {
-            Ok(message) => Ok(self.reply(call, None, message)),
+            Ok(message) => {
+                self.check_safe_point(call).await?;
+                Ok(self.reply(call, None, message))
+            }
             Err(error) => {
                 // It may have moved.
                 stores.resolve_later(call.io(), vec![id]);
-                Err(error.at(Some(id)))
+                Err(self.error(Failed {
+                    may_be_applied: error.may_have_been_sent(),
+                    error: error.at(Some(id)),
+                }))
             }
         }
     }

@@ -361,3 +361,34 @@ fn requests_for_tiflash_and_debugging_reach_a_store() {
         Ok(())
     });
 }
+
+#[test]
+fn a_request_to_a_peer_reports_unknown_outcomes_and_collected_versions() {
+    with_keys(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let region = client.regions().locate("a").await?;
+        let leader = region.leader.as_ref().expect("a leader");
+        sim.cluster().fail_next("a", tikv_mock::Failure::LoseReply);
+        let swap = kvrpcpb::RawCasRequest {
+            key: "a".into(),
+            ..Default::default()
+        };
+        let error = client
+            .send(swap)
+            .to_peer(&region, leader)
+            .await
+            .unwrap_err();
+        assert!(error.is_undetermined(), "{error}");
+
+        let get = kvrpcpb::GetRequest {
+            key: "a".into(),
+            version: client.current_timestamp().await?.into(),
+            ..Default::default()
+        };
+        sim.sleep(std::time::Duration::from_secs(60)).await;
+        client.gc().run(std::time::Duration::from_secs(1)).await?;
+        let error = client.send(get).to_peer(&region, leader).await.unwrap_err();
+        assert!(matches!(error, Error::SnapshotTooOld { .. }), "{error}");
+        Ok(())
+    });
+}
