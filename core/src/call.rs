@@ -21,14 +21,14 @@ use crate::config::{Priority, ProtocolConfig};
 use crate::error::{Error, Result, TransportError};
 use crate::flight::until;
 use crate::io::Io;
-use crate::measure::Measure;
 use crate::random::Random;
 use crate::replica::{Isolation, ReadOptions};
+use crate::stats::measure::Measure;
 use crate::time::{Instant, Timestamp};
 use crate::why::{BackoffKind, Why};
 
+pub use self::observe::Interceptor;
 pub(crate) use self::observe::Observers;
-pub use self::observe::{Interceptor, RequestInfo, ResponseInfo};
 pub use self::source::RequestSource;
 pub(crate) use self::source::{ReadTarget, label_of_read};
 pub use self::trace::TraceContext;

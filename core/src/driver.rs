@@ -85,7 +85,7 @@ pub use crate::error::TransportError;
 pub use crate::event::Event;
 pub use crate::interface::{Driver, Span, Task, Ticket};
 pub use crate::io::Io;
-pub use crate::measure::{EndedRequest, Measure, ReadFrom};
 pub use crate::responder::Responder;
+pub use crate::stats::measure::{EndedRequest, Measure, ReadFrom};
 pub use crate::time::Instant;
 pub use crate::why::{BackoffKind, Why};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::action::{Action, Endpoint};
 use crate::event::Event;
-use crate::measure::Measure;
 use crate::responder::Responder;
+use crate::stats::measure::Measure;
 use crate::time::Instant;
 
 /// Background work of the core.

@@ -17,8 +17,8 @@ use crate::command::{Details, Response};
 use crate::error::{Error, TransportError};
 use crate::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::interface::{Driver, Span, Ticket};
-use crate::measure::Measure;
 use crate::responder::Wait;
+use crate::stats::measure::Measure;
 use crate::time::{Instant, Timestamp};
 use crate::why::{BackoffKind, Why};
 

@@ -41,6 +41,7 @@ mod client;
 mod cluster;
 pub mod codec;
 mod command;
+mod committed;
 pub mod config;
 mod context;
 pub mod driver;
@@ -52,7 +53,6 @@ mod interface;
 mod io;
 mod key;
 mod keyspace;
-mod measure;
 mod pd;
 #[doc(hidden)] // For the tests of this workspace.
 pub mod planted_bug;
@@ -83,6 +83,7 @@ pub use client::{
     Savepoint, Scan, ScanForUpdate, Snapshot, Split, Store, Transaction, TransactionClient,
     TransactionOptions, TxnStatus,
 };
+pub use committed::{CommitMode, Committed};
 pub use config::{CircuitBreaker, Priority, ProtocolConfig};
 pub use error::{Error, ErrorKind, Result};
 pub use key::{Key, KeyRange, KvPair, Value, redact_keys};
@@ -91,12 +92,12 @@ pub use raw::{Checksum, ColumnFamily, Swap, Ttl};
 pub use replica::{Isolation, ReplicaRead};
 pub use store::{Engine, Liveness};
 pub use time::Timestamp;
-pub use txn::commit::{CommitMode, Committed};
 pub use txn::pessimistic::LockedKey;
 
 /// What sees each request to TiKV that the calls of a caller send.
 pub mod interceptor {
-    pub use crate::call::{Interceptor, RequestInfo, ResponseInfo};
+    pub use crate::call::Interceptor;
+    pub use crate::stats::measure::{RequestInfo, ResponseInfo};
 }
 
 /// The wire: requests and responses as TiKV and PD know them. For drivers and for callers that

@@ -1,6 +1,7 @@
 //! What calls cost, summed up for a caller who asks: requests, pauses, traffic, and what TiKV says of its
 //! own work. Plain sums; nothing is measured here. Calls that nobody sums up do not come here.
 
+pub(crate) mod measure;
 mod read_pool;
 mod request_units;
 
@@ -13,7 +14,7 @@ use tikv_proto::kvrpcpb;
 
 pub use self::read_pool::{ReadPoolStats, Spread};
 pub use self::request_units::RequestUnits;
-use crate::measure::{EndedRequest, Measure, ReadFrom};
+use crate::stats::measure::{EndedRequest, Measure, ReadFrom};
 use crate::sync::Mutex;
 use crate::why::BackoffKind;
 

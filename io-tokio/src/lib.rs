@@ -67,7 +67,6 @@ mod pool;
 mod raw_codec;
 pub mod stats;
 mod status;
-mod stream;
 mod tasks;
 mod timers;
 mod tls;

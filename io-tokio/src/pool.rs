@@ -4,6 +4,8 @@
 //! and cancel, the tasks of the connections (see [`stream`](crate::stream)) pull frames and hand
 //! responses in, and one task watches deadlines and idleness.
 
+mod stream;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,7 +22,6 @@ use crate::clock::Clock;
 use crate::config::GrpcConfig;
 use crate::connect::Connector;
 use crate::deadlines::Deadlines;
-use crate::stream;
 use crate::tasks::Tasks;
 use crate::writer::Writer;
 

@@ -1,5 +1,6 @@
 //! House rules that a compiler cannot see. Each says, when it is broken, where and what to do.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -375,4 +376,32 @@ fn published_crates_say_what_they_are() {
         }
     }
     none(broken, "Complete the manifest.");
+}
+
+#[test]
+fn top_level_modules_import_no_circle() {
+    let first_word = |path: &str| path.split(['/', '.', ':', ';']).next().map(str::to_owned);
+    for folder in ["core/src", "io-tokio/src", "io-mock/src"] {
+        let mut imports = BTreeSet::new();
+        for source in rust(&[folder]).iter().filter(|source| !source.is_test()) {
+            let from = first_word(&source.path[folder.len() + 1..]);
+            let used = source
+                .code()
+                .filter_map(|(_, line)| line.strip_prefix("use crate::"));
+            imports.extend(used.filter_map(|path| from.clone().zip(first_word(path))));
+        }
+        imports.retain(|(from, to)| from != to);
+        // An import is in no circle if nothing leads to it, or nothing leads on from it.
+        for _ in 0..imports.len() {
+            let (importing, imported): (BTreeSet<_>, BTreeSet<_>) = imports.iter().cloned().unzip();
+            imports.retain(|(from, to)| imported.contains(from) && importing.contains(to));
+        }
+        let circles = imports
+            .iter()
+            .map(|(from, to)| format!("{folder}: {from} uses {to}"));
+        none(
+            circles.collect(),
+            "Move what both need into a module below them.",
+        );
+    }
 }

@@ -19,8 +19,8 @@ use crate::command::{Command, RegionResponse, RequestEncoder, Response};
 use crate::context::RequestContext;
 use crate::error::{Result, TransportError};
 use crate::event::Event;
-use crate::measure::{EndedRequest, Measure, ReadFrom};
 use crate::region::RegionError;
+use crate::stats::measure::{EndedRequest, Measure, ReadFrom, RequestInfo, ResponseInfo};
 use crate::stats::{ServerStats, Stats};
 use crate::time::{Instant, Timestamp};
 
@@ -77,50 +77,6 @@ impl<T: Interceptor + ?Sized> Interceptor for Arc<T> {
     fn on_response(&self, request: &RequestInfo, response: &Result<ResponseInfo>) {
         (**self).on_response(request, response);
     }
-}
-
-/// A request, as an [`Interceptor`] sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RequestInfo {
-    /// Its name, such as `Get` or `Prewrite`.
-    pub command: &'static str,
-    /// The version that it reads, or the start timestamp of the transaction that it is about.
-    pub start_ts: Option<Timestamp>,
-    /// The region that it is for, if it is for one.
-    pub region: Option<u64>,
-    /// The store that it is sent to.
-    pub store: u64,
-    /// The address of that store.
-    pub address: Arc<str>,
-    /// Which request of its call it is, from 1 on.
-    pub attempt: u32,
-    /// How long it is, in bytes.
-    pub bytes: u64,
-    /// Whether it may change something.
-    pub is_write: bool,
-    /// Whether nobody waits for it: it removes a lock that a reader met, or commits what follows the primary
-    /// key, say.
-    pub is_background: bool,
-    /// By which TiKV sums up what it costs.
-    pub resource_tag: Bytes,
-}
-
-/// The response to a request, as an [`Interceptor`] sees it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ResponseInfo {
-    /// How long it took, from when the request was ready to be sent.
-    pub time: Duration,
-    /// How long of that the request waited in this process.
-    pub queued: Duration,
-    /// How long the response is, in bytes. Zero for a stream of responses, of which only the beginning is
-    /// shown.
-    pub bytes: u64,
-    /// Why the store does not serve the region, such as `not_leader`. Mostly the request is sent again.
-    pub region_error: Option<&'static str>,
-    /// What TiKV says of its own work.
-    pub server: ServerStats,
 }
 
 /// What looks at the requests of a caller.

@@ -18,12 +18,12 @@ use crate::flight::Flights;
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
 use crate::keyspace::KeyCodec;
-use crate::measure::Measure;
 use crate::pd::{Pd, PdRegion};
 use crate::region::{
     Buckets, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup, Region, RegionCache,
     RegionData, RegionVerId, Ttl, adjoin, covers, merge, remaining,
 };
+use crate::stats::measure::Measure;
 use crate::sync::Mutex;
 use crate::time::Instant;
 use crate::why::{BackoffKind, Why};

@@ -15,9 +15,9 @@ use crate::command::Command;
 use crate::error::{Error, Result};
 use crate::flight::{Dropped, Flights};
 use crate::io::Io;
-use crate::measure::Measure;
 use crate::pd::{DEFAULT_GROUP, Pd};
 use crate::resource_control::{Costs, Group, PERIOD, Settings, Units, Work};
+use crate::stats::measure::Measure;
 use crate::sync::{Mutex, RwLock};
 use crate::why::Why;
 

@@ -49,7 +49,7 @@ impl OfWire<Option<kvrpcpb::ExecutorInputs>> for u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::Measure;
+    use crate::stats::measure::Measure;
     use crate::stats::{StatsReport, UnitCounters};
 
     fn rows(rows: u64) -> Option<kvrpcpb::ExecutorInputs> {

@@ -15,7 +15,7 @@ use futures_util::future::{Either, select};
 use tikv_proto::kvrpcpb;
 
 use super::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
-use super::mode::{AllowedModes, CommitMode, Committed};
+use super::mode::AllowedModes;
 use super::mutation::Mutations;
 use super::phase::{self, Event, Phase, Proof, Step};
 use super::prewrite::PrewriteParams;
@@ -24,15 +24,16 @@ use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::{Cluster, Place};
+use crate::committed::{CommitMode, Committed};
 use crate::error::{AssertionFailed, Error, Result, Undetermined};
 use crate::flight::{Dropped, detached, until};
 use crate::io::Io;
-use crate::measure::Measure;
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::request::{
     CommitPoint, KeyWork, Kind, Options, Policy, cut, fan_out, presplit, send_to,
 };
+use crate::stats::measure::Measure;
 use crate::sync::Mutex;
 use crate::time::{Instant, Timestamp};
 use crate::txn::flushed::FlushedLocks;

@@ -23,7 +23,7 @@ mod ttl;
 pub(crate) use committer::{CommitAfter, CommitInput, commit};
 pub(crate) use heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
 pub(crate) use mode::AllowedModes;
-pub use mode::{CommitMode, Committed};
+
 pub(crate) use mutation::{Mutations, no_upgrade};
 pub(crate) use prewrite::{LockConflicts, judge as judge_prewrite};
 pub(crate) use ttl::millis;

@@ -10,33 +10,11 @@
 //! (client-go: `checkAsyncCommit`, `checkOnePC`)
 
 use super::mutation::Mutations;
+use crate::committed::CommitMode;
 use crate::config::TxnConfig;
 use crate::error::{Error, Result};
 use crate::planted_bug::{Bug, planted};
 use crate::time::Timestamp;
-
-/// How a transaction was committed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum CommitMode {
-    /// First all keys were locked, then the primary was committed. Also if there was nothing to write.
-    #[default]
-    TwoPhase,
-    /// Async commit: every key was prewritten (client-go: `SetEnableAsyncCommit`).
-    Async,
-    /// One-phase commit: one prewrite committed everything (client-go: `SetEnable1PC`).
-    OnePhase,
-}
-
-/// The result of a commit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Committed {
-    /// When it was committed; `None` if there was nothing to write.
-    pub commit_ts: Option<Timestamp>,
-    /// How (client-go: `TxnInfo`).
-    pub mode: CommitMode,
-}
 
 /// Which modes a transaction may still use besides the two-phase commit. One that is ruled out stays ruled out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use tikv_core::driver::TransportError;
 use tonic::codec::EncodeBuf;
 use tonic::transport::Channel;
 
-use crate::pool::Pool;
+use super::Pool;
 use crate::raw_codec::{RawCodec, RawMessage};
 use crate::status;
 use crate::unary::forwarded;

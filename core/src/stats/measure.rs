@@ -2,12 +2,15 @@
 //! ([`Driver::measure`](crate::driver::Driver::measure)), which adds it to metrics, and to the [`Stats`](crate::stats::Stats)
 //! of the caller, which sum up single calls.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tikv_proto::resource_manager::Consumption;
 
-use crate::interceptor::{RequestInfo, ResponseInfo};
-use crate::txn::commit::CommitMode;
+use super::ServerStats;
+use crate::committed::CommitMode;
+use crate::time::Timestamp;
 use crate::why::BackoffKind;
 
 /// Something that a client has done or waited for.
@@ -136,4 +139,48 @@ pub enum ReadFrom {
     Replica,
     /// Any replica whose data is complete up to the timestamp of the read.
     Stale,
+}
+
+/// A request, as an [`Interceptor`](crate::interceptor::Interceptor) sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RequestInfo {
+    /// Its name, such as `Get` or `Prewrite`.
+    pub command: &'static str,
+    /// The version that it reads, or the start timestamp of the transaction that it is about.
+    pub start_ts: Option<Timestamp>,
+    /// The region that it is for, if it is for one.
+    pub region: Option<u64>,
+    /// The store that it is sent to.
+    pub store: u64,
+    /// The address of that store.
+    pub address: Arc<str>,
+    /// Which request of its call it is, from 1 on.
+    pub attempt: u32,
+    /// How long it is, in bytes.
+    pub bytes: u64,
+    /// Whether it may change something.
+    pub is_write: bool,
+    /// Whether nobody waits for it: it removes a lock that a reader met, or commits what follows the primary
+    /// key, say.
+    pub is_background: bool,
+    /// By which TiKV sums up what it costs.
+    pub resource_tag: Bytes,
+}
+
+/// The response to a request, as an [`Interceptor`](crate::interceptor::Interceptor) sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ResponseInfo {
+    /// How long it took, from when the request was ready to be sent.
+    pub time: Duration,
+    /// How long of that the request waited in this process.
+    pub queued: Duration,
+    /// How long the response is, in bytes. Zero for a stream of responses, of which only the beginning is
+    /// shown.
+    pub bytes: u64,
+    /// Why the store does not serve the region, such as `not_leader`. Mostly the request is sent again.
+    pub region_error: Option<&'static str>,
+    /// What TiKV says of its own work.
+    pub server: ServerStats,
 }
