@@ -62,7 +62,9 @@ impl Turns {
         let Some(queue) = queues.get_mut(key) else {
             return;
         };
-        queue.retain(|ticket| ticket.number != number);
+        if let Some(place) = find(queue, number) {
+            queue.remove(place);
+        }
         let next = queue.front_mut().and_then(|head| head.waker.take());
         if queue.is_empty() {
             queues.remove(key);
@@ -95,8 +97,9 @@ impl Turn {
     /// Whether it was not [passed over](Self::pass_over).
     pub(crate) fn is_queued(&self) -> bool {
         let queues = self.turns.lock();
-        let mut queue = queues.get(&self.key).into_iter().flatten();
-        queue.any(|ticket| ticket.number == self.number)
+        queues
+            .get(&self.key)
+            .is_some_and(|queue| find(queue, self.number).is_some())
     }
 
     /// The number at the head of the queue.
@@ -123,13 +126,20 @@ impl Turn {
             if queue.front().is_none_or(|head| head.number == self.number) {
                 return Poll::Ready(());
             }
-            if let Some(own) = queue.iter_mut().find(|own| own.number == self.number) {
-                own.waker = Some(cx.waker().clone());
+            if let Some(place) = find(queue, self.number) {
+                queue[place].waker = Some(cx.waker().clone());
             }
             Poll::Pending
         })
         .await;
     }
+}
+
+/// The place of a ticket. Numbers are given under the lock of the queues, so each queue is sorted.
+fn find(queue: &VecDeque<Ticket>, number: u64) -> Option<usize> {
+    queue
+        .binary_search_by_key(&number, |ticket| ticket.number)
+        .ok()
 }
 
 impl Drop for Turn {

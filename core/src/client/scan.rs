@@ -244,7 +244,7 @@ impl Scan {
             let io = Io::new(&driver, source.call());
             let mut call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
             let mut cursor = before.clone();
-            match source.page(&mut call, &mut cursor, limit).await {
+            match source.page(&mut call, &mut cursor, limit, left).await {
                 Ok(rows) => (cursor, Ok(rows)),
                 Err(error) => (before, Err(error)),
             }
@@ -330,12 +330,13 @@ impl Source {
         }
     }
 
-    /// The next rows, `limit` at most; moves the cursor past them.
+    /// The next rows: at most `limit` from TiKV, and `wanted` in all. Moves the cursor past them.
     async fn page(
         &self,
         call: &mut Call<'_>,
         cursor: &mut ScanCursor,
         limit: u32,
+        wanted: usize,
     ) -> Result<Vec<KvPair>> {
         self.check(cursor)?;
         let mut rows = match self {
@@ -353,7 +354,7 @@ impl Source {
             } => {
                 let before = cursor.clone();
                 let rows = conflict.note(reads.scan_page(call, cursor, limit).await)?;
-                overlay(buffer, &before, cursor, rows)
+                overlay(buffer, &before, cursor, rows, wanted)
             }
         };
         if cursor.keys_only {
@@ -369,27 +370,31 @@ impl Source {
 fn overlay(
     buffer: &Mutex<MemBuffer>,
     before: &ScanCursor,
-    after: &ScanCursor,
+    after: &mut ScanCursor,
     rows: Vec<KvPair>,
+    wanted: usize,
 ) -> Vec<KvPair> {
-    let mut written: Vec<Buffered> = {
-        let buffer = buffer.lock();
-        let written = buffer.iter(covered(before, after)).filter_map(|entry| {
-            Some(Buffered {
-                key: entry.to_key(),
-                value: entry.to_value()?,
-            })
-        });
-        written.collect()
+    let (buffer, covered) = (buffer.lock(), covered(before, after));
+    let written = buffer.iter(covered.clone()).filter_map(|entry| {
+        Some(Buffered {
+            key: entry.to_key(),
+            value: entry.to_value()?,
+        })
+    });
+    let rows: Vec<KvPair> = match before.reverse {
+        true => merge(written.rev(), rows, Direction::Reverse)
+            .take(wanted)
+            .collect(),
+        false => merge(written, rows, Direction::Forward)
+            .take(wanted)
+            .collect(),
     };
-    let direction = match before.reverse {
-        true => Direction::Reverse,
-        false => Direction::Forward,
-    };
-    if before.reverse {
-        written.reverse();
+    if let Some(last) = rows.last().filter(|_| rows.len() == wanted) {
+        // Rows may have been left out.
+        *after = before.clone();
+        after.advance(&covered, Some(last.key().clone()), true);
     }
-    merge(written, rows, direction).collect()
+    rows
 }
 
 /// What a page took off what was left.

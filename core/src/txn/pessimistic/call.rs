@@ -512,7 +512,9 @@ impl Work for Locking<'_> {
             Verdict::Locked(locked) => {
                 match &locked[..] {
                     [locked] if call.is_forced() => call.note_forced(locked)?,
-                    _ => call.locks.remove_forced(&call.keys),
+                    _ => call
+                        .locks
+                        .remove_forced(batch.items.iter().map(|item| &call.keys[*item])),
                 }
                 let (mut found, newest) = (call.found.lock(), *call.newest.lock());
                 for (item, mut locked) in batch.items.iter().zip(locked) {

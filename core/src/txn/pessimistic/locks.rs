@@ -252,12 +252,10 @@ impl TxnLocks {
     }
 
     /// These keys, which are sorted, were locked in another way.
-    pub(super) fn remove_forced(&self, keys: &[Key]) {
+    pub(super) fn remove_forced<'k>(&self, keys: impl Iterator<Item = &'k Key>) {
         let mut state = self.state.lock();
-        if !state.forced.is_empty() {
-            state
-                .forced
-                .retain(|key, _| keys.binary_search(key).is_err());
+        for key in keys {
+            state.forced.remove(key);
         }
     }
 

@@ -168,3 +168,18 @@ fn pages_shrink_when_rows_become_large() {
         Ok(())
     });
 }
+
+#[test]
+fn a_limited_scan_of_own_writes_can_be_resumed() {
+    calm(&[]).run(async |sim| {
+        sim.cluster().put("c", "1");
+        let txn = sim.client().await?.begin().await?;
+        txn.batch_put(["a", "b", "d", "e"].map(|key| (key, "1")))
+            .await?;
+        for mut rows in [txn.scan(..).limit(2), txn.scan(..).reverse().limit(2)] {
+            while rows.try_next().await?.is_some() {}
+            assert_eq!(txn.scan(rows.remaining()).count().await?, 3);
+        }
+        Ok(())
+    });
+}

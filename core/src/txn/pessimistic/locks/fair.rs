@@ -329,7 +329,9 @@ impl State {
             .take_if(|primary| released.contains(primary) || statement.was_locked(primary));
         self.heartbeats
             .take_if(|(alive, _)| released.contains(alive));
-        self.forced.retain(|key, _| !released.contains(key));
+        for key in released {
+            self.forced.remove(key);
+        }
         let is_over = match ending {
             Ending::Retry(_) => false,
             Ending::Finish => true,
