@@ -626,6 +626,7 @@ impl Regions {
                 let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
                 regions.extend(inserted.map(|inserted| inserted.region().clone()));
             }
+            self.sweep_next(GC_REGIONS.max(2 * count), call.now());
             let end = found_ranges.last().and_then(KeyRange::end).cloned();
             return Ok(Page {
                 regions,

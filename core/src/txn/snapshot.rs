@@ -145,7 +145,9 @@ impl ValueCache {
             *kept = found;
             return;
         }
-        let bytes = key.len() + found.as_ref().map_or(0, |found| found.value.len());
+        let bytes = size_of::<(Key, Option<Found>)>()
+            + key.len()
+            + found.as_ref().map_or(0, |found| found.value.len());
         if self.bytes + bytes > CACHE_BYTES_MAX {
             *self = ValueCache::default();
         }
@@ -620,7 +622,10 @@ mod tests {
         cache.insert("a".into(), Some(&half));
         cache.insert("b".into(), None);
         assert_eq!(cache.values.len(), 2);
-        assert_eq!(cache.bytes, half.value.len() + 2);
+        assert_eq!(
+            cache.bytes,
+            half.value.len() + 2 * (1 + size_of::<(Key, Option<Found>)>())
+        );
         cache.insert("c".into(), Some(&half));
         assert_eq!(cache.values.len(), 1, "it starts again");
         cache.insert("d".into(), Some(&found(CACHE_BYTES_MAX)));
