@@ -23,6 +23,12 @@ impl Details {
                 without_field(5, bytes).map(Response::Prewrite)
             }
             (Details::Skip, Command::Commit(_)) => without_field(4, bytes).map(Response::Commit),
+            (Details::Skip, Command::BatchGet(_)) => {
+                without_field(4, bytes).map(Response::BatchGet)
+            }
+            (Details::Skip, Command::PessimisticLock(_)) => {
+                without_field(7, bytes).map(Response::PessimisticLock)
+            }
             _ => command.decode_response(bytes),
         }
     }
