@@ -275,3 +275,46 @@ fn a_savepoint_of_another_transaction_is_refused() {
         Ok(txn.rollback_to(own)?)
     });
 }
+
+#[test]
+fn locks_of_an_async_commit_outlive_its_safe_window() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |config| {
+            config.txn.safe_window = Duration::from_secs(10)
+        })
+        .await?;
+        let txn = client
+            .begin_with(TransactionOptions::pessimistic().one_pc(false))
+            .await?;
+        txn.put("a", "1").await?;
+        txn.buffer().put(b"b", b"1")?;
+        txn.commit().await?;
+        assert!(lock_on(&sim, "b").is_some_and(|lock| lock.ttl > 10_000));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_commit_that_a_reader_has_pushed_fetches_and_checks_a_new_timestamp() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let (sender, checked) = std::sync::mpsc::channel();
+        let options = two_phase().commit_check(move |at| {
+            sender.send(at).unwrap();
+            Ok(())
+        });
+        let txn = client.begin_with(options).await?;
+        txn.put("a", "1").await?;
+        let committed = sim.spawn(txn.commit());
+        crate::until_locked(&sim, "a").await;
+        sim.cluster()
+            .fail_next("a", tikv_mock::Failure::Delay(Duration::from_secs(1)));
+        sim.sleep(Duration::from_millis(200)).await;
+        assert_eq!(client.snapshot().await?.get("a").await?, None);
+        let after_the_read = client.current_timestamp().await?;
+        let commit_ts = committed.await?.commit_ts;
+        assert!(commit_ts > Some(after_the_read));
+        assert_eq!(checked.try_iter().last(), commit_ts);
+        Ok(())
+    });
+}

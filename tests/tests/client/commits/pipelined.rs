@@ -393,3 +393,24 @@ fn a_closed_driver_refuses_flushes() {
         Ok(())
     });
 }
+
+#[test]
+fn a_rollback_covers_all_flushes_and_the_one_in_flight() {
+    calm(&["b", "k"]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = begin(&client).await?;
+        for key in ["b", "a"] {
+            txn.put(key, "1").await?;
+            txn.flush().await?;
+            assert!(lock_on(&sim, key).is_some());
+        }
+        sim.cluster()
+            .fail_next("k", tikv_mock::Failure::Delay(Duration::from_secs(1)));
+        put(&txn, 0..11).await?;
+        sim.sleep(10 * WAY).await;
+        txn.rollback().await?;
+        sim.sleep(Duration::from_secs(2)).await;
+        sim.cluster().assert_no_locks();
+        Ok(())
+    });
+}

@@ -393,3 +393,17 @@ fn a_dropped_call_leaves_no_primary_that_was_never_locked() {
         Ok(())
     });
 }
+
+#[test]
+fn no_key_is_locked_before_the_primary() {
+    calm(&["b"]).run(async |sim| {
+        let client = sim.client().await?;
+        let holder = holding(&client, &["a"]).await?;
+        let waiter = sim.spawn(async move { holding(&client, &["a", "b"]).await });
+        sim.sleep(500 * MS).await;
+        assert_eq!(lock_on(&sim, "b"), None);
+        holder.rollback().await?;
+        waiter.await?.rollback().await?;
+        Ok(())
+    });
+}
