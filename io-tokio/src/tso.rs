@@ -246,6 +246,7 @@ impl TsoStream {
         let batches = Batches {
             oracle: self.clone(),
             outgoing: life.outgoing(),
+            writer: life.writer(),
         };
         let path = PathAndQuery::from_static(match self.group {
             None => "/pdpb.PD/Tso",
@@ -281,9 +282,13 @@ impl TsoStream {
         }
     }
 
-    fn next_batch(&self) -> Option<Bytes> {
+    fn next_batch(&self, writer: &Writer) -> Option<Bytes> {
         let now = self.clock.now();
-        let batch = self.change(|batcher, done| batcher.poll_batch(now, done))?;
+        // Checked under the lock: a stream that has just broken must not take the batch of its successor.
+        let batch = self.change(|batcher, done| match writer.is_over() {
+            true => None,
+            false => batcher.poll_batch(now, done),
+        })?;
         self.lock().last_used = now;
         Some(encode_request(self.cluster_id, self.group, batch.count))
     }
@@ -447,13 +452,18 @@ fn encode_request(cluster_id: u64, group: Option<TsoGroup>, count: u32) -> Bytes
 struct Batches {
     oracle: Arc<TsoStream>,
     outgoing: Outgoing,
+    writer: Arc<Writer>,
 }
 
 impl Stream for Batches {
     type Item = Bytes;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let Batches { oracle, outgoing } = self.get_mut();
-        outgoing.poll_next(cx, || oracle.next_batch())
+        let Batches {
+            oracle,
+            outgoing,
+            writer,
+        } = self.get_mut();
+        outgoing.poll_next(cx, || oracle.next_batch(writer))
     }
 }

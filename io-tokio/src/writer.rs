@@ -20,6 +20,11 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
+    /// Whether its stream has ended.
+    pub(crate) fn is_over(&self) -> bool {
+        self.over.load(Ordering::Acquire)
+    }
+
     /// Has the stream look for something to send.
     pub(crate) fn wake(&self) {
         self.woken.store(true, Ordering::Release);
@@ -48,7 +53,7 @@ impl Outgoing {
     ) -> Poll<Option<M>> {
         // First the waker, then the looks: what happens in between wakes this task.
         self.writer.waker.register(cx.waker());
-        if self.writer.over.load(Ordering::Acquire) {
+        if self.writer.is_over() {
             return Poll::Ready(None);
         }
         let was_woken = self.writer.woken.swap(false, Ordering::AcqRel);
