@@ -7,7 +7,7 @@ mod builder;
 mod driver;
 mod timer_thread;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,7 +21,7 @@ pub(crate) use self::driver::LocalDriver;
 use self::timer_thread::TimerThread;
 use crate::address_book::{AddressBook, Node};
 use crate::cluster::ClusterState;
-use crate::cluster::error::GrpcError;
+use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::cluster::lock_wait::{CommandReply, WaiterId};
 use crate::handle::Host;
 use crate::request;
@@ -46,6 +46,8 @@ pub(crate) struct Inner {
     nodes: AddressBook,
     /// Requests that wait for a lock.
     waiting: BTreeMap<WaiterId, Waiter>,
+    /// The deadlines of waiting requests of in-process clients. Entries outlast the response.
+    deadlines: BTreeSet<(Instant, WaiterId)>,
     /// When the next lock wait times out, as the threads know it.
     alarm_ms: Option<u64>,
     /// The last change of which watches have been notified.
@@ -54,6 +56,9 @@ pub(crate) struct Inner {
 
 /// Gets the response to a request that has waited.
 pub(crate) type Waiter = Box<dyn FnOnce(Result<Response, GrpcError>) + Send>;
+
+/// What a [`Waiter`] gets when the deadline of its request has passed.
+const DEADLINE_EXCEEDED: &str = "the deadline of the client has passed";
 
 impl Shared {
     /// Builds the cluster with the present time in milliseconds since the Unix epoch.
@@ -67,6 +72,7 @@ impl Shared {
                 announced: cluster.pd().watch_revision(),
                 cluster,
                 waiting: BTreeMap::new(),
+                deadlines: BTreeSet::new(),
                 alarm_ms: None,
             }),
             started: std::time::Instant::now(),
@@ -110,7 +116,14 @@ impl Shared {
         let now_ms = self.now_ms();
         let mut inner = lock(&self.inner);
         let result = act(&mut inner, now_ms);
-        let finished = inner.take_finished(now_ms);
+        let mut finished = inner.take_finished(now_ms);
+        while let Some(&(deadline, id)) = inner.deadlines.first()
+            && deadline <= self.now()
+        {
+            inner.deadlines.pop_first();
+            let late = Err(GrpcError::new(GrpcCode::Unavailable, DEADLINE_EXCEEDED));
+            finished.extend(inner.waiting.remove(&id).map(|waiter| (waiter, late)));
+        }
         let next_ms = inner.cluster.next_timer_ms();
         let before = std::mem::replace(&mut inner.alarm_ms, next_ms);
         let revision = inner.cluster.pd().watch_revision();
@@ -149,16 +162,26 @@ impl Shared {
             {
                 let address = address.clone();
                 let waiter = move |response: Result<Response, GrpcError>| {
-                    let to_client = |error| request::to_transport_error(&address, error);
+                    let to_client = |error: GrpcError| match error.message == DEADLINE_EXCEEDED {
+                        true => TransportError::Deadline {
+                            address,
+                            sent: true,
+                        },
+                        false => request::to_transport_error(&address, error),
+                    };
                     reply.complete(Reply::response(response.map_err(to_client)));
                 };
                 inner.waiting.insert(id, Box::new(waiter));
+                inner.deadlines.insert((rpc.deadline, id));
             }
             Ok(answer)
         };
         let answer = proxy.and_then(|()| self.reach(address, execute));
         let response = match answer {
-            Ok(CommandReply::Waiting(id)) => return Some(id),
+            Ok(CommandReply::Waiting(id)) => {
+                self.wake_threads();
+                return Some(id);
+            }
             Ok(CommandReply::Ready(response)) => Ok(response),
             Err(error) => Err(error),
         };
@@ -181,9 +204,13 @@ impl Shared {
 
     /// When [`settle`](Self::settle) has something to do.
     fn next_wake(&self) -> Option<Instant> {
-        let at_ms = lock(&self.inner).cluster.next_timer_ms()?;
-        let after = at_ms.saturating_sub(self.epoch_ms.load(Ordering::Relaxed));
-        Some(Instant::ZERO + Duration::from_millis(after))
+        let inner = lock(&self.inner);
+        let timer = inner.cluster.next_timer_ms().map(|at_ms| {
+            let after = at_ms.saturating_sub(self.epoch_ms.load(Ordering::Relaxed));
+            Instant::ZERO + Duration::from_millis(after)
+        });
+        let deadline = inner.deadlines.first().map(|(deadline, _)| *deadline);
+        timer.into_iter().chain(deadline).min()
     }
 
     /// Gets a timestamp.
