@@ -14,7 +14,7 @@ use std::{env, thread};
 use tikv_core::{KeyRange, Result};
 
 use crate::check::{CheckResult, Violation};
-use crate::sim::{Failure, FaultEvent, RunLimits, Sim, Simulation, shrink_fault_events};
+use crate::sim::{Failure, FaultEvent, RunLimits, SeededRun, Sim, Simulation, shrink_fault_events};
 
 /// Runs `body` with 200 seeds on all cores, under random faults in virtual time.
 ///
@@ -102,7 +102,10 @@ impl Simulation {
     {
         let events = limits.fault_events.clone();
         let repeat = Repeat { seed, events };
-        let mut run = Simulation::seed(seed);
+        let mut run = self
+            .keyspaces
+            .iter()
+            .fold(Simulation::seed(seed), SeededRun::keyspace);
         if let Some(page) = page {
             run = run.html_timeline(page);
         }
@@ -112,14 +115,14 @@ impl Simulation {
             .replay_command(format!("TIKV_SIM_SEED={repeat} cargo test {}", self.name));
         let result = run.try_run(async |sim| {
             body(sim.clone()).await?;
-            check(&sim).await
+            check(&sim, &self.keyspaces).await
         });
         result.map(drop)
     }
 }
 
 /// Ends all faults and checks what the clients of the simulation saw.
-async fn check(sim: &Sim) -> CheckResult {
+async fn check(sim: &Sim, keyspaces: &[String]) -> CheckResult {
     if !sim.met_faults() {
         let detail = "no fault happened; call `Sim::race` or `Sim::start_faults`";
         return Err(Violation::new("nothing to check", detail));
@@ -127,7 +130,7 @@ async fn check(sim: &Sim) -> CheckResult {
     sim.stop_faults().await;
     // Messages that are still on their way may leave another lock.
     sim.late_messages_arrived().await;
-    resolve_all_locks(sim, &KeyRange::all()).await?;
+    resolve_all_locks(sim, keyspaces).await?;
     sim.check().clients_of_one_run()
 }
 
@@ -140,12 +143,17 @@ const LOCK_SCAN_PAUSE: Duration = Duration::from_secs(5);
 /// # Errors
 ///
 /// A lock is left.
-async fn resolve_all_locks(sim: &Sim, range: &KeyRange) -> CheckResult {
-    let client = sim.client_on(&sim.driver()).await?;
+async fn resolve_all_locks(sim: &Sim, keyspaces: &[String]) -> CheckResult {
+    let mut clients = vec![sim.client_on(&sim.driver()).await?];
+    for name in keyspaces.iter().skip(1) {
+        clients.push(sim.cluster().in_keyspace(name).client().await?);
+    }
     let mut tries = 0;
     loop {
-        client.locks().resolve(range.clone()).await?;
-        let verdict = sim.check().no_leftover_locks(range);
+        for client in &clients {
+            client.locks().resolve(..).await?;
+        }
+        let verdict = sim.check().no_leftover_locks(&KeyRange::all());
         tries += 1;
         if verdict.is_ok() || tries > LOCK_SCANS_MAX {
             return verdict;
@@ -306,5 +314,30 @@ mod tests {
             Ok(())
         });
         assert!(only_stopped.contains("no fault happened"), "{only_stopped}");
+    }
+
+    #[test]
+    fn keyspaces_and_expired_or_refused_raw_writes_pass_the_checks() {
+        let plain = Simulation::new("name").runs(20);
+        for (test, has_keyspaces) in [
+            (plain.clone(), false),
+            (plain.keyspace("a").keyspace("b"), true),
+        ] {
+            test.run(async |sim| {
+                let raw = sim.raw_client().await?;
+                let written = raw.put_with_ttl("k", "v", Duration::from_secs(5)).await;
+                assert_eq!(written.is_ok(), has_keyspaces);
+                sim.sleep(Duration::from_secs(10)).await;
+                assert_eq!(raw.get("k").await?, None);
+                let mut cluster = sim.cluster().clone();
+                if has_keyspaces {
+                    cluster = cluster.in_keyspace("b");
+                }
+                cluster.leave_lock("abandoned", Duration::from_secs(1));
+                let clients = [sim.client().await?, cluster.client().await?];
+                sim.race(4, async |n| write(&clients[n % 2]).await).await;
+                Ok(())
+            });
+        }
     }
 }

@@ -257,6 +257,7 @@ impl Sim {
     }
 
     /// Draws from the application's random stream.
+    #[cfg_attr(not(feature = "workloads"), allow(dead_code))]
     pub(crate) fn draw<T>(&self, draw: impl FnOnce(&mut SimRng) -> T) -> T {
         draw(&mut self.lock_rng())
     }
@@ -306,6 +307,7 @@ impl Sim {
 
     /// Awaits a call with a timeout. If it takes longer, the [protocol
     /// checks](Checker::protocol_checks) fail, except where clients are paused.
+    #[cfg_attr(not(feature = "workloads"), allow(dead_code))]
     pub(crate) async fn within_timeout<T>(
         &self,
         timeout: Option<Duration>,

@@ -10,6 +10,7 @@ pub struct Simulation {
     pub(crate) name: String,
     pub(crate) runs: u64,
     pub(crate) faults: Faults,
+    pub(crate) keyspaces: Vec<String>,
 }
 
 /// The seeds of a test, if nothing else is asked for.
@@ -22,6 +23,7 @@ impl Simulation {
             name: name.to_owned(),
             runs: RUNS,
             faults: Faults::all(),
+            keyspaces: Vec::new(),
         }
     }
 
@@ -33,6 +35,13 @@ impl Simulation {
     /// How many seeds to run. `TIKV_SIM_RUNS` has precedence.
     pub fn runs(mut self, seeds: u64) -> Self {
         self.runs = seeds;
+        self
+    }
+
+    /// Creates a keyspace, in which raw values may also have a TTL. [`Sim::client`](crate::Sim::client) is in the first
+    /// one; [`Cluster::in_keyspace`](crate::Cluster::in_keyspace) reaches the others.
+    pub fn keyspace(mut self, name: impl Into<String>) -> Self {
+        self.keyspaces.push(name.into());
         self
     }
 

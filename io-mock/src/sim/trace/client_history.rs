@@ -13,6 +13,7 @@ use tikv_core::wire::{Command, Response};
 use tikv_core::{Key, KeyRange, Timestamp, Value};
 use tikv_proto::kvrpcpb::{self, KvPair, Op};
 
+use crate::cluster::request_hook;
 use crate::history::{History, Outcome, Query, RawId, Recorder, TxnId};
 use crate::request::region_error;
 use crate::sim::transport::network::ClientId;
@@ -27,6 +28,8 @@ pub(crate) struct ClientHistory {
     transactions: BTreeMap<Timestamp, TxnId>,
     /// Raw writes without a response, by the request's number.
     raw_writes: BTreeMap<u64, Vec<RawId>>,
+    /// Keys that were written with a TTL. They may be absent without a deletion.
+    expiring: BTreeSet<Bytes>,
 }
 
 impl ClientHistory {
@@ -74,6 +77,9 @@ impl ClientHistory {
                 history.commit_returned(id, now, outcome);
             }
             command => {
+                if has_ttl(command) {
+                    self.expiring.extend(request_hook::keys(command));
+                }
                 let writes = raw_writes(command).into_iter();
                 let ids = writes.map(|(key, value)| history.raw_write(client.0, now, key, value));
                 let ids: Vec<RawId> = ids.collect();
@@ -126,6 +132,9 @@ impl ClientHistory {
                     history.lock_again(id, mutation.key.clone().into(), for_update_ts);
                 }
             }
+            (Command::RawGet(get), Response::RawGet(reply))
+                if reply.not_found && self.expiring.contains(&get.key) => {}
+            (_, response) if is_refused_raw_write(response) => _ = self.raw_writes.remove(&request),
             (Command::RawGet(get), Response::RawGet(reply)) if reply.error.is_empty() => {
                 let value = (!reply.not_found).then(|| reply.value.clone().into());
                 history.raw_read(client.0, sent, now, get.key.clone().into(), value);
@@ -164,6 +173,25 @@ fn record_write(history: &mut History, id: TxnId, mutation: &kvrpcpb::Mutation) 
         Op::Del => history.write(id, key, None),
         Op::Lock => history.lock(id, key),
         _ => {}
+    }
+}
+
+fn has_ttl(command: &Command) -> bool {
+    match command {
+        Command::RawPut(request) => request.ttl > 0,
+        Command::RawCompareAndSwap(request) => request.ttl > 0,
+        Command::RawBatchPut(request) => request.ttls.iter().any(|ttl| *ttl > 0),
+        _ => false,
+    }
+}
+
+fn is_refused_raw_write(response: &Response) -> bool {
+    match response {
+        Response::RawPut(reply) => !reply.error.is_empty(),
+        Response::RawBatchPut(reply) => !reply.error.is_empty(),
+        Response::RawDelete(reply) => !reply.error.is_empty(),
+        Response::RawBatchDelete(reply) => !reply.error.is_empty(),
+        _ => false,
     }
 }
 
