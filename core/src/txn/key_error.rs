@@ -148,7 +148,7 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
         let is_other_version = OTHER_API_VERSION.iter().any(|name| text.contains(name));
         let message = match is_other_version {
             true => format!(
-                "{text}: with storage.api-version = 2, name a keyspace (`Config::keyspace`)"
+                "{text}: with storage.api-version = 2, name a keyspace (`Config::keyspace`); with version 1, storage.enable-ttl rules out transactions"
             )
             .into(),
             false => text.into(),

@@ -9,6 +9,7 @@ async fn main() -> Result<()> {
     let txn = client.begin().await?;
     txn.put("stock/7", "41").await?;
     txn.put("stock/8", "3").await?;
+    assert_eq!(txn.get("stock/8").await?, Some("3".into()));
     txn.commit().await?;
 
     let mut rows = client.snapshot().await?.scan(KeyRange::prefix("stock/"));

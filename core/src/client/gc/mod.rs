@@ -279,7 +279,8 @@ impl Gc {
 ///
 /// Snapshots and transactions older than `keep` fail from then on; open transactions are rolled back. A
 /// [`Barrier`] keeps what is needed for longer. The round takes at least 100 s, until all clients know of the
-/// new safe point; TiKV removes the old versions in the time after it.
+/// new safe point; TiKV removes the old versions in the time after it. The client's timeout applies to each
+/// step, not to the round. Test it in the simulator, where these 100 s take no time.
 ///
 /// # Errors
 ///
