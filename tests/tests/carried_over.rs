@@ -17,7 +17,12 @@ struct Table {
     rows: usize,
 }
 
-const TABLES: [Table; 3] = [
+const TABLES: [Table; 4] = [
+    Table {
+        path: "tests/tests/data/mutations.tsv",
+        text: include_str!("data/mutations.tsv"),
+        rows: 41,
+    },
     Table {
         path: "tests/tests/data/client-go-tests.tsv",
         text: include_str!("data/client-go-tests.tsv"),
