@@ -91,7 +91,27 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-llvm-cov
-      - run: cargo llvm-cov --locked --workspace --fail-under-lines 80
+      - run: cargo llvm-cov --locked --workspace --no-report
+      - run: cargo llvm-cov report -p tikv-core --fail-under-lines 80
+      - run: cargo llvm-cov report -p tikv --fail-under-lines 80
+
+  # The packages can be published, and a change that breaks their API raises the version.
+  release:
+    if: github.event_name == 'pull_request'
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: dtolnay/rust-toolchain@stable
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-semver-checks
+      - run: cargo publish --dry-run --locked --workspace --exclude tikv-tests
+      - run: |
+          if tag=$(git describe --tags --abbrev=0); then
+            cargo semver-checks --workspace --baseline-rev "$tag"
+          fi
 
   deny:
     runs-on: ubuntu-latest
