@@ -168,7 +168,7 @@ impl<V: Clone + Send + 'static> Flight<V> {
         let guard = CompletionGuard(self.clone());
         io.spawn(label, move |io| async move {
             let guard = guard;
-            let result = work(io).await;
+            let result = work(io.awaited()).await;
             guard.0.end(Ok(result));
         });
     }

@@ -237,6 +237,12 @@ impl<'d> Io<'d> {
         }
     }
 
+    /// Marks background work that a caller waits for. Only such work is reported as slow.
+    pub(crate) fn awaited(self) -> Self {
+        self.reported_slow.store(false, Ordering::Relaxed);
+        self
+    }
+
     /// Whether this call takes long enough for a line in a log, and has none yet.
     pub(crate) fn is_slow(&self, now: Instant) -> bool {
         now.since(self.began) >= SLOW_CALL && !self.reported_slow.load(Ordering::Relaxed)
@@ -306,6 +312,8 @@ where
 {
     let weak = Arc::downgrade(driver);
     let io = Io::begin(DriverRef::Weak(weak.clone()), label, driver.now(), false);
+    // Periodic work runs as long as its client, and is not slow for that.
+    io.reported_slow.store(true, Ordering::Relaxed);
     driver.spawn(boxed(async move {
         let mut work = pin!(work(io));
         // Without its driver the work would be answered nothing but errors.

@@ -407,3 +407,17 @@ fn no_key_is_locked_before_the_primary() {
         Ok(())
     });
 }
+
+#[test]
+fn a_long_wait_is_reported_as_slow_but_periodic_work_is_not() {
+    let seen = Requests::default();
+    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+        let client = sim.client().await?;
+        let _holder = holding(&client, &["a"]).await?;
+        sim.sleep(30_000 * MS).await;
+        assert_eq!(seen.count(&["SlowCall"]), 0);
+        assert!(holding(&client, &["a"]).await.is_err());
+        assert_eq!(seen.count(&["SlowCall", "lock_keys"]), 1);
+        Ok(())
+    });
+}
