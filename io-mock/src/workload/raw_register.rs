@@ -108,6 +108,8 @@ impl Client {
                     if !error.is_undetermined() || attempts == 0 {
                         return Err(error);
                     }
+                    // A forwarded write fails until the next health check of its store.
+                    self.sim.sleep(Duration::from_secs(2)).await;
                 }
                 self.get(key(number)).await
             };
