@@ -397,9 +397,12 @@ impl SimState {
 
 /// Whether a request was applied, as far as its client can know.
 pub(crate) fn was_applied(result: &Result<Response, TransportError>) -> bool {
-    result
-        .as_ref()
-        .is_ok_and(|response| request::region_error(response).is_none())
+    match result {
+        // With one-phase or async commit, its duplicate would commit what the client knows to be rejected.
+        Ok(Response::Prewrite(response)) if !response.errors.is_empty() => false,
+        Ok(response) => request::region_error(response).is_none(),
+        Err(_) => false,
+    }
 }
 
 impl UnaryCall {
