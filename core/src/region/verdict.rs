@@ -459,6 +459,16 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> Verdict {
         ),
         E::NotLeader { leader: Some(_) } => follow(route.hint),
         E::DiskFull { .. } => Verdict::plain(Then::Backoff(BackoffKind::TikvDiskFull)),
+        // PD lists a former witness as an ordinary peer while it waits for its data, so it would be chosen again.
+        E::IsWitness if route.reads_replica && !route.on_leader => Verdict::new(
+            Then::Retry,
+            smallvec![
+                Invalidate(InvalidReason::Other),
+                Effect::DropBusyThreshold,
+                Effect::AskLeader,
+                Effect::OnceMore
+            ],
+        ),
         E::RecoveryInProgress | E::IsWitness => wrong(InvalidReason::Other),
         E::FlashbackInProgress { .. } if route.reads_replica && !route.on_leader => Verdict::new(
             Then::Retry,

@@ -86,7 +86,6 @@ fn every_final_error_once() {
         ("RaftEntryTooLarge", "failed"),
         ("Recovery", "returned x"),
         ("FlashbackNotPrepared", "failed"),
-        ("IsWitness", "returned x"),
         ("MismatchPeerId", "returned x"),
         ("Buckets", "returned"),
     ] {
@@ -97,6 +96,7 @@ fn every_final_error_once() {
             assert_eq!(got, outcome, "{request} {error}");
         }
     }
+    check("read | IsWitness | 1L | returned x");
     check("read | M | 1L | returned x");
 }
 
