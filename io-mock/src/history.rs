@@ -55,6 +55,8 @@ pub struct Transaction {
     pub shared: Vec<Key>,
     /// The `for_update_ts` of locked keys, where it is later than the start timestamp.
     pub for_update: Vec<(Key, Timestamp)>,
+    /// Whether it takes pessimistic locks. The `for_update_ts` of one whose call was dropped is not known.
+    pub is_pessimistic: bool,
     /// When `commit` was called.
     pub commit_invoked: Option<Instant>,
     /// When the client learned the outcome.
@@ -161,6 +163,7 @@ impl History {
             locked: Vec::new(),
             shared: Vec::new(),
             for_update: Vec::new(),
+            is_pessimistic: false,
             commit_invoked: None,
             commit_returned: None,
             outcome: Outcome::Open,
@@ -245,6 +248,11 @@ impl History {
     /// Adds a locked key.
     pub fn lock(&mut self, id: TxnId, key: Key) {
         self.transactions[id.0].locked.push(key);
+    }
+
+    /// Notes that a transaction takes pessimistic locks.
+    pub fn mark_pessimistic(&mut self, id: TxnId) {
+        self.transactions[id.0].is_pessimistic = true;
     }
 
     /// Adds a locked key whose lock other transactions may share.

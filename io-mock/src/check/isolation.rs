@@ -145,7 +145,14 @@ pub fn first_committer_wins(history: &History, truth: &GroundTruth) -> CheckResu
     let locked: BTreeMap<(Timestamp, &Key), Timestamp> = locking
         .flat_map(|transaction| {
             let locks = transaction.for_update.iter();
-            locks.map(|(key, ts)| ((transaction.start_ts, key), *ts))
+            let known = locks.map(|(key, ts)| (key, *ts));
+            // A dropped call may lock at any timestamp. It has read nothing, so no update can be lost.
+            let asked = transaction
+                .locked
+                .iter()
+                .filter(|_| transaction.is_pessimistic);
+            let locks = asked.map(|key| (key, Timestamp::MAX)).chain(known);
+            locks.map(|(key, ts)| ((transaction.start_ts, key), ts))
         })
         .collect();
     let sharing = history.transactions.iter();

@@ -166,6 +166,9 @@ impl RecordedClient {
         });
         let inner = client.begin_with(options).await?;
         self.sim.history().lock().began(id, inner.start_timestamp());
+        if inner.mode() == Mode::Pessimistic {
+            self.sim.history().lock().mark_pessimistic(id);
+        }
         Ok(RecordedTransaction {
             sim: self.sim.clone(),
             driver,
