@@ -13,6 +13,7 @@ use super::Pd;
 use crate::call::Call;
 use crate::error::Result;
 use crate::time::Timestamp;
+use crate::why::BackoffKind;
 
 /// The keyspace of data without one.
 pub(super) const NULL_KEYSPACE: u32 = u32::MAX;
@@ -36,8 +37,20 @@ pub(crate) struct Advanced {
 }
 
 impl Pd {
-    /// One request, which is not repeated.
+    /// The safe points. Retries within the budget of the call.
     pub(crate) async fn gc_state(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GcState> {
+        loop {
+            match self.gc_state_once(call).await {
+                Err(error) if error.is_temporary() => {
+                    call.back_off(BackoffKind::PdRpc, error).await?;
+                }
+                other => return other,
+            }
+        }
+    }
+
+    /// One request, which is not repeated.
+    pub(crate) async fn gc_state_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GcState> {
         let request = pdpb::GetGcStateRequest {
             keyspace_scope: self.scope(),
             exclude_gc_barriers: true,

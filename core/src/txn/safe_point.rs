@@ -106,7 +106,7 @@ impl SafePoint {
             .join(io, "load_safe_point", (), move |io| async move {
                 let at = io.now();
                 let mut call = Call::new(&io, &cluster.profile, 0);
-                let loaded = cluster.pd.gc_state(&mut call).await;
+                let loaded = cluster.pd.gc_state_once(&mut call).await;
                 let mut known = this.known();
                 known.failed = loaded.is_err();
                 known.safe_point = loaded?.txn_safe_point.max(known.safe_point);

@@ -32,7 +32,6 @@ use crate::pd::{Advanced, GcState};
 use crate::planted_bug::{Bug, planted};
 use crate::store::Engine;
 use crate::time::Timestamp;
-use crate::why::BackoffKind;
 
 /// After so long every client knows of a new safe point (client-go: `gcSafePointCacheInterval`).
 const KNOWN_AFTER: Duration = Duration::from_secs(100);
@@ -242,14 +241,7 @@ impl Gc {
         let regions = self.client.regions();
         let io = regions.io("gc_state")?;
         let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
-        loop {
-            match regions.cluster.pd.gc_state(&mut call).await {
-                Err(error) if error.is_temporary() => {
-                    call.back_off(BackoffKind::PdRpc, error).await?;
-                }
-                other => return other,
-            }
-        }
+        regions.cluster.pd.gc_state(&mut call).await
     }
 
     /// Lets no snapshot begin below `target`, if nothing needs older ones.
