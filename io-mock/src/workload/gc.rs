@@ -192,7 +192,8 @@ async fn change(client: &mut RecordedClient, txn: &RecordedTransaction) -> Resul
 
 async fn barrier(client: &mut RecordedClient, txn: &RecordedTransaction) -> Result<Barrier> {
     let at = txn.inner().start_timestamp();
-    let name = format!("client {}", client.number());
+    // A late request to remove an earlier barrier would remove one with the same name.
+    let name = format!("client {} at {at}", client.number());
     let gc = client.client().await.gc();
     gc.barrier(&name, at, BARRIER_TTL).await
 }

@@ -35,6 +35,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// with the same name there.
 ///
 /// A barrier replaces an earlier one with its name. To move a barrier, assign the new one to the same variable.
+/// PD removes a barrier by its name alone. If you drop one and set the same name again, a removal that timed out and
+/// arrives late can remove the new one until its next renewal. Give each use its own name to rule that out.
 /// If the first call for a name fails or is dropped, PD may keep the barrier until its time to live is over.
 ///
 /// ```
