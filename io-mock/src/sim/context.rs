@@ -183,6 +183,17 @@ impl Sim {
         self.shared.lock().faults.competing_writes_allowed = true;
     }
 
+    /// When faults end, resets the connections that have lost or delayed messages, as keepalive would. Otherwise these
+    /// faults last until the requests time out.
+    pub(crate) fn reset_stalled_links_after_faults(&self) {
+        self.shared.lock().faults.resets_stalled_links = true;
+    }
+
+    /// How many stale reads have reached a replica that had become leader without the client knowing.
+    pub(crate) fn stale_reads_on_leaders(&self) -> u64 {
+        self.shared.lock().faults.stale_reads_on_leaders
+    }
+
     /// Starts the faults that the seed drew. They end after a time that it drew as well.
     pub fn start_faults(&self) {
         self.shared.lock().start_faults();

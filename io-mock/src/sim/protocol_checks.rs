@@ -70,8 +70,9 @@ const TOLERATED: u32 = 24;
 /// More requests than any call of the workloads needs.
 const REQUESTS_MAX: u32 = 4_000;
 
-/// More requests than any call of the workloads needs within a second.
-const REQUESTS_PER_SECOND_MAX: u32 = 500;
+/// More requests than any call of the workloads needs within a second: 40 batches of one key, each sent to 4
+/// followers that name an unreachable leader, in the 9 rounds that the backoff allows.
+const REQUESTS_PER_SECOND_MAX: u32 = 1_500;
 
 impl ProtocolChecks {
     /// Checks how many requests a call has sent so far.

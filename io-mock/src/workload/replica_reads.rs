@@ -63,6 +63,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     let clients = sim.limit_clients(rng.range(2..=6) as u32);
     let calls = sim.limit_operations(rng.log_uniform(8..=40));
     label_stores(&sim);
+    sim.reset_stalled_links_after_faults();
     let interval = Duration::from_millis(rng.log_uniform(SAFE_TS_INTERVAL_MS));
     sim.spawn(advance_safe_ts(sim.clone(), interval));
     let every_other = (0..KEYS).step_by(2);
@@ -188,6 +189,7 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
         // It must be as new as the start timestamp of a transaction.
         sim.history().lock().began(id, snapshot.timestamp());
     }
+    let on_leaders = is_stale.then(|| sim.stale_reads_on_leaders());
     for _ in 0..rng.range(1..=4) {
         let way = Way::draw(rng, is_stale);
         let keys = rng.log_uniform(1..=12);
@@ -195,6 +197,7 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
         let recorded = RecordedSnapshot {
             sim: &sim,
             id,
+            on_leaders,
             snapshot: way.apply(&snapshot),
         };
         let call = async {
@@ -288,11 +291,21 @@ impl Way {
 struct RecordedSnapshot<'a> {
     sim: &'a Sim,
     id: TxnId,
+    /// For a stale snapshot: how many stale reads had reached a leader before its first read.
+    on_leaders: Option<u64>,
     snapshot: Snapshot,
 }
 
 impl RecordedSnapshot<'_> {
     fn saw(&self, ts: Timestamp, query: Query, rows: Vec<(Key, Value)>) {
+        // TiKV does not keep async commits above such a read, and no client can tell: see "Stale reads go to leaders
+        // as ordinary reads" in the book.
+        if self
+            .on_leaders
+            .is_some_and(|before| self.sim.stale_reads_on_leaders() > before)
+        {
+            return;
+        }
         let mut history = self.sim.history().lock();
         history.read_at(self.id, ts, query, rows);
     }

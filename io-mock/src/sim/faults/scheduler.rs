@@ -37,6 +37,11 @@ impl SimState {
         self.repair_all();
         self.fault_events.set_active(false);
         self.network.repair();
+        if self.faults.resets_stalled_links {
+            for (client, node) in self.network.stalled_links() {
+                self.reset_link(client, node);
+            }
+        }
         self.keep_tombstones_unreachable();
     }
 

@@ -32,6 +32,10 @@ pub(crate) struct FaultState {
     pub(crate) competing_txns: Vec<CompetingTxn>,
     /// Whether competing transactions may write new values.
     pub(crate) competing_writes_allowed: bool,
+    /// Whether stalled connections are reset when faults end.
+    pub(crate) resets_stalled_links: bool,
+    /// How many stale reads have reached a leader.
+    pub(crate) stale_reads_on_leaders: u64,
 }
 
 /// A reply and the action that it ends.

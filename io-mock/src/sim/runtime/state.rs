@@ -469,6 +469,12 @@ impl SimState {
         }
         let aimed = self.draw_targeted_fault(asked);
         self.apply_targeted_fault(aimed.before, asked, true);
+        if let Some(context) = asked.context.filter(|context| context.stale_read)
+            && let Some(region) = self.cluster.region(context.region_id)
+            && region.leader.map(Node::Store) == Some(node)
+        {
+            self.faults.stale_reads_on_leaders += 1;
+        }
         let stepping = self.step_down(node, asked);
         let by_locks = matches!(asked.command, Command::Prewrite(prewrite)
             if prewrite.use_async_commit || prewrite.try_one_pc);

@@ -95,6 +95,8 @@ struct Link {
     cut_until: Instant,
     /// Until when replies are lost.
     deaf_until: Instant,
+    /// Whether the connection has lost or delayed a message without breaking.
+    has_stalled: bool,
 }
 
 /// The additional time of a delayed message; sometimes longer than every deadline.
@@ -187,6 +189,7 @@ impl Network {
         };
         let departs = now.max(connected);
         if departs == Instant::FAR_FUTURE {
+            link.has_stalled = true;
             return Delivery::Sent {
                 departs,
                 arrives: None,
@@ -196,9 +199,11 @@ impl Network {
         let lost = departs < link.cut_until
             || fault_events.hits(now, Fault::DropRequest)
             || self.down.contains_key(&node);
+        link.has_stalled |= lost;
         let mut arrives = departs + latency.draw(&mut self.rng) + slowness;
         if let Some(later) = fault_events.draw(now, Fault::Delay, delay) {
             arrives = arrives + later;
+            link.has_stalled = true;
         } else if self.ordered {
             arrives = arrives.max(link.last_request);
             link.last_request = arrives;
@@ -223,15 +228,17 @@ impl Network {
     ) -> Option<Instant> {
         let lateness = self.lateness(node);
         let link = self.links.entry((client, node)).or_default();
-        if now < link.cut_until || now < link.deaf_until {
-            return None;
-        }
-        if fault_events.hits(now, Fault::DropResponse) {
+        if now < link.cut_until
+            || now < link.deaf_until
+            || fault_events.hits(now, Fault::DropResponse)
+        {
+            link.has_stalled = true;
             return None;
         }
         let mut arrives = now + self.latency.draw(&mut self.rng) + lateness;
         if let Some(later) = fault_events.draw(now, Fault::Delay, delay) {
             arrives = arrives + later;
+            link.has_stalled = true;
         } else if self.ordered {
             arrives = arrives.max(link.last_reply);
             link.last_reply = arrives;
@@ -273,6 +280,7 @@ impl Network {
         let link = self.links.entry((client, node)).or_default();
         let deaf = way == Direction::ToClient && now < link.deaf_until;
         if now < link.cut_until || deaf || self.down.contains_key(&node) {
+            link.has_stalled = true;
             return StreamDelivery::Lost;
         }
         let fault = match way {
@@ -286,6 +294,7 @@ impl Network {
         if let Some(later) = fault_events.draw(now, Fault::Delay, delay) {
             // The frames behind it are late as well.
             arrives = arrives + later;
+            link.has_stalled = true;
         }
         *last = arrives.max(*last);
         StreamDelivery::Arrives(*last)
@@ -293,7 +302,8 @@ impl Network {
 
     /// Breaks the connection of a link. The next request reconnects.
     pub(crate) fn disconnect(&mut self, client: ClientId, node: Node) {
-        self.links.entry((client, node)).or_default().connected = None;
+        let link = self.links.entry((client, node)).or_default();
+        (link.connected, link.has_stalled) = (None, false);
     }
 
     /// Partitions a link. The connection seems to stay open.
@@ -315,6 +325,8 @@ impl Network {
     /// Makes a node unreachable.
     pub(crate) fn take_down(&mut self, node: Node, down: Outage) {
         self.down.insert(node, down);
+        let links = self.links.iter_mut().filter(|((_, to), _)| *to == node);
+        links.for_each(|(_, link)| link.has_stalled = true);
     }
 
     /// Makes a node reachable again.
@@ -329,6 +341,12 @@ impl Network {
     /// All links that were ever used.
     pub(crate) fn links(&self) -> Vec<(ClientId, Node)> {
         self.links.keys().copied().collect()
+    }
+
+    /// The links whose connection has lost or delayed a message, and is still open.
+    pub(crate) fn stalled_links(&self) -> Vec<(ClientId, Node)> {
+        let stalled = self.links.iter().filter(|(_, link)| link.has_stalled);
+        stalled.map(|(ends, _)| *ends).collect()
     }
 
     /// Removes the links of a closed client.
