@@ -542,8 +542,8 @@ fn batch_lite_resolve_locks_by_region() {
             for ((start_ts, commit_ts), expected) in txns.into_iter().zip([
                 vec![keys(&["a1", "a2"]), keys(&["z1"])],
                 vec![keys(&["b1"])],
-                // Whatever the region has.
-                vec![keys(&[])],
+                // Whatever the region has; but a range is always resolved by key.
+                vec![keys(if is_read { &[] } else { &["b2"] })],
             ]) {
                 let expected: Vec<_> = expected
                     .into_iter()

@@ -182,8 +182,7 @@ fn resolve_mixed() {
         // The old leader had the pessimistic lock in memory only, and now writes it down.
         assert!(sim.cluster().move_leader_of("pessimistic"));
         sim.sleep(Duration::from_secs(3)).await;
-        let one = client.locks().resolve(KeyRange::prefix("z000"));
-        assert_eq!(one.await?, 1);
+        crate::writing(&client, &["z000"]).await?.commit().await?;
         assert!(lock_on(&sim, "z599").is_none());
         assert!(lock_on(&sim, "pessimistic").is_none());
         Ok(())
