@@ -263,7 +263,8 @@ impl LockScan {
     ///
     /// # Errors
     ///
-    /// A region was not available within the budget. The call may be made again.
+    /// A region was not available within the budget. The call may be made again. The client's timeout applies to each
+    /// page of locks.
     pub async fn try_next(&mut self) -> Result<Option<Lock>> {
         while self.found.is_empty() && !self.cursor.done {
             self.read_page().await?;
@@ -276,9 +277,6 @@ impl LockScan {
             let regions = &self.locks.regions;
             let io = regions.io("scan_locks")?;
             let mut call = Call::new(&io, &regions.profile, budget::READ_MS);
-            if self.cursor.done {
-                return Ok(());
-            }
             let oracle = &regions.cluster.oracle;
             let before = match self.started_before {
                 Some(before) if oracle.has_reached(before) => before,
@@ -359,7 +357,8 @@ async fn read_locks(
 ///
 /// # Errors
 ///
-/// A region was not available within the budget.
+/// A region was not available within the budget. The client's timeout applies to each page of locks, not to the
+/// whole range.
 ///
 /// # Dropping the future
 ///

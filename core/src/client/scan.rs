@@ -33,6 +33,7 @@ use crate::txn::snapshot::SnapshotReader;
 ///
 /// A [`Stream`] of rows; without a use for streams, call [`try_next`](Scan::try_next) or
 /// [`into_vec`](Scan::into_vec). What is to be read is set before the first row is taken.
+/// The stream ends after an error that is not [temporary](Error::is_temporary).
 ///
 /// # Dropping
 ///
@@ -57,6 +58,8 @@ pub struct Scan {
     page: Option<Page>,
     /// Whether reading ahead has failed. It is not tried again before the rows are wanted.
     ahead_failed: bool,
+    /// Whether the stream has returned an error that would only be repeated.
+    has_failed: bool,
 }
 
 /// A page on its way.
@@ -89,6 +92,8 @@ pub(super) enum Source {
     },
 }
 
+/// TiKV allocates room for all rows that a request asks for.
+const PAGE_ROWS_MAX: u32 = 65_536;
 /// How often the size of a page doubles.
 const DOUBLINGS_MAX: u32 = 4;
 /// Pages with more bytes do not grow.
@@ -117,6 +122,7 @@ impl Scan {
             rows: VecDeque::new(),
             page: None,
             ahead_failed: false,
+            has_failed: false,
         }
     }
 
@@ -138,7 +144,7 @@ impl Scan {
         self
     }
 
-    /// Sets the number of rows per page. Default: the configured number for the first page
+    /// Sets the number of rows per page, up to 65,536. Default: the configured number for the first page
     /// ([`page_size`](crate::config::RequestConfig::page_size)), and twice as many after each full page, up to 16 times as many, unless the rows are large.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.page_size = Some(rows.max(1));
@@ -154,7 +160,7 @@ impl Scan {
     }
 
     /// Only about every `step`-th row, for statistics. TiKV counts from the beginning of each page, and
-    /// ignores locks of transactions that are under way. Only for scans of snapshots
+    /// returns locked rows regardless of the step. Only for scans of snapshots
     /// (client-go: `SetSampleStep`).
     pub fn sample(mut self, step: u32) -> Self {
         self.cursor.sample_step = step;
@@ -191,15 +197,14 @@ impl Scan {
     /// # Errors
     ///
     /// The region was not available within the budget, or a lock could not be resolved. The scan
-    /// keeps its position, and the call can be retried.
+    /// keeps its position, and the call can be retried. Retrying does not help if the timestamp is in the future or
+    /// below the GC safe point ([`Error::SnapshotTooOld`]), or if the client is closed.
     ///
     /// # Dropping the future
     ///
     /// Loses no row.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
-        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx))
-            .await
-            .transpose()
+        poll_fn(|cx| self.poll_row(cx)).await.transpose()
     }
 
     /// All rows. This is one call: a timeout covers all pages.
@@ -211,6 +216,7 @@ impl Scan {
         self.is_one_call = true;
         let mut rows = Vec::new();
         while let Some(row) = self.try_next().await? {
+            rows.reserve(1 + self.rows.len().min(self.left));
             rows.push(row);
         }
         Ok(rows)
@@ -229,6 +235,28 @@ impl Scan {
             rows += 1;
         }
         Ok(rows)
+    }
+
+    fn poll_row(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<KvPair>>> {
+        loop {
+            if self.left == 0 {
+                return Poll::Ready(None);
+            }
+            if self.rows.is_empty() {
+                if self.page.is_none() && self.cursor.done {
+                    return Poll::Ready(None);
+                }
+                self.began.get_or_insert_with(|| self.driver.now());
+                ready!(self.poll_page(cx))?;
+            } else if self.reads_ahead() {
+                // There are rows to return, whatever comes of it.
+                let _ = self.poll_page(cx);
+            }
+            if let Some(row) = self.rows.pop_front() {
+                self.left -= 1;
+                return Poll::Ready(Some(Ok(row)));
+            }
+        }
     }
 
     /// Begins to fetch the next page.
@@ -254,7 +282,7 @@ impl Scan {
     fn rows_of_a_page(&self) -> u32 {
         let first = self.profile.config.requests.page_size;
         let grown = first.saturating_mul(1 << self.full_pages.min(DOUBLINGS_MAX));
-        self.page_size.unwrap_or(grown)
+        self.page_size.unwrap_or(grown).min(PAGE_ROWS_MAX)
     }
 
     /// Whether more rows are to be fetched although there are some.
@@ -299,6 +327,7 @@ impl Scan {
                 self.began = None;
                 return Poll::Ready(Err(error));
             }
+            Ok(rows) if self.rows.is_empty() => self.rows = rows.into(),
             rows => self.rows.extend(rows.unwrap_or_default()),
         }
         if !self.rows.is_empty() && !self.is_one_call {
@@ -414,26 +443,12 @@ impl Stream for Scan {
     type Item = Result<KvPair>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<KvPair>>> {
-        let this = &mut *self;
-        loop {
-            if this.left == 0 {
-                return Poll::Ready(None);
-            }
-            if this.rows.is_empty() {
-                if this.page.is_none() && this.cursor.done {
-                    return Poll::Ready(None);
-                }
-                this.began.get_or_insert_with(|| this.driver.now());
-                ready!(this.poll_page(cx))?;
-            } else if this.reads_ahead() {
-                // There are rows to return, whatever comes of it.
-                let _ = this.poll_page(cx);
-            }
-            if let Some(row) = this.rows.pop_front() {
-                this.left -= 1;
-                return Poll::Ready(Some(Ok(row)));
-            }
+        if self.has_failed {
+            return Poll::Ready(None);
         }
+        let row = ready!(self.poll_row(cx));
+        self.has_failed = matches!(&row, Some(Err(error)) if !error.is_temporary());
+        Poll::Ready(row)
     }
 }
 

@@ -414,18 +414,17 @@ impl SnapshotReader {
         self.check(call)?;
         self.check_reached(call).await?;
         let mut met = EncounteredLocks::default();
-        let is_in_keyspace = self.cluster.regions.codec().keyspace().is_some();
+        // A region that was split by raw data may end at a key that no request can name, and TiKV rejects the next
+        // one. A forward scan can omit it, but then meets the in-memory locks of the whole store: only a fallback.
+        let may_omit_end = !cursor.reverse && self.cluster.regions.codec().keyspace().is_none();
+        let mut omits_end = false;
         while limit > 0
             && let Some(place) = cursor.place()
         {
             let request = |region: &Region| {
                 let part = cursor.part(region.range());
                 let (start_key, mut end_key) = part.wire_bounds(cursor.reverse);
-                // TiKV stops a scan at the end of the region, so no end key is needed. A region that was
-                // split by raw data may end at a key that no request can name. (A reverse scan must name
-                // it as its start, and fails there.) In a keyspace there are no such regions, and no end key
-                // would be that of the keyspace, which may be beyond the region.
-                if !is_in_keyspace && !cursor.reverse && part.end() == region.range().end() {
+                if omits_end && part.end() == region.range().end() {
                     end_key = Bytes::new();
                 }
                 kvrpcpb::ScanRequest {
@@ -443,6 +442,10 @@ impl SnapshotReader {
             let sent = send_to(&self.cluster, call, place, &options, request).await;
             let (region, reply) = sent?;
             if let Some(error) = reply.error {
+                if may_omit_end && !omits_end && !error.abort.is_empty() {
+                    omits_end = true;
+                    continue;
+                }
                 let locks = locks_of(KeyFailure::from(*error))?;
                 self.pass(call, &mut met, locks, false).await?;
                 continue;
