@@ -403,7 +403,8 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// PD gave no timestamp in time, or an option has no effect in this kind of transaction.
+    /// PD gave no timestamp in time, or the client is closed. [`Error::InvalidArgument`]: an option has no effect in this
+    /// kind of transaction, or the start timestamp is in the future.
     ///
     /// # Dropping the future
     ///
@@ -417,7 +418,8 @@ impl TransactionClient {
         };
         let oracle = &self.shared.cluster.oracle;
         // TiKV does not survive locks from the future.
-        if options.mode != Mode::Optimistic && !oracle.has_reached(start_ts) {
+        let only_reads = options.mode == Mode::Optimistic && start_ts == Timestamp::MAX;
+        if !only_reads && !oracle.has_reached(start_ts) {
             let io = self.io("begin");
             let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
             boxed(oracle.check_reached(&mut call, start_ts)).await?;

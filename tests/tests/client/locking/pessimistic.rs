@@ -475,6 +475,8 @@ fn no_lock_has_a_timestamp_that_pd_has_not_reached() {
                 refused(begun.expect_err("it is in the future"));
             }
         }
+        let optimistic = TransactionOptions::optimistic().start_ts(future);
+        refused(client.begin_with(optimistic).await.unwrap_err());
         let txn = client.begin_pessimistic().await?;
         refused(
             txn.lock_keys(["k"])
