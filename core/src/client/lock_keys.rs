@@ -46,7 +46,9 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// - [`Error::Deadlock`]: the holder of a lock waits for this transaction, with the cycle. One of them has to
 ///   begin again. TiKV finds cycles of pessimistic transactions only: with an optimistic one that commits, the
 ///   wait ends by its time limit;
-/// - [`Error::WriteConflict`]: only with [`for_update_ts`](Self::for_update_ts);
+/// - [`Error::WriteConflict`]: a key is newer than [`for_update_ts`](Self::for_update_ts), or was written again
+///   and again for as long as this call may wait;
+/// - [`Error::KeyExists`]: a key that was inserted through the buffer has a value;
 /// - [`Error::Restart`]: the transaction has lost its locks. Begin again;
 /// - [`Error::InvalidArgument`]: the key is locked in share mode, and would have to be locked exclusively; or options do
 ///   not fit together;
@@ -138,6 +140,9 @@ impl LockKeys {
 
     /// Fails with [`Error::WriteConflict`] if a key was written after `at`, for callers that have read at this
     /// timestamp. By default the newest version is locked, whatever its age. (client-go: `ForUpdateTS`)
+    ///
+    /// Keys that the transaction has locked already are not checked, so call this before writing them. With fair
+    /// locking, [`max_conflict_ts`](LockedKeys::max_conflict_ts) reports the conflict instead.
     pub fn for_update_ts(self, at: Timestamp) -> Self {
         self.with("for_update_ts", |options| options.for_update_ts = Some(at))
     }

@@ -19,7 +19,7 @@ const ROWS_PER_CALL: usize = 32;
 ///
 /// A pessimistic transaction locks each row before it returns it, with the newest value. An optimistic one
 /// returns the rows as of its start, and its commit fails if another transaction has written one of them since.
-/// Keys without a value are not locked: other transactions may add rows to the range.
+/// Gaps between rows are not locked: other transactions may add rows to the range.
 ///
 /// A job queue takes the first jobs that nobody else is working on:
 ///
@@ -66,7 +66,7 @@ impl ScanForUpdate {
         }
     }
 
-    /// Returns no more rows than this, and locks no more.
+    /// Returns no more rows than this. It locks no more either, except rows that are deleted during the scan.
     pub fn limit(mut self, rows: usize) -> Self {
         self.left = rows;
         self
@@ -181,7 +181,12 @@ impl ScanForUpdate {
             let key = row.key().clone();
             let own = self.txn.buffer().get(&key)?;
             let value = match overlay(own) {
-                Overlay::Value(value) => Some(value),
+                // It is locked already, unless it was written through `buffer()`.
+                Overlay::Value(value) => match self.txn.lock_permanently([&key]).no_wait().await {
+                    Ok(_) => Some(value),
+                    Err(Error::Locked(_)) => None,
+                    Err(error) => return Err(error),
+                },
                 Overlay::Deleted => None,
                 Overlay::Unknown => {
                     let locking = self.txn.lock_permanently([&key]).no_wait().only_if_exists();

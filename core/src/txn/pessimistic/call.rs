@@ -235,6 +235,7 @@ impl LockCall {
             },
             Err(failed) => (failed.error, failed.may_be_applied),
         };
+        self.note_lost_request(may_be_applied);
         if self.is_first {
             self.locks.unset_primary();
         }
@@ -411,6 +412,12 @@ impl LockCall {
         Ok(())
     }
 
+    fn note_lost_request(&self, is_lost: bool) {
+        if is_lost && self.is_forced() {
+            self.locks.state.lock().has_lost_forced_request = true;
+        }
+    }
+
     /// Whether it locks by `WakeUpModeForceLock` (client-go: only with `StartAggressiveLocking`).
     fn is_forced(&self) -> bool {
         self.keys.len() == 1
@@ -439,6 +446,8 @@ struct Locking<'a> {
 struct Attempts {
     /// When the last request was sent.
     sent_at: Instant,
+    /// That of the last request.
+    for_update_ts: Timestamp,
     /// How many answers in a row came [early](EARLY).
     early: u32,
     /// How many newer versions it has met.
@@ -495,7 +504,7 @@ impl Work for Locking<'_> {
     }
 
     fn options(&self, batch: &mut Batch<Attempts>) -> Options {
-        batch.state.sent_at = self.io.now();
+        (batch.state.for_update_ts, batch.state.sent_at) = *self.call.sent.lock();
         Options {
             is_retry: batch.is_retry,
             ..Options::new(Kind::Write)
@@ -508,10 +517,20 @@ impl Work for Locking<'_> {
         answer: kvrpcpb::PessimisticLockResponse,
     ) -> Result<Answer<Blocker>> {
         let call = self.call;
+        call.note_lost_request(batch.is_retry);
         match judge(answer, batch.items.len(), &call.options) {
             Verdict::Locked(locked) => {
                 match &locked[..] {
                     [locked] if call.is_forced() => call.note_forced(locked)?,
+                    _ if !call.options.shared
+                        && call.locks.state.lock().has_lost_forced_request =>
+                    {
+                        let items = batch.items.iter().zip(&locked);
+                        for (item, _) in items.filter(|(_, found)| call.locks_key(found)) {
+                            call.locks
+                                .note_forced(&call.keys[*item], batch.state.for_update_ts);
+                        }
+                    }
                     _ => call
                         .locks
                         .remove_forced(batch.items.iter().map(|item| &call.keys[*item])),

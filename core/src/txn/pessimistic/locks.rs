@@ -52,6 +52,9 @@ pub(super) struct State {
     /// lost, a late copy of its request could lock the key again, although others have written it meanwhile. The
     /// commit checks for that.
     forced: BTreeMap<Key, Timestamp>,
+    /// Whether such a request got no response. It may lock a key above a newer commit, and TiKV would then answer an
+    /// ordinary request for that key with the old value and no conflict. So the commit checks all later locks.
+    pub(super) has_lost_forced_request: bool,
     /// The statement with fair locking that is running.
     statement: Option<Statement>,
     /// Those of the primary. Until a new attempt of the statement has one, those of the attempt before.
@@ -91,6 +94,7 @@ impl TxnLocks {
                 primary: None,
                 for_update_ts: start_ts,
                 forced: BTreeMap::new(),
+                has_lost_forced_request: false,
                 statement: None,
                 heartbeats: None,
                 has_ended: false,
@@ -169,11 +173,11 @@ impl TxnLocks {
     }
 
     /// Clears the flag of keys that were presumed absent, and could not be locked. With it, a later write would be an
-    /// insertion.
+    /// insertion. A value that was inserted already keeps it, and is checked by the commit.
     pub(super) fn presume_nothing(&self, keys: &[Key]) {
         let mut buffer = self.buffer.lock();
         for key in keys {
-            if buffer.presumes_not_exists(key) {
+            if buffer.presumes_not_exists(key) && matches!(buffer.get(key), Ok(None)) {
                 let _ = buffer.update_flags(key, &[FlagOp::DelPresumeKeyNotExists]);
             }
         }
@@ -245,7 +249,7 @@ impl TxnLocks {
         Ok(())
     }
 
-    /// A key was locked by `WakeUpModeForceLock`, with this `for_update_ts`.
+    /// The commit has to find the lock of this key with this `for_update_ts`.
     pub(super) fn note_forced(&self, key: &Key, for_update_ts: Timestamp) {
         let mut state = self.state.lock();
         state.forced.insert(key.clone(), for_update_ts);

@@ -183,9 +183,9 @@ impl TxnLocks {
                 self.raise_for_update_ts(now);
                 return Ok(now);
             }
-            let message = format!("a key was committed at {met}, and PD is at {now}");
-            let cause = Error::Aborted {
-                message: message.into(),
+            let cause = Error::CommitTsLag {
+                commit_ts: now,
+                wanted: met,
             };
             call.back_off(BackoffKind::CommitTsLag, cause).await?;
         }
@@ -200,7 +200,7 @@ impl State {
         self.primary.is_some() || of_statement.next().is_some()
     }
 
-    /// The options of a lock call that belongs to the running statement: it reports newer commits.
+    /// The options of a lock call during a statement: it finds the commits that the statement has not read.
     ///
     /// # Errors
     ///
@@ -210,9 +210,7 @@ impl State {
         keys: &[Key],
         options: LockOptions,
     ) -> Result<LockOptions> {
-        let is_its = !options.is_permanent || options.shared;
-        let statement = self.statement.as_ref();
-        let Some(statement) = statement.filter(|_| is_its) else {
+        let Some(statement) = &self.statement else {
             return Ok(options);
         };
         let read_ts = options.for_update_ts.unwrap_or(statement.read_ts);
