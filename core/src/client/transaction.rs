@@ -400,7 +400,7 @@ impl Transaction {
     }
 
     /// The rows of a range, in order: a stream that fetches page by page. Writes that the transaction makes during the
-    /// scan are visible for keys that the scan has not reached yet.
+    /// scan are visible only in pages that have not been fetched yet.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         self.scan_of(self.inner.reads.clone(), range.into())
     }
@@ -670,14 +670,14 @@ impl Transaction {
     /// # Errors
     ///
     /// The savepoint belongs to another transaction, or was invalidated by a rollback to an earlier one; or the
-    /// transaction is pipelined, and has written to TiKV since.
+    /// transaction has ended, or is pipelined and has written to TiKV since.
     pub fn rollback_to(&self, savepoint: Savepoint) -> Result<()> {
         if savepoint.start_ts != self.start_timestamp() {
             return Err(Error::invalid_argument(
                 "the savepoint belongs to another transaction",
             ));
         }
-        self.lock().revert_to(savepoint.checkpoint)
+        self.change(|buffer| buffer.revert_to(savepoint.checkpoint))
     }
 
     /// How many times its writes were flushed.

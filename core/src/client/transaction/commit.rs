@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
-use tikv_proto::kvrpcpb;
 
 use super::{Inner, Mode, Transaction};
 use crate::boxed::boxed;
@@ -32,7 +31,8 @@ impl Transaction {
     ///
     /// # Dropping the future
     ///
-    /// A commit that has begun goes on, and may succeed.
+    /// The commit goes on, and may succeed. If it is still waiting for a lock call, a flush or a local latch, the
+    /// transaction is rolled back.
     pub async fn commit(self) -> Result<Committed> {
         self.check_unmanaged()?;
         self.commit_now().await
@@ -150,10 +150,7 @@ impl Transaction {
         Ok(Some(CommitInput {
             cluster: self.inner.shared.cluster.clone(),
             resolver: self.inner.shared.resolver.clone(),
-            assertion_level: match options.assertions {
-                _ if !mutations.has_assertions() => kvrpcpb::AssertionLevel::Off,
-                level => level.into(),
-            },
+            assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,
             flushed,
             for_update_ts,

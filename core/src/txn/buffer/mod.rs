@@ -39,7 +39,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-pub use before::BufferSnapshot;
+pub use before::{BufferSnapshot, IterAt};
 pub use flags::{Assertion, FlagOp, KeyFlags};
 pub use iter::{Buffered, Cursor, Direction, Entry, Handle, Iter};
 pub use stages::{Checkpoint, History, StageEntries, StageHandle};
@@ -228,7 +228,7 @@ impl MemBuffer {
         self.table.slot(self.find(key)?).head()
     }
 
-    fn check_values(&self) -> Result<()> {
+    pub(crate) fn check_values(&self) -> Result<()> {
         if self.log.is_discarded() {
             return Err(Error::TransactionEnded);
         }

@@ -23,6 +23,8 @@ pub(crate) struct Mutations {
     locked_at: BTreeMap<usize, Timestamp>,
     /// The first item of which something is asserted that was not so when its key was locked.
     refuted: Option<usize>,
+    /// The items that were locked, inserted and deleted. An assertion checks that they do not exist.
+    checked_locks: Vec<usize>,
     primary: usize,
     /// Bytes of all keys and values.
     size: usize,
@@ -44,6 +46,8 @@ impl Mutations {
         pessimistic: bool,
         filter: Option<&MutationFilter>,
     ) -> Result<Option<Mutations>> {
+        buffer.check_values()?;
+        let mut checked_locks = Vec::new();
         let mut items = Vec::with_capacity(buffer.len());
         let mut checks = Vec::with_capacity(buffer.len());
         let (mut size, mut refuted) = (0, None);
@@ -59,6 +63,15 @@ impl Mutations {
             if entry.flags().is_locked_in_share_mode() && !(pessimistic && op == Op::SharedLock) {
                 return Err(no_upgrade(&entry.to_key()));
             }
+            // TiKV does not check an insertion under a pessimistic lock.
+            if pessimistic
+                && op == Op::Insert
+                && entry.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS)
+            {
+                return Err(Error::KeyExists {
+                    key: entry.to_key(),
+                });
+            }
             let value = match op {
                 Op::Put | Op::Insert => entry.to_value().unwrap_or_default(),
                 _ => Bytes::new(),
@@ -66,6 +79,7 @@ impl Mutations {
             let key = entry.to_key().into_bytes();
             size += key.len() + value.len();
             let is_checked_lock = op == Op::Lock && entry.flags().presumes_not_exists();
+            checked_locks.extend(is_checked_lock.then_some(items.len()));
             let assertion = match is_checked_lock {
                 true => kvrpcpb::Assertion::NotExist,
                 false => assertion(entry.flags()),
@@ -100,6 +114,7 @@ impl Mutations {
             checks,
             locked_at: BTreeMap::new(),
             refuted,
+            checked_locks,
             primary,
             size,
         }))
@@ -113,6 +128,7 @@ impl Mutations {
             checks: vec![PessimisticAction::SkipPessimisticCheck],
             locked_at: BTreeMap::new(),
             refuted: None,
+            checked_locks: Vec::new(),
             primary: 0,
         }
     }
@@ -175,10 +191,7 @@ impl Mutations {
     }
 
     pub(crate) fn primary_key(&self) -> Key {
-        self.items
-            .get(self.primary)
-            .map(|item| item.key.clone().into())
-            .unwrap_or_default()
+        self.items[self.primary].key.clone().into()
     }
 
     /// Bytes of all keys and values.
@@ -199,6 +212,30 @@ impl Mutations {
     pub(crate) fn has_assertions(&self) -> bool {
         let none = kvrpcpb::Assertion::None;
         self.items.iter().any(|item| item.assertion() != none)
+    }
+
+    /// The assertion level of the prewrites, if the caller wants this one. Insertions are checked at every level.
+    pub(crate) fn apply_assertion_level(
+        &mut self,
+        wanted: kvrpcpb::AssertionLevel,
+    ) -> kvrpcpb::AssertionLevel {
+        use kvrpcpb::AssertionLevel::{Fast, Off};
+        if wanted != Off || self.checked_locks.is_empty() {
+            return if self.has_assertions() { wanted } else { Off };
+        }
+        self.refuted = None;
+        for (place, item) in self.items.iter_mut().enumerate() {
+            if self.checked_locks.binary_search(&place).is_err() {
+                item.set_assertion(kvrpcpb::Assertion::None);
+            }
+        }
+        Fast
+    }
+
+    /// Whether the assertion about this key stands for an insertion.
+    pub(crate) fn is_checked_lock(&self, key: &Key) -> bool {
+        self.find(key)
+            .is_some_and(|item| self.checked_locks.binary_search(&item).is_ok())
     }
 
     /// What was asserted of a key that its lock has refuted, if anything: the key, and whether it should exist.

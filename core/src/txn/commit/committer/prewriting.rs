@@ -209,6 +209,11 @@ impl Work for Prewrite<'_> {
                 self.failed_assertion.lock().get_or_insert(error);
                 Ok(Answer::Done)
             }
+            Verdict::Fail(Error::AssertionFailed(failed))
+                if self.committer.input.mutations.is_checked_lock(&failed.key) =>
+            {
+                Err(Error::KeyExists { key: failed.key })
+            }
             verdict => verdict.answer(),
         }
     }
