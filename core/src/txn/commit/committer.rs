@@ -240,7 +240,11 @@ impl Committer {
             true => io.now(),
             false => {
                 let ttl = Duration::from_millis(params.lock_ttl_ms).saturating_sub(elapsed);
-                io.now() + ttl / 2
+                match self.is_pessimistic() {
+                    // Until the primary is prewritten, its pessimistic lock may have only half of its TTL left.
+                    true => io.now() + ttl.min(config.lock_ttl / 2) / 2,
+                    false => io.now() + ttl / 2,
+                }
             }
         };
         let primary = PrimaryLock {
@@ -436,9 +440,9 @@ impl Committer {
             if ts > above {
                 return Ok(ts);
             }
-            let cause = Error::Aborted {
-                message: format!("the commit timestamp must be above {above}, PD is at {ts}")
-                    .into(),
+            let cause = Error::CommitTsLag {
+                commit_ts: ts,
+                wanted: above,
             };
             let timer = call.timer();
             let paused = call.back_off(BackoffKind::CommitTsLag, cause).await;

@@ -73,7 +73,7 @@ pub(crate) async fn keep_alive(
     }
 }
 
-/// Sends one heartbeat. `false`: there is no lock to extend.
+/// Sends one heartbeat. `false`: there is no lock to extend, or it has reached its maximum TTL.
 async fn extend(
     call: &mut Call<'_>,
     cluster: &Arc<Cluster>,
@@ -86,7 +86,7 @@ async fn extend(
         .saturating_sub(lock.start_ts.physical_ms());
     let age = Duration::from_millis(age_ms);
     if age > lock.max_life {
-        return Ok(true);
+        return Ok(false);
     }
     let min_commit_ts = match lock.raises_min_commit_ts {
         true => now,
