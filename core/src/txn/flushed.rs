@@ -75,7 +75,7 @@ impl FlushedLocks {
             .map(|region| region.range().intersect(&self.range));
         let parts = Mutex::new(parts.collect());
         let worker = |_| self.end_parts(io, cluster, profile, ending, &parts);
-        try_join_all((0..self.concurrency).map(worker)).await?;
+        try_join_all((0..self.concurrency.min(regions.len())).map(worker)).await?;
         Ok(())
     }
 

@@ -408,7 +408,13 @@ impl Pipeline {
     async fn check_primary(&self, io: &Io<'_>, profile: &Profile) -> Result<()> {
         let primary = {
             let progress = self.progress.lock();
-            let primary = progress.primary.as_ref();
+            // A clone may have ended the transaction during the read.
+            progress.check_open()?;
+            // Heartbeats start once the primary is locked.
+            let primary = progress
+                .primary
+                .as_ref()
+                .filter(|_| progress.heartbeats.is_some());
             primary.map(|primary| Key::from(primary.key.clone()))
         };
         let Some(primary) = primary else {
@@ -451,10 +457,13 @@ impl Pipeline {
                 if let Some(error) = reply.error {
                     return Err(KeyFailure::from(*error).into_error());
                 }
-                let pairs = reply.pairs.into_iter();
-                found
-                    .lock()
-                    .extend(pairs.map(|pair| (Key::from(pair.key), pair.value)));
+                let mut found = found.lock();
+                for pair in reply.pairs {
+                    if let Some(error) = pair.error {
+                        return Err(KeyFailure::from(*error).into_error());
+                    }
+                    found.push((Key::from(pair.key), pair.value));
+                }
                 Ok(())
             },
         };
