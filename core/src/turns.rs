@@ -123,13 +123,14 @@ impl Turn {
             let Some(queue) = queues.get_mut(&self.key) else {
                 return Poll::Ready(());
             };
-            if queue.front().is_none_or(|head| head.number == self.number) {
-                return Poll::Ready(());
+            match find(queue, self.number) {
+                // One that was passed over has had its turn.
+                None | Some(0) => Poll::Ready(()),
+                Some(place) => {
+                    queue[place].waker = Some(cx.waker().clone());
+                    Poll::Pending
+                }
             }
-            if let Some(place) = find(queue, self.number) {
-                queue[place].waker = Some(cx.waker().clone());
-            }
-            Poll::Pending
         })
         .await;
     }
@@ -181,6 +182,7 @@ mod tests {
         let [slow, second, third] = ["k", "k", "k"].map(|key| turns.enter(key.into()));
         second.pass_over(slow.number);
         assert!(second.is_first() && !slow.is_queued() && !slow.is_first());
+        assert!(slow.wait().now_or_never().is_some());
         second.pass_over(slow.number);
         drop(slow);
         assert!(second.is_first() && third.is_queued());

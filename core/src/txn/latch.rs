@@ -75,9 +75,9 @@ impl Latches {
         for key in &keys {
             let turn = self.turns.enter(copied(key));
             turn.wait().await;
+            self.check(std::slice::from_ref(key), start_ts)?;
             turns.push(turn);
         }
-        self.check(&keys, start_ts)?;
         Ok(Latched {
             latches: self.clone(),
             start_ts,
