@@ -396,8 +396,13 @@ impl Regions {
         call: &mut Call<'_>,
         id: u64,
     ) -> Result<Option<Arc<Region>>> {
-        if let Lookup::Hit(region) = self.cache.lookup_id(id, call.now()) {
-            return Ok(Some(region));
+        match self.cache.lookup_id(id, call.now()) {
+            Lookup::Hit(region) => return Ok(Some(region)),
+            Lookup::Reload(region) => {
+                self.reload_later(call.io(), Wanted::Holding(region.start().clone()), &region);
+                return Ok(Some(region));
+            }
+            Lookup::Miss(_) => {}
         }
         let found = self.pd.region_by_id(call, id).await?;
         let Some(found) = found
@@ -609,7 +614,12 @@ impl Regions {
             let found = found.into_iter().filter_map(|one| self.decode(one));
             let found: Vec<RegionData> = found.collect();
             let found_ranges: Vec<KeyRange> = found.iter().map(|data| data.range.clone()).collect();
-            if !covers(ranges, &found_ranges, Some(limit)) {
+            let end = found_ranges.last().and_then(KeyRange::end).cloned();
+            let is_before = end
+                .as_ref()
+                .zip(ranges.first())
+                .is_some_and(|(end, first)| end <= first.start());
+            if is_before || !covers(ranges, &found_ranges, Some(limit)) {
                 // A region that was split or merged has sent PD no heartbeat since.
                 let cause = Error::Pd {
                     call: "BatchScanRegions",
@@ -627,7 +637,6 @@ impl Regions {
                 regions.extend(inserted.map(|inserted| inserted.region().clone()));
             }
             self.sweep_next(GC_REGIONS.max(2 * count), call.now());
-            let end = found_ranges.last().and_then(KeyRange::end).cloned();
             return Ok(Page {
                 regions,
                 count,
@@ -636,14 +645,15 @@ impl Regions {
         }
     }
 
-    /// A store refused the epoch of `old` and named the regions that are there now.
+    /// A store refused the epoch of `old` and named the regions that are there now. Returns whether one of them
+    /// replaces it.
     pub(crate) fn on_epoch_not_match(
         &self,
         io: &Io<'_>,
         old: &Arc<Region>,
         current: &[metapb::Region],
         answered_by: u64,
-    ) {
+    ) -> bool {
         let data = |region: &metapb::Region| RegionData {
             range: KeyRange::from_wire(region.start_key.clone(), region.end_key.clone()),
             meta: region.clone(),
@@ -657,7 +667,10 @@ impl Regions {
             .flat_map(|data| data.unresolved_stores(table))
             .collect();
         self.stores.resolve_later(io, unknown);
-        self.cache
+        let cached = self
+            .cache
             .on_epoch_not_match(old, current, answered_by, table, io.now());
+        let overlaps = |region: &Arc<Region>| !region.range().intersect(old.range()).is_empty();
+        cached.regions.iter().any(overlaps)
     }
 }

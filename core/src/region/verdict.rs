@@ -216,15 +216,15 @@ impl RegionError {
     }
 
     /// What a caller that got this error back waits for before it locates the region again.
-    /// `None` if it need not wait: the error named the current regions.
+    /// `None` if it need not wait: the error named the current regions, and they are cached.
     /// (client-go: `MayBackoffForRegionError`)
-    pub(crate) fn relocation_backoff(&self) -> Option<BackoffKind> {
-        match self {
-            RegionError::EpochNotMatch { current } if !current.is_empty() => None,
-            RegionError::IsWitness => Some(BackoffKind::IsWitness),
-            RegionError::RecoveryInProgress => Some(BackoffKind::RegionRecoveryInProgress),
-            _ => Some(BackoffKind::RegionMiss),
-        }
+    pub(crate) fn relocation_backoff(&self, has_new_regions: bool) -> Option<BackoffKind> {
+        Some(match self {
+            _ if has_new_regions => return None,
+            RegionError::IsWitness => BackoffKind::IsWitness,
+            RegionError::RecoveryInProgress => BackoffKind::RegionRecoveryInProgress,
+            _ => BackoffKind::RegionMiss,
+        })
     }
 
     /// The name in labels and errors.
@@ -378,8 +378,6 @@ pub(crate) enum Then {
     Relocate,
     /// Nothing helps: the error goes to the user.
     Fail,
-    /// A write may or may not have happened: never again, and never "failed".
-    Undetermined,
     /// The client is closing.
     Close,
 }
@@ -452,7 +450,7 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> Verdict {
     use RegionError as E;
     let wrong = |reason| Verdict::new(Then::Relocate, smallvec![Invalidate(reason)]);
     match error {
-        E::UndeterminedResult { .. } => Verdict::plain(Then::Undetermined),
+        E::UndeterminedResult { .. } => Verdict::plain(Then::Relocate),
         E::NotLeader { leader: None } => Verdict::new(
             Then::Backoff(BackoffKind::RegionScheduling),
             smallvec![Flag(ReplicaFlag::NotLeader)],

@@ -143,10 +143,13 @@ impl<W: Work> FanOut<'_, W> {
         first = first.filter(|item| to_front(&mut queue, *item));
         let mut sent = FuturesUnordered::new();
         let mut failure = None;
+        // A single call must not exceed the limit of a store.
+        let limit = call.config().stores.max_in_flight;
+        let limit = limit.map_or(usize::MAX, |limit| limit.get() as usize);
         loop {
             let concurrency = match first {
                 Some(_) => 1,
-                None => self.policy.concurrency.max(1),
+                None => self.policy.concurrency.clamp(1, limit),
             };
             while sent.len() < concurrency
                 && let Some((part, batch)) = queue.pop_front()

@@ -55,6 +55,13 @@ where
                 may_be_applied,
             };
             let region = cluster.regions.locate(call, place).await.map_err(failed)?;
+            let repeated = may_be_applied.then(|| {
+                Box::new(Options {
+                    is_retry: true,
+                    ..options.clone()
+                })
+            });
+            let options = repeated.as_deref().unwrap_or(options);
             let sent = send(cluster, call, &region, request(&region), options).await;
             may_be_applied |= sent.may_be_applied;
             let failed = |error| Failed {
@@ -63,9 +70,7 @@ where
             };
             match sent.outcome.map_err(failed)? {
                 Outcome::Answer(response) => return Ok((region, response)),
-                Outcome::Relocate(relocate) if may_be_applied && options.is_once() => {
-                    return Err(failed(relocate.into_cause()));
-                }
+
                 Outcome::Relocate(relocate) => relocate.back_off(call).await.map_err(failed)?,
             }
         }

@@ -267,6 +267,7 @@ impl<'a> Attempts<'a> {
             let timeout = self.timeout(call);
             let deadline = call.request_deadline(now, timeout)?;
             let limit = call.config().stores.max_in_flight;
+            let limit = limit.filter(|_| !command.ignores_limit());
             let in_flight = limit.map(|limit| target.store.count_in_flight(limit));
             let in_flight = in_flight.transpose()?;
             if let Some(commits) = &self.options.commits
@@ -422,7 +423,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<Option<Relocate>> {
         let error = RegionError::classify(error);
         let verdict = self.selector.on_region_error(&error, call.now());
-        self.carry_out(call, target, &verdict, &error);
+        let has_new_regions = self.carry_out(call, target, &verdict, &error);
         let cause = error.to_error(self.selector.region().id(), target.store.id());
         self.last = Some(cause.clone());
         self.failed(error.may_be_applied());
@@ -435,8 +436,8 @@ impl<'a> Attempts<'a> {
                 call.back_off(kind, cause).await?;
                 Ok(None)
             }
-            Then::Relocate | Then::Undetermined => {
-                let backoff = error.relocation_backoff();
+            Then::Relocate => {
+                let backoff = error.relocation_backoff(has_new_regions);
                 Ok(Some(Relocate { backoff, cause }))
             }
             Then::Fail => Err(cause),
@@ -456,11 +457,11 @@ impl<'a> Attempts<'a> {
         if let Error::Transport(failure) = &mut error {
             failure.region = Some(self.selector.region().id());
         }
-        if self.options.is_once() && self.may_be_applied {
-            return Err(error);
-        }
+        let is_last = self.options.is_once() && self.may_be_applied;
         self.last = Some(error.clone());
         match verdict.then {
+            // The store is probed all the same, or the next request would go there, too.
+            then if is_last && then != Then::Probe => return Err(error),
             Then::Close => return Err(Error::Closed),
             Then::Fail => return Err(error),
             // Begun even without time left: calls with short timeouts would otherwise never learn that
@@ -474,34 +475,39 @@ impl<'a> Attempts<'a> {
                     Err(_) => return Err(call.deadline_exceeded(Why::Response, Some(error))),
                 };
                 self.selector.on_probed(found, call.now());
+                if is_last {
+                    return Err(error);
+                }
                 // A store that can't be reached is not asked again, so the next one need not wait.
                 if found != Liveness::Unreachable {
                     call.back_off(BackoffKind::TikvRpc, error).await?;
                 }
             }
             Then::Backoff(kind) => call.back_off(kind, error).await?,
-            Then::Retry | Then::Postpone(_) | Then::Relocate | Then::Undetermined => {
+            Then::Retry | Then::Postpone(_) | Then::Relocate => {
                 call.check(&error)?;
             }
         }
         Ok(())
     }
 
-    /// Does what the selector leaves to the sender.
+    /// Does what the selector leaves to the sender. Returns whether regions were cached that replace this one.
     fn carry_out(
         &self,
         call: &Call<'_>,
         target: &Target<'_>,
         verdict: &Verdict,
         error: &RegionError,
-    ) {
+    ) -> bool {
+        let mut has_new_regions = false;
         for effect in &verdict.effects {
             match effect {
                 Effect::InsertRegions => {
                     if let RegionError::EpochNotMatch { current } = error {
                         let (old, store) = (self.selector.region(), target.store.id());
                         let regions = &self.cluster.regions;
-                        regions.on_epoch_not_match(call.io(), old, current, store);
+                        has_new_regions =
+                            regions.on_epoch_not_match(call.io(), old, current, store);
                     }
                 }
                 Effect::ReplaceBuckets => {
@@ -528,6 +534,7 @@ impl<'a> Attempts<'a> {
                 | Effect::FailStore => {}
             }
         }
+        has_new_regions
     }
 
     /// No replica is left to ask, or the region is not what it was: why, as far as is known.

@@ -11,7 +11,7 @@ use BackoffKind::{RegionMiss, RegionScheduling, TikvRpc, TikvServerBusy};
 use Effect::{Invalidate, MarkSlow};
 use InvalidReason::Other;
 use ReplicaFlag as Flagged;
-use Then::{Backoff, Close, Fail, Postpone, Probe, Relocate, Retry, Undetermined};
+use Then::{Backoff, Close, Fail, Postpone, Probe, Relocate, Retry};
 
 /// A plain request to the leader, which has answered.
 fn to_leader() -> Route {
@@ -111,7 +111,7 @@ fn every_region_error_has_its_verdict() {
         (
             error(|e| e.undetermined_result = Some(Default::default())),
             to_leader(),
-            Undetermined,
+            Relocate,
             vec![],
         ),
         (
@@ -462,12 +462,16 @@ fn a_store_fails_unless_it_answers_a_probe_or_can_be_reached_through_another() {
 #[test]
 fn may_backoff_for_region_error() {
     // Only an error that names the current regions saves the caller a pause.
-    assert_eq!(epoch(&[(9, 5, 6)]).relocation_backoff(), None);
-    assert_eq!(epoch(&[]).relocation_backoff(), Some(RegionMiss));
+    assert_eq!(epoch(&[(9, 5, 6)]).relocation_backoff(true), None);
+    assert_eq!(epoch(&[]).relocation_backoff(false), Some(RegionMiss));
     let not_leader = error(|e| e.not_leader = Some(Default::default()));
     let max_ts = error(|e| e.max_timestamp_not_synced = Some(Default::default()));
     for error in [not_leader, busy(0, ""), max_ts] {
-        assert_eq!(error.relocation_backoff(), Some(RegionMiss), "{error:?}");
+        assert_eq!(
+            error.relocation_backoff(false),
+            Some(RegionMiss),
+            "{error:?}"
+        );
     }
 }
 
@@ -498,6 +502,6 @@ fn witnesses_and_recoveries_have_pauses_of_their_own() {
             BackoffKind::RegionRecoveryInProgress,
         ),
     ] {
-        assert_eq!(error.relocation_backoff(), Some(kind));
+        assert_eq!(error.relocation_backoff(false), Some(kind));
     }
 }

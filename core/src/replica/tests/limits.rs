@@ -260,7 +260,7 @@ proptest! {
                 Then::Retry | Then::Postpone(_) => {}
                 Then::Backoff(_) => unpaused.clear(),
                 Then::Relocate | Then::Fail => break,
-                Then::Probe | Then::Undetermined | Then::Close => {
+                Then::Probe | Then::Close => {
                     prop_assert!(false, "{:?}", verdict.then);
                 }
             }

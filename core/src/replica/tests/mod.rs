@@ -183,7 +183,7 @@ impl World {
                 Then::Backoff(kind) => pause(kind),
                 Then::Relocate => break "returned".to_owned(),
                 Then::Fail => break "failed".to_owned(),
-                Then::Probe | Then::Undetermined | Then::Close => {
+                Then::Probe | Then::Close => {
                     break format!("{:?}", verdict.then);
                 }
             }
