@@ -91,7 +91,9 @@ impl<'a> Rpc<'a> {
 
     /// The region that it is for, if it is for one.
     pub(crate) fn region(&self) -> Option<u64> {
-        self.context.map(|context| context.attempt.region_id)
+        self.context
+            .map(|context| context.attempt.region_id)
+            .filter(|id| *id != 0)
     }
 
     /// The request as its server receives it, the context in the message. For drivers that answer
@@ -110,21 +112,28 @@ pub struct Endpoint {
     store_id: Option<u64>,
     address: Arc<str>,
     health: Arc<StoreHealth>,
+    accepts_batches: bool,
     connection: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 impl Endpoint {
     /// A TiKV store and its address in PD.
     pub fn store(id: u64, address: impl Into<Arc<str>>) -> Arc<Self> {
-        Endpoint::with_health(id, address.into(), Arc::default())
+        Endpoint::with_health(id, address.into(), Arc::default(), true)
     }
 
     /// As [`store`](Self::store), and what is known of the store's health.
-    pub(crate) fn with_health(id: u64, address: Arc<str>, health: Arc<StoreHealth>) -> Arc<Self> {
+    pub(crate) fn with_health(
+        id: u64,
+        address: Arc<str>,
+        health: Arc<StoreHealth>,
+        accepts_batches: bool,
+    ) -> Arc<Self> {
         Arc::new(Endpoint {
             store_id: Some(id),
             address,
             health,
+            accepts_batches,
             connection: OnceLock::new(),
         })
     }
@@ -135,6 +144,7 @@ impl Endpoint {
             store_id: None,
             address: url.into(),
             health: Arc::default(),
+            accepts_batches: false,
             connection: OnceLock::new(),
         })
     }
@@ -142,6 +152,11 @@ impl Endpoint {
     /// The id of the store; `None` for PD.
     pub fn store_id(&self) -> Option<u64> {
         self.store_id
+    }
+
+    /// Whether the server has `BatchCommands`. TiKV has; TiFlash and PD have not.
+    pub fn accepts_batches(&self) -> bool {
+        self.accepts_batches
     }
 
     /// The address or URL to connect to.

@@ -6,7 +6,7 @@
 //! (client-go: `Store`, `storeCache`)
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -84,8 +84,7 @@ impl Drop for InFlight<'_> {
 pub(crate) struct StoreMeta {
     /// Where it serves requests.
     pub(crate) address: Arc<str>,
-    /// Where its status server listens.
-    pub(crate) status_address: Arc<str>,
+
     /// Labels, as PD orders them.
     pub(crate) labels: Vec<Label>,
     /// What it runs.
@@ -354,12 +353,21 @@ impl Store {
         let meta = StoreMeta::from_pd(store);
         let before = record.state;
         record.state = ResolveState::Resolved;
+        if before == ResolveState::Tombstone {
+            // No task probes it any more.
+            record.loss = None;
+            self.liveness.store(REACHABLE, Ordering::Release);
+        }
         if *record.meta == meta && before != ResolveState::Tombstone {
             return Resolution::Confirmed;
         }
-        if record.meta.address != meta.address || record.endpoint.is_none() {
+        if record.meta.address != meta.address
+            || record.meta.engine != meta.engine
+            || record.endpoint.is_none()
+        {
             let (address, health) = (meta.address.clone(), self.health.clone());
-            let endpoint = Endpoint::with_health(self.id, address, health);
+            let endpoint =
+                Endpoint::with_health(self.id, address, health, meta.engine == Engine::Tikv);
             if self.first_endpoint.set(endpoint.clone()).is_err() {
                 self.has_moved.store(true, Ordering::Release);
             }
@@ -404,7 +412,7 @@ impl StoreMeta {
             .collect();
         StoreMeta {
             address: store.address.as_str().into(),
-            status_address: store.status_address.as_str().into(),
+
             engine: Engine::of(&labels),
             version: store.version.as_str().into(),
             labels,
@@ -500,12 +508,13 @@ impl StoreTable {
                 listing.changed.push(store.id);
             }
         }
+        let listed: BTreeSet<u64> = listed.iter().map(|store| store.id).collect();
         listing.missing = self
             .read()
             .values()
             .filter(|store| store.resolve_state() != ResolveState::Tombstone)
             .map(|store| store.id)
-            .filter(|id| listed.iter().all(|store| store.id != *id))
+            .filter(|id| !listed.contains(id))
             .collect();
         listing
     }

@@ -269,8 +269,8 @@ impl Drop for DriverHandle {
 impl Inner {
     /// Sends a request in a frame if it can, else by itself.
     fn send(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
-        let is_to_store = rpc.to.store_id().is_some();
-        let part = is_to_store.then(|| frame::encode_part(rpc.context, rpc.command));
+        let is_batched = rpc.to.accepts_batches();
+        let part = is_batched.then(|| frame::encode_part(rpc.context, rpc.command));
         let part = part.flatten();
         let Some(part) = part else {
             return self.call(rpc, reply);

@@ -43,6 +43,8 @@ struct Known {
     /// When the stores were asked last.
     at: Option<Instant>,
     stores: BTreeMap<u64, Progress>,
+    /// The stores to ask while PD is down.
+    listed: Vec<metapb::Store>,
 }
 
 /// How far the replicas on one store are complete.
@@ -94,7 +96,10 @@ impl SafeTimestamps {
         if !is_first {
             call = call.with_deadline(Some(io.now() + TIMEOUT));
         }
-        let mut listed = self.stores.list(&mut call).await?;
+        let mut listed = match self.stores.list(&mut call).await {
+            Err(_) if !is_first => self.known.lock().listed.clone(),
+            listed => listed?,
+        };
         // These have no data.
         listed.retain(|store| self.store(store).engine() != Engine::TiflashCompute);
         let answers = join_all(listed.iter().map(|store| self.ask(io, store))).await;
@@ -110,7 +115,7 @@ impl SafeTimestamps {
             };
             known.stores.insert(store.id, progress);
         }
-        known.at = Some(io.now());
+        (known.at, known.listed) = (Some(io.now()), listed);
         Ok(())
     }
 

@@ -257,9 +257,7 @@ impl Stores {
     /// How the store is and, if it does not answer, why not.
     async fn ask(&self, io: &Io<'_>, store: &Store) -> (Liveness, Option<Error>) {
         let failed = |error: TransportError| Some(error.at(Some(store.id())));
-        if store.resolve_state() != ResolveState::Resolved {
-            return (Liveness::Unknown, None);
-        }
+
         let Some(endpoint) = store.endpoint() else {
             return (Liveness::Unreachable, None);
         };
@@ -300,12 +298,11 @@ fn watch(stores: Weak<Stores>, io: &Io<'_>, store: Arc<Store>) {
             let Some(stores) = stores.upgrade() else {
                 return;
             };
-            // A store whose address is in doubt can't be judged. It is looked up here, since no
-            // request may come by.
+            // It may have moved. Probes do not wait for the answer: PD may be down, too.
             if probes.is_multiple_of(PROBES_PER_RECHECK)
                 || store.resolve_state() == ResolveState::NeedCheck
             {
-                stores.resolve(&io, vec![store.id()]).await;
+                stores.resolve_later(&io, vec![store.id()]);
             }
             if store.resolve_state() != ResolveState::Tombstone {
                 stores.probe(&io, &store).await;
