@@ -10,7 +10,6 @@ use tikv_proto::{kvrpcpb, metapb};
 
 use super::endpoints::one_of;
 use super::{Closed, Endpoints};
-use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Observers, Profile};
 use crate::cluster::Cluster;
@@ -81,7 +80,7 @@ fn in_keyspace(profile: &Profile, codec: KeyCodec, keyspace: KeyspaceFound) -> P
 
 /// Asks PD's members for their leader until one is known.
 async fn find_leader(io: &Io<'_>, pd: &Arc<Pd>, profile: &Profile, until: Instant) -> Result<()> {
-    let mut call = Call::new(io, profile, budget::TSO_MS).with_deadline(Some(until));
+    let mut call = Call::new(io, profile, 0).with_deadline(Some(until));
     let mut last = None;
     loop {
         call.count_attempt();
