@@ -28,7 +28,8 @@ const BUDGET_MAX_MS: u32 = 120_000;
 /// # Errors
 ///
 /// A region was not available within the budget, or PD did not answer. Some of the regions may be split
-/// then, and stay so. The client's timeout covers everything that was asked for.
+/// then, and stay so. The client's timeout covers everything that was asked for. It is no error if PD declines to
+/// scatter a region, such as a hot one.
 ///
 /// # Dropping the future
 ///

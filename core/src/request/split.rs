@@ -84,7 +84,10 @@ pub(crate) async fn presplit<K: Sync>(
     if items.len() < call.config().txn.presplit_keys {
         return;
     }
-    let mut call = call.step(PRESPLIT_MS);
+    // The writes themselves need the rest of the time.
+    let now = call.now();
+    let half = call.deadline().map(|end| now + end.since(now) / 2);
+    let mut call = call.step(PRESPLIT_MS).with_deadline(half);
     let _ = boxed(presplit_all(cluster, &mut call, items, key, weight)).await;
 }
 
@@ -168,6 +171,17 @@ impl Work for SplitWork<'_> {
         batch: &mut Batch<()>,
         answer: kvrpcpb::SplitRegionResponse,
     ) -> Result<Answer<Infallible>> {
+        if let Some(error) = answer.errors.first() {
+            return Err(Error::Aborted {
+                message: format!(
+                    "region {} was not split: {}{}",
+                    batch.region.id(),
+                    error.abort,
+                    error.retryable
+                )
+                .into(),
+            });
+        }
         let parts = answer.regions.iter().map(|region| region.id);
         let new = parts.filter(|id| *id != batch.region.id());
         self.new.lock().extend(new);
