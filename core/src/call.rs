@@ -259,7 +259,7 @@ impl<'a> Call<'a> {
         self.last_store
     }
 
-    /// How many requests this call and its parts have sent.
+    /// How many requests this call has sent, without those of its parts.
     pub(crate) fn attempts(&self) -> u32 {
         self.backoff.attempts()
     }

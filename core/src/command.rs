@@ -569,6 +569,14 @@ impl Command {
                 | Command::RawChecksum(_)
                 | Command::MvccGetByKey(_)
                 | Command::MvccGetByStartTs(_)
+                | Command::CoprocessorStream(_)
+                | Command::BatchCoprocessor(_)
+                | Command::GetLockWaitInfo(_)
+                | Command::GetStoreSafeTs(_)
+                | Command::GetRegionProperties(_)
+                | Command::GetTiFlashSystemTable(_)
+                | Command::GetHealthFeedback(_)
+                | Command::MppIsAlive(_)
         )
     }
 }

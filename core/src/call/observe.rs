@@ -39,7 +39,8 @@ use crate::time::{Instant, Timestamp};
 ///
 /// impl Interceptor for ReadOnly {
 ///     fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
-///         match request.is_write {
+///         // Not `is_write`: reads also resolve the locks of other transactions.
+///         match matches!(request.command, "Prewrite" | "PessimisticLock" | "Flush") {
 ///             true => Err(Error::invalid_argument("this client only reads")),
 ///             false => Ok(()),
 ///         }
@@ -319,8 +320,11 @@ fn server_stats(response: &Response, is_write: bool) -> ServerStats {
     let mut stats = ServerStats::from(details);
     if details.ru_v2.is_some() {
         // TiKV leaves the requests themselves to be counted here.
-        stats.units.read_requests += u64::from(!is_write);
-        stats.units.write_requests += u64::from(is_write);
+        let requests = match is_write {
+            true => &mut stats.units.write_requests,
+            false => &mut stats.units.read_requests,
+        };
+        *requests = requests.saturating_add(1);
     }
     stats
 }
@@ -346,6 +350,8 @@ fn start_ts(command: &Command) -> Option<u64> {
         Command::BatchGet(request) => request.version,
         Command::Scan(request) => request.version,
         Command::Coprocessor(request) => request.start_ts,
+        Command::BufferBatchGet(request) => request.version,
+        Command::Flush(request) => request.start_ts,
         Command::Prewrite(request) => request.start_version,
         Command::Commit(request) => request.start_version,
         Command::BatchRollback(request) => request.start_version,
@@ -365,6 +371,8 @@ fn details(response: &Response) -> Option<&kvrpcpb::ExecDetailsV2> {
         Response::Get(response) => &response.exec_details_v2,
         Response::BatchGet(response) => &response.exec_details_v2,
         Response::Coprocessor(response) => &response.exec_details_v2,
+        Response::BufferBatchGet(response) => &response.exec_details_v2,
+        Response::Flush(response) => &response.exec_details_v2,
         Response::Prewrite(response) => &response.exec_details_v2,
         Response::Commit(response) => &response.exec_details_v2,
         Response::BatchRollback(response) => &response.exec_details_v2,

@@ -3,6 +3,7 @@
 //!
 //! What is sent is a [`Command`], so the code is compiled once for all messages.
 
+mod properties;
 mod ranges;
 mod reads;
 
@@ -21,6 +22,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 use tikv_proto::{kvrpcpb, metapb};
 
+use self::properties::{is_paged, kind_of, newest_of, undetermined_of, version_of};
 use self::ranges::{ranges_max, take, with_ranges};
 use super::regions::{Peer, Region, Regions};
 use crate::backoff::budget;
@@ -32,8 +34,8 @@ use crate::error::{Error, Result, Undetermined};
 use crate::flight::until;
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
-use crate::region::{self, in_order};
-use crate::request::{Failed, Kind, Options, Outcome, send, send_to};
+use crate::region::{self, RegionError, in_order};
+use crate::request::{Failed, Options, Outcome, send, send_to};
 use crate::time::Timestamp;
 use crate::txn::lock::verdict::Caller;
 use crate::txn::lock::{Lock, locked};
@@ -72,8 +74,8 @@ use crate::why::{BackoffKind, Why};
 ///
 /// - the region was not available within the budget, or refused;
 /// - the destination does not fit the message: nothing was sent;
-/// - [undetermined](Error::is_undetermined) for a compare-and-swap, or a raw write with `for_cas`, whose
-///   response was lost.
+/// - [undetermined](Error::is_undetermined) if the response was lost to a commit, a prewrite with async or one-phase
+///   commit, a compare-and-swap, or a raw write with `for_cas`. Other writes may be applied despite any error.
 ///
 /// An error inside the response, such as a key error, does not fail the call.
 ///
@@ -98,7 +100,7 @@ pub struct Reply<T> {
     pub store: u64,
     /// The address of that store.
     pub address: Arc<str>,
-    /// The number of requests sent, including those caused by blocking locks.
+    /// The number of requests sent, without those that resolved locks.
     pub attempts: u32,
 }
 
@@ -184,7 +186,7 @@ impl<M: TikvRequest> Request<M> {
     }
 
     /// The call fails if it takes longer, retries included. With [`over`](Self::over), the timeout applies to each
-    /// region separately.
+    /// region separately. For a response that is a stream, it applies until the stream is open.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         Arc::make_mut(&mut self.sender.regions.profile).timeout = Some(timeout);
         self
@@ -539,13 +541,12 @@ impl Sender {
     }
 
     fn error(&self, failed: Failed) -> Error {
-        match failed.may_be_applied && kind_of(&self.command) == Kind::WriteOnce {
-            true => {
-                let (start_ts, commit_ts) = (Timestamp::ZERO, Timestamp::ZERO);
+        match undetermined_of(&self.command).filter(|_| failed.may_be_applied) {
+            Some((start_ts, commit_ts)) => {
                 let undetermined = Undetermined::new(start_ts, commit_ts, failed.error);
                 Error::Undetermined(Box::new(undetermined))
             }
-            false => failed.error,
+            None => failed.error,
         }
     }
 
@@ -555,7 +556,13 @@ impl Sender {
         let found = self.regions.cluster.regions.locate(call, place).await?;
         match found.ver_id() == region.ver_id() {
             true => Ok(found),
-            false => Err(Error::NoReplica { region: region.id }),
+            false => {
+                let store = found.peers()[found.leader_place()].store.id();
+                Err(RegionError::EpochNotMatch {
+                    current: Vec::new(),
+                }
+                .to_error(region.id, store))
+            }
         }
     }
 
@@ -595,6 +602,8 @@ impl Sender {
         sender.regions.check_open()?;
         let io = Io::owned(sender.regions.driver.clone(), sender.call);
         let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
+        sender.check_reached(&mut call).await?;
+        sender.check_safe_point(&mut call).await?;
         let to = sender.regions.cluster.stores.endpoint(&call, id).await?;
         let timeout = call.config().requests.range_timeout;
         let deadline = call.request_deadline(call.now(), timeout)?;
@@ -674,66 +683,6 @@ fn check(command: &Command, to: &Destination, as_stream: bool) -> Result<()> {
     Err(Error::invalid_argument(message))
 }
 
-fn is_paged(command: &Command) -> bool {
-    matches!(command, Command::Coprocessor(request) if request.paging_size | request.paging_size_bytes | request.max_keys_read != 0)
-}
-
-/// The version that a request reads, unless it is the latest.
-fn version_of(command: &Command) -> Option<Timestamp> {
-    let version = match command {
-        Command::Coprocessor(request) => request.start_ts,
-        Command::Get(request) => request.version,
-        Command::BatchGet(request) => request.version,
-        Command::Scan(request) => request.version,
-        _ => 0,
-    };
-    let version = Timestamp::from_u64(version);
-    (!version.is_zero() && version != Timestamp::MAX).then_some(version)
-}
-
-/// The newest timestamp in a request that TiKV compares with PD's time: it stops its process if PD has not granted it
-/// yet. Zero if there is none.
-fn newest_of(command: &Command) -> Timestamp {
-    let timestamps: &[u64] = match command {
-        Command::ScanLock(request) => &[request.max_version],
-        Command::CheckTxnStatus(request) => {
-            &[request.lock_ts, request.caller_start_ts, request.current_ts]
-        }
-        Command::CheckSecondaryLocks(request) => &[request.start_version],
-        Command::Cleanup(request) => &[request.start_version],
-        Command::Prewrite(request) => &[request.start_version],
-        Command::PessimisticLock(request) => &[request.for_update_ts],
-        Command::Flush(request) => &[request.start_ts],
-        Command::BufferBatchGet(request) => &[request.version],
-        read => &[version_of(read).map_or(0, Timestamp::as_u64)],
-    };
-    // The highest number stands for the latest version.
-    let known = timestamps.iter().filter(|ts| **ts != u64::MAX);
-    known.max().copied().unwrap_or_default().into()
-}
-
-/// What a request does, which says how long it may take and whether it may be repeated.
-fn kind_of(command: &Command) -> Kind {
-    match command {
-        Command::Get(_)
-        | Command::RawGet(_)
-        | Command::RawGetKeyTtl(_)
-        | Command::MvccGetByKey(_)
-        | Command::MvccGetByStartTs(_) => Kind::Get,
-        _ if command.is_read() => Kind::Scan,
-        // A plugin may do anything.
-        Command::RawCompareAndSwap(_) | Command::RawCoprocessor(_) => Kind::WriteOnce,
-        // Repeated after a lost response, these could overwrite what a compare-and-swap has written since.
-        Command::RawPut(kvrpcpb::RawPutRequest { for_cas: true, .. })
-        | Command::RawBatchPut(kvrpcpb::RawBatchPutRequest { for_cas: true, .. })
-        | Command::RawDelete(kvrpcpb::RawDeleteRequest { for_cas: true, .. })
-        | Command::RawBatchDelete(kvrpcpb::RawBatchDeleteRequest { for_cas: true, .. }) => {
-            Kind::WriteOnce
-        }
-        _ => Kind::Write,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tikv_proto::coprocessor;
@@ -786,38 +735,6 @@ mod tests {
             let what = format!("{} {to:?} {as_stream}: {refused:?}", command.label());
             assert_eq!(refused.is_empty(), problem.is_none(), "{what}");
             assert!(refused.contains(problem.unwrap_or_default()), "{what}");
-        }
-    }
-
-    #[test]
-    fn a_raw_write_is_sent_once_if_it_is_atomic() {
-        for for_cas in [false, true] {
-            let commands: [Command; 4] = [
-                kvrpcpb::RawPutRequest {
-                    for_cas,
-                    ..Default::default()
-                }
-                .into(),
-                kvrpcpb::RawBatchPutRequest {
-                    for_cas,
-                    ..Default::default()
-                }
-                .into(),
-                kvrpcpb::RawDeleteRequest {
-                    for_cas,
-                    ..Default::default()
-                }
-                .into(),
-                kvrpcpb::RawBatchDeleteRequest {
-                    for_cas,
-                    ..Default::default()
-                }
-                .into(),
-            ];
-            for command in &commands {
-                let is_once = kind_of(command) == Kind::WriteOnce;
-                assert_eq!(is_once, for_cas, "{}", command.label());
-            }
         }
     }
 }

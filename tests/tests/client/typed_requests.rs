@@ -151,7 +151,7 @@ fn one_request_goes_to_a_key_a_region_or_a_store() {
         let changed = client.send(get.clone()).to_region(&region).await;
         assert!(matches!(changed, Err(Error::Region(_))), "{changed:?}");
         let changed = client.send(get.clone()).to_region(&region).await;
-        assert_eq!(changed, Err(Error::NoReplica { region: region.id }));
+        assert!(matches!(changed, Err(Error::Region(_))), "{changed:?}");
         assert_eq!(client.send(get).to_key("a").await?.message.value, "1");
         Ok(())
     });
