@@ -46,8 +46,9 @@ pub struct KeyspaceInfo {
 /// A budget of request units, shared by all clients that
 /// [name](super::TransactionClient::with_resource_group) the group.
 ///
-/// A small read costs about half a unit, a small write 1.7 units for each replica. Each 64 KiB read, and each 1 KiB
-/// written to a replica, adds one.
+/// A small read costs about half a unit, a small write 1.7 units for each replica. Each 64 KiB read by a
+/// transaction, each 3 ms of CPU time, and each 1 KiB written to a replica, adds one. Requests that are sent to a
+/// store instead of a region cost nothing.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ResourceGroup {
@@ -60,7 +61,7 @@ pub struct ResourceGroup {
     /// Its priority in TiKV's queues, from 1 (lowest) to 16 (highest). Default 8.
     pub priority: u32,
     /// Requests whose [source](crate::RequestSource) ends with one of these words, such as `br`, are work in the
-    /// background: they use no units, and TiKV holds them back when it is busy. Groups without a list use that of the
+    /// background: they use no units, and TiKV holds them back when it is busy. Groups that never had a list use that of the
     /// group `default`.
     pub background: Vec<String>,
     /// As PD has it, with all that is not above.
@@ -200,7 +201,7 @@ impl Pd {
         self.list_keyspaces().await
     }
 
-    /// The resource groups of the cluster, by name (client-go: `ListResourceGroups`).
+    /// The resource groups of the client's keyspace, by name (client-go: `ListResourceGroups`).
     ///
     /// # Errors
     ///
@@ -286,6 +287,12 @@ impl Pd {
         boxed(async move {
             if group.name.is_empty() {
                 return Err(Error::invalid_argument("a resource group must have a name"));
+            }
+            // PD would take it for its default.
+            if group.fill_rate == 0 {
+                return Err(Error::invalid_argument(
+                    "the fill rate of a resource group must be at least 1",
+                ));
             }
             let io = self.regions.io("put_resource_group")?;
             let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);

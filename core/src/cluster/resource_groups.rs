@@ -78,10 +78,11 @@ impl ResourceGroups {
         let source = profile.source.as_deref().unwrap_or_default();
         let is_analyze = matches!(command, Command::Coprocessor(request) if request.tp == ANALYZE);
         let is_exempt = call.config().next_gen && is_analyze && source.contains("stats");
+        // Also for free requests: it keeps the settings current.
+        self.report(call.io());
         if is_exempt || group.lock().settings.is_free(source) {
             return Ok(None);
         }
-        self.report(call.io());
         let timer = call.timer();
         let taken = self.take(call, name, &group, command, replicas).await;
         timer.stop(call, Measure::RequestUnitsWait);
@@ -99,7 +100,12 @@ impl ResourceGroups {
         let (io, began) = (call.io(), call.now());
         let work = Work::of(command, replicas);
         // While a commit waited, others would wait for its locks. The next requests of the group wait instead.
-        let may_wait = !command.ignores_limit();
+        // A commit asks for its status after a lost response.
+        let asks_status = matches!(
+            command,
+            Command::CheckTxnStatus(_) | Command::CheckSecondaryLocks(_)
+        );
+        let may_wait = !command.ignores_limit() && !asks_status;
         let mut has_asked = false;
         loop {
             let now = call.now();

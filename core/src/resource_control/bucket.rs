@@ -27,8 +27,9 @@ pub(super) enum Capacity {
 impl From<i64> for Capacity {
     fn from(burst_limit: i64) -> Self {
         match burst_limit {
-            ..=-1 => Capacity::Unlimited,
-            0 => Capacity::Any,
+            -1 => Capacity::Unlimited,
+            // With -2, PD grants a moderate burst.
+            ..=0 => Capacity::Any,
             limit => Capacity::Limited(limit as f64),
         }
     }
