@@ -107,8 +107,8 @@ impl Oracle {
         if ts.is_zero() {
             return Duration::MAX;
         }
-        let age_ms = ts.physical_ms().saturating_sub(version.physical_ms());
-        Duration::from_millis(age_ms) + now.since(at)
+        let pd_time = Duration::from_millis(ts.physical_ms()) + now.since(at);
+        pd_time.saturating_sub(Duration::from_millis(version.physical_ms()))
     }
 
     /// How old a transaction is that began here at `began`. Its start timestamp may be older.

@@ -478,9 +478,14 @@ fn is_unimplemented(error: &Error) -> bool {
 /// PD's words, if a service without a header has refused a request: other failures have other codes.
 fn refusal(error: &Error) -> Option<&Arc<str>> {
     const UNKNOWN: u32 = 2;
+    const INVALID_ARGUMENT: u32 = 3;
     match error {
         Error::Transport(failure) => match &failure.error {
-            TransportError::Status { code, message, .. } if *code == UNKNOWN => Some(message),
+            TransportError::Status {
+                code: UNKNOWN | INVALID_ARGUMENT,
+                message,
+                ..
+            } => Some(message),
             _ => None,
         },
         _ => None,
