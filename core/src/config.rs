@@ -443,6 +443,16 @@ impl ProtocolConfig {
                 return Err(Error::invalid_argument(message));
             }
         }
+        // TiKV adds these to timestamps.
+        for (name, value) in [
+            ("txn.lock_ttl", txn.lock_ttl),
+            ("txn.safe_window", txn.safe_window),
+        ] {
+            if value > Duration::from_secs(24 * 3600) {
+                let message = format!("{name} is {value:?}, the maximum is 24 h");
+                return Err(Error::invalid_argument(message));
+            }
+        }
         for (name, value) in [
             ("requests.page_size", requests.page_size as usize),
             ("requests.raw_concurrency", requests.raw_concurrency),

@@ -408,7 +408,8 @@ impl<T> Batch<T> {
 fn first_of(grant: &TsoGrant) -> Option<Timestamp> {
     let physical = u64::try_from(grant.physical).ok()?;
     let last = u64::try_from(grant.logical).ok()?;
-    if physical >> (u64::BITS - LOGICAL_BITS) != 0 || last >> LOGICAL_BITS != 0 {
+    // The highest timestamps have special meanings.
+    if physical >> (u64::BITS - 1 - LOGICAL_BITS) != 0 || last >> LOGICAL_BITS != 0 {
         return None;
     }
     let before = u64::from(grant.count.checked_sub(1)?);

@@ -254,6 +254,10 @@ impl Config {
             if value < Duration::from_millis(1) {
                 return refused(format!("{name} is {value:?}, the minimum is 1 ms"));
             }
+            // They are added to instants, which overflow.
+            if value > Duration::from_secs(365 * 24 * 3600) {
+                return refused(format!("{name} is {value:?}, the maximum is one year"));
+            }
         }
         if !(1..=64).contains(&grpc.connections) {
             return refused(format!(

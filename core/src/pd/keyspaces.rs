@@ -121,7 +121,7 @@ impl Pd {
         let page = self.ask(call, request).await?.keyspaces;
         let last = page.last().filter(|_| page.len() >= limit as usize);
         let last = last.and_then(keyspace_id).filter(|last| *last >= start);
-        let next = last.map(|last| last + 1).filter(|next| *next <= ID_MAX);
+        let next = last.filter(|last| *last < ID_MAX).map(|last| last + 1);
         Ok((page, next))
     }
 }

@@ -144,7 +144,7 @@ fn read(response: &Response, all_versions: bool) -> (u64, Duration) {
             // The details of the whole do not include those of the regions that were asked along.
             response.batch_responses.iter().fold(own, |sum, part| {
                 let part = executed(&part.exec_details_v2, part.data.len());
-                (sum.0 + part.0, sum.1 + part.1)
+                (sum.0.saturating_add(part.0), sum.1.saturating_add(part.1))
             })
         }
         _ => (0, Duration::ZERO),

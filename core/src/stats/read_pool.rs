@@ -1,6 +1,5 @@
 //! How reads fared on the threads that TiKV has for them.
 
-use std::ops::AddAssign;
 use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
@@ -21,7 +20,7 @@ pub struct Spread<T> {
     pub min: T,
 }
 
-impl<T: AddAssign + Copy + Default + Ord> Spread<T> {
+impl<T: Copy + Default + Ord> Spread<T> {
     fn new(count: u64, total: T, max: T, min: T) -> Self {
         match count {
             0 => Spread::default(),
@@ -38,13 +37,13 @@ impl<T: AddAssign + Copy + Default + Ord> Spread<T> {
         Spread::new(1, value, value, value)
     }
 
-    fn add(&mut self, other: &Self) {
+    fn add(&mut self, other: &Self, sum: fn(T, T) -> T) {
         match (self.count, other.count) {
             (_, 0) => {}
             (0, _) => *self = *other,
             _ => {
-                self.count += other.count;
-                self.total += other.total;
+                self.count = self.count.saturating_add(other.count);
+                self.total = sum(self.total, other.total);
                 self.max = self.max.max(other.max);
                 self.min = self.min.min(other.min);
             }
@@ -77,14 +76,17 @@ pub struct ReadPoolStats {
 
 impl ReadPoolStats {
     pub(super) fn add(&mut self, other: &ReadPoolStats) {
-        self.polls.add(&other.polls);
-        self.dispatches.add(&other.dispatches);
-        self.time.add(&other.time);
-        self.queue_wait.add(&other.queue_wait);
-        self.wake_wait.add(&other.wake_wait);
-        self.turns_waited.add(&other.turns_waited);
-        self.cpu.add(&other.cpu);
-        self.wall.add(&other.wall);
+        self.polls.add(&other.polls, u64::saturating_add);
+        self.dispatches.add(&other.dispatches, u64::saturating_add);
+        self.time.add(&other.time, Duration::saturating_add);
+        self.queue_wait
+            .add(&other.queue_wait, Duration::saturating_add);
+        self.wake_wait
+            .add(&other.wake_wait, Duration::saturating_add);
+        self.turns_waited
+            .add(&other.turns_waited, u64::saturating_add);
+        self.cpu.add(&other.cpu, Duration::saturating_add);
+        self.wall.add(&other.wall, Duration::saturating_add);
     }
 
     pub(super) fn figures(&self) -> impl Iterator<Item = (&'static str, Figure)> {
