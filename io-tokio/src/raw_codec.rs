@@ -9,8 +9,9 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder
 
 /// How much room a write buffer starts with. Most frames of point requests fit in.
 const WRITE_BUFFER_BYTES: usize = 8 * 1024;
-/// How much must be encoded before a buffer goes to the connection although more is ready.
-const WRITE_THRESHOLD_BYTES: usize = 32 * 1024;
+/// Each message goes to the connection before the next one is asked for. Otherwise a connection without send
+/// capacity would look idle, and requests would wait for it while the others are free.
+const WRITE_THRESHOLD_BYTES: usize = 1;
 
 /// A message that can be copied into the write buffer of a stream.
 pub(crate) trait RawMessage: Send + Sync + 'static {
