@@ -119,6 +119,7 @@ struct KeptPool {
 impl TokioDriver {
     /// A driver on the current tokio runtime, with no connection yet. Of the options it uses those of the
     /// connections: [`Config::grpc`], [`Config::tls`] and the timeout of [`Config::pd`].
+    /// The runtime must have I/O and time enabled.
     ///
     /// # Errors
     ///
@@ -145,7 +146,7 @@ impl TokioDriver {
             connector: Arc::new(Connector::new(config.grpc.clone(), config.tls.clone())),
             config: config.grpc.clone(),
             pd_timeout: config.pd.timeout,
-            background: io.child(),
+            background: io.child().counted_apart(),
             io,
             runtime,
             timers: Timers::new(clock),
@@ -167,29 +168,17 @@ impl TokioDriver {
         })
     }
 
-    /// Waits up to `grace` for background tasks to finish, then closes every connection.
-    /// Pending requests, and all later ones, fail with
-    /// [`TransportError::Closed`].
+    /// Stops all background tasks and closes every connection. Pending requests, open response streams and all later
+    /// requests fail with [`TransportError::Closed`]. To let commits finish, close the clients first.
     ///
-    /// Returns how many background tasks were aborted.
+    /// # Dropping the future
     ///
-    /// # Cancellation
-    ///
-    /// Dropping the future leaves the driver open.
-    pub async fn close(&self, grace: Duration) -> usize {
+    /// Once it was polled the driver is closed, but its tasks may not have ended yet.
+    pub async fn close(&self) {
         let inner = &self.handle.inner;
-        let ended = {
-            let _runtime = inner.runtime.enter();
-            tokio::time::timeout(grace, inner.background.wait())
-        };
-        let left = match ended.await {
-            Ok(()) => 0,
-            Err(_) => inner.background.len(),
-        };
         inner.close();
         inner.background.wait().await;
         inner.io.wait().await;
-        left
     }
 
     /// What the driver holds right now, and has done so far.
@@ -334,14 +323,17 @@ impl Inner {
         let (request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
         let command = rpc.command.clone();
         let reply = CallReply(Some(reply), |error| Reply::Stream(Err(error)));
+        let io = self.io.clone();
         self.run_call(async move {
             let opened = channel.open(request, deadline).await;
             let responses = opened.map(|messages| {
                 let address = channel.address().clone();
-                ResponseStream::new(messages.map(move |message| match message {
+                let responses = messages.map(move |message| match message {
                     Ok(body) => decode(&command, body, &address),
                     Err(status) => Err(status::call_failed(&address, &status)),
-                }))
+                });
+                let closed = Err(TransportError::Closed { sent: true });
+                ResponseStream::new(io.until_stopped(responses, closed))
             });
             reply.complete(Reply::Stream(responses));
         })

@@ -1,5 +1,6 @@
 //! The tasks of a driver: counted, and stopped together.
 
+use futures_util::{Stream, StreamExt, future, stream};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
@@ -27,12 +28,17 @@ impl Tasks {
 
     /// A set within this one: stopping this one stops it too, and not the other way round.
     pub(crate) fn child(&self) -> Self {
-        let running = TaskTracker::new();
-        running.close();
         Tasks {
-            runtime: self.runtime.clone(),
-            running,
             stop: self.stop.child_token(),
+            ..self.clone()
+        }
+    }
+
+    /// The same set, whose tasks are counted and awaited apart from those of its parent.
+    pub(crate) fn counted_apart(self) -> Self {
+        Tasks {
+            stop: self.stop,
+            ..Tasks::new(self.runtime)
         }
     }
 
@@ -57,6 +63,16 @@ impl Tasks {
     /// Waits until the set is stopped.
     pub(crate) async fn stopped(&self) {
         self.stop.cancelled().await;
+    }
+
+    /// Ends a stream that none of these tasks owns with `last`, when the set is stopped.
+    pub(crate) fn until_stopped<S: Stream>(
+        self,
+        items: S,
+        last: S::Item,
+    ) -> impl Stream<Item = S::Item> {
+        let items = items.take_until(self.stop.clone().cancelled_owned());
+        items.chain(stream::iter([last]).filter(move |_| future::ready(self.stop.is_cancelled())))
     }
 
     /// Waits until none is running.

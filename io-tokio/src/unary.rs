@@ -1,5 +1,5 @@
-//! The connection to one address for requests that BatchCommands does not carry: those to PD, forwarded
-//! ones, a few to stores, and those that are answered by a stream. The timestamp stream opens on it, too.
+//! The connection to one address for requests that BatchCommands does not carry: those to PD and TiFlash,
+//! a few to TiKV, and those that are answered by a stream. The timestamp stream opens on it, too.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -109,7 +109,10 @@ impl UnaryChannel {
         request: Request,
         deadline: Instant,
     ) -> Result<Bytes, TransportError> {
-        let kept = self.lock().exchange.take();
+        let (kept, number) = {
+            let mut state = self.lock();
+            (state.exchange.take(), state.channels)
+        };
         let send = async move |grpc, request: tonic::Request<Bytes>, path| {
             let request = request.into_inner();
             if let Some(mut exchange) = kept
@@ -123,7 +126,8 @@ impl UnaryChannel {
         };
         let (exchange, response) = self.send(request, deadline, send).await?;
         let mut state = self.lock();
-        if state.channel.is_some() {
+        // Unless its connection was discarded meanwhile.
+        if state.channels == number {
             state.exchange = Some(exchange);
         }
         Ok(response)

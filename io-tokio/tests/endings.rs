@@ -40,7 +40,7 @@ async fn no_commit_is_reported_as_failed_that_a_closed_driver_has_sent() {
             .map(|task| commit_until_closed(client.clone(), format!("{round}/{task}")))
             .collect();
         eventually("commits are under way", || driver.stats().answers > 200).await;
-        driver.close(Duration::ZERO).await;
+        driver.close().await;
 
         let closed = Instant::now();
         let snapshot = reader.snapshot().await.unwrap();

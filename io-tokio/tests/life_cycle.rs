@@ -79,11 +79,11 @@ async fn what_was_not_sent_is_taken_back() {
 }
 
 #[tokio::test]
-async fn close_waits_for_the_background_and_then_for_nothing() {
+async fn close_ends_all_tasks_and_later_requests() {
     let cluster = serve().await;
     let driver = driver();
     let (on, ended) = (shared(&driver), Arc::new(AtomicUsize::new(0)));
-    for millis in [10, 60_000] {
+    for millis in [60_000, 120_000] {
         let (ended, until) = (ended.clone(), within(&driver, millis));
         Io::new(&on, "parent").spawn("sleeper", move |io| async move {
             io.sleep_until(until, Why::Heartbeat).await;
@@ -93,8 +93,8 @@ async fn close_waits_for_the_background_and_then_for_nothing() {
     let get = to_leader(&cluster, raw_get("k"), within(&driver, 10_000));
     assert_eq!(value(send(&driver, get).await), None);
 
-    assert_eq!(driver.close(Duration::from_millis(100)).await, 1);
-    assert_eq!(ended.load(Ordering::Relaxed), 1);
+    driver.close().await;
+    assert_eq!(ended.load(Ordering::Relaxed), 0, "no sleep ends early");
     let stats = driver.stats();
     assert_eq!(
         (stats.stores, stats.tasks, stats.background),
@@ -113,11 +113,7 @@ async fn close_waits_for_the_background_and_then_for_nothing() {
         timestamp(&driver, &url, deadline).await.unwrap_err(),
         unsent
     );
-    assert_eq!(
-        driver.close(Duration::from_secs(60)).await,
-        0,
-        "closing again is nothing"
-    );
+    driver.close().await;
 }
 
 #[tokio::test]
@@ -145,7 +141,7 @@ async fn close_fails_what_is_in_flight() {
         stats.in_flight == 1 && stats.timestamps_pending == 1
     })
     .await;
-    driver.close(Duration::ZERO).await;
+    driver.close().await;
     for waiting in waiting {
         let error = waiting.await.unwrap().unwrap_err();
         assert_eq!(error, TransportError::Closed { sent: true });
