@@ -30,6 +30,7 @@ use crate::key::{Key, KeyRange};
 use crate::keyspace::{KeyMode, Keyspace};
 use crate::pd::{Advanced, GcState};
 use crate::planted_bug::{Bug, planted};
+use crate::raw::refused;
 use crate::store::Engine;
 use crate::time::Timestamp;
 
@@ -93,7 +94,7 @@ impl Gc {
         Ok(self.state().await?.txn_safe_point)
     }
 
-    /// Keeps all versions that a snapshot at `at` needs. See [`Barrier`].
+    /// Keeps all versions that a snapshot at `at` needs. `ttl` is rounded up to seconds. See [`Barrier`].
     ///
     /// # Errors
     ///
@@ -114,7 +115,7 @@ impl Gc {
             let mut replies = request.over([part]).concurrency(1).stream();
             async move {
                 while let Some(reply) = replies.try_next().await? {
-                    refused(&reply.message.error)?;
+                    refused(reply.message.error)?;
                 }
                 Ok(())
             }
@@ -122,8 +123,8 @@ impl Gc {
     }
 
     /// As [`delete_range`](Self::delete_range), but on all stores at once and bypassing Raft: it is much faster, and
-    /// frees the disk at once. Nobody may read or write the range, then or later, until a region there has been written
-    /// anew (client-go: `UnsafeDestroyRange`).
+    /// frees the disk at once. Replicas may differ afterwards, so the range must never be read or written
+    /// again (client-go: `UnsafeDestroyRange`).
     ///
     /// # Errors
     ///
@@ -169,7 +170,7 @@ impl Gc {
                     ..Default::default()
                 });
                 let request = request.to_store(store.id);
-                async move { refused(&request.await?.message.error) }
+                async move { refused(request.await?.message.error) }
             });
             join_all(destroyed).await.into_iter().collect()
         })
@@ -277,7 +278,7 @@ impl Gc {
 /// # Errors
 ///
 /// PD did not answer, or a region was not available within the budget. The next round does what this one has
-/// left.
+/// left. [`Error::Pd`]: an earlier round has advanced the safe point further than `keep` allows.
 ///
 /// # Dropping the future
 ///
@@ -304,6 +305,11 @@ impl GcRun {
     }
 
     async fn run(self) -> Result<GcReport> {
+        if self.concurrency == 0 {
+            return Err(Error::invalid_argument(
+                "the concurrency of GC is 0, the minimum is 1",
+            ));
+        }
         let now = self.gc.client.current_timestamp().await?;
         let advanced = self.gc.advance(before(now, self.keep)?).await?;
         self.gc
@@ -349,15 +355,6 @@ fn ranges_without(keyspaces: &[u32]) -> Vec<KeyRange> {
     ranges.push(rest);
     ranges.retain(|range| !range.is_empty());
     ranges
-}
-
-fn refused(error: &str) -> Result<()> {
-    match error.is_empty() {
-        true => Ok(()),
-        false => Err(Error::Aborted {
-            message: error.into(),
-        }),
-    }
 }
 
 impl fmt::Debug for Gc {

@@ -29,7 +29,7 @@ const CONCURRENCY: usize = 8;
 ///
 /// Any number of processes may have one; each round is run by one of them. If that process ends before the
 /// round is over, another one finishes the round after the next interval. A round that fails is reported to the
-/// log, and repeated after a minute. The client's timeout does not apply.
+/// log, and repeated a minute after its start. The client's timeout does not apply.
 #[must_use = "it stops when it is dropped"]
 pub struct GcWorker {
     task: AbortHandle,
