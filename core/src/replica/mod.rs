@@ -45,6 +45,7 @@ pub(crate) struct Options<'a> {
     pub(crate) is_impatient: bool,
     /// Whether it carries the coprocessor tasks of several regions.
     pub(crate) is_batched: bool,
+    /// Whether only a leader may serve it. Followers are still asked who leads.
     pub(crate) leader_only: bool,
     /// Whether a leader that can't be reached is asked through another store.
     pub(crate) forwarding: bool,
@@ -371,16 +372,15 @@ impl<'a> Selector<'a> {
             }
             return Some(plain(leader, self.stays_stale));
         }
-        let criteria = Criteria {
-            leader_only: self.options.leader_only,
-            ..Criteria::default()
-        };
+        let criteria = Criteria::default();
         let place = self.best_or_give_up(&criteria, now)?;
         let leader_too_slow = self.replicas[leader].has(ReplicaFlag::DeadlineExceeded);
-        Some(match self.options.is_read && leader_too_slow {
-            true => replica_read(place),
-            false => plain(place, self.stays_stale),
-        })
+        Some(
+            match self.options.is_read && leader_too_slow && !self.options.leader_only {
+                true => replica_read(place),
+                false => plain(place, self.stays_stale),
+            },
+        )
     }
 
     fn mixed_path(&mut self, now: Instant) -> Option<Choice> {
@@ -401,7 +401,6 @@ impl<'a> Selector<'a> {
         let criteria = Criteria {
             try_leader: matches!(read_type, ReplicaRead::Mixed | ReplicaRead::PreferLeader),
             prefer_leader: read_type == ReplicaRead::PreferLeader,
-            leader_only: self.options.leader_only,
             learner_only: read_type == ReplicaRead::Learner,
             has_labels: !self.options.labels.is_empty(),
             idle_within: None,
@@ -648,7 +647,6 @@ impl<'a> Selector<'a> {
         let on_leader = self.target.is_some_and(|target| target.place == leader);
         let probes = self.options.read_type == ReplicaRead::Leader
             && !self.options.stale_read
-            && !self.options.leader_only
             && on_leader
             && !self.probe.fired;
         if !probes {

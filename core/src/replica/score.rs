@@ -26,7 +26,6 @@ pub(super) struct Candidate {
 pub(super) struct Criteria {
     pub(super) try_leader: bool,
     pub(super) prefer_leader: bool,
-    pub(super) leader_only: bool,
     pub(super) learner_only: bool,
     pub(super) has_labels: bool,
     /// Only replicas other than the leader that would take it up within this time.
@@ -76,7 +75,6 @@ impl Candidate {
         !self.is_stale
             && !self.is_lost
             && self.attempts < attempts_max
-            && (!criteria.leader_only || self.is_leader)
             && criteria.idle_within.is_none_or(is_idle)
             && !(criteria.prefer_leader && self.is_slow && !self.is_leader)
     }
@@ -189,10 +187,6 @@ mod tests {
     fn who_is_no_candidate() {
         let (leader, follower) = (fresh(true), fresh(false));
         let idle = Criteria::idle_within(Duration::from_millis(10));
-        let leader_only = Criteria {
-            leader_only: true,
-            ..Criteria::default()
-        };
         let prefer = Criteria {
             prefer_leader: true,
             ..Criteria::default()
@@ -244,8 +238,6 @@ mod tests {
                 Criteria::default(),
                 false,
             ),
-            (follower, leader_only, false),
-            (leader, leader_only, true),
             (leader, idle, false),
             (waits(10), idle, true),
             (waits(11), idle, false),

@@ -55,7 +55,7 @@ fn a_leader_that_stays_busy_is_probed_through_another_replica() {
         read         | B,W,B                 | 1L 1L 1L 2L                      | ok busy*3
         read         | B,B,N,N               | 1L 1L 2L 3L 1L                   | ok busy*2 rs*2
         read one     | B,B,B                 | 1L 1L 1L 1L                      | ok busy*3
-        read leaderonly | B,B,B              | 1L 1L 1L 1L                      | ok busy*3
+        read leaderonly | B,B,N3             | 1L 1L 2L 3L                      | ok busy*2
         ",
     );
 }
@@ -260,8 +260,8 @@ fn can_fast_retry() {
         let then = selector.on_region_error(&busy, world.now).then;
         assert_eq!(then, Then::Postpone(BackoffKind::TikvServerBusy));
     }
-    let world = World::new(&["read leaderonly"]);
-    let words = ["read", "leaderonly"];
+    let world = World::new(&["read", "one"]);
+    let words = ["read", "one"];
     let mut selector = Selector::new(&world.region, options(&words), &RANDOM);
     for attempt in 1..=10 {
         selector.next(world.now).unwrap();

@@ -17,7 +17,7 @@
 //! | `lost1` | store 1 did not answer before, and its region was loaded again since |
 //! | `failed1` | store 1 failed after its region was loaded |
 //! | `one` | a region of one replica |
-//! | `leaderonly` | nobody else is asked |
+//! | `leaderonly` | never a replica read |
 //! | `fwd` | a leader that can't be reached is asked through another store, which is `2>1L` |
 //!
 //! | error | |
