@@ -53,13 +53,13 @@ pub enum Error {
         message: Arc<str>,
     },
     /// TiKV rejected the request with an error that is not retryable.
-    #[error("the server refused: {message}")]
+    #[error("TiKV rejected the request: {message}")]
     Aborted {
         /// TiKV's own words.
         message: Arc<str>,
     },
     /// The outcome is unknown: the response to the commit was lost, and the transaction may be committed.
-    /// Read the data before you repeat the transaction.
+    /// Read the data before you repeat the transaction. The same holds for atomic raw writes.
     #[error("{0}")]
     Undetermined(Box<Undetermined>),
     /// A region, a store or PD could not serve the call until its retries were used up.
@@ -101,16 +101,18 @@ pub enum Error {
     #[error("{0}")]
     Region(Box<RegionRefusal>),
     /// PD answered with an error, or with something that can't be used.
-    #[error("{call} of PD failed: {message}")]
+    #[error("PD request {call} failed: {message}")]
     Pd {
         /// Which call.
         call: &'static str,
         /// PD's own words.
         message: Arc<str>,
     },
-    /// The endpoints belong to different clusters, or to another one than before. The client is
+    /// PD belongs to another cluster than when the client connected. The client is
     /// of no more use.
-    #[error("cluster id mismatch: expected {expected}, {from} answered {got}")]
+    #[error(
+        "cluster id mismatch: PD at {from} belongs to cluster {got}, this client to {expected}; check the addresses and reconnect"
+    )]
     ClusterIdMismatch {
         /// The cluster of this client.
         expected: u64,
@@ -121,8 +123,7 @@ pub enum Error {
     },
     /// A key exceeds the maximum key size (`Config::requests.max_key_bytes`). Nothing was stored or sent.
     #[error(
-        "key is {size} bytes, the limit is {limit} (Config::requests.max_key_bytes, which for transactions counts \
-         the encoded key)"
+        "key is {size} bytes, the limit is {limit} (Config::requests.max_key_bytes, minus the encoding overhead)"
     )]
     KeyTooLarge {
         /// Bytes of the key.
@@ -154,7 +155,9 @@ pub enum Error {
         limit: usize,
     },
     /// The value is empty. Transactions cannot store empty values.
-    #[error("the value of key {key} is empty, which a transaction can't store")]
+    #[error(
+        "the value of key {key} is empty, which a transaction can't store; write at least one byte, or delete the key"
+    )]
     EmptyValue {
         /// The key.
         key: Key,
@@ -174,10 +177,7 @@ pub enum Error {
     },
     /// PD's clock is too far behind the timestamp after which the transaction was to be committed
     /// ([`set_commit_after`](crate::Transaction::set_commit_after)).
-    #[error(
-        "the commit timestamp must be above {wanted}; PD is at {commit_ts}, which is further behind than allowed \
-         (set_commit_after)"
-    )]
+    #[error("the timestamp must be above {wanted}, but PD's clock is at {commit_ts}; retry later")]
     CommitTsLag {
         /// What PD granted.
         commit_ts: Timestamp,
@@ -188,8 +188,8 @@ pub enum Error {
     /// transaction that began there can't be committed, since conflicts with it may go unnoticed:
     /// begin again.
     #[error(
-        "the snapshot of {start_ts} is too old: versions below {safe_point} are being garbage \
-         collected; read a newer one, or begin the transaction again"
+        "the snapshot of {start_ts} is too old: the GC safe point is {safe_point}; use a new snapshot or \
+         transaction, or set a GC barrier before long reads"
     )]
     SnapshotTooOld {
         /// The version that was read, or at which the transaction began.
@@ -216,7 +216,7 @@ pub enum Error {
         name: Arc<str>,
     },
     /// A response violates the protocol.
-    #[error("protocol error: {message}")]
+    #[error("invalid response from TiKV or PD: {message}")]
     Protocol {
         /// What is wrong with it.
         message: Arc<str>,
@@ -260,7 +260,8 @@ pub enum ErrorKind {
 
 impl Error {
     /// Whether a new transaction that does the same may succeed (conflicts, deadlocks, locks that
-    /// were lost). An [undetermined](Error::is_undetermined) commit never is.
+    /// were lost). An [undetermined](Error::is_undetermined) commit never is. Nor is a transaction that was too old:
+    /// it would take as long again.
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,
@@ -270,6 +271,7 @@ impl Error {
 
     /// Whether the same call may succeed later: the cluster was not available in time, or a key
     /// stayed locked. A commit that fails with such an error has not taken effect; retry in a new transaction.
+    /// A raw write may have taken effect.
     pub fn is_temporary(&self) -> bool {
         matches!(
             self.kind(),
@@ -399,11 +401,7 @@ impl fmt::Display for Undetermined {
         if !commit_ts.is_zero() {
             write!(f, " at {commit_ts}")?;
         }
-        write!(
-            f,
-            "; read the data before doing it again (last cause: {})",
-            self.cause
-        )
+        write!(f, "; read the data before doing it again ({})", self.cause)
     }
 }
 
@@ -445,8 +443,8 @@ impl fmt::Display for Unavailable {
         };
         write!(
             f,
-            "{what}: gave up after {} attempts and {:?} of backoff, mainly {}; last cause: {}",
-            self.attempts, self.waited, self.reason, self.last
+            "{what}: gave up after {} attempts and {:?} of backoff; last cause: {}",
+            self.attempts, self.waited, self.last
         )
     }
 }

@@ -494,8 +494,12 @@ pub(crate) fn refused(error: String) -> Result<()> {
     if error.is_empty() {
         Ok(())
     } else {
+        let hint = match error.to_lowercase().contains("ttl is not enabled") {
+            true => " (set storage.enable-ttl in TiKV)",
+            false => "",
+        };
         Err(Error::Aborted {
-            message: error.into(),
+            message: (error + hint).into(),
         })
     }
 }

@@ -145,6 +145,13 @@ pub enum Why {
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Why::Backoff(
+                BackoffKind::TxnLock | BackoffKind::TxnLockFast | BackoffKind::LockTaken,
+            ) => "another transaction's lock",
+            Why::Backoff(BackoffKind::PdRpc) => "PD",
+            Why::Backoff(BackoffKind::RegionMiss | BackoffKind::RegionScheduling) => {
+                "a region to become available"
+            }
             Why::Backoff(kind) => return write!(f, "a retry after {kind}"),
             Why::Heartbeat => "heartbeat",
             Why::Flush => "earlier writes to be flushed",

@@ -184,7 +184,7 @@ impl TryFrom<Files> for Tls {
         let identity = match (files.cert, files.key) {
             (Some(cert), Some(key)) => Some((Pem::File(cert), Pem::File(key))),
             (None, None) => None,
-            _ => return Err("`cert` and `key` belong together"),
+            _ => return Err("set both `cert` and `key`, or neither"),
         };
         Ok(Tls {
             identity,

@@ -192,7 +192,7 @@ fn the_error_tells_the_last_causes() {
     let recent: Vec<&str> = unavailable.recent.iter().map(|cause| &**cause).collect();
     assert_eq!(
         recent,
-        [1, 2, 3].map(|n| format!("at {n} ms: protocol error: cause {n}"))
+        [1, 2, 3].map(|n| format!("at {n} ms: invalid response from TiKV or PD: cause {n}"))
     );
     assert_eq!(
         (unavailable.attempts, unavailable.waited),

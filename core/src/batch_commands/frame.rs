@@ -105,7 +105,7 @@ impl RequestFrame {
 pub struct Item {
     /// Ties an answer to its request.
     pub id: u64,
-    /// Which command it is; 0 if the item was empty, which a correct peer never sends.
+    /// Which command it is; 0 if the item was empty, as when TiKV does not know the command.
     pub arm: u32,
     /// The message in that arm.
     pub body: Bytes,
@@ -268,7 +268,7 @@ impl Answer {
         if command.batch_arm() != Some(self.arm) {
             let label = command.label();
             return Err(unreadable(format!(
-                "an answer in field {} to {label}",
+                "the response to {label} belongs to another command (field {})",
                 self.arm
             )));
         }

@@ -741,7 +741,9 @@ impl<T> Mux<T> {
     fn empty_answer(&self) -> TransportError {
         TransportError::Decode {
             address: self.address.clone(),
-            message: Arc::from("the response is empty"),
+            message: Arc::from(
+                "the response is empty; this TiKV version may not support the request",
+            ),
         }
     }
 }

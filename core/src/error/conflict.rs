@@ -40,17 +40,23 @@ impl WriteConflict {
 
 impl fmt::Display for WriteConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "write conflict on key {}: the transaction began at {}, another one that began at {} ",
-            self.key, self.start_ts, self.conflict_start_ts
-        )?;
-        if self.conflict_commit_ts.is_zero() {
-            write!(f, "holds a lock")?;
-        } else {
-            write!(f, "committed at {}", self.conflict_commit_ts)?;
-        }
-        write!(f, " ({}); begin again", self.reason)
+        let (start_ts, other) = (self.start_ts, self.conflict_start_ts);
+        write!(f, "write conflict on key {}: ", self.key)?;
+        match self.conflict_commit_ts {
+            _ if self.reason == ConflictReason::SelfRolledBack => write!(
+                f,
+                "transaction {start_ts} was rolled back, usually because its locks expired"
+            ),
+            Timestamp::ZERO => write!(
+                f,
+                "transaction {other} has locked it, and this one started at {start_ts}"
+            ),
+            at => write!(
+                f,
+                "transaction {other} wrote it at {at}, after this one started at {start_ts}"
+            ),
+        }?;
+        f.write_str("; retry in a new transaction")
     }
 }
 
@@ -115,7 +121,7 @@ impl fmt::Display for Deadlock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "deadlock on key {}, locked by transaction {}; begin again",
+            "deadlock on key {}, locked by transaction {}; roll back and retry in a new transaction",
             self.key, self.held_by
         )
     }
@@ -170,9 +176,9 @@ pub struct AssertionFailed {
 impl fmt::Display for AssertionFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = if self.asserted_exists {
-            "exists"
+            "should exist, but does not"
         } else {
-            "does not exist"
+            "should not exist, but does"
         };
         write!(
             f,

@@ -27,8 +27,8 @@ fn texts_name_key_cause_and_next_step() {
     )));
     assert_eq!(
         conflict.to_string(),
-        "write conflict on key k\\n: the transaction began at 5, another one that began at 7 \
-         holds a lock (no reason given); begin again"
+        "write conflict on key k\\n: transaction 7 has locked it, and this one started at 5; \
+         retry in a new transaction"
     );
     let gone = Error::Unavailable(Box::new(Unavailable::new(
         BackoffKind::RegionMiss,
@@ -40,7 +40,7 @@ fn texts_name_key_cause_and_next_step() {
     assert_eq!(gone.kind(), ErrorKind::Unavailable);
     assert_eq!(
         gone.to_string(),
-        "region is unavailable: gave up after 3 attempts and 14ms of backoff, mainly \
-         regionMiss; last cause: the transaction has been committed or rolled back already"
+        "region is unavailable: gave up after 3 attempts and 14ms of backoff; \
+         last cause: the transaction has been committed or rolled back already"
     );
 }

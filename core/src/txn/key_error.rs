@@ -91,11 +91,18 @@ impl KeyFailure {
 const LOST_LOCKS: [&str; 2] = ["PessimisticLockNotFound", "PessimisticLockRolledBack"];
 
 /// TiKV's names for errors of a client with another API version.
-const OTHER_API_VERSION: [&str; 2] = ["InvalidKeyMode", "ApiVersionNotMatched"];
+const OTHER_API_VERSION: [&str; 3] = [
+    "InvalidKeyMode",
+    "InvalidKeyRangeMode",
+    "ApiVersionNotMatched",
+];
 
-/// The names of errors in a text of TiKV's, without their fields, which contain keys as they are stored.
+/// The name of the innermost error in a text of TiKV's, without its fields, which contain keys as they are stored.
 fn names(text: &str) -> &str {
-    text.split_once(" {").map_or(text, |(names, _)| names)
+    match text.split_once(" {") {
+        Some((nested, _)) => nested.rsplit('(').next().unwrap_or(nested),
+        None => text,
+    }
 }
 
 fn fatal(error: kvrpcpb::KeyError) -> Error {
@@ -151,6 +158,7 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
                 "{text}: with storage.api-version = 2, name a keyspace (`Config::keyspace`); with version 1, storage.enable-ttl rules out transactions"
             )
             .into(),
+            false if is_lost => format!("its locks expired or were lost ({text})").into(),
             false => text.into(),
         };
         return match is_lost {

@@ -64,10 +64,9 @@ impl MemBuffer {
     /// The position that `snapshot` shows.
     pub(super) fn check_snapshot(&self, snapshot: &BufferSnapshot) -> Result<Position> {
         if !self.is_valid(snapshot) {
-            return Err(Error::invalid_argument(format!(
-                "the buffer's snapshot {} is gone, the buffer is at {}",
-                snapshot.seq, self.snapshot_seq
-            )));
+            return Err(Error::invalid_argument(
+                "the snapshot is gone: the buffer was written outside a stage, or its outermost stage was closed",
+            ));
         }
         Ok(snapshot.position)
     }
