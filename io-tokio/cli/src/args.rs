@@ -37,7 +37,7 @@ pub(crate) struct Args {
     /// The key of the client's certificate, in PEM.
     #[arg(long, value_name = "FILE", requires = "cert", global = true)]
     client_key: Option<PathBuf>,
-    /// How long a request may take.
+    /// How long connecting may take, and each call with its retries.
     #[arg(long, default_value = "30s", value_parser = humantime::parse_duration, global = true)]
     pub(crate) timeout: Duration,
     /// The keyspace, for clusters with API version 2.
@@ -96,6 +96,8 @@ pub(crate) enum Command {
         resolve: bool,
     },
     /// Remove old versions, once. Takes at least 100 s.
+    ///
+    /// Irreversible. Transactions older than --keep are rolled back. Do not use it on a cluster of TiDB.
     Gc {
         /// How old the versions are that are kept.
         #[arg(long, default_value = "10m", value_parser = humantime::parse_duration)]

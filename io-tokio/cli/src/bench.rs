@@ -104,12 +104,15 @@ async fn measure(client: &Client, out: Output, bench: &BenchArgs) -> Result<(), 
         async move { tokio::spawn(call(client, bench, caller, until)).await? }
     });
     let tick = async {
-        while Instant::now() < until {
+        loop {
             tokio::time::sleep(Duration::from_millis(200)).await;
             progress.set_position(began.elapsed().as_secs());
         }
     };
-    let (measured, ()) = tokio::join!(join_all(callers), tick);
+    let measured = tokio::select! {
+        measured = join_all(callers) => measured,
+        never = tick => never,
+    };
     progress.finish_and_clear();
     let elapsed = began.elapsed();
     let mut all = [times(), times()];
@@ -125,7 +128,7 @@ async fn measure(client: &Client, out: Output, bench: &BenchArgs) -> Result<(), 
         let text =
             format!("{per_second:.0} per second; p50 {p50} ms, p99 {p99} ms, p99.9 {p999} ms");
         let json = json!({ "calls": name, "per_second": per_second, "p50_ms": p50, "p99_ms": p99, "p999_ms": p999 });
-        out.line(name, text, &json);
+        out.line(name, text, &json)?;
     }
     Ok(())
 }
@@ -147,15 +150,14 @@ async fn call(
     until: Instant,
 ) -> Result<[Histogram<u64>; 2], Failure> {
     let mut measured = [times(), times()];
-    // Steps that have no factor in common with the number of keys would visit all; nearly all will do.
+    // A linear congruential generator, whose low bits are not used.
     let mut number = u64::from(caller) * 7919;
     while Instant::now() < until {
         number = number
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        let random = number >> 33;
-        let key = key(random % u64::from(bench.keys));
-        let is_read = (random / u64::from(bench.keys)) % 100 < u64::from(bench.reads);
+        let key = key((number >> 32) % u64::from(bench.keys));
+        let is_read = (number >> 8 & 0xFF_FFFF) % 100 < u64::from(bench.reads);
         let began = Instant::now();
         match is_read {
             true => client.read(key).await?,

@@ -29,7 +29,7 @@ pub(crate) async fn stores(args: &Args, out: Output) -> Result<(), Failure> {
             "engine": format!("{:?}", store.engine),
             "labels": store.labels,
         });
-        out.line(store.id, text, &json);
+        out.line(store.id, text, &json)?;
     }
     Ok(())
 }
@@ -55,7 +55,7 @@ pub(crate) async fn regions(args: &Args, out: Output, range: &RangeArgs) -> Resu
             "leader": leader,
             "stores": stores,
         });
-        out.line(region.id, text, &json);
+        out.line(region.id, text, &json)?;
     }
     Ok(())
 }
@@ -84,7 +84,7 @@ pub(crate) async fn locks(
             .resolve(range.range())
             .started_before(before)
             .await?;
-        out.line(removed, "locks removed", &json!({ "removed": removed }));
+        out.line(removed, "locks removed", &json!({ "removed": removed }))?;
         return Ok(());
     }
     let mut locks = client.locks().scan(range.range()).started_before(before);
@@ -111,7 +111,7 @@ pub(crate) async fn locks(
             "ttl_ms": lock.ttl().as_millis() as u64,
             "pessimistic": lock.is_pessimistic(),
         });
-        out.line(lock.key(), text, &json);
+        out.line(lock.key(), text, &json)?;
     }
     Ok(())
 }
@@ -138,6 +138,6 @@ pub(crate) async fn gc(args: &Args, out: Output, keep: Duration) -> Result<(), F
         "resolved_locks": report.resolved_locks,
         "regions": report.regions,
     });
-    out.line(report.safe_point, text, &json);
+    out.line(report.safe_point, text, &json)?;
     Ok(())
 }

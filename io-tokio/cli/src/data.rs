@@ -24,7 +24,7 @@ pub(crate) async fn get(args: &Args, out: Output, keys: &[Key]) -> Result<(), Fa
     let mut missing = Vec::new();
     for (key, value) in keys.iter().zip(found) {
         match value {
-            Some(value) => print_row(out, key, &value.into()),
+            Some(value) => print_row(out, key, &value.into())?,
             None => missing.push(key.to_string()),
         }
     }
@@ -86,8 +86,8 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
     while let Some(row) = rows.try_next().await? {
         count += 1;
         match wanted.keys_only {
-            true => out.line(row.key(), "", &json!({ "key": row.key().to_string() })),
-            false => print_row(out, row.key(), &row.value().clone().into()),
+            true => out.line(row.key(), "", &json!({ "key": row.key().to_string() }))?,
+            false => print_row(out, row.key(), &row.value().clone().into())?,
         }
     }
     if count == wanted.limit {
@@ -96,7 +96,7 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
     Ok(())
 }
 
-fn print_row(out: Output, key: &Key, value: &Key) {
+fn print_row(out: Output, key: &Key, value: &Key) -> std::io::Result<()> {
     let json = json!({ "key": key.to_string(), "value": value.to_string() });
-    out.line(key, value, &json);
+    out.line(key, value, &json)
 }

@@ -16,6 +16,7 @@ mod data;
 mod key;
 mod output;
 
+use std::io;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -31,6 +32,12 @@ async fn main() -> ExitCode {
     let args = Args::parse();
     match run(args).await {
         Ok(()) => ExitCode::SUCCESS,
+        // The reader has seen enough, as in `tikv scan | head`.
+        Err(failure)
+            if failure.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::BrokenPipe) =>
+        {
+            ExitCode::SUCCESS
+        }
         Err(failure) => {
             anstream::eprintln!(
                 "{}error:{} {failure}",

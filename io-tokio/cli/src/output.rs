@@ -1,5 +1,7 @@
 //! What commands print: text with colours where the terminal has them and `NO_COLOR` is not set, or JSON.
 
+use std::io::{self, Write};
+
 use anstyle::{AnsiColor, Style};
 use serde_json::Value;
 
@@ -20,10 +22,14 @@ impl Output {
         name: impl std::fmt::Display,
         rest: impl std::fmt::Display,
         json: &Value,
-    ) {
+    ) -> io::Result<()> {
         match self.json {
-            true => anstream::println!("{json}"),
-            false => anstream::println!("{NAME}{name}{}  {rest}", NAME.render_reset()),
+            true => writeln!(anstream::stdout(), "{json}"),
+            false => writeln!(
+                anstream::stdout(),
+                "{NAME}{name}{}  {rest}",
+                NAME.render_reset()
+            ),
         }
     }
 }
