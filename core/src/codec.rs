@@ -3,7 +3,7 @@
 //! Applications that put their keys together from several parts need them. The functions for numbers write into a
 //! buffer; [`encode`] is for bytes that something else follows.
 //!
-//! TiKV stores transactional keys in it, so PD's region bounds are in it too (client-go:
+//! TiKV stores transactional keys in this memcomparable format, so PD's region bounds are in it too (client-go:
 //! `codec.EncodeBytes`). Groups of eight bytes, each followed by a marker that says how many of
 //! them are padding (`0xFF` minus the count).
 

@@ -4,9 +4,10 @@
 //! A [`Driver`] is handed one [`Action`] at a time, with a [`Responder`] for its result. It may answer
 //! at once or later, on any thread.
 //!
-//! # A complete driver
+//! # A driver for raw clients
 //!
-//! Over a server that answers by a function call, with a thread for each sleep and background task:
+//! Over a server that answers by a function call, with a thread for each sleep and background task.
+//! Transactions need [`Action::Timestamp`], too.
 //!
 //! ```
 //! use std::future::Future;

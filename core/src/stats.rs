@@ -200,7 +200,7 @@ pub struct ReadStats {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CommitStats {
-    /// How long keys were locked and checked.
+    /// How long the prewrites took.
     pub prewrite: Duration,
     /// How long commit timestamps took.
     pub get_commit_ts: Duration,

@@ -36,8 +36,8 @@
 //! - A field of an enum type is an `i32`, since a peer may send a value that is not known here; an
 //!   accessor of the same name gives the enum or its default, and `TryFrom<i32>` tells the unknown
 //!   ones.
-//! - A field of type `kvrpcpb.Context`, `errorpb.Error`, `kvrpcpb.KeyError`, `kvrpcpb.ExecDetails` or
-//!   `kvrpcpb.ExecDetailsV2` is boxed, unless it is repeated: responses that went well stay small.
+//! - A field of type `kvrpcpb.Context`, `errorpb.Error`, `kvrpcpb.KeyError` or of another large and
+//!   optional message is boxed, unless it is repeated: responses that went well stay small.
 //! - A name that is a word of Rust is raw: `r#type`.
 
 #![forbid(unsafe_code)]

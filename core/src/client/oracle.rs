@@ -102,7 +102,7 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not answer in time, or does not know the timestamps of all groups yet.
     pub async fn min_of_keyspace_groups(&self) -> Result<Timestamp> {
         self.min_timestamp().await
     }

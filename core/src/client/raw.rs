@@ -236,7 +236,7 @@ impl RawClient {
     }
 
     /// Writes a value if the key holds `previous` at that moment; `None` means that the key must not exist. A key with
-    /// an empty value exists. (client-go: `CompareAndSwap`)
+    /// an empty value exists. The new value has no time to live. (client-go: `CompareAndSwap`)
     ///
     /// Only atomic writers may change such keys: the client must be one of
     /// [`with_atomic`](Self::with_atomic).

@@ -107,7 +107,8 @@ impl Regions {
         }
     }
 
-    /// The region that holds a key, from the cache if it is there (client-go: `LocateKey`).
+    /// The region that holds a key, with its buckets (client-go: `LocateKey`). Requests and range look-ups cache regions
+    /// without buckets, so the first call for a region asks PD.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

@@ -45,7 +45,8 @@ impl Runtime {
         Runtime { driver }
     }
 
-    /// Sleeps for `time`. Dropping the future cancels the sleep.
+    /// Sleeps for `time`. Dropping the future cancels the sleep. It returns at once if the driver is closed, so a loop
+    /// must end on [`Closed`](crate::Error::Closed).
     pub async fn sleep(&self, time: Duration) {
         let io = Io::unmeasured(&self.driver, "sleep");
         io.sleep_until(io.now() + time, Why::Application).await;

@@ -157,7 +157,8 @@ impl Snapshot {
     /// # Errors
     ///
     /// The region was not available within the budget, a lock could not be resolved, or the options
-    /// of the snapshot can't work together.
+    /// of the snapshot can't work together. The timestamp is in the future, or below the GC safe point
+    /// ([`SnapshotTooOld`](crate::Error::SnapshotTooOld)).
     ///
     /// # Dropping the future
     ///

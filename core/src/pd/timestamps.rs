@@ -125,7 +125,7 @@ impl Pd {
         }
     }
 
-    /// Asks who allocates timestamps. One question is under way at a time. It also ends if the future is dropped;
+    /// Asks who allocates timestamps. One question is under way at a time. It goes on if the future is dropped;
     /// if it fails, the allocator that is known remains in use.
     fn look_up_allocator(
         self: &Arc<Self>,

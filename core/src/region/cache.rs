@@ -278,7 +278,7 @@ impl RegionCache {
     }
 
     /// Looks at `limit` regions from `cursor` on, throws out those that nobody may use, and makes
-    /// ready what should be loaded again; returns where to go on next time. Called every second
+    /// ready what should be loaded again; returns where to go on next time. Called after loads, and periodically
     /// with [`GC_REGIONS`]. (client-go: `gcRoundFunc`)
     pub(crate) fn collect(&self, cursor: &Key, limit: usize, now: Instant) -> Key {
         let scanned: Vec<Arc<Region>> = self.read().from(cursor).take(limit).cloned().collect();

@@ -23,13 +23,13 @@ pub enum ReplicaRead {
     /// The leader.
     #[default]
     Leader,
-    /// A follower; the leader only if no follower answers.
+    /// A follower. Matching labels and a store that is not slow count more than the role, here and below.
     Follower,
     /// Any replica. Without labels, requests are spread over all of them.
     Mixed,
     /// A learner, which has no vote; any other replica if there is none.
     Learner,
-    /// The leader, unless its store is slow.
+    /// The leader, unless its store is slow or lacks the labels.
     PreferLeader,
 }
 

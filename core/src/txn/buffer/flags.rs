@@ -25,9 +25,9 @@ impl KeyFlags {
     pub const NEED_LOCKED: KeyFlags = KeyFlags(1 << 2);
     /// The key had a value when it was locked. Persistent.
     pub const LOCKED_VALUE_EXISTS: KeyFlags = KeyFlags(1 << 3);
-    /// A later lock of this key, locked already and existing, fails with "key exists".
+    /// For the caller: a later lock should check that the key is absent. The client does not read it.
     pub const NEED_CHECK_EXISTS: KeyFlags = KeyFlags(1 << 4);
-    /// The key takes part in prewrite but not in commit.
+    /// For the caller: the key should only be prewritten. The client does not read it.
     pub const PREWRITE_ONLY: KeyFlags = KeyFlags(1 << 5);
     /// The caller's filter leaves the key out of two-phase commit.
     pub const IGNORED_IN_2PC: KeyFlags = KeyFlags(1 << 6);
@@ -190,11 +190,11 @@ pub enum FlagOp {
     SetKeyLockedValueExists,
     /// The locked key has no value. No constraint is left to be checked at prewrite.
     SetKeyLockedValueNotExists,
-    /// A later lock does not check whether the key exists.
+    /// Clears [`KeyFlags::NEED_CHECK_EXISTS`].
     DelNeedCheckExists,
-    /// Prewrite the key without committing it.
+    /// Sets [`KeyFlags::PREWRITE_ONLY`].
     SetPrewriteOnly,
-    /// Leave the key out of two-phase commit.
+    /// Sets [`KeyFlags::IGNORED_IN_2PC`], for the caller's mutation filter.
     SetIgnoredIn2PC,
     /// The key may be read.
     SetReadable,

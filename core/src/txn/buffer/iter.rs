@@ -112,7 +112,7 @@ impl MemBuffer {
     }
 
     /// The key of a handle, also of one whose entry was undone (client-go: `GetKeyByHandle`).
-    /// `None` only if the handle is not of this buffer.
+    /// The handle of another buffer gives `None` or another key.
     pub fn key_by_handle(&self, handle: Handle) -> Option<Key> {
         ((handle.id as usize) < self.table.len()).then(|| self.key_of(handle.id))
     }
@@ -201,7 +201,7 @@ impl std::fmt::Debug for Entry<'_> {
 
 /// A key of a buffer by number, with 16 bits for the holder's use
 /// (client-go: `MemKeyHandle`). Stays right whatever is written or undone, until the buffer is
-/// reset.
+/// reset or flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Handle {
     id: EntryId,
