@@ -232,15 +232,12 @@ impl Backoffer {
             cap_ms,
             jitter,
         } = spec(kind);
-        let base_ms = match kind {
-            BackoffKind::TxnLockFast => LOCK_FAST_BASE_MS,
-            _ => base_ms,
-        };
+
         let doublings = u32::from(self.completed[kind as usize]).min(31);
-        let ms = (u64::from(base_ms.max(BASE_MS_MIN)) << doublings).min(u64::from(cap_ms));
+        let ms = (u64::from(base_ms) << doublings).min(u64::from(cap_ms));
         match jitter {
             Jitter::None => ms,
-            Jitter::Equal if ms < 2 => ms / 2,
+
             Jitter::Equal => ms / 2 + random.below(ms / 2),
         }
     }
@@ -367,7 +364,7 @@ const fn spec(kind: BackoffKind) -> Spec {
         BackoffKind::TikvRpc => (100, 2_000, Equal),
         BackoffKind::TiflashRpc => (100, 2_000, Equal),
         BackoffKind::TxnLock => (100, 3_000, Equal),
-        BackoffKind::TxnLockFast => (2, 3_000, Equal),
+        BackoffKind::TxnLockFast => (10, 3_000, Equal),
         // It does not grow, or the call that has waited for longest would wait longer than all others.
         BackoffKind::LockTaken => (20, 20, Equal),
         BackoffKind::PdRpc => (500, 3_000, Equal),
@@ -390,8 +387,6 @@ const fn spec(kind: BackoffKind) -> Spec {
     }
 }
 
-const BASE_MS_MIN: u32 = 2;
-const LOCK_FAST_BASE_MS: u32 = 10;
 const SHORT_CAP_MS: u64 = 500;
 const EXCLUDED_MS_MAX: u32 = 600_000;
 const CAUSES_KEPT: usize = 3;

@@ -338,7 +338,7 @@ impl Regions {
             meta: found.region,
             leader: found.leader,
             down: found.down,
-            pending: found.pending,
+
             buckets: found.buckets.map(buckets),
         })
     }

@@ -102,7 +102,7 @@ impl Members {
         &mut self,
         from: &Arc<str>,
         reply: &pdpb::GetMembersResponse,
-    ) -> Result<Learned> {
+    ) -> Result<()> {
         let header = reply.header.clone().unwrap_or_default();
         if let Some(error) = header.error.filter(|error| error.r#type != 0) {
             return Err(Error::Pd {
@@ -139,14 +139,9 @@ impl Members {
         others.dedup();
         self.followers.clone_from(&others);
         self.cluster_id = header.cluster_id;
-        let learned = if self.leader.as_ref() == Some(&leader) {
-            Learned::SameLeader
-        } else {
-            Learned::NewLeader
-        };
         self.urls = std::iter::once(leader.clone()).chain(others).collect();
         self.leader = Some(leader);
-        Ok(learned)
+        Ok(())
     }
 
     /// A member's URL: the first that has the right scheme, else the first with the scheme put
@@ -165,13 +160,6 @@ impl Members {
     pub(crate) fn with_scheme(&self, url: &str) -> Arc<str> {
         with_scheme(self.scheme, url)
     }
-}
-
-/// The result of [`Members::learn`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Learned {
-    SameLeader,
-    NewLeader,
 }
 
 fn with_scheme(scheme: &str, endpoint: &str) -> Arc<str> {
@@ -278,19 +266,10 @@ mod tests {
     fn the_leader_is_learned_and_followed() {
         let mut members = Members::new(["x:1".to_string()], false).unwrap();
         let x: Arc<str> = "http://x:1".into();
-        assert_eq!(
-            members.learn(&x, &reply(7, Some(0))),
-            Ok(Learned::NewLeader)
-        );
-        assert_eq!(
-            members.learn(&x, &reply(7, Some(0))),
-            Ok(Learned::SameLeader)
-        );
+        assert_eq!(members.learn(&x, &reply(7, Some(0))), Ok(()));
+        assert_eq!(members.learn(&x, &reply(7, Some(0))), Ok(()));
         assert_eq!(members.leader().map(|url| &**url), Some("http://a:1"));
-        assert_eq!(
-            members.learn(&x, &reply(7, Some(1))),
-            Ok(Learned::NewLeader)
-        );
+        assert_eq!(members.learn(&x, &reply(7, Some(1))), Ok(()));
         assert_eq!(urls(&members), ["http://b:2", "http://a:1"]);
         assert_eq!(members.cluster_id(), 7);
     }

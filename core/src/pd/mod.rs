@@ -40,7 +40,7 @@ use crate::why::{BackoffKind, Why};
 use breaker::{Breaker, is_overload};
 pub(crate) use gc::{Advanced, GcState};
 pub(crate) use keyspaces::{KeyspaceFound, keyspace_id};
-use members::{Learned, Members, means_leader_changed};
+use members::{Members, means_leader_changed};
 use queries::Queries;
 pub(crate) use resource_groups::DEFAULT_GROUP;
 use timestamps::Timestamps;
@@ -57,7 +57,6 @@ pub(crate) struct PdRegion {
     pub(crate) region: metapb::Region,
     pub(crate) leader: Option<metapb::Peer>,
     pub(crate) down: Vec<metapb::Peer>,
-    pub(crate) pending: Vec<metapb::Peer>,
     pub(crate) buckets: Option<metapb::Buckets>,
 }
 
@@ -67,14 +66,12 @@ impl PdRegion {
         region: Option<Box<metapb::Region>>,
         leader: Option<metapb::Peer>,
         down: Vec<pdpb::PeerStats>,
-        pending: Vec<metapb::Peer>,
         buckets: Option<Box<metapb::Buckets>>,
     ) -> Option<Self> {
         Some(PdRegion {
             region: *region?,
             leader: leader.filter(|leader| leader.id != 0),
             down: down.into_iter().filter_map(|stats| stats.peer).collect(),
-            pending,
             buckets: buckets.map(|buckets| *buckets),
         })
     }
@@ -240,7 +237,7 @@ impl Pd {
                     learned
                 });
             match learned {
-                Ok(Learned::SameLeader | Learned::NewLeader) => return Ok(()),
+                Ok(()) => return Ok(()),
                 Err(Error::Closed) => return Err(Error::Closed),
                 // Another cluster may have got the address of a former member. Its error is final, so it counts
                 // only if no other member could be one of this cluster.

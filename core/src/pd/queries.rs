@@ -111,8 +111,8 @@ impl Place {
 /// The region with this id in a response.
 pub(super) fn region_in(response: &QueryRegionResponse, id: u64) -> Option<PdRegion> {
     let found = response.regions_by_id.get(&id)?.clone();
-    let (down, pending) = (found.down_peers, found.pending_peers);
-    PdRegion::new(found.region, found.leader, down, pending, found.buckets)
+
+    PdRegion::new(found.region, found.leader, found.down_peers, found.buckets)
 }
 
 /// The most look-ups in one request (PD Go client: `defaultMaxRouterRequestBatchSize`).

@@ -214,10 +214,8 @@ impl Pd {
             let (start_key, end_key) = self.codec().encode_range(range);
             pdpb::KeyRange { start_key, end_key }
         };
-        let region = |found: pdpb::Region| {
-            let (down, pending) = (found.down_peers, found.pending_peers);
-            PdRegion::new(found.region, found.leader, down, pending, None)
-        };
+        let region =
+            |found: pdpb::Region| PdRegion::new(found.region, found.leader, found.down_peers, None);
         let request = pdpb::BatchScanRegionsRequest {
             ranges: ranges.iter().map(encode).collect(),
             limit: i32::try_from(limit).unwrap_or(i32::MAX),

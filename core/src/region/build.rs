@@ -29,8 +29,7 @@ pub(crate) struct RegionData {
     pub(crate) leader: Option<metapb::Peer>,
     /// Peers whose stores have sent PD no heartbeat for a while.
     pub(crate) down: Vec<metapb::Peer>,
-    /// Peers that are behind.
-    pub(crate) pending: Vec<metapb::Peer>,
+
     /// Finer cuts.
     pub(crate) buckets: Option<Arc<Buckets>>,
 }
@@ -120,7 +119,7 @@ impl Region {
             range,
             peers: usable.tikv.into(),
             other_peers: usable.others.into(),
-            pending: data.pending.iter().map(|peer| peer.id).collect(),
+
             invalidated_at: AtomicU64::new(0),
             proxy: AtomicU32::new(NO_PROXY),
             buckets: Mutex::new(data.buckets),

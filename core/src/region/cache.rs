@@ -57,7 +57,6 @@ impl MissReason {
             MissReason::Missing => "Missing",
             MissReason::Expired => "Expired:Normal",
             MissReason::Frozen => "Expired:Frozen",
-            MissReason::Invalid(InvalidReason::NoLeader) => "Expired:Invalid:NoLeader",
             MissReason::Invalid(InvalidReason::EpochNotMatch) => "Expired:Invalid:EpochNotMatch",
             MissReason::Invalid(InvalidReason::StoreNotFound) => "Expired:Invalid:StoreNotFound",
             MissReason::Invalid(InvalidReason::Other) => "Expired:Invalid:Other",
@@ -379,15 +378,10 @@ fn guess_leader(
     old_leader: &metapb::Peer,
     answered_by: u64,
 ) -> Option<metapb::Peer> {
-    let is_old =
-        |peer: &&metapb::Peer| peer.id == old_leader.id && peer.store_id == old_leader.store_id;
     let same_store = |peer: &&metapb::Peer| peer.store_id == old_leader.store_id;
     let answered = |peer: &&metapb::Peer| peer.store_id == answered_by;
     let peers = &meta.peers;
-    let found = peers
-        .iter()
-        .find(is_old)
-        .or_else(|| peers.iter().find(same_store));
+    let found = peers.iter().find(same_store);
     found.or_else(|| peers.iter().find(answered)).copied()
 }
 

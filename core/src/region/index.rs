@@ -6,7 +6,6 @@
 //! (client-go: `regionIndexMu`)
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -179,11 +178,6 @@ impl RegionIndex {
 
 /// What a region keeps across its versions.
 fn inherit(new: &Region, old: &Region) {
-    if old.invalid_reason() == Some(InvalidReason::NoLeader) {
-        // PD may still name the peer that has stepped down: try the one after it.
-        let next = (old.leader_place() + 1) % new.peers().len();
-        new.leader.store(next as u32, Ordering::Release);
-    }
     if let Some(buckets) = old.buckets() {
         new.update_buckets(buckets);
     }

@@ -115,7 +115,6 @@ pub(crate) struct Region {
     range: KeyRange,
     peers: Box<[RegionPeer]>,
     other_peers: Box<[metapb::Peer]>,
-    pending: Box<[u64]>,
     /// Nanoseconds on the driver's clock.
     invalidated_at: AtomicU64,
     /// Place in `peers` of the store that forwards requests to the leader's.
@@ -192,7 +191,6 @@ impl Ttl {
 /// Why a cached region must not be used any more. (client-go: `InvalidReason`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum InvalidReason {
-    NoLeader = 1,
     EpochNotMatch = 2,
     StoreNotFound = 3,
     Other = 4,
@@ -351,7 +349,6 @@ impl Region {
     /// Why it must not be used, `None` if nothing is known against it.
     pub(crate) fn invalid_reason(&self) -> Option<InvalidReason> {
         [
-            InvalidReason::NoLeader,
             InvalidReason::EpochNotMatch,
             InvalidReason::StoreNotFound,
             InvalidReason::Other,

@@ -419,8 +419,6 @@ impl<'a> Selector<'a> {
         let leader = self.region.leader_place();
         let (replica_read, stale_read) = if !self.options.stale_read {
             (self.options.is_read && place != leader, false)
-        } else if self.attempts == 1 && (place == leader || self.matches_labels(place)) {
-            (false, true)
         } else {
             let asked = &self.replicas[leader];
             let leader_answers = asked.attempts > 0

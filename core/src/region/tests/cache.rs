@@ -177,11 +177,11 @@ fn need_expire_region_after_ttl() {
 fn an_invalid_region_stays_out_of_use_until_it_is_replaced() {
     let f = Fixture::cut(&["", "g", ""]);
     let region = f.region(1);
-    region.invalidate(InvalidReason::NoLeader, at(5));
+    region.invalidate(InvalidReason::EpochNotMatch, at(5));
     region.invalidate(InvalidReason::Other, at(6));
     assert_eq!(
         f.missing("a", 6),
-        MissReason::Invalid(InvalidReason::NoLeader)
+        MissReason::Invalid(InvalidReason::EpochNotMatch)
     );
     assert!(!region.is_valid(at(6)));
     assert!(matches!(
@@ -189,28 +189,6 @@ fn an_invalid_region_stays_out_of_use_until_it_is_replaced() {
         Inserted::Added(_)
     ));
     assert_eq!(f.hit("a", 7), Some(1));
-    // PD may still name the one that stepped down, so the next one is tried.
-    assert_eq!(f.region(1).leader_place(), 1);
-}
-
-#[test]
-fn no_leader_means_nothing_to_the_region_that_comes_instead() {
-    let f = Fixture::cut(&["", "g", ""]);
-    f.region(1).invalidate(InvalidReason::NoLeader, at(0));
-    f.load(data(7, "", "g", 1, 2), REPLACE, 0);
-    assert_eq!(f.region(7).leader_place(), 0);
-}
-
-/// PD may go on to name a leader that has stepped down: the peers are tried in turn.
-#[test]
-fn switch_peer_when_no_leader() {
-    let f = Fixture::cut(&["", ""]);
-    let peers = f.region(1).peers().len();
-    for turn in 0..=peers {
-        assert_eq!(f.region(1).leader_place(), turn % peers);
-        f.region(1).invalidate(InvalidReason::NoLeader, at(0));
-        f.load(data(1, "", "", 1, 1), REPLACE, 0);
-    }
 }
 
 #[test]

@@ -435,3 +435,15 @@ fn replica_read_access_path_by_proxy_case() {
         ",
     );
 }
+
+/// PD may go on to name a leader that has stepped down: the peers are tried in turn.
+#[test]
+fn switch_peer_when_no_leader() {
+    let world = World::new(&["write"]);
+    let mut selector = Selector::new(&world.region, options(&["write"]), &RANDOM);
+    selector.ties = Ties::First;
+    for store in [1, 2, 3] {
+        assert_eq!(selector.next(world.now).unwrap().store.id(), store);
+        selector.on_region_error(&RegionError::classify(error("N")), world.now);
+    }
+}
