@@ -42,8 +42,6 @@ pub struct TsoBatcher<T> {
 /// The bounds of a [`TsoBatcher`].
 #[derive(Clone, Debug)]
 pub struct TsoConfig {
-    /// Requests that may wait to be sent. Default 20000.
-    pub queue_max: usize,
     /// Requests in one batch, at least 1. Default 20000.
     pub batch_max: u32,
     /// Batches sent and not answered, at least 1. Default 1, so that batches grow with load
@@ -56,7 +54,6 @@ pub struct TsoConfig {
 impl Default for TsoConfig {
     fn default() -> Self {
         TsoConfig {
-            queue_max: 20_000,
             batch_max: 20_000,
             outstanding_max: 1,
             batch_timeout: Duration::from_secs(3),
@@ -80,14 +77,9 @@ impl From<u64> for TsoTicket {
     }
 }
 
-/// A request that was not taken.
+/// A request that was not taken, and why: the batcher is closed, or the oracle can't be trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TsoRejected<T> {
-    /// Too many are waiting: push again when [`TsoBatcher::has_room`] says so.
-    Full(T),
-    /// The batcher is closed, or the oracle can't be trusted.
-    Failed(T, TransportError),
-}
+pub struct TsoRejected<T>(pub T, pub TransportError);
 
 /// A batch to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,11 +161,6 @@ impl<T> TsoBatcher<T> {
         }
     }
 
-    /// The largest timestamp known.
-    pub fn largest(&self) -> Timestamp {
-        self.largest
-    }
-
     /// Queues a request.
     ///
     /// # Errors
@@ -181,10 +168,7 @@ impl<T> TsoBatcher<T> {
     /// Gives `completion` back; see [`TsoRejected`].
     pub fn push(&mut self, deadline: Instant, completion: T) -> Result<TsoTicket, TsoRejected<T>> {
         if let Some(error) = &self.end {
-            return Err(TsoRejected::Failed(completion, error.clone()));
-        }
-        if !self.has_room() {
-            return Err(TsoRejected::Full(completion));
+            return Err(TsoRejected(completion, error.clone()));
         }
         let ticket = self.next_ticket;
         self.next_ticket += 1;
@@ -194,11 +178,6 @@ impl<T> TsoBatcher<T> {
             completion: Some(completion),
         });
         Ok(TsoTicket(ticket))
-    }
-
-    /// Whether another request is taken.
-    pub fn has_room(&self) -> bool {
-        self.waiting.len() < self.config.queue_max.max(1)
     }
 
     /// Takes a request back. `None` if it has come to its end. A timestamp that was already asked

@@ -107,10 +107,6 @@ impl Pool {
                 Some(_) => 1,
                 None => config.connections,
             },
-            // Each queued request has a task that waits for it and does nothing else, so callers
-            // are held back without a bound of the queue's own.
-            queue_entries_max: usize::MAX,
-            queue_bytes_max: usize::MAX,
             frame_entries_max: config.max_batch_size,
             in_flight_max: config.max_in_flight.unwrap_or(usize::MAX),
             ..MuxConfig::default()
@@ -184,16 +180,8 @@ impl Pool {
         self.follow_up(follow_ups);
         match pushed {
             Ok(ticket) => Some(ticket),
-            Err(Rejected::Failed(entry, error)) => {
+            Err(Rejected(entry, error)) => {
                 entry.completion.answer(Err(error));
-                None
-            }
-            Err(Rejected::Full(entry)) => {
-                let address = self.address.clone();
-                let sent = false;
-                entry
-                    .completion
-                    .answer(Err(TransportError::Deadline { address, sent }));
                 None
             }
         }

@@ -76,8 +76,6 @@ impl TsoStream {
         batch_timeout: Duration,
     ) -> Arc<Self> {
         let config = TsoConfig {
-            // Each request has a task that waits for it and does nothing else.
-            queue_max: usize::MAX,
             batch_timeout,
             ..TsoConfig::default()
         };
@@ -133,16 +131,8 @@ impl TsoStream {
                     let writer = wakes.then(|| state.writer.clone());
                     (ticket, writer, notify, start)
                 }
-                Err(rejected) => {
+                Err(TsoRejected(waiter, error)) => {
                     drop(state);
-                    let (waiter, error) = match rejected {
-                        TsoRejected::Failed(waiter, error) => (waiter, error),
-                        TsoRejected::Full(waiter) => {
-                            let address = self.channel.address().clone();
-                            let sent = false;
-                            (waiter, TransportError::Deadline { address, sent })
-                        }
-                    };
                     waiter.answer(Err(error));
                     return None;
                 }

@@ -49,7 +49,6 @@ mod request;
 mod slab;
 mod stats;
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,7 +86,6 @@ pub struct Mux<T> {
     /// Why the last attempt to connect, or the last stream, failed.
     last_failure: Arc<str>,
     last_used: Instant,
-    load: Option<(Instant, u64)>,
     stats: MuxStats,
     closed: bool,
 }
@@ -123,54 +121,33 @@ impl<T> Mux<T> {
             turn: 0,
             last_failure: Arc::from(""),
             last_used: Instant::ZERO,
-            load: None,
             stats: MuxStats::default(),
             closed: false,
         }
     }
 
-    /// Where the connections go.
-    pub fn address(&self) -> &Arc<str> {
-        &self.address
-    }
-
-    /// Queues a request.
+    /// Queues a request. The queue has no limit: the caller of each request waits for it.
     ///
     /// # Errors
     ///
     /// Gives the entry back; see [`Rejected`].
     pub fn push(&mut self, now: Instant, entry: Entry<T>) -> Result<Ticket, Rejected<T>> {
         if self.closed {
-            return Err(Rejected::Failed(
-                entry,
-                TransportError::Closed { sent: false },
-            ));
+            return Err(Rejected(entry, TransportError::Closed { sent: false }));
         }
         if self.connections.iter().all(|c| c.must_wait(now)) {
-            return Err(Rejected::Failed(entry, self.connect_error()));
-        }
-        if !self.has_room(entry.part.len()) {
-            return Err(Rejected::Full(entry));
+            return Err(Rejected(entry, self.connect_error()));
         }
         self.last_used = now;
         let level = level(entry.priority);
-        let part_len = entry.part.len();
         let handle = self.requests.insert(Request::Queued {
             completion: entry.completion,
             part: entry.part,
             level,
             deadline: entry.deadline,
         });
-        self.queue
-            .push(&mut self.requests, handle.index, level, part_len);
+        self.queue.push(&mut self.requests, handle.index, level);
         Ok(Ticket(handle))
-    }
-
-    /// Whether the queue takes another request of this many bytes.
-    pub fn has_room(&self, part_len: usize) -> bool {
-        self.queue.len == 0
-            || (self.queue.len < self.config.queue_entries_max
-                && self.queue.bytes.saturating_add(part_len) <= self.config.queue_bytes_max)
     }
 
     /// Takes a request back. `None` if it has completed.
@@ -181,13 +158,9 @@ impl<T> Mux<T> {
         let index = self.requests.resolve(ticket.0)?;
         match self.requests.take(index)? {
             Request::Queued {
-                completion,
-                part,
-                level,
-                ..
+                completion, level, ..
             } => {
-                self.queue
-                    .unlink(&mut self.requests, index, level, part.len());
+                self.queue.unlink(&mut self.requests, index, level);
                 self.requests.free(index);
                 self.stats.unsent += 1;
                 Some(Cancelled {
@@ -302,33 +275,6 @@ impl<T> Mux<T> {
         self.fail_sent(link.connection, &as_sent(error), done);
     }
 
-    /// One frame could not be written, though the stream still stands. Fails the requests in it
-    /// with `error`, in which the driver says whether they may have left the process.
-    pub fn on_write_failed(
-        &mut self,
-        link: Link,
-        ids: Range<u64>,
-        error: &TransportError,
-        done: &mut Vec<Done<T>>,
-    ) {
-        if self.live(link).is_none() {
-            return;
-        }
-        for id in ids {
-            match self.retire(link.connection, id) {
-                Some(Some((completion, _))) => {
-                    self.stats.failed += 1;
-                    done.push(Done {
-                        completion,
-                        result: Err(error.clone()),
-                    });
-                }
-                Some(None) => self.stats.abandoned += 1,
-                None => {}
-            }
-        }
-    }
-
     /// A writer to wake, since there is something that it may send. Successive calls name
     /// successive connections, and no more of them than there are full frames waiting.
     pub fn poll_wake(&mut self) -> Option<Link> {
@@ -408,9 +354,6 @@ impl<T> Mux<T> {
         connection.has_received = true;
         connection.failures = 0;
         self.last_used = now;
-        if frame.transport_layer_load > 0 {
-            self.load = Some((now, frame.transport_layer_load));
-        }
         let feedback = frame.health_feedback;
         let mut slow_score = feedback.and_then(|feedback| feedback.valid_score());
         for item in frame.items.drain(..) {
@@ -513,13 +456,6 @@ impl<T> Mux<T> {
         self.by_id.len()
     }
 
-    /// How busy the server said it was, unless that is long ago. Percent of one core, summed over
-    /// its transport's threads.
-    pub fn load(&self, now: Instant) -> Option<u64> {
-        let (at, load) = self.load?;
-        (now - at < LOAD_TTL).then_some(load)
-    }
-
     /// What has been done so far.
     pub fn stats(&self) -> &MuxStats {
         &self.stats
@@ -589,8 +525,7 @@ impl<T> Mux<T> {
                     break;
                 }
             }
-            self.queue
-                .unlink(&mut self.requests, index, its_level, part_len);
+            self.queue.unlink(&mut self.requests, index, its_level);
             let Some(Request::Queued {
                 completion, part, ..
             }) = self.requests.take(index)
@@ -681,14 +616,10 @@ impl<T> Mux<T> {
     fn fail_queue(&mut self, error: &TransportError, done: &mut Vec<Done<T>>) {
         while let Some(index) = self.queue.front()
             && let Some(Request::Queued {
-                completion,
-                part,
-                level,
-                ..
+                completion, level, ..
             }) = self.requests.take(index)
         {
-            self.queue
-                .unlink(&mut self.requests, index, level, part.len());
+            self.queue.unlink(&mut self.requests, index, level);
             self.requests.free(index);
             self.stats.unsent += 1;
             done.push(Done {
@@ -770,9 +701,6 @@ fn as_sent(error: &TransportError) -> TransportError {
     }
     error
 }
-
-/// How long the load that a server reported counts.
-const LOAD_TTL: Duration = Duration::from_secs(10);
 
 const SLOW: Duration = Duration::from_secs(30);
 const HANGING: Duration = Duration::from_secs(90);

@@ -70,13 +70,12 @@ fn a_batch_is_shared_out_in_the_order_asked() {
     );
     batcher.on_reply(grant(9, 12, 2), &mut done).unwrap();
     assert_eq!(granted(&mut done), [(3, (9, 11)), (4, (9, 12))]);
-    assert_eq!(batcher.largest(), Timestamp::new(9, 12));
+    assert_eq!(batcher.largest, Timestamp::new(9, 12));
 }
 
 #[test]
-fn batches_queue_and_outstanding_ones_are_bounded() {
+fn batches_and_outstanding_ones_are_bounded() {
     let mut batcher = batcher(TsoConfig {
-        queue_max: 5,
         batch_max: 2,
         outstanding_max: 2,
         ..Default::default()
@@ -85,7 +84,6 @@ fn batches_queue_and_outstanding_ones_are_bounded() {
     for i in 0..5 {
         batcher.push(FAR, i).unwrap();
     }
-    assert_eq!(batcher.push(FAR, 9), Err(TsoRejected::Full(9)));
     for _ in 0..2 {
         assert_eq!(
             batcher.poll_batch(NOW, &mut done),
@@ -94,7 +92,6 @@ fn batches_queue_and_outstanding_ones_are_bounded() {
     }
     assert_eq!(batcher.poll_batch(NOW, &mut done), None);
     assert_eq!((batcher.queued(), batcher.outstanding()), (1, 2));
-    assert!(batcher.has_room());
     // Answers come in the order of the batches.
     batcher.on_reply(grant(1, 2, 2), &mut done).unwrap();
     assert_eq!(
@@ -229,7 +226,7 @@ fn an_oracle_that_goes_back_is_never_trusted_again() {
         let ended = failed(&mut done);
         assert_eq!(ended.iter().map(|(i, _)| *i).collect::<Vec<_>>(), [0, 1, 2]);
         let again = batcher.push(FAR, 3);
-        assert_eq!(again, Err(TsoRejected::Failed(3, ended[0].1.clone())));
+        assert_eq!(again, Err(TsoRejected(3, ended[0].1.clone())));
         // Not even by closing it.
         batcher.close(&mut done);
         assert_eq!(batcher.push(FAR, 3), again);
@@ -354,7 +351,7 @@ fn close_ends_every_stage() {
     assert_eq!(batcher.poll_batch(NOW, &mut done), None);
     assert!(batcher.on_reply(grant(1, 1, 1), &mut done).is_err());
     assert_eq!(done, []);
-    let rejected = TsoRejected::Failed(2, closed(false));
+    let rejected = TsoRejected(2, closed(false));
     assert_eq!(batcher.push(FAR, 2), Err(rejected));
 }
 
@@ -396,11 +393,9 @@ proptest! {
     fn everyone_gets_one_timestamp_or_one_error(
         batch_max in 1u32..6,
         outstanding_max in 1usize..4,
-        queue_max in 1usize..20,
         events in prop::collection::vec(event(), 0..300),
     ) {
         let mut batcher = batcher(TsoConfig {
-            queue_max,
             batch_max,
             outstanding_max,
             ..Default::default()
@@ -418,15 +413,10 @@ proptest! {
             match event {
                 Event::Push { ttl } => {
                     let completion = tickets.len() as u32;
-                    let is_full = batcher.queued() >= queue_max;
-                    match batcher.push(now + Duration::from_millis(ttl), completion) {
-                        Ok(ticket) => {
-                            prop_assert!(!is_full);
+                    if let Ok(ticket) = batcher.push(now + Duration::from_millis(ttl), completion) {
                             tickets.push(ticket);
                             ended.push(false);
-                        }
-                        Err(TsoRejected::Full(_)) => prop_assert!(is_full),
-                        Err(TsoRejected::Failed(..)) => {}
+
                     }
                 }
                 Event::Cancel(index) if !tickets.is_empty() => {

@@ -7,11 +7,6 @@ use std::time::Duration;
 pub struct MuxConfig {
     /// Connections to the address, at least 1. Default 4 (client-go: `grpc-connection-count`).
     pub connections: usize,
-    /// Requests that may wait to be sent. Default 16384.
-    pub queue_entries_max: usize,
-    /// Bytes of the requests that may wait to be sent; a single larger one may, alone. Default
-    /// 64 MiB.
-    pub queue_bytes_max: usize,
     /// Requests in one frame, at least 1. Default 128 (client-go: `max-batch-size`).
     pub frame_entries_max: usize,
     /// Bytes of the requests in one frame; a single larger one goes alone. Default 4 MiB.
@@ -29,8 +24,6 @@ impl Default for MuxConfig {
     fn default() -> Self {
         MuxConfig {
             connections: 4,
-            queue_entries_max: 16384,
-            queue_bytes_max: 64 << 20,
             frame_entries_max: 128,
             frame_bytes_max: 4 << 20,
             in_flight_max: usize::MAX,

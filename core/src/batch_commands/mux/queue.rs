@@ -9,7 +9,6 @@ pub(super) struct Queue {
     /// One bit per list that is not empty.
     pub(super) occupied: u32,
     pub(super) len: usize,
-    pub(super) bytes: usize,
 }
 
 impl Queue {
@@ -18,7 +17,6 @@ impl Queue {
             lists: [List::EMPTY; LEVELS],
             occupied: 0,
             len: 0,
-            bytes: 0,
         }
     }
 
@@ -32,32 +30,18 @@ impl Queue {
         self.lists[self.highest()?].front()
     }
 
-    pub(super) fn push<V>(
-        &mut self,
-        slab: &mut Slab<V>,
-        index: u32,
-        level: usize,
-        part_len: usize,
-    ) {
+    pub(super) fn push<V>(&mut self, slab: &mut Slab<V>, index: u32, level: usize) {
         slab.push_back(&mut self.lists[level], index);
         self.occupied |= 1 << level;
         self.len += 1;
-        self.bytes += part_len;
     }
 
-    pub(super) fn unlink<V>(
-        &mut self,
-        slab: &mut Slab<V>,
-        index: u32,
-        level: usize,
-        part_len: usize,
-    ) {
+    pub(super) fn unlink<V>(&mut self, slab: &mut Slab<V>, index: u32, level: usize) {
         slab.unlink(&mut self.lists[level], index);
         if self.lists[level].is_empty() {
             self.occupied &= !(1 << level);
         }
         self.len -= 1;
-        self.bytes -= part_len;
     }
 }
 

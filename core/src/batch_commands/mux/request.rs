@@ -43,15 +43,10 @@ impl From<u64> for Ticket {
     }
 }
 
-/// A request that was not taken.
+/// A request that was not taken, and why: every connection is down and none may be tried again yet, or the
+/// multiplexer is closed.
 #[derive(Debug)]
-pub enum Rejected<T> {
-    /// The queue is full: push again when [`Mux::has_room`] says so.
-    Full(Entry<T>),
-    /// There is no way to send it: every connection is down and none may be tried again yet, or
-    /// the multiplexer is closed.
-    Failed(Entry<T>, TransportError),
-}
+pub struct Rejected<T>(pub Entry<T>, pub TransportError);
 
 /// A request that has come to its end.
 #[derive(Debug, PartialEq, Eq)]
@@ -69,15 +64,6 @@ pub struct Cancelled<T> {
     pub completion: T,
     /// Whether it may have been sent: `false` proves that the store never saw it.
     pub sent: bool,
-}
-
-impl<T> Rejected<T> {
-    /// The entry, to push it again or to let it go.
-    pub fn into_entry(self) -> Entry<T> {
-        match self {
-            Rejected::Full(entry) | Rejected::Failed(entry, _) => entry,
-        }
-    }
 }
 
 /// A request from push to its end.

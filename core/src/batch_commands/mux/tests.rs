@@ -168,7 +168,7 @@ fn priority_queue_take_all_leaves_no_references() {
 #[test]
 fn batch_commands_builder() {
     let mut mux = mux(one_connection());
-    let push = |mux: &mut Mux<u32>, tags: Range<u32>| -> Vec<Ticket> {
+    let push = |mux: &mut Mux<u32>, tags: std::ops::Range<u32>| -> Vec<Ticket> {
         tags.map(|tag| mux.push(NOW, entry(tag, 0)).unwrap())
             .collect()
     };
@@ -343,9 +343,7 @@ fn batch_client_recover_after_server_restart() {
         assert_eq!(done.len(), 2);
         done.clear();
         let rejected = mux.push(now, entry(3, 0)).unwrap_err();
-        let Rejected::Failed(entry, error) = rejected else {
-            panic!("{rejected:?}");
-        };
+        let Rejected(entry, error) = rejected;
         assert_eq!((entry.completion, error), (3, connect_failed("refused")));
         let start = now;
         while mux.push(now, entry_at(4, now)).is_err() {
@@ -440,14 +438,11 @@ fn batch_client_receive_health_feedback() {
         slow_score: 80,
     };
     frame.health_feedback = Some(feedback);
-    frame.transport_layer_load = 280;
     let mut done = Vec::new();
     mux.handle_frame(NOW, link, &mut frame, &mut done);
     let answers = done.iter().map(|done| done.result.as_ref().unwrap());
     let scores: Vec<_> = answers.map(|answer| answer.slow_score).collect();
     assert_eq!(scores, [NonZeroU8::new(80), None]);
-    assert_eq!(mux.load(after(9_999)), Some(280));
-    assert_eq!(mux.load(after(10_000)), None, "long ago");
 }
 
 // client-go: TestInspectPendingBatchRequests
@@ -557,35 +552,8 @@ fn cancelled_requests_leave_a_place_to_others() {
 }
 
 #[test]
-fn a_failed_write_fails_its_own_frame() {
-    let mut mux = mux(MuxConfig {
-        frame_entries_max: 2,
-        ..one_connection()
-    });
-    let mut done = Vec::new();
-    let tickets: Vec<_> = (1..=4)
-        .map(|tag| mux.push(NOW, entry(tag, 0)).unwrap())
-        .collect();
-    let link = connect(&mut mux, NOW)[0];
-    let first = mux.poll_frame(NOW, link, &mut done).unwrap();
-    mux.poll_frame(NOW, link, &mut done).unwrap();
-    mux.cancel(NOW, tickets[0]).unwrap();
-    for _ in 0..2 {
-        mux.on_write_failed(link, first.ids(), &broken(false), &mut done);
-    }
-    let expected = Done {
-        completion: 2,
-        result: Err(broken(false)),
-    };
-    assert_eq!(done, [expected]);
-    assert_eq!(answer(&mut mux, NOW, link, &[1, 2, 3, 4]), [(3, 3), (4, 4)]);
-}
-
-#[test]
-fn queue_and_frames_are_bounded() {
+fn frames_are_bounded() {
     let config = MuxConfig {
-        queue_entries_max: 3,
-        queue_bytes_max: 100,
         frame_bytes_max: 60,
         ..one_connection()
     };
@@ -596,28 +564,21 @@ fn queue_and_frames_are_bounded() {
     };
     // A single one may be larger than everything.
     mux.push(NOW, sized(1, 500)).unwrap();
-    assert!(!mux.has_room(0));
-    let full = mux.push(NOW, sized(2, 1)).unwrap_err();
-    assert!(matches!(full, Rejected::Full(_)));
     let link = connect(&mut mux, NOW)[0];
     assert_eq!(
         mux.poll_frame(NOW, link, &mut Vec::new()).unwrap().ids(),
         1..2
     );
-    // By bytes, then by count; frames too.
     for (tag, len) in [(2, 40), (3, 20), (4, 40)] {
         mux.push(NOW, sized(tag, len)).unwrap();
     }
-    assert!(!mux.has_room(1));
     assert_eq!(
         mux.poll_frame(NOW, link, &mut Vec::new()).unwrap().ids(),
         2..4
     );
     for tag in [5, 6] {
-        assert!(mux.has_room(1));
         mux.push(NOW, sized(tag, 1)).unwrap();
     }
-    assert!(!mux.has_room(1));
     assert_eq!(
         mux.poll_frame(NOW, link, &mut Vec::new()).unwrap().ids(),
         4..7
@@ -681,7 +642,7 @@ fn close_ends_every_stage() {
     let rejected = mux.push(NOW, entry(4, 0)).unwrap_err();
     assert!(matches!(
         rejected,
-        Rejected::Failed(_, TransportError::Closed { sent: false })
+        Rejected(_, TransportError::Closed { sent: false })
     ));
 }
 

@@ -231,15 +231,7 @@ impl SimState {
                     self.queue.push(deadline.max(now), Event::Stream(expire));
                 }
             }
-            Err(rejected) => {
-                let address = open.address.clone();
-                let error = match rejected {
-                    Rejected::Failed(_, error) => error,
-                    Rejected::Full(_) => TransportError::Deadline {
-                        address,
-                        sent: false,
-                    },
-                };
+            Err(Rejected(_, error)) => {
                 self.recorder.hit(CoveragePoint::NeverSent);
                 self.deliver(waiter, Reply::Response(Err(error)));
             }

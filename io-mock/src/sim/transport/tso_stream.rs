@@ -189,15 +189,7 @@ impl SimState {
                     self.queue.push(deadline.max(self.now), Event::Tso(expire));
                 }
             }
-            Err(TsoRejected::Failed(_, error)) => {
-                self.deliver(waiter, Reply::Timestamp(Err(error)));
-            }
-            Err(TsoRejected::Full(_)) => {
-                let address = request.url;
-                let error = TransportError::Deadline {
-                    address,
-                    sent: false,
-                };
+            Err(TsoRejected(_, error)) => {
                 self.deliver(waiter, Reply::Timestamp(Err(error)));
             }
         }

@@ -19,7 +19,6 @@ enum Event {
     Connected(prop::sample::Index),
     ConnectFailed(prop::sample::Index),
     Write(prop::sample::Index),
-    WriteFails(bool),
     /// The server answers some of what it got, in any order, some of it twice or on the wrong
     /// connection.
     Answer(prop::sample::Index, Vec<prop::sample::Index>),
@@ -40,7 +39,6 @@ fn event() -> impl Strategy<Value = Event> {
         20 => any::<Index>().prop_map(Event::Connected),
         5 => any::<Index>().prop_map(Event::ConnectFailed),
         60 => any::<Index>().prop_map(Event::Write),
-        4 => any::<bool>().prop_map(Event::WriteFails),
         40 => (any::<Index>(), prop::collection::vec(any::<Index>(), 0..8))
             .prop_map(|(link, ids)| Event::Answer(link, ids)),
         5 => any::<Index>().prop_map(Event::Break),
@@ -83,7 +81,6 @@ struct World {
     server: BTreeMap<(usize, u64), u32>,
     /// All it ever got.
     history: Vec<(Link, u64)>,
-    last_frame: Option<(Link, Range<u64>)>,
     answers: u64,
     closed: bool,
     /// Everything that can be seen, to compare two runs.
@@ -102,7 +99,6 @@ impl World {
             awake: Vec::new(),
             server: BTreeMap::new(),
             history: Vec::new(),
-            last_frame: None,
             answers: 0,
             closed: false,
             log: Vec::new(),
@@ -152,7 +148,6 @@ impl World {
                     self.write(link);
                 }
             }
-            Event::WriteFails(sent) => self.write_fails(*sent),
             Event::Answer(link, ids) => {
                 if !self.up.is_empty() {
                     let link = self.up[link.index(self.up.len())];
@@ -207,14 +202,9 @@ impl World {
             deadline,
             completion: tag,
         };
-        let queued = self.queued();
-        let bytes: usize = queued.iter().map(|i| self.known[*i].len).sum();
-        let full = !queued.is_empty()
-            && (queued.len() >= self.config.queue_entries_max
-                || bytes + len > self.config.queue_bytes_max);
         match self.mux.push(self.now, entry) {
             Ok(ticket) => {
-                assert!(!self.closed && !full);
+                assert!(!self.closed);
                 self.known.push(Known {
                     ticket,
                     priority: priority.min(16),
@@ -224,8 +214,7 @@ impl World {
                     written: false,
                 });
             }
-            Err(Rejected::Full(_)) => assert!(full && !self.closed),
-            Err(Rejected::Failed(_, error)) => {
+            Err(Rejected(_, error)) => {
                 assert!(!error.may_have_been_sent());
                 assert_eq!(self.closed, matches!(error, TransportError::Closed { .. }));
                 assert!(self.up.is_empty() && self.connecting.is_empty());
@@ -338,30 +327,6 @@ impl World {
             assert!(!std::mem::replace(&mut known.written, true), "sent twice");
             known.stage = Stage::Sent(link, item.id);
         }
-        self.last_frame = Some((link, frame.ids()));
-    }
-
-    fn write_fails(&mut self, sent: bool) {
-        let Some((link, ids)) = self.last_frame.take() else {
-            return;
-        };
-        let mut done = Vec::new();
-        self.mux
-            .on_write_failed(link, ids.clone(), &broken(sent), &mut done);
-        let in_frame = |known: &Known| match known.stage {
-            Stage::Sent(l, id) | Stage::Abandoned(l, id, _) => l == link && ids.contains(&id),
-            _ => false,
-        };
-        for known in self.known.iter_mut().filter(|known| in_frame(known)) {
-            known.written = sent;
-            if let Stage::Abandoned(..) = known.stage {
-                known.stage = Stage::Ended;
-            }
-        }
-        let expected = self.known.iter().filter(|known| in_frame(known)).count();
-        let ended = self.end(done, |stage, _| matches!(stage, Stage::Sent(..)));
-        assert_eq!(ended.len(), expected);
-        self.apply(ended);
     }
 
     fn answer(&mut self, link: Link, ids: &[u64]) {
@@ -523,30 +488,17 @@ impl World {
 fn config() -> impl Strategy<Value = MuxConfig> {
     (
         1usize..4,
-        2usize..20,
-        100usize..600,
         1usize..6,
         40usize..200,
         prop_oneof![Just(usize::MAX), 1usize..6],
     )
         .prop_map(
-            |(
+            |(connections, frame_entries_max, frame_bytes_max, in_flight_max)| MuxConfig {
                 connections,
-                queue_entries_max,
-                queue_bytes_max,
                 frame_entries_max,
                 frame_bytes_max,
                 in_flight_max,
-            )| {
-                MuxConfig {
-                    connections,
-                    queue_entries_max,
-                    queue_bytes_max,
-                    frame_entries_max,
-                    frame_bytes_max,
-                    in_flight_max,
-                    abandoned_ttl: Duration::from_secs(90),
-                }
+                abandoned_ttl: Duration::from_secs(90),
             },
         )
 }
