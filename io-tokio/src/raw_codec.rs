@@ -83,3 +83,32 @@ impl Decoder for RawDecoder {
         Ok(Some(src.copy_to_bytes(src.remaining())))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use tonic::codec::EncodeBody;
+    use tonic::codegen::Body;
+
+    use super::*;
+
+    #[test]
+    fn a_message_goes_to_the_connection_before_the_next_is_asked_for() {
+        let mut first = Some(Bytes::from_static(b"frame"));
+        let messages = futures_util::stream::poll_fn(|_| {
+            Poll::Ready(Some(Ok(first.take().expect("only one is asked for"))))
+        });
+        let body = pin!(EncodeBody::new_client(
+            RawCodec::<Bytes>::new(),
+            messages,
+            None,
+            None
+        ));
+        assert!(
+            body.poll_frame(&mut Context::from_waker(Waker::noop()))
+                .is_ready()
+        );
+    }
+}

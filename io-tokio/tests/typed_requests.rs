@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use tikv::Error;
 use tikv::request::proto::{coprocessor, kvrpcpb, mpp};
+use tikv::{Error, TransactionClient};
 use tikv_mock::cluster::Config;
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use tikv_mock::cluster::error::GrpcError;
 use tikv_mock::server::GrpcCluster;
+
+use crate::common::{driver, shared};
 
 /// Sends back what a plan says, twice where a stream answers.
 struct Echo;
@@ -89,5 +91,33 @@ async fn a_plan_travels_with_its_context() -> tikv::Result<()> {
     let refused = client.send(nobody).to_store(1).stream().try_next().await;
     assert!(matches!(refused, Err(Error::Transport(_))), "{refused:?}");
     client.close(Duration::from_secs(1)).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn tiflash_gets_no_batches_and_closing_ends_its_streams() -> tikv::Result<()> {
+    let config = Config {
+        coprocessor_plugin: Some(Echo.into()),
+        ..Config::default()
+    };
+    let cluster = GrpcCluster::builder().config(config).start().await.unwrap();
+    cluster.with(|cluster, _| cluster.label_store(1, "engine", "tiflash"));
+    let driver = driver();
+    let client =
+        TransactionClient::connect_on(shared(&driver), cluster.pd_endpoints(), Default::default())
+            .await?;
+    client
+        .send(coprocessor::Request::default())
+        .to_store(1)
+        .await?;
+    assert_eq!(driver.stats().stores, 0, "no BatchCommands stream is open");
+
+    let mut replies = client
+        .send(coprocessor::BatchRequest::default())
+        .to_store(1)
+        .stream();
+    assert!(replies.try_next().await?.is_some());
+    driver.close().await;
+    assert_eq!(replies.try_next().await, Err(Error::Closed));
     Ok(())
 }

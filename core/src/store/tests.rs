@@ -214,3 +214,18 @@ fn store_token_limit() {
     drop(first);
     assert!(store.count_in_flight(limit).is_ok());
 }
+
+#[test]
+fn a_store_that_returns_from_tombstone_is_reachable() {
+    let (stores, up) = (StoreTable::new(), pd_store(1, "a", &[]));
+    stores.resolve(1, Some(&up));
+    let store = stores.get_or_add(1);
+    store.on_probed(Liveness::Unreachable, None, NOW);
+    stores.resolve(1, None);
+    assert!(store.end_watch());
+    stores.resolve(1, Some(&up));
+    assert_eq!(
+        (store.liveness(), store.loss()),
+        (Liveness::Reachable, None)
+    );
+}

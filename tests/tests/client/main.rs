@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::{ProtocolConfig, Result, Transaction, TransactionClient, TransactionOptions, wire};
+use tikv_mock::Failure;
 use tikv_mock::cluster::ClusterState;
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::mvcc::lock::{KeyLock, Lock};
@@ -202,4 +203,13 @@ async fn until_locked(sim: &Sim, key: &str) -> Lock {
         }
         sim.sleep(Duration::from_millis(1)).await;
     }
+}
+
+/// Makes the next request of this name fail.
+fn fail_once(sim: &Sim, command: &'static str, failure: Failure) {
+    let failure = Mutex::new(Some(failure));
+    sim.cluster().on_request(move |request| {
+        let mut failure = failure.lock().expect("nobody panics");
+        failure.take_if(|_| request.command == command)
+    });
 }

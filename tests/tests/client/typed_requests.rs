@@ -1,8 +1,11 @@
 //! Requests that a builder of a database makes by itself: to keys, regions and stores, and over ranges.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tikv_core::wire::Command;
 use tikv_core::{Error, KeyRange, ReplicaRead, Result, Timestamp, TransactionClient, wire};
+use tikv_mock::Failure;
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use tikv_mock::sim::SeededRun;
 use tikv_proto::{coprocessor, kvrpcpb, mpp};
@@ -389,6 +392,50 @@ fn a_request_to_a_peer_reports_unknown_outcomes_and_collected_versions() {
         client.gc().run(std::time::Duration::from_secs(1)).await?;
         let error = client.send(get).to_peer(&region, leader).await.unwrap_err();
         assert!(matches!(error, Error::SnapshotTooOld { .. }), "{error}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_commit_without_a_response_is_undetermined() {
+    calm(&[]).run(async |sim| {
+        sim.cluster()
+            .on_request(|request| (request.command == "Commit").then_some(Failure::LoseReply));
+        let commit = kvrpcpb::CommitRequest {
+            keys: vec!["k".into()],
+            start_version: 1,
+            commit_version: 2,
+            ..Default::default()
+        };
+        let error = sim
+            .client()
+            .await?
+            .send(commit)
+            .to_key("k")
+            .await
+            .unwrap_err();
+        assert!(error.is_undetermined(), "{error}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_write_that_is_repeated_in_another_region_is_marked_as_a_retry() {
+    calm(&[]).run(async |sim| {
+        let marks = Arc::new(Mutex::new(Vec::new()));
+        let seen = marks.clone();
+        sim.cluster().on_request(move |request| {
+            let Command::RawPut(put) = request.message else {
+                return None;
+            };
+            let mut seen = seen.lock().unwrap();
+            seen.push(put.context.as_ref()?.is_retry_request);
+            [Failure::LoseReply, Failure::RegionNotFound]
+                .get(seen.len() - 1)
+                .cloned()
+        });
+        sim.raw_client().await?.put("k", "1").await?;
+        assert_eq!(*marks.lock().unwrap(), [false, true, true]);
         Ok(())
     });
 }

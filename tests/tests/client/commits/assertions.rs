@@ -215,3 +215,22 @@ fn a_commit_fails_whose_assertion_does_not_hold() {
         Ok(())
     });
 }
+
+#[test]
+fn a_locked_and_deleted_insertion_is_checked_at_every_level() {
+    for level in [AssertionLevel::Off, AssertionLevel::Strict] {
+        calm(&[]).run(async |sim| {
+            sim.cluster().put("k", "old");
+            let options = TransactionOptions::optimistic().assertions(level);
+            let txn = sim.client().await?.begin_with(options).await?;
+            txn.lock_keys(["k"]).await?;
+            txn.insert("k", "new").await?;
+            txn.delete("k").await?;
+            assert_eq!(
+                txn.commit().await.unwrap_err(),
+                Error::KeyExists { key: "k".into() }
+            );
+            Ok(())
+        });
+    }
+}

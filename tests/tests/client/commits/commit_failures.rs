@@ -586,3 +586,25 @@ fn min_commit_ts_manager() {
         Ok(())
     });
 }
+
+#[test]
+fn discarded_values_fail_the_commit() {
+    calm(&[]).run(async |sim| {
+        let txn = writing(&sim.client().await?, &["k"]).await?;
+        txn.buffer().discard_values();
+        assert_eq!(txn.commit().await.unwrap_err(), Error::TransactionEnded);
+        Ok(())
+    });
+}
+
+#[test]
+fn committed_writes_cannot_be_undone() {
+    calm(&[]).run(async |sim| {
+        let txn = sim.client().await?.begin().await?;
+        let savepoint = txn.savepoint();
+        txn.put("k", "1").await?;
+        txn.clone().commit().await?;
+        assert_eq!(txn.rollback_to(savepoint), Err(Error::TransactionEnded));
+        Ok(())
+    });
+}

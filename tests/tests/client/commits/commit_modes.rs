@@ -596,7 +596,10 @@ fn set_commit_wait_until_tso() {
                 let waited = sim.now() - began;
                 match committed {
                     Ok(committed) => assert!(waits && committed.commit_ts > Some(after)),
-                    Err(error) => assert!(!waits, "{error}"),
+                    Err(error) => assert!(
+                        !waits && matches!(error, Error::CommitTsLag { .. }),
+                        "{error}"
+                    ),
                 }
                 assert!(waited < Duration::from_secs(1), "{waited:?}");
             }

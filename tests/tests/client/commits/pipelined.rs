@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
+use tikv_core::wire::Response;
 use tikv_core::{
     Error, KeyRange, Mode, Result, Transaction, TransactionClient, TransactionOptions,
 };
+use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, WAY, calm, lock_on, split_at, until_locked};
+use crate::{Requests, WAY, calm, fail_once, lock_on, split_at, until_locked};
 
 async fn begin(client: &TransactionClient) -> Result<Transaction> {
     client.begin_with(TransactionOptions::pipelined()).await
@@ -411,6 +414,63 @@ fn a_rollback_covers_all_flushes_and_the_one_in_flight() {
         txn.rollback().await?;
         sim.sleep(Duration::from_secs(2)).await;
         sim.cluster().assert_no_locks();
+        Ok(())
+    });
+}
+
+#[test]
+fn a_failed_read_of_flushed_data_is_no_missing_key() {
+    calm(&[]).run(async |sim| {
+        let txn = begin(&sim.client().await?).await?;
+        txn.put("k", "new").await?;
+        txn.flush().await?;
+        let error = kvrpcpb::KeyError {
+            abort: "I/O error".into(),
+            ..Default::default()
+        };
+        let pairs = vec![kvrpcpb::KvPair {
+            error: Some(error.into()),
+            ..Default::default()
+        }];
+        let response = Response::BufferBatchGet(kvrpcpb::BufferBatchGetResponse {
+            pairs,
+            ..Default::default()
+        });
+        fail_once(&sim, "BufferBatchGet", Failure::Reply(response.into()));
+        assert!(matches!(txn.get("k").await, Err(Error::Aborted { .. })));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_read_that_the_commit_overtakes_returns_no_old_value() {
+    calm(&[]).run(async |sim| {
+        let txn = begin(&sim.client().await?).await?;
+        txn.put("k", "new").await?;
+        txn.flush().await?;
+        fail_once(
+            &sim,
+            "BufferBatchGet",
+            Failure::Delay(Duration::from_secs(1)),
+        );
+        let (read, committed) = join(txn.get("k"), txn.clone().commit()).await;
+        committed?;
+        assert_eq!(read, Err(Error::TransactionEnded));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_primary_that_is_being_flushed_is_not_lost() {
+    calm(&[]).run(async |sim| {
+        let txn = begin(&sim.client().await?).await?;
+        txn.insert("k", "1").await?;
+        txn.delete("k").await?;
+        txn.flush().await?;
+        txn.put("l", "1").await?;
+        fail_once(&sim, "Flush", Failure::Delay(Duration::from_secs(1)));
+        assert!(sim.within(WAY, txn.flush()).await.is_none());
+        assert_eq!(txn.get("k").await?, None);
         Ok(())
     });
 }

@@ -4,9 +4,10 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use tikv_core::{Error, ErrorKind, KeyRange, Timestamp, Transaction, TxnStatus};
+use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, WAY, calm, lock_on, region_of, writing};
+use crate::{Requests, WAY, calm, fail_once, keep_busy, lock_on, region_of, writing};
 
 #[test]
 fn locks_are_found_by_range_and_age() {
@@ -195,6 +196,33 @@ fn it_is_known_who_waits_for_whom() {
         holder.rollback().await?;
         let _ = (commit.await, locks.await);
         assert!(client.locks().resolving().is_empty());
+        Ok(())
+    });
+}
+
+/// GC would remove the commit record that the remaining lock depends on.
+#[test]
+fn resolving_a_range_misses_no_lock_when_its_region_splits() {
+    calm(&["b"]).run(async |sim| {
+        let driver = sim.driver();
+        let txn = writing(&sim.client_on(&driver).await?, &["a", "z"]).await?;
+        txn.batch_put((0..600).map(|n| (format!("c{n}"), "1")))
+            .await?;
+        keep_busy(&sim, "z", "Commit", u32::MAX);
+        txn.commit().await?;
+        driver.crash();
+
+        fail_once(
+            &sim,
+            "CheckTxnStatus",
+            Failure::Delay(Duration::from_secs(2)),
+        );
+        let resolve = sim.client().await?.locks().resolve("b"..).roll_back_open();
+        let resolve = sim.spawn(resolve.into_future());
+        sim.sleep(Duration::from_secs(1)).await;
+        sim.cluster().split_at("m");
+        assert_eq!(resolve.await?, 601);
+        assert_eq!(lock_on(&sim, "z"), None);
         Ok(())
     });
 }

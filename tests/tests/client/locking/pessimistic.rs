@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use tikv_core::{Error, ErrorKind, Mode, Timestamp, TransactionOptions};
+use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{Requests, WAY, calm, keep_busy, lock_on, writing};
+use crate::{
+    Requests, WAY, calm, client_with, fail_once, keep_busy, lock_on, until_locked, writing,
+};
 
 /// Waits until nobody holds a lock on a key.
 async fn until_unlocked(sim: &Sim, key: &str) {
@@ -538,4 +541,129 @@ fn a_commit_that_is_dropped_before_it_has_begun_rolls_back() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_late_forced_lock_does_not_hide_a_newer_commit() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        sim.cluster().put("k", "old");
+        let txn = client
+            .with_timeout(Duration::from_secs(1))
+            .begin_pessimistic()
+            .await?;
+        txn.put("a", "1").await?;
+        fail_once(
+            &sim,
+            "PessimisticLock",
+            Failure::Delay(Duration::from_secs(3)),
+        );
+        txn.lock_keys(["k"]).await.unwrap_err();
+        writing(&client, &["k"]).await?.commit().await?;
+        until_locked(&sim, "k").await;
+
+        let found = txn.batch_get_for_update(["j", "k"]).await?;
+        assert_eq!(found[1], Some("old".into()), "TiKV reports no conflict");
+        txn.put("k", "made from old").await?;
+        assert!(txn.commit().await.unwrap_err().is_retryable());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_statement_learns_of_a_conflict_on_a_row_that_a_scan_has_locked() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_pessimistic().await?;
+        let _statement = txn.fair_locking()?;
+        let newer = writing(&client, &["k"]).await?.commit().await?;
+        txn.scan_for_update("a".."z").try_next().await?;
+        assert_eq!(
+            txn.lock_keys(["k"]).await?.max_conflict_ts(),
+            newer.commit_ts
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn an_insertion_through_the_buffer_never_overwrites() {
+    for is_locked_first in [true, false] {
+        calm(&[]).run(async |sim| {
+            sim.cluster().put("k", "old");
+            let txn = sim.client().await?.begin_pessimistic().await?;
+            txn.lock_keys([if is_locked_first { "k" } else { "a" }])
+                .await?;
+            txn.buffer().insert(b"k", b"new")?;
+            if !is_locked_first {
+                txn.lock_keys(["k"]).await.unwrap_err();
+            }
+            assert_eq!(
+                txn.commit().await.unwrap_err(),
+                Error::KeyExists { key: "k".into() }
+            );
+            until_unlocked(&sim, "k").await;
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_buffered_row_that_another_transaction_has_locked_is_skipped() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let (holder, txn) = (
+            client.begin_pessimistic().await?,
+            client.begin_pessimistic().await?,
+        );
+        holder.lock_keys(["k"]).await?;
+        txn.buffer().put(b"k", b"1")?;
+        assert_eq!(
+            txn.scan_for_update("a".."z")
+                .skip_locked()
+                .try_next()
+                .await?,
+            None
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn locks_are_kept_alive_while_the_prewrite_is_delayed() {
+    calm(&[]).run(async |sim| {
+        let client =
+            client_with(&sim, |config| config.txn.lock_ttl = Duration::from_secs(1)).await?;
+        let txn = client.begin_pessimistic().await?;
+        txn.put("k", "1").await?;
+        let lock = until_locked(&sim, "k").await;
+        fail_once(&sim, "Prewrite", Failure::Delay(Duration::from_secs(2)));
+        let commit = sim.spawn(txn.commit());
+        sim.sleep(Duration::from_millis(500)).await;
+        assert!(until_locked(&sim, "k").await.ttl > lock.ttl);
+        commit.await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn waiters_do_not_use_up_the_limit_that_the_lock_holder_needs() {
+    calm(&["b", "c", "d"]).run(async |sim| {
+        let client = client_with(&sim, |config| {
+            config.stores.max_in_flight = 1.try_into().ok()
+        })
+        .await?;
+        let (holder, waiter) = (
+            client.begin_pessimistic().await?,
+            client.begin_pessimistic().await?,
+        );
+        holder
+            .batch_put(["a", "b", "c", "d"].map(|key| (key, "1")))
+            .await?;
+        let waiting = sim.spawn(waiter.lock_keys(["a"]).into_future());
+        sim.sleep(3 * WAY).await;
+        holder.commit().await?;
+        waiting.await?;
+        Ok(())
+    });
 }

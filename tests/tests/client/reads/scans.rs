@@ -1,5 +1,7 @@
 //! Scans: over regions, in pages, to be gone on with, and over rows that are locked.
 
+use std::sync::{Arc, Mutex};
+use tikv_core::wire::Command;
 use tikv_core::{Error, KeyRange, KvPair, Result, TransactionClient};
 use tikv_mock::sim::Sim;
 
@@ -180,6 +182,39 @@ fn a_limited_scan_of_own_writes_can_be_resumed() {
             while rows.try_next().await?.is_some() {}
             assert_eq!(txn.scan(rows.remaining()).count().await?, 3);
         }
+        Ok(())
+    });
+}
+
+/// Without an end key TiKV checks the in-memory locks of the whole store. It allocates room for `limit` rows.
+#[test]
+fn each_request_is_bounded_in_keys_and_rows() {
+    calm(&["b"]).run(async |sim| {
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let log = seen.clone();
+        sim.cluster().on_request(move |request| {
+            if let Command::Scan(scan) = request.message {
+                log.lock().unwrap().push((scan.end_key.clone(), scan.limit));
+            }
+            None
+        });
+        let snapshot = sim.client().await?.snapshot().await?;
+        snapshot.scan("a".."c").page_size(u32::MAX).count().await?;
+        assert_eq!(
+            *seen.lock().unwrap(),
+            [("b".into(), 65_536), ("c".into(), 65_536)]
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn the_stream_ends_after_a_final_error() {
+    use futures_util::StreamExt;
+    calm(&[]).run(async |sim| {
+        let txn = sim.client().await?.begin().await?;
+        let items: Vec<_> = txn.scan("a"..).sample(2).take(3).collect().await;
+        assert!(matches!(items[..], [Err(Error::InvalidArgument { .. })]));
         Ok(())
     });
 }

@@ -4,6 +4,7 @@ mod look_ups;
 mod range_tasks;
 mod raw_bounds;
 mod readiness;
+mod recovery;
 mod regions;
 mod splits;
 pub(crate) mod stores;

@@ -1,0 +1,124 @@
+//! Calls succeed again once the cluster can serve them.
+
+use std::time::Duration;
+
+use tikv_core::wire::Response;
+use tikv_core::{Liveness, ReplicaRead};
+use tikv_mock::Failure;
+use tikv_proto::{errorpb, kvrpcpb, metapb};
+
+use crate::{calm, client_with, keep_busy, leader_of, region_of};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn connecting_waits_for_pd_as_long_as_configured() {
+    calm(&[]).run(async |sim| {
+        let (outage, later) = (sim.cluster().stop_pd(), sim.clone());
+        let _start = sim.spawn(async move {
+            later.sleep(60 * SECOND).await;
+            drop(outage);
+        });
+        client_with(&sim, |config| config.connect_timeout = 300 * SECOND).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn atomic_writes_leave_a_store_that_does_not_answer() {
+    calm(&[]).run(async |sim| {
+        let raw = sim.raw_client().await?.with_atomic();
+        raw.put("k", "1").await?;
+        let old = sim.with_cluster(|cluster, _| leader_of(cluster, "k").0);
+        sim.partition_from_clients(old, 600 * SECOND);
+        assert!(sim.cluster().move_leader_of("k"));
+        assert!(raw.put("k", "2").await.unwrap_err().is_undetermined());
+        raw.put("k", "3").await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_region_that_expires_during_a_pause_is_loaded_again() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |config| {
+            config.regions.ttl = SECOND / 4;
+            config.regions.ttl_jitter = Duration::ZERO;
+        })
+        .await?;
+        keep_busy(&sim, "k", "Get", 1);
+        client
+            .with_timeout(5 * SECOND)
+            .snapshot()
+            .await?
+            .get("k")
+            .await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_store_that_returns_is_used_while_pd_is_down() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let snapshot = client.snapshot().await?;
+        snapshot.get("a").await?;
+        let leader = sim.with_cluster(|cluster, _| leader_of(cluster, "k").0);
+        let outage = sim.cluster().stop_pd();
+        sim.with_cluster(|cluster, _| cluster.stop_store(leader));
+        snapshot.with_timeout(SECOND).get("b").await.unwrap_err();
+        sim.with_cluster(|cluster, now_ms| cluster.start_store(now_ms, leader));
+        sim.sleep(10 * SECOND).await;
+        drop(outage);
+        let stores = client.regions().stores().await?;
+        assert!(
+            stores
+                .iter()
+                .all(|store| store.liveness == Liveness::Reachable)
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn the_leader_is_read_while_followers_wait_for_their_data() {
+    calm(&[]).run(async |sim| {
+        sim.with_cluster(|cluster, _| {
+            let (region, leader) = (region_of(cluster, "k"), leader_of(cluster, "k").0);
+            for store in (1..=3).filter(|store| *store != leader) {
+                assert!(cluster.set_peer_state(region, store, |peer| peer.wait_data = true));
+            }
+        });
+        let snapshot = sim.client().await?.with_timeout(SECOND).snapshot().await?;
+        snapshot
+            .with_replica_read(ReplicaRead::Follower)
+            .get("k")
+            .await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn an_epoch_error_that_names_no_usable_region_uses_up_the_budget() {
+    calm(&[]).run(async |sim| {
+        let current_regions = vec![metapb::Region {
+            id: 999,
+            ..Default::default()
+        }];
+        let error = errorpb::Error {
+            epoch_not_match: Some(errorpb::EpochNotMatch { current_regions }),
+            ..Default::default()
+        };
+        let response = Response::Get(kvrpcpb::GetResponse {
+            region_error: Some(error.into()),
+            ..Default::default()
+        });
+        sim.cluster().on_request(move |request| {
+            (request.command == "Get").then(|| Failure::Reply(response.clone().into()))
+        });
+        let snapshot = sim.client().await?.snapshot().await?;
+        let read = sim.within(100 * SECOND, snapshot.get("k")).await;
+        assert!(read.is_some_and(|read| read.is_err()));
+        Ok(())
+    });
+}
