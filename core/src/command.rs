@@ -9,6 +9,7 @@
 mod details;
 mod keys;
 mod pd;
+mod rows;
 
 use bytes::{BufMut, Bytes};
 use prost::Message;

@@ -216,8 +216,10 @@ impl Scan {
         self.is_one_call = true;
         let mut rows = Vec::new();
         while let Some(row) = self.try_next().await? {
-            rows.reserve(1 + self.rows.len().min(self.left));
-            rows.push(row);
+            // The rest of the page at once.
+            let more = self.rows.len().min(self.left);
+            self.left -= more;
+            rows.extend(std::iter::once(row).chain(self.rows.drain(..more)));
         }
         Ok(rows)
     }

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{DecodeError, Message};
+use tikv_proto::kvrpcpb;
 
+use super::rows::take_plain_rows;
 use super::{Command, Response};
 
 /// Whether the caller reads `exec_details_v2` of a response.
@@ -16,29 +18,65 @@ pub(crate) enum Details {
 
 impl Details {
     /// Decodes the response to `command`.
-    pub(crate) fn decode(self, command: &Command, bytes: Bytes) -> Result<Response, DecodeError> {
-        match (self, command) {
-            (Details::Skip, Command::Get(_)) => without_field(6, bytes).map(Response::Get),
-            (Details::Skip, Command::Prewrite(_)) => {
-                without_field(5, bytes).map(Response::Prewrite)
+    pub(crate) fn decode(
+        self,
+        command: &Command,
+        mut bytes: Bytes,
+    ) -> Result<Response, DecodeError> {
+        let details = |field| (self == Details::Skip).then_some(field);
+        match command {
+            Command::Get(_) => merge(Default::default(), details(6), bytes).map(Response::Get),
+            Command::Prewrite(_) => {
+                merge(Default::default(), details(5), bytes).map(Response::Prewrite)
             }
-            (Details::Skip, Command::Commit(_)) => without_field(4, bytes).map(Response::Commit),
-            (Details::Skip, Command::BatchGet(_)) => {
-                without_field(4, bytes).map(Response::BatchGet)
+            Command::Commit(_) => {
+                merge(Default::default(), details(4), bytes).map(Response::Commit)
             }
-            (Details::Skip, Command::PessimisticLock(_)) => {
-                without_field(7, bytes).map(Response::PessimisticLock)
+            Command::PessimisticLock(_) => {
+                merge(Default::default(), details(7), bytes).map(Response::PessimisticLock)
+            }
+            Command::BatchGet(_) => {
+                let rows = kvrpcpb::BatchGetResponse {
+                    pairs: take_plain_rows(&mut bytes),
+                    ..Default::default()
+                };
+                merge(rows, details(4), bytes).map(Response::BatchGet)
+            }
+            Command::Scan(_) => {
+                let rows = kvrpcpb::ScanResponse {
+                    pairs: take_plain_rows(&mut bytes),
+                    ..Default::default()
+                };
+                merge(rows, None, bytes).map(Response::Scan)
+            }
+            Command::RawBatchGet(_) => {
+                let rows = kvrpcpb::RawBatchGetResponse {
+                    pairs: take_plain_rows(&mut bytes),
+                    ..Default::default()
+                };
+                merge(rows, None, bytes).map(Response::RawBatchGet)
+            }
+            Command::RawScan(_) => {
+                let rows = kvrpcpb::RawScanResponse {
+                    kvs: take_plain_rows(&mut bytes),
+                    ..Default::default()
+                };
+                merge(rows, None, bytes).map(Response::RawScan)
             }
             _ => command.decode_response(bytes),
         }
     }
 }
 
-fn without_field<M: Message + Default>(skipped: u32, mut bytes: Bytes) -> Result<M, DecodeError> {
-    let mut message = M::default();
+/// Adds all fields but one to a message.
+fn merge<M: Message>(
+    mut message: M,
+    skipped: Option<u32>,
+    mut bytes: Bytes,
+) -> Result<M, DecodeError> {
     while !bytes.is_empty() {
         let ((field, wire_type), context) = (decode_key(&mut bytes)?, DecodeContext::default());
-        match field == skipped {
+        match Some(field) == skipped {
             true => skip_field(wire_type, field, &mut bytes, context)?,
             false => message.merge_field(field, wire_type, &mut bytes, context)?,
         }

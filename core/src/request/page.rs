@@ -8,7 +8,7 @@ use crate::key::{Key, KeyRange};
 /// The rows of one page, in the order in which they come.
 pub(crate) struct Page<'a> {
     part: &'a KeyRange,
-    pub(crate) reverse: bool,
+    reverse: bool,
     /// How many more rows it may have.
     left: u32,
 }

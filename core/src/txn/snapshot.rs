@@ -470,39 +470,28 @@ impl SnapshotReader {
     ) -> Result<(Vec<KvPair>, Option<Key>)> {
         let mut rows = Vec::with_capacity(pairs.len());
         let mut locked = Vec::new();
-        let mut last: Option<Key> = None;
         for pair in pairs {
-            let key = match pair.error {
-                None => {
-                    let row = KvPair::new(pair.key, pair.value);
-                    let key = row.key().clone();
-                    rows.push(row);
-                    key
+            let mut key = Key::from(pair.key);
+            if let Some(error) = pair.error {
+                let locks = locks_of(KeyFailure::from(*error))?;
+                if let Some(lock) = locks.first().filter(|_| key.is_empty()) {
+                    key = lock.key.clone();
                 }
-                Some(error) => {
-                    let locks = locks_of(KeyFailure::from(*error))?;
-                    let lock_key = || locks.first().map(|lock| lock.key.clone());
-                    let key = match pair.key.is_empty() {
-                        true => lock_key().unwrap_or_default(),
-                        false => pair.key.into(),
-                    };
-                    locked.push(key.clone());
-                    key
-                }
-            };
-            page.admit(last.as_ref(), &key)?;
-            last = Some(key);
+                locked.push(key.clone());
+            }
+            page.admit(rows.last().map(KvPair::key), &key)?;
+            rows.push(KvPair::new(key, pair.value));
         }
+        let last = rows.last().map(|row| row.key().clone());
         if !locked.is_empty() {
             locked.sort();
             // The read meets the locks again, all of them together, and deals with them.
-            let found = self.batch_get(call, &locked, Wanted::Value).await?;
-            let row = |(key, found): (Key, Option<Found>)| Some(KvPair::new(key, found?.value));
-            rows.extend(locked.into_iter().zip(found).filter_map(row));
-            rows.sort_by(|a, b| match page.reverse {
-                true => b.key().cmp(a.key()),
-                false => a.key().cmp(b.key()),
-            });
+            let mut found = self.batch_get(call, &locked, Wanted::Value).await?;
+            let read = |row: KvPair| match locked.binary_search(row.key()) {
+                Ok(place) => Some(KvPair::new(row.into_parts().0, found[place].take()?.value)),
+                Err(_) => Some(row),
+            };
+            rows = rows.into_iter().filter_map(read).collect();
         }
         Ok((rows, last))
     }
