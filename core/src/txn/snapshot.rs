@@ -5,17 +5,19 @@
 //! are kept, so that a key is read once.
 //! (client-go: `KVSnapshot`, `Scanner`)
 
+mod values;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::fast::FixedState;
 use futures_util::future::BoxFuture;
-use hashbrown::HashMap;
 use tikv_proto::kvrpcpb;
 
+use self::values::ValueCache;
+pub(crate) use self::values::{Found, Wanted};
 use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::{Cluster, Place};
@@ -40,11 +42,6 @@ use crate::why::BackoffKind;
 const BATCH_GET_SIZE: usize = 5120;
 /// How many requests of one batch may be under way at once.
 const BATCH_GET_CONCURRENCY: usize = 128;
-
-/// How many bytes of keys and values a snapshot keeps.
-const CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Longer values are remembered as parts of the message they came in.
-const COPIED_BELOW: usize = 4 * 1024;
 
 /// One version of the data.
 pub(crate) struct SnapshotReader {
@@ -71,90 +68,6 @@ struct KnownLocks {
 impl KnownLocks {
     fn count(&self) -> usize {
         self.ignore.len() + self.access.len()
-    }
-}
-
-/// A value, as it was read (client-go: `kv.ValueEntry`).
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Found {
-    pub(crate) value: Bytes,
-    /// When it was committed; zero if nobody asked for it.
-    pub(crate) commit_ts: Timestamp,
-}
-
-/// What is wanted of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
-    Value,
-    /// Also when the value was committed.
-    CommitTs,
-}
-
-impl Wanted {
-    fn needs_commit_ts(self) -> bool {
-        self == Wanted::CommitTs
-    }
-
-    /// What a store answered for a key. Transactions store no empty value, so an empty one is none.
-    fn check(self, value: Bytes, commit_ts: u64) -> Result<Option<Found>> {
-        if value.is_empty() {
-            return Ok(None);
-        }
-        if self.needs_commit_ts() && commit_ts == 0 {
-            return Err(Error::protocol(
-                "a store answered without the commit timestamp that was asked for; older versions of \
-                 TiKV do not return any",
-            ));
-        }
-        Ok(Some(Found {
-            value,
-            commit_ts: commit_ts.into(),
-        }))
-    }
-}
-
-/// What was read of a version: it never changes. `None` for keys without a value.
-#[derive(Default)]
-struct ValueCache {
-    values: HashMap<Key, Option<Found>, FixedState>,
-    bytes: usize,
-}
-
-impl ValueCache {
-    /// What is known of a key, if that is enough.
-    fn find(&self, key: &Key, wanted: Wanted) -> Option<&Option<Found>> {
-        let is_enough = |found: &&Option<Found>| match found {
-            Some(found) => !wanted.needs_commit_ts() || !found.commit_ts.is_zero(),
-            None => true,
-        };
-        self.values.get(key).filter(is_enough)
-    }
-
-    fn insert(&mut self, key: Key, found: Option<&Found>) {
-        // The value is a part of a message, which may hold the answers to many others. A short one
-        // would keep much more than itself.
-        let found = found.map(|found| Found {
-            value: match found.value.len() < COPIED_BELOW {
-                true => Bytes::copy_from_slice(&found.value),
-                false => found.value.clone(),
-            },
-            commit_ts: found.commit_ts,
-        });
-        // A key is read again for its commit timestamp. Its value is the same.
-        if let Some(kept) = self.values.get_mut(&key) {
-            *kept = found;
-            return;
-        }
-        let bytes = size_of::<(Key, Option<Found>)>()
-            + key.len()
-            + found.as_ref().map_or(0, |found| found.value.len());
-        if self.bytes + bytes > CACHE_BYTES_MAX {
-            *self = ValueCache::default();
-        }
-        if bytes <= CACHE_BYTES_MAX {
-            self.values.insert(key, found);
-            self.bytes += bytes;
-        }
     }
 }
 
@@ -286,7 +199,7 @@ impl SnapshotReader {
         self.check(call)?;
         let is_kept = self.keeps(call);
         if is_kept && let Some(found) = self.cache().find(key, wanted) {
-            return Ok(found.clone());
+            return Ok(found);
         }
         self.check_reached(call).await?;
         let mut met = EncounteredLocks::default();
@@ -304,7 +217,7 @@ impl SnapshotReader {
                 self.check_safe_point(call, call.ended_at()).await?;
                 let found = wanted.check(reply.value, reply.commit_ts)?;
                 if is_kept {
-                    self.cache().insert(key.clone(), found.as_ref());
+                    self.cache().insert(key, found.as_ref());
                 }
                 return Ok(found);
             };
@@ -370,8 +283,9 @@ impl SnapshotReader {
             let cache = self.cache();
             missing.retain(|item| {
                 let cached = cache.find(&keys[*item], wanted);
-                found[*item] = cached.cloned().flatten();
-                cached.is_none()
+                let is_missing = cached.is_none();
+                found[*item] = cached.flatten();
+                is_missing
             });
         }
         if missing.is_empty() {
@@ -395,9 +309,9 @@ impl SnapshotReader {
         let found = work.found.into_inner();
         if is_kept {
             let mut cache = self.cache();
-            cache.values.reserve(missing.len());
+            cache.reserve(missing.len());
             for item in missing {
-                cache.insert(keys[item].clone(), found[item].as_ref());
+                cache.insert(&keys[item], found[item].as_ref());
             }
         }
         Ok(found)
@@ -595,32 +509,5 @@ fn locks_of(failure: KeyFailure) -> Result<Vec<Lock>> {
     match failure {
         KeyFailure::Locked(locks) => Ok(locks),
         other => Err(other.into_error()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_a_snapshot_remembers_is_limited() {
-        let mut cache = ValueCache::default();
-        let found = |bytes| Found {
-            value: vec![0; bytes].into(),
-            commit_ts: Timestamp::ZERO,
-        };
-        let half = found(CACHE_BYTES_MAX / 2);
-        cache.insert("a".into(), Some(&half));
-        cache.insert("a".into(), Some(&half));
-        cache.insert("b".into(), None);
-        assert_eq!(cache.values.len(), 2);
-        assert_eq!(
-            cache.bytes,
-            half.value.len() + 2 * (1 + size_of::<(Key, Option<Found>)>())
-        );
-        cache.insert("c".into(), Some(&half));
-        assert_eq!(cache.values.len(), 1, "it starts again");
-        cache.insert("d".into(), Some(&found(CACHE_BYTES_MAX)));
-        assert_eq!((cache.values.len(), cache.bytes), (0, 0));
     }
 }

@@ -1,0 +1,199 @@
+//! The values that a snapshot has read, and their cache.
+
+use std::hash::BuildHasher;
+use std::ops::Range;
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+use hashbrown::HashTable;
+
+use crate::error::{Error, Result};
+use crate::time::Timestamp;
+
+/// How many bytes of keys and values a snapshot keeps.
+const CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Shorter values are copied: as part of a message with many responses, they would keep much more than themselves.
+const COPIED_BELOW: usize = 4 * 1024;
+
+/// A value, as it was read (client-go: `kv.ValueEntry`).
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Found {
+    pub(crate) value: Bytes,
+    /// When it was committed; zero if nobody asked for it.
+    pub(crate) commit_ts: Timestamp,
+}
+
+/// What is wanted of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    Value,
+    /// Also when the value was committed.
+    CommitTs,
+}
+
+impl Wanted {
+    pub(super) fn needs_commit_ts(self) -> bool {
+        self == Wanted::CommitTs
+    }
+
+    /// What a store answered for a key. Transactions store no empty value, so an empty one is none.
+    pub(super) fn check(self, value: Bytes, commit_ts: u64) -> Result<Option<Found>> {
+        if value.is_empty() {
+            return Ok(None);
+        }
+        if self.needs_commit_ts() && commit_ts == 0 {
+            return Err(Error::protocol(
+                "a store answered without the commit timestamp that was asked for; older versions of \
+                 TiKV do not return any",
+            ));
+        }
+        Ok(Some(Found {
+            value,
+            commit_ts: commit_ts.into(),
+        }))
+    }
+}
+
+/// What was read of a version: it never changes. Most keys are not read again, so inserting is made cheap: it takes no
+/// allocation of its own.
+#[derive(Default)]
+pub(super) struct ValueCache {
+    entries: HashTable<Entry>,
+    /// Keys and short values.
+    copied: Vec<u8>,
+    bytes: usize,
+}
+
+struct Entry {
+    key: Range<usize>,
+    value: Stored,
+    commit_ts: Timestamp,
+}
+
+enum Stored {
+    Absent,
+    Copied(Range<usize>),
+    Shared(Bytes),
+}
+
+fn hash(key: &[u8]) -> u64 {
+    FixedState::default().hash_one(key)
+}
+
+impl ValueCache {
+    /// What is known of a key, if that is enough. `Some(None)`: it has no value.
+    pub(super) fn find(&self, key: &[u8], wanted: Wanted) -> Option<Option<Found>> {
+        let entry = self
+            .entries
+            .find(hash(key), |entry| self.copied[entry.key.clone()] == *key)?;
+        let commit_ts = entry.commit_ts;
+        let value = match &entry.value {
+            Stored::Absent => return Some(None),
+            _ if wanted.needs_commit_ts() && commit_ts.is_zero() => return None,
+            Stored::Copied(value) => Bytes::copy_from_slice(&self.copied[value.clone()]),
+            Stored::Shared(value) => value.clone(),
+        };
+        Some(Some(Found { value, commit_ts }))
+    }
+
+    /// Makes room for so many keys.
+    pub(super) fn reserve(&mut self, keys: usize) {
+        self.entries
+            .reserve(keys, |entry| hash(&self.copied[entry.key.clone()]));
+    }
+
+    pub(super) fn insert(&mut self, key: &[u8], found: Option<&Found>) {
+        let (len, commit_ts) = found.map_or((0, Timestamp::ZERO), |found| {
+            (found.value.len(), found.commit_ts)
+        });
+        let of_key = hash(key);
+        // A key is read again for its commit timestamp. Its value is the same.
+        if let Some(entry) = self
+            .entries
+            .find_mut(of_key, |entry| self.copied[entry.key.clone()] == *key)
+        {
+            entry.commit_ts = commit_ts;
+            return;
+        }
+        let bytes = size_of::<Entry>() + key.len() + len;
+        if bytes > CACHE_BYTES_MAX {
+            return;
+        }
+        if self.bytes + bytes > CACHE_BYTES_MAX {
+            *self = ValueCache::default();
+        }
+        self.bytes += bytes;
+        let is_copied = len < COPIED_BELOW;
+        self.copied
+            .reserve(key.len() + if is_copied { len } else { 0 });
+        let key = self.copy(key);
+        let value = match found {
+            None => Stored::Absent,
+            Some(found) if is_copied => Stored::Copied(self.copy(&found.value)),
+            Some(found) => Stored::Shared(found.value.clone()),
+        };
+        let entry = Entry {
+            key,
+            value,
+            commit_ts,
+        };
+        self.entries
+            .insert_unique(of_key, entry, |entry| hash(&self.copied[entry.key.clone()]));
+    }
+
+    fn copy(&mut self, bytes: &[u8]) -> Range<usize> {
+        let start = self.copied.len();
+        self.copied.extend_from_slice(bytes);
+        start..self.copied.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(bytes: usize, commit_ts: u64) -> Option<Found> {
+        Some(Found {
+            value: vec![7; bytes].into(),
+            commit_ts: commit_ts.into(),
+        })
+    }
+
+    #[test]
+    fn values_of_all_sizes_come_back() {
+        let mut cache = ValueCache::default();
+        let rows = [
+            (b"a", None),
+            (b"b", found(3, 0)),
+            (b"c", found(COPIED_BELOW, 9)),
+            (b"d", found(1, 0)),
+        ];
+        for (key, value) in &rows {
+            assert_eq!(cache.find(*key, Wanted::Value), None);
+            cache.insert(*key, value.as_ref());
+        }
+        for (key, value) in rows {
+            assert_eq!(cache.find(key, Wanted::Value), Some(value));
+        }
+        assert_eq!(cache.find(b"b", Wanted::CommitTs), None);
+        cache.insert(b"b", found(3, 5).as_ref());
+        assert_eq!(cache.find(b"b", Wanted::CommitTs), Some(found(3, 5)));
+    }
+
+    #[test]
+    fn what_a_snapshot_remembers_is_limited() {
+        let mut cache = ValueCache::default();
+        let half = found(CACHE_BYTES_MAX / 2, 0);
+        cache.insert(b"a", half.as_ref());
+        cache.insert(b"a", half.as_ref());
+        cache.insert(b"b", None);
+        cache.insert(b"too large", found(CACHE_BYTES_MAX, 0).as_ref());
+        assert_eq!(cache.entries.len(), 2);
+        assert_eq!(
+            cache.bytes,
+            CACHE_BYTES_MAX / 2 + 2 * (1 + size_of::<Entry>())
+        );
+        cache.insert(b"c", half.as_ref());
+        assert_eq!(cache.entries.len(), 1, "it starts again");
+    }
+}
