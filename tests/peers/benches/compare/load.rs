@@ -7,8 +7,8 @@ use clap::{Parser, ValueEnum};
 
 use crate::numbers::{Latencies, processor_time};
 
-const KEYS: usize = 10_000;
-const VALUE: &[u8] = &[b'v'; 64];
+pub const KEYS: usize = 10_000;
+pub const VALUE: &[u8] = &[b'v'; 64];
 const BATCH_KEYS: usize = 100;
 const SCAN_ROWS: usize = 1000;
 const WRITES: usize = 10;
@@ -185,7 +185,7 @@ pub async fn fill(pd: &str) {
     client.close(Duration::from_secs(30)).await;
 }
 
-fn key(n: usize) -> String {
+pub fn key(n: usize) -> String {
     format!("load/{:08}", n % KEYS)
 }
 

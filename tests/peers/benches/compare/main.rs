@@ -3,6 +3,7 @@
 //! ```text
 //! just compare
 //! just compare --only get,timestamp --rounds 7
+//! just compare --stub --threads 1,2,4,8
 //! ```
 //!
 //! This process is the server. Each measurement starts one client as a process of its own, so that its CPU time
@@ -12,6 +13,7 @@ mod load;
 #[path = "../../../../io-tokio/examples/support/numbers.rs"]
 #[allow(dead_code, reason = "shared with the examples")]
 mod numbers;
+mod stub;
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -41,6 +43,12 @@ struct Args {
     /// PD of a real cluster, to which keys under `load/` and `write/` are written. Default: `tikv-mock`.
     #[arg(long)]
     pd: Option<String>,
+    /// Replace the stores of `tikv-mock` with ones that store nothing, and leave the CPU to the clients.
+    #[arg(long, conflicts_with = "pd")]
+    stub: bool,
+    /// The number of threads of each client; several numbers show how throughput grows. Default: one for each core.
+    #[arg(long, value_delimiter = ',')]
+    threads: Vec<usize>,
     /// Measure only these operations.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Operation>,
@@ -64,7 +72,20 @@ async fn main() {
         return Load::parse_from(std::env::args().skip(1)).run().await;
     }
     let args = Args::parse();
-    println!("Each cell: this client · client-go · tikv-client 0.4\n");
+    if args.threads.is_empty() {
+        print_table(
+            &args,
+            std::thread::available_parallelism().map_or(1, usize::from),
+        )
+        .await;
+    }
+    for threads in &args.threads {
+        print_table(&args, *threads).await;
+    }
+}
+
+async fn print_table(args: &Args, threads: usize) {
+    println!("\nThreads: {threads}. Each cell: this client · client-go · tikv-client 0.4\n");
     println!("| operation | callers | per second | ratio | p50, µs | p99, µs | CPU, µs |");
     println!("|---|---|---|---|---|---|---|");
     for (name, operation, callers) in CASES {
@@ -74,12 +95,15 @@ async fn main() {
         let mut rounds = Vec::new();
         for _ in 0..args.rounds {
             let mut round = Vec::new();
-            for program in [
+            for mut program in [
                 rust(Client::Tikv),
                 Command::new(&args.go),
                 rust(Client::TikvClient),
             ] {
-                round.push(measure(&args, program, operation, callers).await);
+                program.envs(
+                    ["TOKIO_WORKER_THREADS", "GOMAXPROCS"].map(|name| (name, threads.to_string())),
+                );
+                round.push(measure(args, program, operation, callers).await);
             }
             rounds.push(round);
         }
@@ -122,7 +146,13 @@ async fn measure(
     // A new cluster each time: versions that one client has written would slow down the next.
     let cluster = tikv_peers::cluster(&[]).await;
     let pd = args.pd.clone().unwrap_or(cluster.pd_address().to_string());
-    load::fill(&pd).await;
+    let _stores = match args.stub {
+        true => Some(stub::replace_stores(&cluster).await),
+        false => {
+            load::fill(&pd).await;
+            None
+        }
+    };
     program.args([
         pd,
         argument(operation),
