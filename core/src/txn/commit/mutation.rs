@@ -65,7 +65,8 @@ impl Mutations {
             }
             // TiKV does not check an insertion under a pessimistic lock.
             if pessimistic
-                && op == Op::Insert
+                && is_written
+                && entry.flags().presumes_not_exists()
                 && entry.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS)
             {
                 return Err(Error::KeyExists {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -446,14 +446,20 @@ struct Locking<'a> {
 struct Attempts {
     /// When the last request was sent.
     sent_at: Instant,
-    /// That of the last request.
-    for_update_ts: Timestamp,
+    /// The `for_update_ts` of the last request.
+    asked_at: AtomicU64,
     /// How many answers in a row came [early](EARLY).
     early: u32,
     /// How many newer versions it has met.
     newer: u32,
     /// The locks that were said to be gone after the last request.
     cleared: Vec<Lock>,
+}
+
+impl Attempts {
+    fn for_update_ts(&self) -> Timestamp {
+        self.asked_at.load(Ordering::Relaxed).into()
+    }
 }
 
 impl Work for Locking<'_> {
@@ -478,6 +484,10 @@ impl Work for Locking<'_> {
         let for_update_ts = call.options.for_update_ts.or(read_ts);
         let for_update_ts = for_update_ts.unwrap_or_else(|| call.locks.for_update_ts());
         *call.sent.lock() = (for_update_ts, now);
+        batch
+            .state
+            .asked_at
+            .store(for_update_ts.as_u64(), Ordering::Relaxed);
         let params = LockParams {
             start_ts: call.locks.start_ts,
             primary: call.primary.as_bytes().clone(),
@@ -504,7 +514,7 @@ impl Work for Locking<'_> {
     }
 
     fn options(&self, batch: &mut Batch<Attempts>) -> Options {
-        (batch.state.for_update_ts, batch.state.sent_at) = *self.call.sent.lock();
+        batch.state.sent_at = self.io.now();
         Options {
             is_retry: batch.is_retry,
             ..Options::new(Kind::Write)
@@ -523,12 +533,12 @@ impl Work for Locking<'_> {
                 match &locked[..] {
                     [locked] if call.is_forced() => call.note_forced(locked)?,
                     _ if !call.options.shared
-                        && call.locks.state.lock().has_lost_forced_request =>
+                        && call.locks.may_have_lock_above(batch.state.for_update_ts()) =>
                     {
                         let items = batch.items.iter().zip(&locked);
                         for (item, _) in items.filter(|(_, found)| call.locks_key(found)) {
                             call.locks
-                                .note_forced(&call.keys[*item], batch.state.for_update_ts);
+                                .note_forced(&call.keys[*item], batch.state.for_update_ts());
                         }
                     }
                     _ => call

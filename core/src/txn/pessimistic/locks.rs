@@ -52,8 +52,7 @@ pub(super) struct State {
     /// lost, a late copy of its request could lock the key again, although others have written it meanwhile. The
     /// commit checks for that.
     forced: BTreeMap<Key, Timestamp>,
-    /// Whether such a request got no response. It may lock a key above a newer commit, and TiKV would then answer an
-    /// ordinary request for that key with the old value and no conflict. So the commit checks all later locks.
+    /// Whether such a request got no response. It may lock its key at any timestamp.
     pub(super) has_lost_forced_request: bool,
     /// The statement with fair locking that is running.
     statement: Option<Statement>,
@@ -247,6 +246,13 @@ impl TxnLocks {
             self.raise_for_update_ts(oracle.timestamp(call).await?);
         }
         Ok(())
+    }
+
+    /// Whether a failed call may have left a lock with a higher `for_update_ts`. TiKV answers a request for such a key
+    /// with the old value and no conflict, so the commit has to check the timestamp of the lock.
+    pub(super) fn may_have_lock_above(&self, asked_at: Timestamp) -> bool {
+        let state = self.state.lock();
+        state.has_lost_forced_request || asked_at < state.for_update_ts
     }
 
     /// The commit has to find the lock of this key with this `for_update_ts`.

@@ -588,13 +588,16 @@ fn a_statement_learns_of_a_conflict_on_a_row_that_a_scan_has_locked() {
 
 #[test]
 fn an_insertion_through_the_buffer_never_overwrites() {
-    for is_locked_first in [true, false] {
+    for (is_locked_first, is_deleted) in [(true, false), (true, true), (false, false)] {
         calm(&[]).run(async |sim| {
             sim.cluster().put("k", "old");
             let txn = sim.client().await?.begin_pessimistic().await?;
             txn.lock_keys([if is_locked_first { "k" } else { "a" }])
                 .await?;
             txn.buffer().insert(b"k", b"new")?;
+            if is_deleted {
+                txn.buffer().delete(b"k")?;
+            }
             if !is_locked_first {
                 txn.lock_keys(["k"]).await.unwrap_err();
             }
@@ -664,6 +667,33 @@ fn waiters_do_not_use_up_the_limit_that_the_lock_holder_needs() {
         sim.sleep(3 * WAY).await;
         holder.commit().await?;
         waiting.await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_late_lock_with_a_higher_timestamp_does_not_hide_a_conflict() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client
+            .with_timeout(Duration::from_secs(1))
+            .begin_pessimistic()
+            .await?;
+        txn.put("a", "1").await?;
+        writing(&client, &["k"]).await?.commit().await?;
+        let now = client.current_timestamp().await?;
+        fail_once(
+            &sim,
+            "PessimisticLock",
+            Failure::Delay(Duration::from_secs(3)),
+        );
+        txn.lock_keys(["k"]).for_update_ts(now).await.unwrap_err();
+        until_locked(&sim, "k").await;
+
+        txn.lock_keys(["k"])
+            .for_update_ts(txn.start_timestamp())
+            .await?;
+        assert!(txn.commit().await.unwrap_err().is_retryable());
         Ok(())
     });
 }
