@@ -403,18 +403,14 @@ impl ResolveLocks {
         let io = regions.unmeasured_io("resolve_locks")?;
         let mut call = Call::new(&io, &regions.profile, budget::GC_RESOLVE_MS);
         let mut locks = Vec::from(std::mem::take(&mut self.scan.found));
-        // As those of small transactions, they are resolved by key. A request for a whole region would miss the
-        // locks that a split has moved since the scan, and GC would then remove the record of their commit.
-        locks.iter_mut().for_each(|lock| lock.txn_size = 0);
         match self.rolls_back_open {
             // They count as expired.
             true => locks.iter_mut().for_each(|lock| lock.ttl_ms = 0),
             false => locks = resolver.without_open(&mut call, locks).await?,
         }
-        let start_ts = Timestamp::ZERO;
         let caller = match self.rolls_back_open {
             true => Caller::RollBackOpen,
-            false => Caller::Writer { start_ts },
+            false => Caller::Inspector,
         };
         let mut cleared = Vec::new();
         while !locks.is_empty() && cleared.is_empty() {

@@ -127,8 +127,10 @@ struct Cleanups {
     keys: BTreeMap<Timestamp, (TxnOutcome, Vec<Key>)>,
     /// Whole regions to end, each by a key in it.
     regions: Vec<(Timestamp, TxnOutcome, Key)>,
-    /// Pessimistic locks to remove.
+    /// Pessimistic locks to remove, with the others of their transactions in the same regions.
     pessimistic: Vec<Lock>,
+    /// Pessimistic locks to remove by key, by transaction and `for_update_ts`.
+    pessimistic_keys: BTreeMap<(Timestamp, Timestamp), Vec<Key>>,
 }
 
 /// A live transaction may end long before its locks expire, so it is looked at again after so long.
@@ -137,6 +139,8 @@ const LOOK_AGAIN_MS: u64 = 1_000;
 /// Callers share requests if they come in the same interval of so many milliseconds, and wait no longer for them:
 /// one lost response does not hold up everybody.
 const SHARED_MS: u64 = 2_000;
+/// How many bytes of keys one request names. TiKV writes them in one Raft entry.
+const BATCH_BYTES: usize = 64 * 1024;
 /// How many requests of one clean-up may be under way at once.
 const CLEANUP_CONCURRENCY: usize = 32;
 /// How much may be cleaned up in the background at once. What is beyond is left to later readers.
@@ -145,7 +149,10 @@ const UNDER_WAY_MAX: usize = 10_000;
 
 impl Cleanups {
     fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.regions.is_empty() && self.pessimistic.is_empty()
+        self.keys.is_empty()
+            && self.regions.is_empty()
+            && self.pessimistic.is_empty()
+            && self.pessimistic_keys.is_empty()
     }
 
     fn add_key(&mut self, txn: Timestamp, ending: TxnOutcome, key: Key) {
@@ -333,6 +340,12 @@ impl LockResolver {
                 if lock.key == lock.primary && !is_known => {}
             Cleanup::Key(ending) => cleanups.add_key(lock.txn, ending, lock.key.clone()),
             Cleanup::Region(ending) => cleanups.regions.push((lock.txn, ending, lock.key.clone())),
+            Cleanup::PessimisticRollback if caller.resolves_by_key() => {
+                let keys = cleanups
+                    .pessimistic_keys
+                    .entry((lock.txn, lock.for_update_ts));
+                keys.or_default().push(lock.key.clone());
+            }
             Cleanup::PessimisticRollback => cleanups.pessimistic.push(lock.clone()),
         }
         Ok(passage)
@@ -452,13 +465,13 @@ impl LockResolver {
         let work = KeyWork {
             items: keys,
             key: key_of,
-            weight: |_: &Key| 1,
+            weight: |key: &Key| key.len(),
             options: Options::new(Kind::Write),
             request,
             on_answer,
         };
         let policy = Policy {
-            batch_limit: usize::MAX,
+            batch_limit: BATCH_BYTES,
             concurrency: CLEANUP_CONCURRENCY,
             first: None,
             continue_on_error: false,
@@ -496,6 +509,16 @@ impl LockResolver {
                     .await
             }));
         }
+        for ((txn, for_update_ts), mut keys) in cleanups.pessimistic_keys {
+            keys.sort();
+            let mut call = call.split();
+            work.push(boxed(async move {
+                let request =
+                    |keys: Vec<&Key>| rollback_request(txn, for_update_ts, to_bytes(keys));
+                self.for_each_region(&mut call, &keys, request, |_, reply| rolled_back(reply))
+                    .await
+            }));
+        }
         // Of each transaction one request for a region is enough.
         let mut done = BTreeSet::new();
         for (txn, ending, key) in cleanups.regions {
@@ -522,7 +545,9 @@ impl LockResolver {
         for lock in newest.into_values() {
             let mut call = call.split();
             work.push(boxed(async move {
-                self.roll_back_pessimistic(&mut call, &lock).await
+                let request =
+                    |_: &Region| rollback_request(lock.txn, lock.for_update_ts, Vec::new());
+                rolled_back(self.send(&mut call, &lock.key, request).await?)
             }));
         }
         let mut work = stream::iter(work).buffer_unordered(CLEANUP_CONCURRENCY);
@@ -558,25 +583,30 @@ impl LockResolver {
         let ended = self.regions.join(call.io(), "resolve_region", key, work);
         call.wait(Why::Response, ended).await??
     }
+}
 
-    /// Removes the pessimistic locks of a transaction from the region that holds `lock`, the newest
-    /// of them.
-    async fn roll_back_pessimistic(&self, call: &mut Call<'_>, lock: &Lock) -> Result<()> {
-        let for_update_ts = match lock.for_update_ts.is_zero() {
-            true => Timestamp::MAX,
-            false => lock.for_update_ts,
-        };
-        let request = |_: &Region| kvrpcpb::PessimisticRollbackRequest {
-            start_version: lock.txn.as_u64(),
-            for_update_ts: for_update_ts.as_u64(),
-            // No keys: all of the region.
-            ..Default::default()
-        };
-        let reply = self.send(call, &lock.key, request).await?;
-        match reply.errors.into_iter().next() {
-            Some(error) => Err(KeyFailure::from(error).into_error()),
-            None => Ok(()),
-        }
+/// Removes these pessimistic locks of a transaction, up to a `for_update_ts`; without keys, all that the region has.
+fn rollback_request(
+    txn: Timestamp,
+    up_to: Timestamp,
+    keys: Vec<Bytes>,
+) -> kvrpcpb::PessimisticRollbackRequest {
+    kvrpcpb::PessimisticRollbackRequest {
+        start_version: txn.as_u64(),
+        for_update_ts: if up_to.is_zero() {
+            u64::MAX
+        } else {
+            up_to.as_u64()
+        },
+        keys,
+        ..Default::default()
+    }
+}
+
+pub(super) fn rolled_back(reply: kvrpcpb::PessimisticRollbackResponse) -> Result<()> {
+    match reply.errors.into_iter().next() {
+        Some(error) => Err(KeyFailure::from(error).into_error()),
+        None => Ok(()),
     }
 }
 

@@ -26,7 +26,9 @@ pub(crate) enum Caller {
         /// When it began.
         start_ts: Timestamp,
     },
-    /// Somebody who ends transactions before their locks expire.
+    /// A scan of locks, or a question about one. It leaves open transactions alone.
+    Inspector,
+    /// A scan of locks that ends transactions before their locks expire.
     RollBackOpen,
 }
 
@@ -36,8 +38,14 @@ impl Caller {
         match self {
             Caller::Reader { ts, .. } => ts,
             Caller::Writer { start_ts } => start_ts,
-            Caller::RollBackOpen => Timestamp::ZERO,
+            Caller::Inspector | Caller::RollBackOpen => Timestamp::ZERO,
         }
+    }
+
+    /// Whether each lock must be named in a request. A request for a whole region misses the locks that a split has
+    /// moved. Reads and writes meet them again; a scan does not, and GC would remove the record of their commit.
+    pub(crate) fn resolves_by_key(self) -> bool {
+        matches!(self, Caller::Inspector | Caller::RollBackOpen)
     }
 
     pub(crate) fn is_reader(self) -> bool {
@@ -147,9 +155,7 @@ pub(crate) fn judge(
             }
             return match caller {
                 Caller::Reader { .. } if *pushed => (Cleanup::Nothing, LockAction::Ignore),
-                Caller::Reader { .. } | Caller::Writer { .. } | Caller::RollBackOpen => {
-                    (Cleanup::Nothing, LockAction::Wait(wait))
-                }
+                _ => (Cleanup::Nothing, LockAction::Wait(wait)),
             };
         }
         TxnStatus::Unknown => return (Cleanup::PessimisticRollback, LockAction::Cleared),
@@ -160,7 +166,7 @@ pub(crate) fn judge(
 }
 
 fn cleanup(lock: &Lock, ending: TxnOutcome, caller: Caller) -> Cleanup {
-    let lite = matches!(caller, Caller::Reader { lite: true, .. });
+    let lite = matches!(caller, Caller::Reader { lite: true, .. }) || caller.resolves_by_key();
     if planted(Bug::NeverCleanUp) && caller.is_reader() {
         return Cleanup::Nothing;
     }
@@ -173,7 +179,9 @@ fn cleanup(lock: &Lock, ending: TxnOutcome, caller: Caller) -> Cleanup {
 
 fn passage(ending: TxnOutcome, caller: Caller) -> LockAction {
     match (caller, ending) {
-        (Caller::Writer { .. } | Caller::RollBackOpen, _) => LockAction::Cleared,
+        (Caller::Writer { .. } | Caller::Inspector | Caller::RollBackOpen, _) => {
+            LockAction::Cleared
+        }
         (_, TxnOutcome::Committed(_)) if planted(Bug::ReadTheFuture) => LockAction::Access,
         (_, TxnOutcome::Committed(_)) if planted(Bug::PassCommittedLocks) => LockAction::Ignore,
         (Caller::Reader { ts, .. }, TxnOutcome::Committed(commit_ts)) if commit_ts <= ts => {

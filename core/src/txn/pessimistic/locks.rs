@@ -24,9 +24,8 @@ use crate::time::{Instant, Timestamp};
 use crate::turns::{Turn, Turns};
 use crate::txn::buffer::{FlagOp, MemBuffer};
 use crate::txn::commit::{Heartbeats, PrimaryLock};
-use crate::txn::key_error::KeyFailure;
 use crate::txn::pessimistic::statement::Statement;
-use crate::txn::resolver::LockResolver;
+use crate::txn::resolver::{LockResolver, rolled_back};
 use crate::why::Why;
 
 /// The locks of one pessimistic transaction.
@@ -209,14 +208,7 @@ impl TxnLocks {
                 keys: to_bytes(keys),
                 ..Default::default()
             },
-            on_answer: |_, reply: kvrpcpb::PessimisticRollbackResponse| match reply
-                .errors
-                .into_iter()
-                .next()
-            {
-                None => Ok(()),
-                Some(error) => Err(KeyFailure::from(error).into_error()),
-            },
+            on_answer: |_, reply| rolled_back(reply),
         };
         let all = (0..keys.len()).collect();
         let removed = fan_out(&self.cluster, &mut call, &work, all, policy).await;

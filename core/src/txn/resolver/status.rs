@@ -53,8 +53,7 @@ impl LockResolver {
         call: &mut Call<'_>,
         lock: &Lock,
     ) -> Result<TxnStatus> {
-        let start_ts = Timestamp::ZERO;
-        let caller = Caller::Writer { start_ts };
+        let caller = Caller::Inspector;
         let status = self.status_of(call, lock, caller, false).await?;
         self.end_expired(call, lock, status).await
     }
@@ -65,8 +64,7 @@ impl LockResolver {
         call: &mut Call<'_>,
         mut locks: Vec<Lock>,
     ) -> Result<Vec<Lock>> {
-        let start_ts = Timestamp::ZERO;
-        let caller = Caller::Writer { start_ts };
+        let caller = Caller::Inspector;
         let mut statuses = self.ask_primaries(call, caller, &locks).await?;
         let mut open = BTreeSet::new();
         for lock in &locks {
@@ -87,8 +85,7 @@ impl LockResolver {
         lock: &Lock,
         status: TxnStatus,
     ) -> Result<TxnStatus> {
-        let start_ts = Timestamp::ZERO;
-        let caller = Caller::Writer { start_ts };
+        let caller = Caller::Inspector;
         let now = self.cluster.oracle.low_resolution(call).await?;
         let low = LowResolution(now.physical_ms());
         match judge(lock, &status, caller, low, false).0 {

@@ -273,8 +273,7 @@ fn pessimistic_rollback_with_read() {
         left.txn_size = 600;
         send(&client, left).await?;
         sim.sleep(Duration::from_secs(3)).await;
-        let one = client.locks().resolve(KeyRange::prefix("k002"));
-        assert_eq!(one.await?, 1);
+        crate::writing(&client, &["k002"]).await?.commit().await?;
         assert_eq!(seen.count(&[" PessimisticRollback "]), 1);
         assert!(locked.iter().all(|key| lock_on(&sim, key).is_none()));
         assert!(written.iter().all(|key| lock_on(&sim, key).is_some()));

@@ -3,7 +3,9 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
-use tikv_core::{Error, ErrorKind, KeyRange, Timestamp, Transaction, TxnStatus};
+use tikv_core::{
+    Error, ErrorKind, KeyRange, Timestamp, Transaction, TransactionOptions, TxnStatus,
+};
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
@@ -210,6 +212,8 @@ fn resolving_a_range_misses_no_lock_when_its_region_splits() {
             .await?;
         keep_busy(&sim, "z", "Commit", u32::MAX);
         txn.commit().await?;
+        let open = sim.client_on(&driver).await?.begin_pessimistic().await?;
+        open.lock_keys(["d", "e", "y"]).await?;
         driver.crash();
 
         fail_once(
@@ -221,8 +225,32 @@ fn resolving_a_range_misses_no_lock_when_its_region_splits() {
         let resolve = sim.spawn(resolve.into_future());
         sim.sleep(Duration::from_secs(1)).await;
         sim.cluster().split_at("m");
-        assert_eq!(resolve.await?, 601);
-        assert_eq!(lock_on(&sim, "z"), None);
+        assert_eq!(resolve.await?, 604);
+        assert_eq!([lock_on(&sim, "y"), lock_on(&sim, "z")], [None, None]);
+        Ok(())
+    });
+}
+
+#[test]
+fn long_keys_are_resolved_in_small_requests() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+        txn.batch_put((0..100).map(|n| (format!("{n:04000}"), "1")))
+            .await?;
+        txn.flush().await?;
+        sim.cluster().on_request(|request| {
+            assert!(request.keys().len() < 20, "{}", request.command);
+            None
+        });
+        assert_eq!(
+            client
+                .locks()
+                .resolve(KeyRange::all())
+                .roll_back_open()
+                .await?,
+            100
+        );
         Ok(())
     });
 }
