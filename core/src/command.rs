@@ -549,6 +549,8 @@ impl Command {
                 | Command::PessimisticRollback(_)
                 | Command::ResolveLock(_)
                 | Command::TxnHeartBeat(_)
+                | Command::CheckTxnStatus(_)
+                | Command::CheckSecondaryLocks(_)
         )
     }
 

@@ -100,12 +100,7 @@ impl ResourceGroups {
         let (io, began) = (call.io(), call.now());
         let work = Work::of(command, replicas);
         // While a commit waited, others would wait for its locks. The next requests of the group wait instead.
-        // A commit asks for its status after a lost response.
-        let asks_status = matches!(
-            command,
-            Command::CheckTxnStatus(_) | Command::CheckSecondaryLocks(_)
-        );
-        let may_wait = !command.ignores_limit() && !asks_status;
+        let may_wait = !command.ignores_limit();
         let mut has_asked = false;
         loop {
             let now = call.now();

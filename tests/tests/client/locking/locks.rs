@@ -9,7 +9,7 @@ use tikv_core::{
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, WAY, calm, fail_once, keep_busy, lock_on, region_of, writing};
+use crate::{Requests, WAY, calm, client_with, fail_once, keep_busy, lock_on, region_of, writing};
 
 #[test]
 fn locks_are_found_by_range_and_age() {
@@ -250,6 +250,28 @@ fn long_keys_are_resolved_in_small_requests() {
                 .roll_back_open()
                 .await?,
             100
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn status_checks_do_not_count_towards_the_limit_of_a_store() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |config| {
+            config.stores.max_in_flight = 1.try_into().ok()
+        })
+        .await?;
+        for key in ["a", "b"] {
+            sim.cluster().leave_lock(key, Duration::from_secs(1));
+        }
+        assert_eq!(
+            client
+                .locks()
+                .resolve(KeyRange::all())
+                .roll_back_open()
+                .await?,
+            2
         );
         Ok(())
     });
