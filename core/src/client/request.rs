@@ -603,17 +603,17 @@ impl Sender {
         let io = Io::owned(sender.regions.driver.clone(), sender.call);
         let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
         sender.check_reached(&mut call).await?;
-        sender.check_safe_point(&mut call).await?;
         let to = sender.regions.cluster.stores.endpoint(&call, id).await?;
         let timeout = call.config().requests.range_timeout;
         let deadline = call.request_deadline(call.now(), timeout)?;
         let stores = &sender.regions.cluster.stores;
-        let responses = stores.open(&mut call, &to, sender.command, deadline);
+        let responses = stores.open(&mut call, &to, sender.command.clone(), deadline);
         let responses = responses.await.map_err(|error| error.at(Some(id)))?;
         let attempts = call.attempts();
         drop(call);
-        let responses =
-            stream::try_unfold((io, responses), move |(io, mut responses)| async move {
+        let responses = stream::try_unfold(
+            (sender, io, responses),
+            move |(sender, io, mut responses)| async move {
                 let next = until(
                     &io,
                     Some(io.now() + timeout),
@@ -622,8 +622,13 @@ impl Sender {
                 );
                 let next = next.await?.transpose();
                 let next = next.map_err(|error| error.at(Some(id)))?;
-                Ok(next.map(|message| (message, (io, responses))))
-            });
+                let mut call =
+                    Call::new(&io, &sender.regions.profile, budget::READ_MS).with_deadline(None);
+                sender.check_safe_point(&mut call).await?;
+                drop(call);
+                Ok(next.map(|message| (message, (sender, io, responses))))
+            },
+        );
         Ok(responses.map_ok(move |message| Reply {
             message,
             region: None,
