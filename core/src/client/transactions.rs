@@ -462,7 +462,7 @@ impl TransactionClient {
     /// The safe timestamp of each replica advances every few seconds. An `age` of 5 s is enough in
     /// most clusters; if it is not, the leader answers.
     ///
-    /// With a shorter `age`, a replica that has just become leader can miss an async commit that is in progress and
+    /// If the snapshot is newer than that, a replica that has just become leader can miss an async commit that is in progress and
     /// ends up below the snapshot. TiKV does not report this. Snapshots up to
     /// [`Oracle::safe_timestamp`](crate::Oracle::safe_timestamp) are not affected.
     ///

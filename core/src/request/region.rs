@@ -366,7 +366,10 @@ impl<'a> Attempts<'a> {
         let limit = options.kind.execution_limit(&call.config().requests);
         // To TiKV, zero means no limit.
         let limit = limit.min(time).max(Duration::from_millis(1));
-        let region = self.selector.region().ver_id();
+        // The leader may have changed during a pause since the replica was chosen.
+        let region = self.selector.region();
+        let is_leader = region.peers()[region.leader_place()].peer.id == target.peer.id;
+        let region = region.ver_id();
         let attempt = AttemptContext {
             region_id: region.id,
             region_epoch: Some(region.epoch()),
@@ -379,7 +382,7 @@ impl<'a> Attempts<'a> {
             replica_read: target.replica_read,
             // A leader may serve a stale read above its safe timestamp without noting the version, and a later
             // async commit could then appear below it. An ordinary read is noted.
-            stale_read: target.stale_read && !target.is_leader,
+            stale_read: target.stale_read && !is_leader,
             busy_threshold_ms: target.busy_threshold_ms,
             is_retry_request: options.is_retry || self.sends > 1,
             max_execution_duration_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
