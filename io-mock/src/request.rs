@@ -577,6 +577,16 @@ fn unimplemented(command: &Command) -> GrpcError {
     )
 }
 
+/// The version that a get, a batch get or a scan reads.
+pub(crate) fn read_version(command: &Command) -> Option<u64> {
+    match command {
+        Command::Get(get) => Some(get.version),
+        Command::BatchGet(get) => Some(get.version),
+        Command::Scan(scan) => Some(scan.version),
+        _ => None,
+    }
+}
+
 /// Converts a gRPC error for the client.
 pub fn to_transport_error(address: &Arc<str>, error: GrpcError) -> TransportError {
     let code = match error.code {

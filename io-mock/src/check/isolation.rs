@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tikv_core::driver::Instant;
 use tikv_core::{Key, Timestamp, Value};
 
-use super::ground_truth::{GroundTruth, Version};
+use super::ground_truth::{GroundTruth, Version, VersionKind};
 use super::{CheckResult, Violation, show};
 use crate::history::{History, Outcome, Query, Read, Transaction};
 
@@ -171,6 +171,8 @@ pub fn first_committer_wins(history: &History, truth: &GroundTruth) -> CheckResu
                 continue;
             };
             let locked = locked.get(&(later.start_ts, key)).copied();
+            let locked =
+                locked.filter(|ts| *ts != Timestamp::MAX || later.what == VersionKind::Lock);
             let since = locked.unwrap_or(later.start_ts);
             if since < earlier.commit_ts || later.commit_ts == earlier.commit_ts {
                 return Err(Violation::new(

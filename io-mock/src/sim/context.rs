@@ -183,15 +183,19 @@ impl Sim {
         self.shared.lock().faults.competing_writes_allowed = true;
     }
 
-    /// When faults end, resets the connections that have lost or delayed messages, as keepalive would. Otherwise these
+    /// When faults end, resets the connections with messages that are lost or still delayed. Otherwise these
     /// faults last until the requests time out.
     pub(crate) fn reset_stalled_links_after_faults(&self) {
         self.shared.lock().faults.resets_stalled_links = true;
     }
 
-    /// How many stale reads have reached a replica that had become leader without the client knowing.
-    pub(crate) fn stale_reads_on_leaders(&self) -> u64 {
-        self.shared.lock().faults.stale_reads_on_leaders
+    /// Whether a leader has served a stale read at this timestamp above its safe timestamp.
+    pub(crate) fn was_read_stale_on_leader(&self, ts: u64) -> bool {
+        self.shared
+            .lock()
+            .faults
+            .stale_reads_on_leaders
+            .contains(&ts)
     }
 
     /// Starts the faults that the seed drew. They end after a time that it drew as well.

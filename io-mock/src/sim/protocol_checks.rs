@@ -70,9 +70,12 @@ const TOLERATED: u32 = 24;
 /// More requests than any call of the workloads needs.
 const REQUESTS_MAX: u32 = 4_000;
 
-/// More requests than any call of the workloads needs within a second: 40 batches of one key, each sent to 4
+/// More requests than any call of the workloads needs within a second.
+const REQUESTS_PER_SECOND_MAX: u32 = 500;
+
+/// The same for commits and rollbacks: 40 batches of one key, each sent to 4
 /// followers that name an unreachable leader, in the 9 rounds that the backoff allows.
-const REQUESTS_PER_SECOND_MAX: u32 = 1_500;
+const COMMIT_REQUESTS_PER_SECOND_MAX: u32 = 1_500;
 
 impl ProtocolChecks {
     /// Checks how many requests a call has sent so far.
@@ -83,7 +86,11 @@ impl ProtocolChecks {
         label: &'static str,
     ) {
         let RequestCount { total, this_second } = requests;
-        let is_storm = total > REQUESTS_MAX || this_second > REQUESTS_PER_SECOND_MAX;
+        let per_second = match label.contains("commit") || label == "roll_back" {
+            true => COMMIT_REQUESTS_PER_SECOND_MAX,
+            false => REQUESTS_PER_SECOND_MAX,
+        };
+        let is_storm = total > REQUESTS_MAX || this_second > per_second;
         if is_storm && self.violation.is_none() {
             let detail = format!(
                 "{label} of {client} has sent {total} requests, {this_second} of them in one second"

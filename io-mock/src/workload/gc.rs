@@ -14,7 +14,7 @@ use tikv_core::{Barrier, Error, Key, KeyRange, Result, wire};
 use super::recorded_client::{RecordedClient, RecordedTransaction};
 use super::{resolve_for_good, under_faults, write_first};
 use crate::check::{CheckResult, Violation};
-use crate::sim::{CoveragePoint, Sim, SimConfig};
+use crate::sim::{CoveragePoint, Fault, Sim, SimConfig};
 
 const KEYS: u64 = 20;
 /// How much longer faults last than in other workloads, and how much rarer they are: a round takes minutes.
@@ -193,7 +193,11 @@ async fn change(client: &mut RecordedClient, txn: &RecordedTransaction) -> Resul
 async fn barrier(client: &mut RecordedClient, txn: &RecordedTransaction) -> Result<Barrier> {
     let at = txn.inner().start_timestamp();
     // A late request to remove an earlier barrier would remove one with the same name.
-    let name = format!("client {} at {at}", client.number());
+    let faults = client.sim().config().faults.faults();
+    let name = match faults.contains(Fault::Delay) || faults.contains(Fault::Duplicate) {
+        true => format!("client {} at {at}", client.number()),
+        false => format!("client {}", client.number()),
+    };
     let gc = client.client().await.gc();
     gc.barrier(&name, at, BARRIER_TTL).await
 }

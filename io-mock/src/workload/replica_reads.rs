@@ -189,7 +189,6 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
         // It must be as new as the start timestamp of a transaction.
         sim.history().lock().began(id, snapshot.timestamp());
     }
-    let on_leaders = is_stale.then(|| sim.stale_reads_on_leaders());
     for _ in 0..rng.range(1..=4) {
         let way = Way::draw(rng, is_stale);
         let keys = rng.log_uniform(1..=12);
@@ -197,7 +196,6 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
         let recorded = RecordedSnapshot {
             sim: &sim,
             id,
-            on_leaders,
             snapshot: way.apply(&snapshot),
         };
         let call = async {
@@ -291,19 +289,14 @@ impl Way {
 struct RecordedSnapshot<'a> {
     sim: &'a Sim,
     id: TxnId,
-    /// For a stale snapshot: how many stale reads had reached a leader before its first read.
-    on_leaders: Option<u64>,
     snapshot: Snapshot,
 }
 
 impl RecordedSnapshot<'_> {
     fn saw(&self, ts: Timestamp, query: Query, rows: Vec<(Key, Value)>) {
-        // TiKV does not keep async commits above such a read, and no client can tell: see "Stale reads go to leaders
-        // as ordinary reads" in the book.
-        if self
-            .on_leaders
-            .is_some_and(|before| self.sim.stale_reads_on_leaders() > before)
-        {
+        // Not recorded: a stale read on a leader does not raise `max_ts`, so it can miss an async commit. See
+        // "Stale reads go to leaders as ordinary reads" in the book.
+        if self.sim.was_read_stale_on_leader(ts.as_u64()) {
             return;
         }
         let mut history = self.sim.history().lock();

@@ -44,7 +44,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
 /// let snapshot = client.snapshot().await?;
 /// let ttl = Duration::from_secs(600);
-/// let barrier = client.gc().barrier("backup", snapshot.timestamp(), ttl).await?;
+/// let name = format!("backup at {}", snapshot.timestamp());
+/// let barrier = client.gc().barrier(&name, snapshot.timestamp(), ttl).await?;
 /// let mut rows = snapshot.scan("a".."z");
 /// while let Some(row) = rows.try_next().await? {
 ///     // Store it.

@@ -116,7 +116,7 @@ fn can_change(role: Option<PeerRole>, change: PeerChange) -> bool {
 fn apply(region: &mut Region, change: PeerChange) {
     let store = change.store();
     if matches!(change, PeerChange::RemoveLearner(_)) {
-        region.meta.peers.retain(|peer| peer.store_id != store);
+        region.remove_peer(store);
         return;
     }
     let mut peers = region.meta.peers.iter_mut();

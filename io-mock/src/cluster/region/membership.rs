@@ -45,9 +45,7 @@ impl ClusterState {
             return false;
         }
         self.change_epoch(now_ms, id, |region, epoch| {
-            region.meta.peers.retain(|peer| peer.store_id != store_id);
-            // A later peer on this store must not inherit it.
-            region.set_peer_state(store_id, Default::default());
+            region.remove_peer(store_id);
             epoch.conf_ver += 1;
         })
     }

@@ -125,6 +125,13 @@ impl Region {
         };
     }
 
+    /// Removes the peer on a store with its state, which a later peer there must not inherit.
+    fn remove_peer(&mut self, store: StoreId) {
+        self.meta.peers.retain(|peer| peer.store_id != store);
+        self.peer_states.remove(&store);
+        self.read_index_safe_ts.remove(&store);
+    }
+
     /// The region's metadata after the merge has been prepared.
     pub(super) fn prepared_to_merge(&self) -> metapb::Region {
         let mut epoch = self.epoch();

@@ -38,7 +38,7 @@ impl SimState {
         self.fault_events.set_active(false);
         self.network.repair();
         if self.faults.resets_stalled_links {
-            for (client, node) in self.network.stalled_links() {
+            for (client, node) in self.network.stalled_links(self.now) {
                 self.reset_link(client, node);
             }
         }

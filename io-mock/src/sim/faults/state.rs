@@ -34,8 +34,8 @@ pub(crate) struct FaultState {
     pub(crate) competing_writes_allowed: bool,
     /// Whether stalled connections are reset when faults end.
     pub(crate) resets_stalled_links: bool,
-    /// How many stale reads have reached a leader.
-    pub(crate) stale_reads_on_leaders: u64,
+    /// The timestamps of stale reads that a leader has served above its safe timestamp.
+    pub(crate) stale_reads_on_leaders: BTreeSet<u64>,
 }
 
 /// A reply and the action that it ends.

@@ -471,9 +471,11 @@ impl SimState {
         self.apply_targeted_fault(aimed.before, asked, true);
         if let Some(context) = asked.context.filter(|context| context.stale_read)
             && let Some(region) = self.cluster.region(context.region_id)
-            && region.leader.map(Node::Store) == Some(node)
+            && let Some(leader) = region.leader.filter(|leader| Node::Store(*leader) == node)
+            && let Some(ts) = request::read_version(asked.command)
+            && !region.has_all_data_up_to(leader, ts)
         {
-            self.faults.stale_reads_on_leaders += 1;
+            self.faults.stale_reads_on_leaders.insert(ts);
         }
         let stepping = self.step_down(node, asked);
         let by_locks = matches!(asked.command, Command::Prewrite(prewrite)

@@ -95,8 +95,10 @@ struct Link {
     cut_until: Instant,
     /// Until when replies are lost.
     deaf_until: Instant,
-    /// Whether the connection has lost or delayed a message without breaking.
-    has_stalled: bool,
+    /// Whether the connection has lost a message without breaking.
+    has_lost: bool,
+    /// When the last delayed message arrives.
+    delayed_until: Instant,
 }
 
 /// The additional time of a delayed message; sometimes longer than every deadline.
@@ -189,7 +191,7 @@ impl Network {
         };
         let departs = now.max(connected);
         if departs == Instant::FAR_FUTURE {
-            link.has_stalled = true;
+            link.has_lost = true;
             return Delivery::Sent {
                 departs,
                 arrives: None,
@@ -199,11 +201,11 @@ impl Network {
         let lost = departs < link.cut_until
             || fault_events.hits(now, Fault::DropRequest)
             || self.down.contains_key(&node);
-        link.has_stalled |= lost;
+        link.has_lost |= lost;
         let mut arrives = departs + latency.draw(&mut self.rng) + slowness;
         if let Some(later) = fault_events.draw(now, Fault::Delay, delay) {
             arrives = arrives + later;
-            link.has_stalled = true;
+            link.delayed_until = link.delayed_until.max(arrives);
         } else if self.ordered {
             arrives = arrives.max(link.last_request);
             link.last_request = arrives;
@@ -232,13 +234,13 @@ impl Network {
             || now < link.deaf_until
             || fault_events.hits(now, Fault::DropResponse)
         {
-            link.has_stalled = true;
+            link.has_lost = true;
             return None;
         }
         let mut arrives = now + self.latency.draw(&mut self.rng) + lateness;
         if let Some(later) = fault_events.draw(now, Fault::Delay, delay) {
             arrives = arrives + later;
-            link.has_stalled = true;
+            link.delayed_until = link.delayed_until.max(arrives);
         } else if self.ordered {
             arrives = arrives.max(link.last_reply);
             link.last_reply = arrives;
@@ -280,7 +282,7 @@ impl Network {
         let link = self.links.entry((client, node)).or_default();
         let deaf = way == Direction::ToClient && now < link.deaf_until;
         if now < link.cut_until || deaf || self.down.contains_key(&node) {
-            link.has_stalled = true;
+            link.has_lost = true;
             return StreamDelivery::Lost;
         }
         let fault = match way {
@@ -294,7 +296,7 @@ impl Network {
         if let Some(later) = fault_events.draw(now, Fault::Delay, delay) {
             // The frames behind it are late as well.
             arrives = arrives + later;
-            link.has_stalled = true;
+            link.delayed_until = link.delayed_until.max(arrives);
         }
         *last = arrives.max(*last);
         StreamDelivery::Arrives(*last)
@@ -303,7 +305,7 @@ impl Network {
     /// Breaks the connection of a link. The next request reconnects.
     pub(crate) fn disconnect(&mut self, client: ClientId, node: Node) {
         let link = self.links.entry((client, node)).or_default();
-        (link.connected, link.has_stalled) = (None, false);
+        (link.connected, link.has_lost) = (None, false);
     }
 
     /// Partitions a link. The connection seems to stay open.
@@ -326,7 +328,7 @@ impl Network {
     pub(crate) fn take_down(&mut self, node: Node, down: Outage) {
         self.down.insert(node, down);
         let links = self.links.iter_mut().filter(|((_, to), _)| *to == node);
-        links.for_each(|(_, link)| link.has_stalled = true);
+        links.for_each(|(_, link)| link.has_lost = true);
     }
 
     /// Makes a node reachable again.
@@ -343,9 +345,12 @@ impl Network {
         self.links.keys().copied().collect()
     }
 
-    /// The links whose connection has lost or delayed a message, and is still open.
-    pub(crate) fn stalled_links(&self) -> Vec<(ClientId, Node)> {
-        let stalled = self.links.iter().filter(|(_, link)| link.has_stalled);
+    /// The links whose connection has lost a message, or still delays one.
+    pub(crate) fn stalled_links(&self, now: Instant) -> Vec<(ClientId, Node)> {
+        let stalled = self
+            .links
+            .iter()
+            .filter(|(_, link)| link.has_lost || link.delayed_until > now);
         stalled.map(|(ends, _)| *ends).collect()
     }
 
