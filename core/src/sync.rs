@@ -13,6 +13,7 @@ impl<T> Mutex<T> {
         Mutex(StdMutex::new(value))
     }
 
+    #[cfg_attr(test, track_caller)]
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         count();
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -37,11 +38,13 @@ impl<T> RwLock<T> {
         RwLock(StdRwLock::new(value))
     }
 
+    #[cfg_attr(test, track_caller)]
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
         count();
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
+    #[cfg_attr(test, track_caller)]
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, T> {
         count();
         self.0.write().unwrap_or_else(PoisonError::into_inner)
@@ -62,20 +65,28 @@ use counted::count;
 
 #[cfg(test)]
 pub(crate) mod counted {
-    use std::cell::Cell;
+    use std::cell::RefCell;
+    use std::panic::Location;
+
+    use smallvec::SmallVec;
+
+    /// Source files. It does not allocate, since allocations are counted, too.
+    type Files = SmallVec<[&'static str; 16]>;
 
     thread_local! {
-        static TAKEN: Cell<usize> = const { Cell::new(0) };
+        static TAKEN: RefCell<Option<Files>> = const { RefCell::new(None) };
     }
 
+    #[track_caller]
     pub(super) fn count() {
-        TAKEN.set(TAKEN.get() + 1);
+        let file = Location::caller().file();
+        TAKEN.with_borrow_mut(|taken| taken.as_mut().map(|files| files.push(file)));
     }
 
-    /// How many locks this thread takes meanwhile.
-    pub(crate) fn locks_taken(act: impl FnOnce()) -> usize {
-        let before = TAKEN.get();
+    /// For each lock that this thread takes meanwhile, the file that takes it.
+    pub(crate) fn locks_taken(act: impl FnOnce()) -> Files {
+        TAKEN.set(Some(Files::new()));
         act();
-        TAKEN.get() - before
+        TAKEN.take().unwrap_or_default()
     }
 }

@@ -37,7 +37,8 @@ fn a_cached_point_get_stays_below_its_ceilings() {
             locks = locks_taken(|| {
                 let value = driver.block_on(snapshot.get("k")).unwrap();
                 assert_eq!(value.as_deref(), Some(&b"value"[..]));
-            });
+            })
+            .len();
         });
         let allocations = memory.count_total;
         assert!(allocations <= ALLOCATIONS_MAX, "{version}: {allocations}");
@@ -45,4 +46,34 @@ fn a_cached_point_get_stays_below_its_ceilings() {
     }
     let bytes = size_of_val(&snapshot.get_key("k".into(), Wanted::Value));
     assert!(bytes <= FUTURE_BYTES_MAX, "{bytes}");
+}
+
+/// All cores write to such a lock. The driver takes one more, for the queue of the store.
+#[test]
+fn the_region_index_is_the_only_lock_that_point_gets_share() {
+    let driver = TestDriver::with_one_region();
+    let connecting =
+        TransactionClient::connect_on(driver.clone(), "pd:1", ProtocolConfig::default());
+    let client = driver.block_on(connecting).unwrap();
+    let version = driver.block_on(client.current_timestamp()).unwrap();
+    let get = || {
+        drop(
+            driver
+                .block_on(client.snapshot_at(version).get("k"))
+                .unwrap(),
+        )
+    };
+    get();
+    drop(driver.take_tasks());
+    let mut shared = locks_taken(get);
+    // Those of the snapshot, of the request, and of this driver.
+    shared.retain(|file| {
+        !["snapshot.rs", "responder.rs", "testing.rs"]
+            .iter()
+            .any(|own| file.ends_with(own))
+    });
+    assert!(
+        matches!(shared[..], [file] if file.ends_with("cache.rs")),
+        "{shared:?}"
+    );
 }

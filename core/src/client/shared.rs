@@ -9,13 +9,14 @@ use crate::turns::Turns;
 use crate::txn::latch::Latches;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
-use crate::txn::snapshot::SnapshotReader;
+use crate::txn::snapshot::{ReadServices, SnapshotReader};
 
 /// What all transactions of a client share.
 pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
     pub(super) resolver: Arc<LockResolver>,
     pub(super) safe_point: Arc<SafePoint>,
+    read_services: Arc<ReadServices>,
     pub(super) turns: Arc<Turns>,
     /// Those of optimistic commits, if they are wanted.
     pub(super) latches: Option<Arc<Latches>>,
@@ -25,9 +26,15 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         let latches = cluster.profile.config.txn.local_latches;
-        Shared {
+        let read_services = Arc::new(ReadServices {
+            cluster: cluster.clone(),
             resolver: Arc::new(LockResolver::new(cluster.clone())),
             safe_point: Arc::default(),
+        });
+        Shared {
+            resolver: read_services.resolver.clone(),
+            safe_point: read_services.safe_point.clone(),
+            read_services,
             turns: Arc::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Barriers::default(),
@@ -37,7 +44,6 @@ impl Shared {
 
     /// Reads of this version.
     pub(super) fn reads(&self, version: Timestamp) -> SnapshotReader {
-        let (cluster, resolver) = (self.cluster.clone(), self.resolver.clone());
-        SnapshotReader::new(cluster, resolver, self.safe_point.clone(), version)
+        SnapshotReader::new(self.read_services.clone(), version)
     }
 }

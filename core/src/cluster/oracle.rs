@@ -17,6 +17,8 @@ pub(crate) struct Oracle {
     granted: Mutex<(Timestamp, Instant)>,
     /// The same timestamp, to be read without the lock.
     newest: AtomicU64,
+    /// PD's clock minus the driver's when it came, in microseconds and wrapping.
+    clock_offset: AtomicU64,
 }
 
 impl Oracle {
@@ -24,6 +26,7 @@ impl Oracle {
         Oracle {
             pd,
             newest: AtomicU64::new(0),
+            clock_offset: AtomicU64::new(0),
             granted: Mutex::new((Timestamp::ZERO, Instant::ZERO)),
         }
     }
@@ -53,6 +56,9 @@ impl Oracle {
         let mut granted = self.granted();
         if ts > granted.0 {
             *granted = (ts, call.ended_at());
+            let offset =
+                (ts.physical_ms() * 1_000).wrapping_sub(call.ended_at().as_nanos() / 1_000);
+            self.clock_offset.store(offset, Ordering::Relaxed);
             self.newest.store(ts.as_u64(), Ordering::Release);
         }
         Ok(ts)
@@ -103,11 +109,11 @@ impl Oracle {
 
     /// How old a version is, by an estimate of PD's clock. Infinitely if nothing is known of that.
     pub(crate) fn age_of(&self, version: Timestamp, now: Instant) -> Duration {
-        let (ts, at) = *self.granted();
-        if ts.is_zero() {
+        if self.newest().is_zero() {
             return Duration::MAX;
         }
-        let pd_time = Duration::from_millis(ts.physical_ms()) + now.since(at);
+        let offset = self.clock_offset.load(Ordering::Relaxed);
+        let pd_time = Duration::from_micros(offset.wrapping_add(now.as_nanos() / 1_000));
         pd_time.saturating_sub(Duration::from_millis(version.physical_ms()))
     }
 

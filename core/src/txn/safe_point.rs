@@ -5,6 +5,7 @@
 //! (client-go: `KVStore.CheckVisibility`, `runSafePointUpdater`)
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::boxed::boxed;
@@ -30,6 +31,9 @@ const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
 #[derive(Default)]
 pub(crate) struct SafePoint {
     known: Mutex<Known>,
+    /// The known safe point, and until when it is fresh, in nanoseconds: reads look at these without the lock.
+    last: AtomicU64,
+    fresh_until: AtomicU64,
     loads: Arc<Flights<(), Result<()>>>,
 }
 
@@ -69,6 +73,10 @@ impl SafePoint {
         let age = cluster.oracle.age_of(version, now);
         if age <= OLD {
             return Ok(now + (OLD - age));
+        }
+        let fresh_until = Instant::from_nanos(self.fresh_until.load(Ordering::Acquire));
+        if now < fresh_until && version.as_u64() >= self.last.load(Ordering::Relaxed) {
+            return Ok(fresh_until);
         }
         let mut known = *self.known();
         if !known.is_fresh(now, FRESH) {
@@ -111,6 +119,10 @@ impl SafePoint {
                 known.failed = loaded.is_err();
                 known.safe_point = loaded?.txn_safe_point.max(known.safe_point);
                 known.at = Some(at);
+                this.last
+                    .store(known.safe_point.as_u64(), Ordering::Relaxed);
+                this.fresh_until
+                    .store((at + FRESH).as_nanos(), Ordering::Release);
                 Ok(())
             });
         until(io, deadline, Why::Response, load).await??

@@ -43,11 +43,18 @@ const BATCH_GET_SIZE: usize = 5120;
 /// How many requests of one batch may be under way at once.
 const BATCH_GET_CONCURRENCY: usize = 128;
 
+/// What the snapshots of a client share, behind one reference count.
+// All cores write the count, so the fields are kept off its cache line.
+#[repr(align(128))]
+pub(crate) struct ReadServices {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) resolver: Arc<LockResolver>,
+    pub(crate) safe_point: Arc<SafePoint>,
+}
+
 /// One version of the data.
 pub(crate) struct SnapshotReader {
-    cluster: Arc<Cluster>,
-    resolver: Arc<LockResolver>,
-    safe_point: Arc<SafePoint>,
+    shared: Arc<ReadServices>,
     version: Timestamp,
     known: Mutex<KnownLocks>,
     cache: Mutex<ValueCache>,
@@ -82,16 +89,9 @@ struct EncounteredLocks {
 }
 
 impl SnapshotReader {
-    pub(crate) fn new(
-        cluster: Arc<Cluster>,
-        resolver: Arc<LockResolver>,
-        safe_point: Arc<SafePoint>,
-        version: Timestamp,
-    ) -> Self {
+    pub(crate) fn new(shared: Arc<ReadServices>, version: Timestamp) -> Self {
         SnapshotReader {
-            cluster,
-            resolver,
-            safe_point,
+            shared,
             version,
             known: Mutex::default(),
             cache: Mutex::default(),
@@ -152,7 +152,7 @@ impl SnapshotReader {
 
     /// Checks whether a call can begin.
     fn check(&self, call: &Call<'_>) -> Result<()> {
-        if self.cluster.background.is_closed() {
+        if self.shared.cluster.background.is_closed() {
             return Err(Error::Closed);
         }
         call.profile().reads.check(self.version)
@@ -163,7 +163,7 @@ impl SnapshotReader {
         if self.is_reached.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let oracle = &self.cluster.oracle;
+        let oracle = &self.shared.cluster.oracle;
         if !oracle.has_reached(self.version) {
             boxed(oracle.check_reached(call, self.version)).await?;
         }
@@ -183,7 +183,10 @@ impl SnapshotReader {
         if self.version == Timestamp::MAX || now.as_nanos() < until {
             return Ok(());
         }
-        let until = self.safe_point.check(call, &self.cluster, self.version);
+        let until = self
+            .shared
+            .safe_point
+            .check(call, &self.shared.cluster, self.version);
         self.checked_until
             .store(until.await?.as_nanos(), Ordering::Relaxed);
         Ok(())
@@ -211,7 +214,14 @@ impl SnapshotReader {
                 ..Default::default()
             };
             let options = self.options(&mut met, Kind::Get, 1);
-            let sent = send_to(&self.cluster, call, Place::At(key), &options, request).await;
+            let sent = send_to(
+                &self.shared.cluster,
+                call,
+                Place::At(key),
+                &options,
+                request,
+            )
+            .await;
             let (_, reply) = sent?;
             let Some(error) = reply.error else {
                 self.check_safe_point(call, call.ended_at()).await?;
@@ -251,7 +261,7 @@ impl SnapshotReader {
             lite,
         };
         let cause = locked(&locks);
-        let resolved = self.resolver.resolve(call, caller, locks).await?;
+        let resolved = self.shared.resolver.resolve(call, caller, locks).await?;
         let learned = self.with_known(met, |known| {
             known.ignore.extend(resolved.ignore);
             known.access.extend(resolved.access);
@@ -304,7 +314,7 @@ impl SnapshotReader {
             first: None,
             continue_on_error: false,
         };
-        fan_out(&self.cluster, call, &work, missing.clone(), policy).await?;
+        fan_out(&self.shared.cluster, call, &work, missing.clone(), policy).await?;
         self.check_safe_point(call, call.now()).await?;
         let found = work.found.into_inner();
         if is_kept {
@@ -330,7 +340,8 @@ impl SnapshotReader {
         let mut met = EncounteredLocks::default();
         // A region that was split by raw data may end at a key that no request can name, and TiKV rejects the next
         // one. A forward scan can omit it, but then meets the in-memory locks of the whole store: only a fallback.
-        let may_omit_end = !cursor.reverse && self.cluster.regions.codec().keyspace().is_none();
+        let may_omit_end =
+            !cursor.reverse && self.shared.cluster.regions.codec().keyspace().is_none();
         let mut omits_end = false;
         while limit > 0
             && let Some(place) = cursor.place()
@@ -353,7 +364,7 @@ impl SnapshotReader {
                 }
             };
             let options = self.options(&mut met, Kind::Scan, limit);
-            let sent = send_to(&self.cluster, call, place, &options, request).await;
+            let sent = send_to(&self.shared.cluster, call, place, &options, request).await;
             let (region, reply) = sent?;
             if let Some(error) = reply.error {
                 if may_omit_end && !omits_end && !error.abort.is_empty() {

@@ -36,7 +36,7 @@ use crate::txn::buffer::FlagOp;
 use crate::txn::commit::millis;
 use crate::txn::lock::Lock;
 use crate::txn::lock::verdict::Caller;
-use crate::txn::snapshot::{SnapshotReader, Wanted};
+use crate::txn::snapshot::{ReadServices, SnapshotReader, Wanted};
 use crate::why::BackoffKind;
 
 /// An answer that blocks comes after a wait in TiKV. If it comes sooner than this again and again, the client
@@ -292,7 +292,12 @@ impl LockCall {
         }
         // Nobody else can commit to the keys now.
         let (cluster, resolver) = (self.locks.cluster.clone(), self.locks.resolver.clone());
-        let newest = SnapshotReader::new(cluster, resolver, Arc::default(), Timestamp::MAX);
+        let shared = ReadServices {
+            cluster,
+            resolver,
+            safe_point: Arc::default(),
+        };
+        let newest = SnapshotReader::new(Arc::new(shared), Timestamp::MAX);
         let rows = newest.batch_get(call, &absent, Wanted::Value).await?;
         let mut found = self.found.lock();
         for (key, row) in absent.iter().zip(rows) {
