@@ -94,6 +94,8 @@ pub(super) enum Source {
 
 /// TiKV allocates room for all rows that a request asks for.
 const PAGE_ROWS_MAX: u32 = 65_536;
+/// A limit of up to so many first pages is read by one request.
+const PAGES_AT_ONCE: u32 = 4;
 /// How often the size of a page doubles.
 const DOUBLINGS_MAX: u32 = 4;
 /// Pages with more bytes do not grow.
@@ -207,7 +209,8 @@ impl Scan {
         poll_fn(|cx| self.poll_row(cx)).await.transpose()
     }
 
-    /// All rows. This is one call: a timeout covers all pages.
+    /// All rows. This is one call: a timeout covers all pages. A [`limit`](Self::limit) of up to four default
+    /// pages takes one request for each region.
     ///
     /// # Errors
     ///
@@ -267,7 +270,20 @@ impl Scan {
         let deadline = self.profile.deadline(began);
         let left = self.left.saturating_sub(self.rows.len());
         let limit = u32::try_from(left).unwrap_or(u32::MAX);
-        let limit = limit.min(self.rows_of_a_page());
+        // A caller that collects a few pages keeps all their rows anyway, and saves round trips.
+        let few = self
+            .profile
+            .config
+            .requests
+            .page_size
+            .saturating_mul(PAGES_AT_ONCE)
+            .min(PAGE_ROWS_MAX);
+        let is_whole = self.is_one_call && self.page_size.is_none() && limit <= few;
+        let limit = if is_whole {
+            limit
+        } else {
+            limit.min(self.rows_of_a_page())
+        };
         let (driver, profile) = (self.driver.clone(), self.profile.clone());
         let (source, before) = (self.source.clone(), self.cursor.clone());
         boxed(async move {

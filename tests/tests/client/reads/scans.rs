@@ -218,3 +218,27 @@ fn the_stream_ends_after_a_final_error() {
         Ok(())
     });
 }
+
+#[test]
+fn a_few_pages_are_collected_by_one_request() {
+    let requests = Requests::default();
+    let seen = requests.clone();
+    calm(&[]).event_log(requests).run(async move |sim| {
+        let client = client_with(&sim, |config| config.requests.page_size = 2).await?;
+        (0..9).for_each(|n| sim.cluster().put(n.to_string(), "1"));
+        let snapshot = client.snapshot().await?;
+        for (limit, sent) in [(8, 1), (9, 1 + 2)] {
+            assert_eq!(
+                snapshot
+                    .scan(KeyRange::all())
+                    .limit(limit)
+                    .into_vec()
+                    .await?
+                    .len(),
+                limit
+            );
+            assert_eq!(seen.count(&[" Scan "]), sent);
+        }
+        Ok(())
+    });
+}
