@@ -154,7 +154,7 @@ impl Endpoint {
         self.store_id
     }
 
-    /// Whether the server has `BatchCommands`. TiKV has; TiFlash and PD have not.
+    /// Whether the server has `BatchCommands`. True for TiKV, false for TiFlash and PD.
     pub fn accepts_batches(&self) -> bool {
         self.accepts_batches
     }

@@ -260,8 +260,8 @@ pub enum ErrorKind {
 
 impl Error {
     /// Whether a new transaction that does the same may succeed (conflicts, deadlocks, locks that
-    /// were lost). An [undetermined](Error::is_undetermined) commit never is. Nor is a transaction that was too old:
-    /// it would take as long again.
+    /// were lost). An [undetermined](Error::is_undetermined) commit never is. Neither are the `…TooOld` errors:
+    /// the transaction would take as long again.
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,

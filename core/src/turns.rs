@@ -124,7 +124,7 @@ impl Turn {
                 return Poll::Ready(());
             };
             match find(queue, self.number) {
-                // One that was passed over has had its turn.
+                // A skipped waiter has left the queue and must not block.
                 None | Some(0) => Poll::Ready(()),
                 Some(place) => {
                     queue[place].waker = Some(cx.waker().clone());

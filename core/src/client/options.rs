@@ -98,7 +98,7 @@ macro_rules! call_options {
         #[doc = $first:literal] $(#[$rest:meta])*
         $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $profile:ident => $change:expr;
     )*) => {
-        /// Options. What the context of the message says comes before them, except for `max_execution_duration_ms`.
+        /// Options. Fields set in the message's context take precedence, except for `max_execution_duration_ms`.
         impl<M: TikvRequest> $Handle<M> {$(
             #[doc = concat!(" Sets", $first)]
             $(#[$rest])*

@@ -288,7 +288,7 @@ impl Pd {
             if group.name.is_empty() {
                 return Err(Error::invalid_argument("a resource group must have a name"));
             }
-            // PD would take it for its default.
+            // PD treats 0 as the default fill rate.
             if group.fill_rate == 0 {
                 return Err(Error::invalid_argument(
                     "the fill rate of a resource group must be at least 1",

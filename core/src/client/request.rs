@@ -74,7 +74,7 @@ use crate::why::{BackoffKind, Why};
 ///
 /// - the region was not available within the budget, or refused;
 /// - the destination does not fit the message: nothing was sent;
-/// - [undetermined](Error::is_undetermined) if the response was lost to a commit, a prewrite with async or one-phase
+/// - [undetermined](Error::is_undetermined) if no response arrived for a commit, a prewrite with async or one-phase
 ///   commit, a compare-and-swap, or a raw write with `for_cas`. Other writes may be applied despite any error.
 ///
 /// An error inside the response, such as a key error, does not fail the call.

@@ -66,7 +66,7 @@ impl ScanForUpdate {
         }
     }
 
-    /// Returns no more rows than this. It locks no more either, except rows that are deleted during the scan.
+    /// Returns no more rows than this. Only those rows are locked, plus any deleted during the scan.
     pub fn limit(mut self, rows: usize) -> Self {
         self.left = rows;
         self

@@ -12,7 +12,7 @@ const ROW: u8 = 2 << 3 | 2;
 const KEY: u8 = ROW;
 const VALUE: u8 = 3 << 3 | 2;
 
-/// Takes the leading rows off a response that consist of a key and, perhaps, a value. The rest is for the generated
+/// Decodes and removes the leading rows that contain only a key and an optional value. The rest is for the generated
 /// code, which also reports what is malformed.
 pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
     let (mut rows, mut at) = (Vec::new(), 0);

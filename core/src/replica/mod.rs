@@ -221,7 +221,7 @@ impl<'a> Selector<'a> {
     pub(crate) fn next(&mut self, now: Instant) -> Option<Target<'a>> {
         self.target = None;
         if !std::mem::take(&mut self.once_more) && !self.region.is_valid(now) {
-            // It may have expired during a pause. The look-up goes by the time of the last request, and would
+            // The region may have expired during backoff. The cache uses the time of the last request, and would
             // return it again.
             self.region.invalidate(InvalidReason::Other, now);
             return None;

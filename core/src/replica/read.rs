@@ -23,7 +23,7 @@ pub enum ReplicaRead {
     /// The leader.
     #[default]
     Leader,
-    /// A follower. Matching labels and a store that is not slow count more than the role, here and below.
+    /// A follower. In every mode except `Leader`, labels and store speed take precedence over the role.
     Follower,
     /// Any replica. Without labels, requests are spread over all of them.
     Mixed,

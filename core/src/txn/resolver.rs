@@ -367,8 +367,8 @@ impl LockResolver {
         else {
             return Ok(status.clone());
         };
-        // It grows, since a slow answer that the primary decides is not cached.
-        let mut patience = Duration::from_millis(SHARED_MS);
+        // The timeout grows: a fallback to two-phase commit is not cached, so a slow check could always time out.
+        let mut timeout = Duration::from_millis(SHARED_MS);
         loop {
             if let Some(status) = self.ended().get(lock.txn) {
                 return Ok(status.clone());
@@ -378,8 +378,8 @@ impl LockResolver {
             let (io, now) = (call.io(), call.now());
             let key = (lock.txn, now.as_millis() / SHARED_MS);
             let asked = self.secondaries.join(io, "check_secondaries", key, work);
-            let limit = Some(now + patience);
-            patience = (patience * 2).min(Duration::from_millis(4 * SHARED_MS));
+            let limit = Some(now + timeout);
+            timeout = (timeout * 2).min(Duration::from_millis(4 * SHARED_MS));
             let asked = until(io, limit, Why::Response, asked);
             return match call.wait(Why::Response, asked).await? {
                 Err(Error::DeadlineExceeded(_)) => {

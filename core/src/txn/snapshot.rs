@@ -339,7 +339,7 @@ impl SnapshotReader {
         self.check_reached(call).await?;
         let mut met = EncounteredLocks::default();
         // A region that was split by raw data may end at a key that no request can name, and TiKV rejects the next
-        // one. A forward scan can omit it, but then meets the in-memory locks of the whole store: only a fallback.
+        // one. Only then does a scan omit its end key: without one, TiKV checks the whole store's in-memory locks.
         let may_omit_end =
             !cursor.reverse && self.shared.cluster.regions.codec().keyspace().is_none();
         let mut omits_end = false;

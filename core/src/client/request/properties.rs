@@ -68,7 +68,7 @@ pub(super) fn kind_of(command: &Command) -> Kind {
 }
 
 /// The start and commit timestamps to report if the request may have been executed without a response. `None` if
-/// that decides nothing.
+/// the request is neither a commit point nor a send-once write.
 pub(super) fn undetermined_of(command: &Command) -> Option<(Timestamp, Timestamp)> {
     let (start_ts, commit_ts) = match command {
         Command::Commit(request) => (request.start_version, request.commit_version),

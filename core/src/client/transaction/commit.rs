@@ -31,7 +31,7 @@ impl Transaction {
     ///
     /// # Dropping the future
     ///
-    /// The commit goes on, and may succeed. If it is still waiting for a lock call, a flush or a local latch, the
+    /// The commit normally continues, and may succeed. But if it is still waiting for a lock call, a flush or a local latch, the
     /// transaction is rolled back.
     pub async fn commit(self) -> Result<Committed> {
         self.check_unmanaged()?;

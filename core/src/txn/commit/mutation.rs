@@ -24,7 +24,7 @@ pub(crate) struct Mutations {
     /// The first item of which something is asserted that was not so when its key was locked.
     refuted: Option<usize>,
     /// The items that were locked, inserted and deleted. An assertion checks that they do not exist.
-    checked_locks: Vec<usize>,
+    deleted_inserts: Vec<usize>,
     primary: usize,
     /// Bytes of all keys and values.
     size: usize,
@@ -47,7 +47,7 @@ impl Mutations {
         filter: Option<&MutationFilter>,
     ) -> Result<Option<Mutations>> {
         buffer.check_values()?;
-        let mut checked_locks = Vec::new();
+        let mut deleted_inserts = Vec::new();
         let mut items = Vec::with_capacity(buffer.len());
         let mut checks = Vec::with_capacity(buffer.len());
         let (mut size, mut refuted) = (0, None);
@@ -79,9 +79,9 @@ impl Mutations {
             };
             let key = entry.to_key().into_bytes();
             size += key.len() + value.len();
-            let is_checked_lock = op == Op::Lock && entry.flags().presumes_not_exists();
-            checked_locks.extend(is_checked_lock.then_some(items.len()));
-            let assertion = match is_checked_lock {
+            let is_deleted_insert = op == Op::Lock && entry.flags().presumes_not_exists();
+            deleted_inserts.extend(is_deleted_insert.then_some(items.len()));
+            let assertion = match is_deleted_insert {
                 true => kvrpcpb::Assertion::NotExist,
                 false => assertion(entry.flags()),
             };
@@ -115,7 +115,7 @@ impl Mutations {
             checks,
             locked_at: BTreeMap::new(),
             refuted,
-            checked_locks,
+            deleted_inserts,
             primary,
             size,
         }))
@@ -129,7 +129,7 @@ impl Mutations {
             checks: vec![PessimisticAction::SkipPessimisticCheck],
             locked_at: BTreeMap::new(),
             refuted: None,
-            checked_locks: Vec::new(),
+            deleted_inserts: Vec::new(),
             primary: 0,
         }
     }
@@ -215,18 +215,19 @@ impl Mutations {
         self.items.iter().any(|item| item.assertion() != none)
     }
 
-    /// The assertion level of the prewrites, if the caller wants this one. Insertions are checked at every level.
+    /// Returns the prewrites' assertion level. May clear the caller's assertions if `wanted` is `Off`.
+    /// Insertions are checked at every level.
     pub(crate) fn apply_assertion_level(
         &mut self,
         wanted: kvrpcpb::AssertionLevel,
     ) -> kvrpcpb::AssertionLevel {
         use kvrpcpb::AssertionLevel::{Fast, Off};
-        if wanted != Off || self.checked_locks.is_empty() {
+        if wanted != Off || self.deleted_inserts.is_empty() {
             return if self.has_assertions() { wanted } else { Off };
         }
         self.refuted = None;
         for (place, item) in self.items.iter_mut().enumerate() {
-            if self.checked_locks.binary_search(&place).is_err() {
+            if self.deleted_inserts.binary_search(&place).is_err() {
                 item.set_assertion(kvrpcpb::Assertion::None);
             }
         }
@@ -234,9 +235,9 @@ impl Mutations {
     }
 
     /// Whether the assertion about this key stands for an insertion.
-    pub(crate) fn is_checked_lock(&self, key: &Key) -> bool {
+    pub(crate) fn is_deleted_insert(&self, key: &Key) -> bool {
         self.find(key)
-            .is_some_and(|item| self.checked_locks.binary_search(&item).is_ok())
+            .is_some_and(|item| self.deleted_inserts.binary_search(&item).is_ok())
     }
 
     /// What was asserted of a key that its lock has refuted, if anything: the key, and whether it should exist.

@@ -12,7 +12,7 @@ use crate::time::Timestamp;
 
 /// How many bytes of keys and values a snapshot keeps.
 const CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Shorter values are copied: as part of a message with many responses, they would keep much more than themselves.
+/// Shorter values are copied: a slice would keep the whole response frame in memory.
 const COPIED_BELOW: usize = 4 * 1024;
 
 /// A value, as it was read (client-go: `kv.ValueEntry`).

@@ -210,7 +210,11 @@ impl Work for Prewrite<'_> {
                 Ok(Answer::Done)
             }
             Verdict::Fail(Error::AssertionFailed(failed))
-                if self.committer.input.mutations.is_checked_lock(&failed.key) =>
+                if self
+                    .committer
+                    .input
+                    .mutations
+                    .is_deleted_insert(&failed.key) =>
             {
                 Err(Error::KeyExists { key: failed.key })
             }
