@@ -22,6 +22,10 @@ replay seed *args:
     mkdir -p target/sim
     cargo run --release -p tikv-tests --bin sim -- --seed {{ seed }} --event-log target/sim/{{ seed }}.txt --html target/sim/{{ seed }}.html {{ args }}
 
+# Changes the decision modules in every small way, and runs the tests; needs cargo-mutants and many hours
+mutants *args:
+    cargo mutants -p tikv-core {{ args }}
+
 # A fuzz target (codec, frame, operation) for some seconds
 fuzz target seconds="60":
     .ci/fuzz {{ target }} {{ seconds }}

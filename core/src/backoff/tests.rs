@@ -316,3 +316,40 @@ fn a_lock_that_stays_is_named_with_how_long_was_waited() {
     assert_eq!(error, Error::Locked(Box::new(Locked { waited, ..lock })));
     assert!(error.is_temporary() && !error.is_retryable());
 }
+
+#[test]
+fn no_request_starts_at_the_deadline() {
+    let mut backoffer = Backoffer::new(0, ONE);
+    backoffer.deadline = Some(Instant::from_millis(5));
+    let allowed = [4, 5].map(|ms| backoffer.check(Instant::from_millis(ms), None).is_ok());
+    assert_eq!(allowed, [true, false]);
+}
+
+#[test]
+fn the_pauses_of_a_part_go_on_growing() {
+    let mut backoffer = Backoffer::new(0, ONE);
+    let first = pause(&mut backoffer, RegionMiss).unwrap();
+    assert_eq!(pause(&mut backoffer.split(), RegionMiss), Ok(2 * first));
+}
+
+#[test]
+fn a_short_lock_wait_is_not_blamed_for_an_outage() {
+    let mut backoffer = Backoffer::new(1_000, ONE);
+    let lock = crate::error::Locked {
+        key: "k".into(),
+        primary: "k".into(),
+        held_by: 1.into(),
+        ttl: Duration::ZERO,
+        waited: Duration::ZERO,
+    };
+    let waited = backoffer.next(
+        TxnLockFast,
+        Error::Locked(lock.into()),
+        None,
+        Instant::ZERO,
+        &RANDOM,
+    );
+    backoffer.slept(TxnLockFast, waited.unwrap());
+    let error = std::iter::repeat_with(|| pause(&mut backoffer, RegionMiss)).find_map(Result::err);
+    assert_eq!(error.map(dominant), Some(RegionMiss));
+}

@@ -183,4 +183,21 @@ mod tests {
             assert!(breaker.admit(&config(), at(23)).is_some(), "{results:?}");
         }
     }
+
+    #[test]
+    fn a_rejected_request_is_no_overload() {
+        let status = |code| {
+            TransportError::Status {
+                address: "pd".into(),
+                code,
+                message: "".into(),
+            }
+            .at(None)
+        };
+        assert_eq!(
+            [2, 3, 4, 8, 14].map(|code| is_overload(&status(code))),
+            [false, false, true, true, true]
+        );
+        assert!(!is_overload(&Error::Closed));
+    }
 }

@@ -260,4 +260,26 @@ mod tests {
         assert!(point.primary(9.into()).try_start(&store));
         assert_eq!(point.forbid(), Err(9.into()));
     }
+
+    #[test]
+    fn after_a_fallback_the_prewrites_do_not_commit() {
+        let store = StoreTable::new().get_or_add(1);
+        let point = Arc::new(CommitPoint::default());
+        point.decide_by_prewrites(1);
+        assert!(point.prewrites(&[0]).try_start(&store));
+        assert!(point.forbid().is_err());
+        point.decide_by_primary();
+        assert_eq!(point.forbid(), Ok(()));
+    }
+
+    #[test]
+    fn the_commit_of_the_primary_is_no_prewrite() {
+        let point = Arc::new(CommitPoint::default());
+        let commit = point.primary(7.into());
+        assert!(commit.try_start(&StoreTable::new().get_or_add(1)));
+        point.repeat_prewrites();
+        assert!(!commit.may_be_applied());
+        commit.on_failure(true);
+        assert!(commit.may_be_applied() && !point.has_lost_prewrites());
+    }
 }

@@ -125,4 +125,13 @@ mod tests {
         assert!(all.done);
         assert!(ScanCursor::new(KeyRange::from("b".."a"), false, false).done);
     }
+
+    #[test]
+    fn an_empty_range_is_in_no_region() {
+        assert!(
+            ScanCursor::new(KeyRange::from("b".."b"), false, false)
+                .place()
+                .is_none()
+        );
+    }
 }

@@ -294,4 +294,25 @@ mod tests {
             .collect();
         assert_eq!(found, [("k".into(), 5.into()), ("k".into(), 6.into())]);
     }
+
+    #[test]
+    fn debug_output_becomes_the_name_of_the_error() {
+        for (name, text) in [
+            (
+                "PessimisticLockNotFound",
+                "its locks expired or were lost (PessimisticLockNotFound)",
+            ),
+            (
+                "InvalidReqRange",
+                "TiKV rejected the request: InvalidReqRange",
+            ),
+        ] {
+            let abort = format!("Error(Txn(Error({name} {{ key: [1] }})))");
+            let error = fatal(KeyError {
+                abort,
+                ..Default::default()
+            });
+            assert!(error.to_string().ends_with(text), "{error}");
+        }
+    }
 }

@@ -268,3 +268,81 @@ proptest! {
         prop_assert!(sends <= 11 * selector.replicas.len() + hints);
     }
 }
+
+#[test]
+fn only_a_replica_read_at_a_follower_falls_back_to_the_leader() {
+    check(
+        "
+        follower | IsWitness   | 2R 1L | ok x
+        read     | N,IsWitness | 1L 2L | returned rs*1 x
+        stale    | IsWitness   | 1S    | returned x
+        read     | N,F         | 1L 2L | failed rs*1
+        stale    | F           | 1S    | failed
+        ",
+    );
+}
+
+#[test]
+fn a_leader_is_avoided_above_the_busy_threshold() {
+    for (wait_ms, asked) in [(10, "1L"), (11, "2R")] {
+        let world = World::new(&["read"]);
+        world
+            .stores
+            .get_or_add(1)
+            .set_estimated_wait(Duration::from_millis(wait_ms), world.now);
+        assert_eq!(world.run(options(&["read", "thr"]), "").0, asked);
+    }
+}
+
+#[test]
+fn latency_counts_for_reads_that_have_a_choice() {
+    for (request, is_slow) in [("read", false), ("mixed", true)] {
+        let world = World::new(&[request]);
+        let mut selector = Selector::new(&world.region, options(&[request]), &RANDOM);
+        let store = selector.next(world.now).unwrap().store;
+        (0..100).for_each(|_| selector.spent(Duration::from_secs(60)));
+        world.stores.compare_health(world.now);
+        assert_eq!(store.health().is_slow(world.now), is_slow, "{request}");
+    }
+}
+
+#[test]
+fn a_hint_gives_an_exhausted_leader_one_more_attempt() {
+    let errors = "K,".repeat(10) + "N1,K";
+    let (attempts, _) = World::new(&["write"]).run(options(&["write"]), &errors);
+    assert_eq!(attempts, "1L ".repeat(10) + "2L 1L 3L");
+}
+
+#[test]
+fn busy_followers_do_not_make_the_leader_suspect() {
+    for (request, place) in [("read", 1), ("mixed", 0)] {
+        let world = World::new(&[request]);
+        let mut selector = Selector::new(&world.region, options(&[request]), &RANDOM);
+        selector.next(world.now).unwrap();
+        selector.target.as_mut().unwrap().place = place;
+        (0..BUSY_BEFORE_SUSPECT).for_each(|_| selector.count_busy());
+        assert!(
+            !selector.replicas[0].has(ReplicaFlag::SuspectNotLeader),
+            "{request}"
+        );
+    }
+}
+
+#[test]
+fn a_store_fails_if_no_other_can_forward_to_it() {
+    for (words, errors, failed) in [
+        (&["read", "fwd", "one"][..], "D", 1),
+        (&["read", "fwd"], "N,D", 2),
+    ] {
+        let world = World::new(words);
+        let mut selector = Selector::new(&world.region, options(words), &RANDOM);
+        selector.ties = Ties::First;
+        if errors.starts_with('N') {
+            selector.next(world.now).unwrap();
+            selector.on_region_error(&RegionError::classify(error("N")), world.now);
+        }
+        selector.next(world.now).unwrap();
+        selector.on_probed(Liveness::Unreachable, world.now);
+        assert_eq!(world.stores.get_or_add(failed).fail_epoch(), 1, "{words:?}");
+    }
+}

@@ -264,4 +264,17 @@ mod tests {
         progress.on_locked(0.into(), 0.into(), true).unwrap();
         assert_eq!(progress.achieved(), Achieved::LockedOrCommitted);
     }
+
+    #[test]
+    fn a_fallback_needs_the_primary_unless_one_phase_may_have_committed() {
+        for is_retry in [false, true] {
+            let mut progress = Progress::new(BOTH, false);
+            progress.on_request(true);
+            assert!(!progress.needs_primary());
+            progress
+                .on_locked(Timestamp::ZERO, Timestamp::ZERO, is_retry)
+                .unwrap();
+            assert_eq!(progress.needs_primary(), !is_retry);
+        }
+    }
 }

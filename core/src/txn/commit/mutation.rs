@@ -450,4 +450,49 @@ mod tests {
         assert_eq!(all.primary_key(), "c".into());
         assert!(all.set_primary(&"d".into()).is_err());
     }
+
+    #[test]
+    fn a_plain_write_beside_a_shared_lock() {
+        let mut buffer = MemBuffer::new();
+        buffer.put(b"aa", b"123").unwrap();
+        buffer
+            .update_flags(
+                b"s",
+                &[FlagOp::SetKeyLocked, FlagOp::SetKeyLockedInShareMode],
+            )
+            .unwrap();
+        let mut mutations = Mutations::collect(&buffer, true).unwrap().unwrap();
+        assert_eq!(Mutations::weight(&mutations.items()[0]), 5);
+        assert_eq!(mutations.check(0), PessimisticAction::SkipPessimisticCheck);
+        for level in [
+            kvrpcpb::AssertionLevel::Off,
+            kvrpcpb::AssertionLevel::Strict,
+        ] {
+            assert_eq!(
+                mutations.apply_assertion_level(level),
+                kvrpcpb::AssertionLevel::Off
+            );
+        }
+        assert_eq!(mutations.set_primary(&"s".into()), Err(shared_primary()));
+    }
+
+    #[test]
+    fn only_a_deleted_insertion_is_asserted_at_level_off() {
+        let mut buffer = MemBuffer::new();
+        buffer.insert(b"a", b"1").unwrap();
+        buffer
+            .delete_with_flags(b"a", &[FlagOp::SetKeyLocked])
+            .unwrap();
+        buffer.update_flags(b"b", &[FlagOp::SetKeyLocked]).unwrap();
+        buffer.insert(b"c", b"1").unwrap();
+        let mut mutations = Mutations::collect(&buffer, false).unwrap().unwrap();
+        assert_eq!(
+            ["a", "b", "c"].map(|key| mutations.is_deleted_insert(&key.into())),
+            [true, false, false]
+        );
+        assert_eq!(
+            mutations.apply_assertion_level(kvrpcpb::AssertionLevel::Off),
+            kvrpcpb::AssertionLevel::Fast
+        );
+    }
 }

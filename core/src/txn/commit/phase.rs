@@ -296,6 +296,13 @@ mod tests {
                 Phase::Ended,
                 Step::Finish(TS),
             ),
+            // Nearly an hour later.
+            (
+                committing(),
+                expired("p", 3_599_000 << 18),
+                Phase::FetchingCommitTs,
+                Step::FetchTimestamp(Timestamp::new(3_599_000, 0)),
+            ),
             (
                 committing(),
                 expired("p", 30),

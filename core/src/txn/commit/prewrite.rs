@@ -162,6 +162,8 @@ pub(crate) fn request(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::{AssertionFailed, ConflictReason};
+    use crate::txn::buffer::MemBuffer;
     use tikv_proto::kvrpcpb::{KeyError, LockInfo};
 
     fn locked(key: &'static str, txn: u64) -> KeyError {
@@ -209,5 +211,49 @@ mod tests {
         assert!(matches!(waits, Verdict::Resolve(_)));
         let fails = super::judge(vec![locked("b", 9)], start_ts, LockConflicts::All);
         assert!(matches!(fails, Verdict::Fail(Error::WriteConflict(_))));
+    }
+
+    #[test]
+    fn each_refusal_names_its_key() {
+        let Verdict::Fail(conflict) = judge(vec![locked("k", 9)], 5.into(), LockConflicts::Newer)
+        else {
+            panic!("a newer lock is a conflict")
+        };
+        assert!(
+            matches!(&conflict, Error::WriteConflict(it) if it.reason == ConflictReason::Optimistic)
+        );
+        let assertion =
+            Error::AssertionFailed(AssertionFailed::new("k".into(), 5.into(), true).into());
+        for error in [conflict, assertion, Error::KeyExists { key: "k".into() }] {
+            assert_eq!(refused_key(&error), Some(&"k".into()));
+        }
+    }
+
+    #[test]
+    fn only_the_primary_of_an_async_commit_lists_secondaries() {
+        let mut buffer = MemBuffer::new();
+        buffer.put(b"a", b"1").unwrap();
+        buffer.put(b"b", b"1").unwrap();
+        let mutations = Mutations::collect(&buffer, false).unwrap().unwrap();
+        let params = PrewriteParams {
+            start_ts: 5.into(),
+            for_update_ts: Timestamp::ZERO,
+            lock_ttl_ms: 1,
+            min_commit_ts: 6.into(),
+            max_commit_ts: 9.into(),
+            assertion_level: Default::default(),
+        };
+        for (async_commit, item, listed) in [(true, 0, 1), (true, 1, 0), (false, 0, 0)] {
+            let modes = AllowedModes {
+                async_commit,
+                one_phase: false,
+            };
+            assert_eq!(
+                request(&mutations, &[item], params, modes, 1)
+                    .secondaries
+                    .len(),
+                listed
+            );
+        }
     }
 }

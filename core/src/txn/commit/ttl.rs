@@ -6,8 +6,6 @@ use std::time::Duration;
 const MIN_TTL_MS: u64 = 3_000;
 /// Milliseconds per square root of a mebibyte (client-go: `ttlFactor`).
 const TTL_FACTOR: f64 = 6_000.0;
-/// From which size on a transaction's size counts.
-const SIZE_THRESHOLD: usize = 16 * 1024;
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
 
 /// The TTL of the locks of a transaction of `size` bytes that began `elapsed` ago, in
@@ -15,12 +13,8 @@ const MEBIBYTE: f64 = 1024.0 * 1024.0;
 /// which a heartbeat keeps it alive.
 pub(crate) fn lock_ttl_ms(size: usize, elapsed: Duration, managed: Duration) -> u64 {
     let managed_ms = millis(managed).max(MIN_TTL_MS);
-    let by_size = if size < SIZE_THRESHOLD {
-        MIN_TTL_MS
-    } else {
-        let ms = TTL_FACTOR * (size as f64 / MEBIBYTE).sqrt();
-        (ms as u64).clamp(MIN_TTL_MS, managed_ms)
-    };
+    let by_size = TTL_FACTOR * (size as f64 / MEBIBYTE).sqrt();
+    let by_size = (by_size as u64).clamp(MIN_TTL_MS, managed_ms);
     by_size.saturating_add(millis(elapsed))
 }
 

@@ -386,4 +386,16 @@ mod tests {
         assert_eq!(now.until_expired(Timestamp::new(1_010, 1), 15), 25);
         assert_eq!(now.until_expired(Timestamp::new(980, 1), 15), 0);
     }
+
+    #[test]
+    fn a_scan_resolves_the_locks_of_large_transactions_by_key() {
+        let lock = Lock::from(tikv_proto::kvrpcpb::LockInfo {
+            txn_size: LITE_THRESHOLD,
+            ..Default::default()
+        });
+        let ending = TxnOutcome::RolledBack;
+        for caller in [Caller::Inspector, Caller::RollBackOpen] {
+            assert_eq!(cleanup(&lock, ending, caller), Cleanup::Key(ending));
+        }
+    }
 }

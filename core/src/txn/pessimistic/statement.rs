@@ -253,4 +253,32 @@ mod tests {
             assert!(taken.is_none_or(|locked| locked.conflict_ts.is_none()));
         }
     }
+
+    #[test]
+    fn the_lock_of_an_absent_key_from_attempt_to_attempt() {
+        let (mut statement, key) = (Statement::default(), Key::from("k"));
+        let mut absent = held("k", 0, None, 0);
+        absent.found.exists = false;
+        statement.add(key.clone(), absent);
+        assert_eq!(
+            statement.current(&key).map(Held::flags),
+            Some(KeyFlags::LOCKED)
+        );
+        statement.end(Ending::Retry(9.into()));
+        for only_if_exists in [true, false] {
+            let options = LockOptions {
+                only_if_exists,
+                ..Default::default()
+            };
+            assert_eq!(
+                statement
+                    .take_over(&key, &key, &options, |_| false)
+                    .is_none(),
+                only_if_exists
+            );
+        }
+        assert!(!statement.remove_previous(&key));
+        statement.end(Ending::Retry(10.into()));
+        assert!(statement.remove_previous(&key) && !statement.was_locked(&key));
+    }
 }
