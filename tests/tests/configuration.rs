@@ -62,3 +62,17 @@ fn variables_change_what_they_name() -> Result<(), config::ConfigError> {
     assert_eq!(read, expected);
     Ok(())
 }
+
+#[test]
+fn durations_that_would_overflow_are_refused() {
+    for name in [
+        "txn.lock_ttl",
+        "txn.safe_window",
+        "grpc.idle_timeout",
+        "grpc.keepalive_interval",
+    ] {
+        let config: Config = toml::from_str(&format!("{name} = '1000 years'")).unwrap();
+        let error = config.validate().unwrap_err().to_string();
+        assert!(error.contains(name) && error.contains("maximum"), "{error}");
+    }
+}

@@ -181,3 +181,19 @@ fn zero_is_no_minimal_timestamp() {
     let found = driver.block_on(pd.min_timestamp(&mut Call::new(&io, &pd.profile, 1)));
     assert!(matches!(found, Err(Error::Pd { .. })), "{found:?}");
 }
+
+#[test]
+fn an_invalid_argument_is_a_refusal_and_an_outage_is_none() {
+    let status = |code| {
+        TransportError::Status {
+            address: "pd".into(),
+            code,
+            message: "".into(),
+        }
+        .at(None)
+    };
+    assert_eq!(
+        [2, 3, 14].map(|code| refusal(&status(code)).is_some()),
+        [true, true, false]
+    );
+}

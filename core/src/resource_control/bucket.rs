@@ -295,4 +295,13 @@ mod tests {
         bucket.refill_without_pd(at(19), 100.0);
         assert_eq!(bucket.available(at(20)), 110.0);
     }
+
+    #[test]
+    fn a_moderated_group_needs_tokens() {
+        use Capacity::{Any, Limited, Unlimited};
+        assert_eq!(
+            [-2, -1, 0, 5].map(Capacity::from),
+            [Any, Unlimited, Any, Limited(5.0)]
+        );
+    }
 }

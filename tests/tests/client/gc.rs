@@ -454,3 +454,13 @@ fn a_move_that_was_given_up_does_not_undo_the_next_one() {
         Ok(())
     });
 }
+
+#[test]
+fn a_round_with_invalid_options_advances_no_safe_point() {
+    calm(&[]).run(async |sim| {
+        let gc = sim.client().await?.gc();
+        gc.run(MINUTE).concurrency(0).await.unwrap_err();
+        assert_eq!(gc.safe_point().await?, Timestamp::ZERO);
+        Ok(())
+    });
+}

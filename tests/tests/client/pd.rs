@@ -2,6 +2,7 @@
 
 use tikv_core::wire::PdRequest;
 use tikv_core::{Error, KeyspaceInfo, Pd, Result};
+use tikv_mock::cluster::{ClusterState, Config};
 use tikv_mock::sim::{Sim, SimConfig};
 use tikv_proto::keyspacepb::{KeyspaceState, LoadKeyspaceRequest};
 use tikv_proto::meta_storagepb::{DeleteRequest, GetRequest, PutRequest};
@@ -169,6 +170,37 @@ fn service_safe_points_and_global_barriers_hold_back_gc() {
             client.gc().run(Duration::from_secs(1)).await?;
             assert_eq!(client.gc().safe_point().await?, held_at);
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn another_cluster_at_the_same_addresses_is_named() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let pd_members = sim.pd_endpoints().len() as u64;
+        sim.with_cluster(|cluster, now_ms| {
+            *cluster = ClusterState::new(
+                Config {
+                    cluster_id: 2,
+                    pd_members,
+                    ..Config::default()
+                },
+                now_ms,
+            )
+        });
+        let error = client.regions().stores().await.unwrap_err();
+        assert!(
+            matches!(
+                error,
+                Error::ClusterIdMismatch {
+                    expected: 1,
+                    got: 2,
+                    ..
+                }
+            ),
+            "{error}"
+        );
         Ok(())
     });
 }

@@ -359,3 +359,29 @@ fn a_group_with_units_at_pd_is_not_throttled() {
         Ok(reads.await.into_iter().collect::<Result<()>>()?)
     });
 }
+
+#[test]
+fn a_fill_rate_of_zero_is_refused() {
+    calm(&[]).run(async |sim| {
+        let error = put_group(&sim.client().await?, 0).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidArgument);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_client_with_only_background_requests_notices_a_changed_group() {
+    calm(&[]).run(async |sim| {
+        let admin = sim.client().await?;
+        let mut group = ResourceGroup::new("g", 1_000);
+        group.background = vec!["br".into()];
+        admin.pd().put_resource_group(group).await?;
+        let client = member(&sim)
+            .await?
+            .with_request_source(tikv_core::RequestSource::external("br"));
+        assert_eq!(rate(&sim, &client, SECOND).await?, 0.0);
+        put_group(&admin, 1_000).await?;
+        assert!(rate(&sim, &client, 10 * SECOND).await? > 0.0);
+        Ok(())
+    });
+}

@@ -130,3 +130,22 @@ fn ten_thousand_callers_get_increasing_timestamps_while_pd_changes() {
             Ok(())
         });
 }
+
+#[test]
+fn a_lock_that_is_newer_than_the_last_timestamp_has_time_left() {
+    calm(&[]).run(async |sim| {
+        let (idle, other) = (sim.client().await?, sim.client().await?);
+        idle.current_timestamp().await?;
+        sim.sleep(Duration::from_secs(60)).await;
+        let txn = other.begin_pessimistic().await?;
+        txn.lock_keys(["k"]).await?;
+        let lock = other
+            .locks()
+            .scan("a"..)
+            .try_next()
+            .await?
+            .expect("it is there");
+        assert!(idle.oracle().time_left(&lock) > Duration::from_secs(15));
+        Ok(())
+    });
+}

@@ -101,3 +101,16 @@ fn a_recent_timestamp_needs_no_request() {
         Ok(())
     });
 }
+
+#[test]
+fn the_safe_timestamp_advances_while_pd_is_down() {
+    calm(&[]).run(async |sim| {
+        let oracle = sim.client().await?.oracle();
+        oracle.safe_timestamp(None).await?;
+        sim.sleep(Duration::from_secs(3)).await;
+        let newer = complete(&sim);
+        let _outage = sim.cluster().stop_pd();
+        assert_eq!(oracle.safe_timestamp(None).await?, newer);
+        Ok(())
+    });
+}
