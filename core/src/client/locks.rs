@@ -166,6 +166,10 @@ impl Locks {
     /// # Errors
     ///
     /// The region of the primary was not available within the budget.
+    ///
+    /// # Dropping the future
+    ///
+    /// Expired locks may be removed all the same.
     pub async fn status(&self, lock: &Lock) -> Result<TxnStatus> {
         self.status_of(&lock.0).await
     }
@@ -176,6 +180,10 @@ impl Locks {
     /// # Errors
     ///
     /// A region was not available within the budget, or the version is in the future.
+    ///
+    /// # Dropping the future
+    ///
+    /// Expired locks may be removed all the same.
     pub async fn resolve_for_read(
         &self,
         version: Timestamp,
@@ -265,6 +273,10 @@ impl LockScan {
     ///
     /// A region was not available within the budget. The call may be made again. The client's timeout applies to each
     /// page of locks.
+    ///
+    /// # Dropping the future
+    ///
+    /// Loses no lock.
     pub async fn try_next(&mut self) -> Result<Option<Lock>> {
         while self.found.is_empty() && !self.cursor.done {
             self.read_page().await?;

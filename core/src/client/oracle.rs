@@ -36,6 +36,10 @@ impl Oracle {
     /// # Errors
     ///
     /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn low_resolution(&self) -> Result<Timestamp> {
         self.recent().await
     }
@@ -60,6 +64,10 @@ impl Oracle {
     /// # Errors
     ///
     /// No store has this label, or one of the stores has never answered, or PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn safe_timestamp(&self, zone: Option<&str>) -> Result<Timestamp> {
         self.least_safe(zone).await
     }
@@ -79,6 +87,10 @@ impl Oracle {
     /// # Errors
     ///
     /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn external(&self) -> Result<Timestamp> {
         self.external_timestamp().await
     }
@@ -103,6 +115,10 @@ impl Oracle {
     /// # Errors
     ///
     /// PD did not answer in time, or does not know the timestamps of all groups yet.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn min_of_keyspace_groups(&self) -> Result<Timestamp> {
         self.min_timestamp().await
     }

@@ -197,6 +197,10 @@ impl Pd {
     /// # Errors
     ///
     /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
         self.list_keyspaces().await
     }
@@ -206,6 +210,10 @@ impl Pd {
     /// # Errors
     ///
     /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn resource_groups(&self) -> Result<Vec<ResourceGroup>> {
         self.list_resource_groups().await
     }

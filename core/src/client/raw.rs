@@ -51,6 +51,10 @@ impl RawClient {
     /// # Errors
     ///
     /// No endpoint is valid, or PD did not answer within [`ProtocolConfig::connect_timeout`].
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn connect_on(
         driver: Arc<dyn Driver>,
         pd: impl Into<Endpoints>,
@@ -123,6 +127,10 @@ impl RawClient {
     /// # Errors
     ///
     /// As [`get`](Self::get); one failure fails all.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -178,6 +186,10 @@ impl RawClient {
     /// # Errors
     ///
     /// The time is zero, or TTL is not enabled; else as [`put`](Self::put).
+    ///
+    /// # Dropping the future
+    ///
+    /// The write may be executed or not.
     pub async fn put_with_ttl(
         &self,
         key: impl Into<Key>,
@@ -194,6 +206,10 @@ impl RawClient {
     /// # Errors
     ///
     /// As [`put`](Self::put); some may be written after an error.
+    ///
+    /// # Dropping the future
+    ///
+    /// Each write may be executed or not.
     pub async fn batch_put<K: Into<Key>, V: Into<Value>>(
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
@@ -306,6 +322,10 @@ impl RawClient {
     /// # Errors
     ///
     /// As [`put`](Self::put).
+    ///
+    /// # Dropping the future
+    ///
+    /// The write may be executed or not.
     pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
         self.delete_key(key.into()).await
     }
@@ -315,6 +335,10 @@ impl RawClient {
     /// # Errors
     ///
     /// As [`put`](Self::put); some may be deleted after an error.
+    ///
+    /// # Dropping the future
+    ///
+    /// Each write may be executed or not.
     pub async fn batch_delete<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -407,12 +431,20 @@ impl RawClient {
     /// # Errors
     ///
     /// PD or a store did not respond within `timeout`; the error names the last failure.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn ready(&self, timeout: Duration) -> Result<()> {
         self.until_ready(timeout).await
     }
 
     /// Closes this client and all its clones: later calls fail with [`Error::Closed`]. Waits up to
     /// `grace` for background work, and returns how many tasks had not finished.
+    ///
+    /// # Dropping the future
+    ///
+    /// Once it was polled the client is closed. Background work goes on until the last client is dropped.
     pub async fn close(self, grace: Duration) -> Closed {
         close(&Io::new(&self.driver, "close"), &self.cluster, grace).await
     }

@@ -135,6 +135,10 @@ impl Regions {
     /// # Errors
     ///
     /// PD did not answer in time, or a region has no available replica.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn locate_range(&self, range: impl Into<KeyRange>) -> Result<Vec<Region>> {
         self.locate_all(vec![range.into()]).await
     }
@@ -145,6 +149,10 @@ impl Regions {
     /// # Errors
     ///
     /// As [`locate_range`](Self::locate_range); or the ranges overlap.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn locate_ranges<R: Into<KeyRange>>(
         &self,
         ranges: impl IntoIterator<Item = R>,
@@ -159,6 +167,10 @@ impl Regions {
     /// # Errors
     ///
     /// PD did not answer in time, or the region has no available replica.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn locate_id(&self, id: u64) -> Result<Option<Region>> {
         self.find(id).await
     }
@@ -197,6 +209,10 @@ impl Regions {
     /// # Errors
     ///
     /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn stores(&self) -> Result<Vec<Store>> {
         self.list_stores().await
     }
@@ -221,6 +237,10 @@ impl Regions {
     /// # Errors
     ///
     /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn is_scattering(&self, region: u64) -> Result<bool> {
         self.scatters(region).await
     }

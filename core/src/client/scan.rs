@@ -215,6 +215,10 @@ impl Scan {
     /// # Errors
     ///
     /// As [`try_next`](Self::try_next).
+    ///
+    /// # Dropping the future
+    ///
+    /// Ends the scan.
     pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
         self.is_one_call = true;
         let mut rows = Vec::new();
@@ -232,6 +236,10 @@ impl Scan {
     /// # Errors
     ///
     /// As [`try_next`](Self::try_next).
+    ///
+    /// # Dropping the future
+    ///
+    /// Ends the scan.
     pub async fn count(mut self) -> Result<u64> {
         self.is_one_call = true;
         self.cursor.keys_only = true;

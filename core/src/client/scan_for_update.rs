@@ -104,6 +104,10 @@ impl ScanForUpdate {
     /// # Errors
     ///
     /// As [`try_next`](Self::try_next).
+    ///
+    /// # Dropping the future
+    ///
+    /// Rows may stay locked until the transaction ends.
     pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
         let mut rows = Vec::new();
         while let Some(row) = self.next().await? {

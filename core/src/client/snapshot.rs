@@ -174,6 +174,10 @@ impl Snapshot {
     ///
     /// As [`get`](Self::get); [`Error::Protocol`](crate::Error::Protocol) if TiKV is too old to return
     /// commit timestamps.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn get_with_commit_ts(
         &self,
         key: impl Into<Key>,
@@ -195,6 +199,10 @@ impl Snapshot {
     /// # Errors
     ///
     /// As [`get`](Self::get).
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn key_exists(&self, key: impl Into<Key>) -> Result<bool> {
         Ok(self.get(key).await?.is_some())
     }
@@ -204,6 +212,10 @@ impl Snapshot {
     /// # Errors
     ///
     /// As [`get`](Self::get); one failure fails all.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -219,6 +231,10 @@ impl Snapshot {
     /// # Errors
     ///
     /// As [`get_with_commit_ts`](Self::get_with_commit_ts); one failure fails all.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn batch_get_with_commit_ts<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,

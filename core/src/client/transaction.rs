@@ -305,6 +305,10 @@ impl Transaction {
     /// # Errors
     ///
     /// As [`get`](Self::get), and as [`LockKeys`].
+    ///
+    /// # Dropping the future
+    ///
+    /// Keys may stay locked until the transaction ends.
     pub async fn get_for_update(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         let key = key.into();
         match self.is_pessimistic() {
@@ -322,6 +326,10 @@ impl Transaction {
     /// # Errors
     ///
     /// As [`get_for_update`](Self::get_for_update); one failure fails all.
+    ///
+    /// # Dropping the future
+    ///
+    /// Keys may stay locked until the transaction ends.
     pub async fn batch_get_for_update<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -363,6 +371,10 @@ impl Transaction {
     /// # Errors
     ///
     /// As [`get`](Self::get).
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn key_exists(&self, key: impl Into<Key>) -> Result<bool> {
         Ok(self.get(key).await?.is_some())
     }
@@ -372,6 +384,10 @@ impl Transaction {
     /// # Errors
     ///
     /// As [`get`](Self::get); one failure fails all.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -466,6 +482,10 @@ impl Transaction {
     ///
     /// As [`put`](Self::put). After an error none of the values is written, unless it is one of a
     /// [`memory_hook`](TransactionOptions::memory_hook).
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
     pub async fn batch_put<K: Into<Key>, V: Into<Value>>(
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
@@ -500,6 +520,10 @@ impl Transaction {
     /// As [`put`](Self::put); [`Error::KeyExists`] here if the transaction is pessimistic, or wrote the key
     /// itself, else by the commit. A pipelined transaction may report it for any later call, and can't be
     /// committed then.
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
     pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
         let (key, value) = (key.into(), value.into());
         if self.is_pessimistic() {
@@ -526,6 +550,10 @@ impl Transaction {
     /// # Errors
     ///
     /// The transaction is too large, or has ended. If it is pessimistic, as [`LockKeys`].
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
         self.batch_delete([key]).await
     }
@@ -536,6 +564,10 @@ impl Transaction {
     ///
     /// As [`delete`](Self::delete). If a key can't be locked, nothing is deleted. If a limit is exceeded, the keys
     /// before that one are.
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
     pub async fn batch_delete<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,

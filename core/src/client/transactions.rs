@@ -442,6 +442,10 @@ impl TransactionClient {
     /// # Errors
     ///
     /// PD gave no timestamp in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn snapshot(&self) -> Result<Snapshot> {
         let version = self.current_timestamp().await?;
         Ok(self.snapshot_at(version))
@@ -481,6 +485,10 @@ impl TransactionClient {
     /// # Errors
     ///
     /// PD gave no timestamp in time, or `age` goes back to before all timestamps.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn stale_snapshot(&self, age: Duration) -> Result<Snapshot> {
         self.check_open()?;
         let version = self.timestamp_of_past(age).await?;
@@ -492,6 +500,10 @@ impl TransactionClient {
     /// # Errors
     ///
     /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
         self.check_open()?;
         let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
@@ -546,6 +558,10 @@ impl TransactionClient {
     /// # Errors
     ///
     /// PD or a store did not respond within `timeout`; the error names the last failure.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn ready(&self, timeout: Duration) -> Result<()> {
         self.until_ready(timeout).await
     }
@@ -554,6 +570,10 @@ impl TransactionClient {
     /// also those of open transactions and snapshots. Waits up to `grace` for the commits and
     /// rollbacks that are still running, and returns how many had not finished. A call of
     /// [`transact`](Self::transact) that is still running fails: let those end before.
+    ///
+    /// # Dropping the future
+    ///
+    /// Once it was polled the client is closed. Background work goes on until the last client is dropped.
     pub async fn close(self, grace: Duration) -> Closed {
         close(&self.io("close"), &self.shared.cluster, grace).await
     }

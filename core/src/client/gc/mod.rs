@@ -90,6 +90,10 @@ impl Gc {
     /// # Errors
     ///
     /// PD did not answer.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
     pub async fn safe_point(&self) -> Result<Timestamp> {
         Ok(self.state().await?.txn_safe_point)
     }
@@ -100,6 +104,10 @@ impl Gc {
     ///
     /// [`Error::Pd`]: the safe point is above `at` already, or the name is empty or `gc_worker`. Others: PD
     /// did not answer.
+    ///
+    /// # Dropping the future
+    ///
+    /// PD may keep the barrier until `ttl` is over.
     pub async fn barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Barrier> {
         Barrier::set(self.clone(), name, at, ttl).await
     }
