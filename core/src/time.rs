@@ -128,6 +128,12 @@ impl Timestamp {
     pub const fn next(self) -> Timestamp {
         Timestamp(self.0.saturating_add(1))
     }
+
+    /// The timestamp before this one; zero for zero.
+    #[must_use]
+    pub const fn previous(self) -> Self {
+        Timestamp::from_u64(self.as_u64().saturating_sub(1))
+    }
 }
 
 impl From<u64> for Timestamp {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tikv_proto::pdpb;
 
-use super::Pd;
+use super::{Pd, says};
 use crate::call::Call;
 use crate::error::Result;
 use crate::time::Timestamp;
@@ -98,7 +98,8 @@ impl Pd {
         self.ask_unless_refused(call, request).await.map(drop)
     }
 
-    /// Creates a barrier, or changes the one with this name. Until it expires, no safe point passes `at`.
+    /// Creates a barrier, or changes the one with this name. Until it expires, the safe point stays below `at`, as
+    /// the commit of a transaction that began there requires; or at `at`, if it is there already.
     pub(crate) async fn set_gc_barrier(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -106,14 +107,19 @@ impl Pd {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<()> {
-        let request = pdpb::SetGcBarrierRequest {
+        let request = |at: Timestamp| pdpb::SetGcBarrierRequest {
             keyspace_scope: self.scope(),
             barrier_id: self.barrier_id(name),
             barrier_ts: at.as_u64(),
             ttl_seconds: whole_seconds(ttl),
             ..Default::default()
         };
-        self.ask_unless_refused(call, request).await.map(drop)
+        match self.ask_unless_refused(call, request(at.previous())).await {
+            Err(error) if says(&error, "BehindTxnSafePoint") => {
+                self.ask_unless_refused(call, request(at)).await.map(drop)
+            }
+            set => set.map(drop),
+        }
     }
 
     /// Removes a barrier, if there is one with this name.

@@ -178,7 +178,7 @@ impl SnapshotReader {
     }
 
     /// Checks, after a read, that garbage collection had not reached this version.
-    pub(crate) async fn check_safe_point(&self, call: &Call<'_>, now: Instant) -> Result<()> {
+    async fn check_safe_point(&self, call: &Call<'_>, now: Instant) -> Result<()> {
         let until = self.checked_until.load(Ordering::Relaxed);
         if self.version == Timestamp::MAX || now.as_nanos() < until {
             return Ok(());
@@ -190,6 +190,24 @@ impl SnapshotReader {
         self.checked_until
             .store(until.await?.as_nanos(), Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Checks that the transaction that began at this version may commit. The safe point must be below it, not at it:
+    /// rollback records have the start timestamp, and once the primary's is collected, a late prewrite succeeds
+    /// although other keys are rolled back.
+    pub(crate) async fn check_safe_point_for_commit(&self, call: &Call<'_>) -> Result<()> {
+        let (shared, start_ts) = (&self.shared, self.version);
+        match shared
+            .safe_point
+            .check(call, &shared.cluster, start_ts.previous())
+            .await
+        {
+            Err(Error::SnapshotTooOld { safe_point, .. }) => Err(Error::SnapshotTooOld {
+                start_ts,
+                safe_point,
+            }),
+            checked => checked.map(drop),
+        }
     }
 
     /// The value of a key, `None` if it has none.

@@ -85,7 +85,7 @@ fn a_barrier_keeps_old_versions_until_it_is_dropped() {
         put(&client, "new").await?;
 
         let report = client.gc().run(MINUTE).await?;
-        assert_eq!(report.safe_point, old.timestamp());
+        assert_eq!(report.safe_point, old.timestamp().previous());
         let blocker = report.blocker.expect("the barrier");
         assert!(blocker.contains("backup"), "{blocker}");
         sim.with_cluster(|cluster, _| cluster.run_gc());
@@ -100,7 +100,7 @@ fn a_barrier_keeps_old_versions_until_it_is_dropped() {
         let at = client.current_timestamp().await?;
         client.gc().barrier("backup", at, HOUR).await?.leave();
         sim.sleep(HOUR / 2).await;
-        assert_eq!(client.gc().run(MINUTE).await?.safe_point, at);
+        assert_eq!(client.gc().run(MINUTE).await?.safe_point, at.previous());
         sim.sleep(HOUR).await;
         assert!(client.gc().run(MINUTE).await?.safe_point > at);
         let late = client.gc().barrier("backup", at, HOUR).await;
@@ -121,7 +121,10 @@ fn a_barrier_protects_the_transaction_that_began_there() {
         }
         sim.sleep(HOUR).await;
         let report = client.gc().run(MINUTE).await?;
-        assert_eq!((report.safe_point, report.resolved_locks), (at, 0));
+        assert_eq!(
+            (report.safe_point, report.resolved_locks),
+            (at.previous(), 0)
+        );
         txn.commit().await?;
         drop(barrier);
         Ok(())
@@ -142,7 +145,7 @@ fn a_barrier_is_moved_by_one_with_the_same_name() {
             barrier = gc.barrier("b", later, ttl).await?;
             sim.sleep(HOUR).await;
             let report = client.gc().run(MINUTE).await?;
-            assert_eq!(report.safe_point, later);
+            assert_eq!(report.safe_point, later.previous());
         }
         // The request that removes the first one is not sent after the one that sets the second.
         drop(barrier);
@@ -150,7 +153,7 @@ fn a_barrier_is_moved_by_one_with_the_same_name() {
         let _barrier = gc.barrier("b", later, ttl).await?;
         sim.sleep(HOUR).await;
         let report = client.gc().run(MINUTE).await?;
-        assert_eq!(report.safe_point, later);
+        assert_eq!(report.safe_point, later.previous());
         Ok(())
     });
 }
@@ -171,7 +174,7 @@ fn a_barrier_stays_where_it_is_if_its_move_is_given_up() {
                 .is_none()
         );
         sim.sleep(HOUR).await;
-        assert_eq!(gc.run(MINUTE).await?.safe_point, at);
+        assert_eq!(gc.run(MINUTE).await?.safe_point, at.previous());
         Ok(())
     });
 }
@@ -211,7 +214,7 @@ fn a_barrier_outlives_a_time_without_pd() {
         sim.sleep(SECOND * 200).await;
         drop(outage);
         sim.sleep(SECOND * 60).await;
-        assert_eq!(client.gc().run(MINUTE).await?.safe_point, at);
+        assert_eq!(client.gc().run(MINUTE).await?.safe_point, at.previous());
         Ok(())
     });
 }
@@ -354,7 +357,7 @@ fn another_worker_finishes_a_round_that_was_given_up() {
         let target = first.current_timestamp().await?;
         sim.sleep(HOUR).await;
         // Longer than the worker keeps versions, so that none of its own rounds is due.
-        let barrier = second.gc().barrier("test", target, HOUR).await?;
+        let barrier = second.gc().barrier("test", target.next(), HOUR).await?;
         let round = first.gc().worker(MINUTE);
         sim.sleep(MINUTE).await;
         drop(round);
@@ -450,7 +453,7 @@ fn a_move_that_was_given_up_does_not_undo_the_next_one() {
         );
         let _long = gc.barrier("b", at, 6 * HOUR).await?;
         sim.sleep(HOUR).await;
-        assert_eq!(gc.run(MINUTE).await?.safe_point, at);
+        assert_eq!(gc.run(MINUTE).await?.safe_point, at.previous());
         Ok(())
     });
 }
@@ -461,6 +464,28 @@ fn a_round_with_invalid_options_advances_no_safe_point() {
         let gc = sim.client().await?.gc();
         gc.run(MINUTE).concurrency(0).await.unwrap_err();
         assert_eq!(gc.safe_point().await?, Timestamp::ZERO);
+        Ok(())
+    });
+}
+
+/// GC removes the rollback records of a transaction that began exactly at the safe point.
+#[test]
+fn a_transaction_at_the_safe_point_can_read_but_not_commit() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = writing(&client, &["k"]).await?;
+        let (gc, at) = (client.gc(), txn.start_timestamp());
+        let _other = gc.barrier("other", at.next(), HOUR).await?;
+        assert_eq!(gc.run(Duration::ZERO).await?.safe_point, at);
+        let _late = gc.barrier("late", at, HOUR).await?;
+        txn.get("a").await?;
+        assert_eq!(
+            txn.commit().await.unwrap_err(),
+            Error::SnapshotTooOld {
+                start_ts: at,
+                safe_point: at
+            }
+        );
         Ok(())
     });
 }

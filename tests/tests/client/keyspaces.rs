@@ -87,10 +87,10 @@ fn barriers_of_two_keyspaces_may_have_the_same_name() {
                 pd.advance_safe_points(now_ms, later.as_u64())
             })
         };
-        assert_eq!(advance(), Ok(at.as_u64()));
+        assert_eq!(advance(), Ok(at.previous().as_u64()));
         drop(other);
         sim.sleep(Duration::from_secs(1)).await;
-        assert_eq!(advance(), Ok(at.as_u64()));
+        assert_eq!(advance(), Ok(at.previous().as_u64()));
         Ok(())
     });
 }
@@ -314,7 +314,7 @@ fn a_keyspace_has_its_own_garbage_collection_or_shares_that_of_the_cluster() {
             let target = report.safe_point.into();
             cluster.pd_mut().advance_safe_points(now_ms, target)
         });
-        assert_eq!(reached, Ok(old[1].timestamp().into()));
+        assert_eq!(reached, Ok(old[1].timestamp().previous().into()));
         drop(barrier);
         Ok(())
     });

@@ -100,6 +100,8 @@ impl Gc {
 
     /// Keeps all versions that a snapshot at `at` needs. `ttl` is rounded up to seconds. See [`Barrier`].
     ///
+    /// The safe point stops at [`at.previous()`](Timestamp::previous), so that a transaction that began at `at` can commit.
+    ///
     /// # Errors
     ///
     /// [`Error::Pd`]: the safe point is above `at` already, or the name is empty or `gc_worker`. Others: PD
@@ -193,11 +195,10 @@ impl Gc {
     ) -> Result<GcReport> {
         let runtime = self.client.runtime();
         let (began, safe_point) = (runtime.now(), advanced.new);
-        // The safe point can't pass a barrier, but it can reach one, and with it the start of the transaction that
-        // the barrier protects.
+        // A barrier holds the safe point just below the start of the transaction that it protects.
         let valid_from = match planted(Bug::RollBackAtBarrier) {
             false => safe_point,
-            true => safe_point.next(),
+            true => safe_point.next().next(),
         };
         let (locks, resolved) = (self.client.locks(), AtomicU64::new(0));
         let mut regions = 0;

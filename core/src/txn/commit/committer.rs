@@ -278,7 +278,7 @@ impl Committer {
             && self.input.commit_after.commit_ts.is_zero()
             && oracle.has_reached(for_update_ts);
         if is_free || planted(Bug::PrewriteWithoutTimestamp) {
-            self.input.reads.check_safe_point(call, call.now()).await?;
+            self.input.reads.check_safe_point_for_commit(call).await?;
             let age = self.input.cluster.oracle.age_of(self.start_ts, call.now());
             self.check_age(call, age)?;
             return Ok(self.start_ts.next());
@@ -421,7 +421,7 @@ impl Committer {
         let mut call = call.step(budget::TSO_MS.max(max_lag));
         // Of a newer commit that was garbage before the prewrite, such as a deletion, no conflict was
         // reported. Nor was that a prewrite without an answer had committed this transaction.
-        let checked = self.input.reads.check_safe_point(&call, call.now()).await;
+        let checked = self.input.reads.check_safe_point_for_commit(&call).await;
         checked.map_err(|error| match self.point.has_lost_prewrites() {
             true => {
                 let undetermined = Undetermined::new(self.start_ts, Timestamp::ZERO, error);
