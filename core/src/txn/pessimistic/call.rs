@@ -537,9 +537,7 @@ impl Work for Locking<'_> {
             Verdict::Locked(locked) => {
                 match &locked[..] {
                     [locked] if call.is_forced() => call.note_forced(locked)?,
-                    _ if !call.options.shared
-                        && call.locks.may_have_lock_above(batch.state.for_update_ts()) =>
-                    {
+                    _ if call.locks.may_have_lock_above(batch.state.for_update_ts()) => {
                         let items = batch.items.iter().zip(&locked);
                         for (item, _) in items.filter(|(_, found)| call.locks_key(found)) {
                             call.locks

@@ -673,27 +673,31 @@ fn waiters_do_not_use_up_the_limit_that_the_lock_holder_needs() {
 
 #[test]
 fn a_late_lock_with_a_higher_timestamp_does_not_hide_a_conflict() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let txn = client
-            .with_timeout(Duration::from_secs(1))
-            .begin_pessimistic()
-            .await?;
-        txn.put("a", "1").await?;
-        writing(&client, &["k"]).await?.commit().await?;
-        let now = client.current_timestamp().await?;
-        fail_once(
-            &sim,
-            "PessimisticLock",
-            Failure::Delay(Duration::from_secs(3)),
-        );
-        txn.lock_keys(["k"]).for_update_ts(now).await.unwrap_err();
-        until_locked(&sim, "k").await;
+    for is_shared in [false, true] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let txn = client
+                .with_timeout(Duration::from_secs(1))
+                .begin_pessimistic()
+                .await?;
+            txn.put("a", "1").await?;
+            writing(&client, &["k"]).await?.commit().await?;
+            let now = client.current_timestamp().await?;
+            let lock = || match is_shared {
+                true => txn.lock_keys(["k"]).shared(),
+                false => txn.lock_keys(["k"]),
+            };
+            fail_once(
+                &sim,
+                "PessimisticLock",
+                Failure::Delay(Duration::from_secs(3)),
+            );
+            lock().for_update_ts(now).await.unwrap_err();
+            sim.sleep(Duration::from_secs(3)).await;
 
-        txn.lock_keys(["k"])
-            .for_update_ts(txn.start_timestamp())
-            .await?;
-        assert!(txn.commit().await.unwrap_err().is_retryable());
-        Ok(())
-    });
+            lock().for_update_ts(txn.start_timestamp()).await?;
+            assert!(txn.commit().await.unwrap_err().is_retryable());
+            Ok(())
+        });
+    }
 }
