@@ -224,7 +224,8 @@ pub struct RequestConfig {
     /// Default 20 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub write_execution_limit: Duration,
-    /// How many rows the first page of a scan has. Default 256.
+    /// How many rows the first page of a scan has. Default 256. `into_vec` reads a limit of up to four times as
+    /// many at once.
     pub page_size: u32,
     /// How many requests of one raw batch call may be in flight at once. Default 16.
     pub raw_concurrency: usize,

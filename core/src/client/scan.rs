@@ -47,6 +47,8 @@ pub struct Scan {
     page_size: Option<u32>,
     /// How many pages were full, and small.
     full_pages: u32,
+    /// Whether a page was too large to grow.
+    has_large_rows: bool,
     /// How many pages may be read ahead.
     pages_ahead: usize,
     profile: Arc<Profile>,
@@ -117,6 +119,7 @@ impl Scan {
             left: usize::MAX,
             page_size: None,
             full_pages: 0,
+            has_large_rows: false,
             pages_ahead: 0,
             profile,
             began: None,
@@ -286,7 +289,8 @@ impl Scan {
             .page_size
             .saturating_mul(PAGES_AT_ONCE)
             .min(PAGE_ROWS_MAX);
-        let is_whole = self.is_one_call && self.page_size.is_none() && limit <= few;
+        let is_whole =
+            self.is_one_call && self.page_size.is_none() && !self.has_large_rows && limit <= few;
         let limit = if is_whole {
             limit
         } else {
@@ -341,7 +345,9 @@ impl Scan {
                 bytes.sum::<usize>(),
             )
         };
-        self.full_pages = match rows.as_ref().map(size) {
+        let size = rows.as_ref().map(size);
+        self.has_large_rows |= size.is_ok_and(|(_, bytes)| bytes > GROWING_PAGE_BYTES);
+        self.full_pages = match size {
             Ok((true, ..=GROWING_PAGE_BYTES)) => self.full_pages.saturating_add(1),
             Ok((_, ..=LARGE_PAGE_BYTES)) => self.full_pages,
             // The rows have become larger, perhaps too large for one response.

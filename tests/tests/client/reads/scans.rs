@@ -239,6 +239,16 @@ fn a_few_pages_are_collected_by_one_request() {
             );
             assert_eq!(seen.count(&[" Scan "]), sent);
         }
+        // Not after large rows.
+        sim.cluster().put("0", vec![7; 1 << 20]);
+        client
+            .snapshot()
+            .await?
+            .scan(KeyRange::all())
+            .limit(9)
+            .into_vec()
+            .await?;
+        assert_eq!(seen.count(&[" Scan "]), 3 + 4);
         Ok(())
     });
 }
