@@ -439,3 +439,36 @@ fn a_write_that_is_repeated_in_another_region_is_marked_as_a_retry() {
         Ok(())
     });
 }
+
+#[test]
+fn no_stream_is_opened_at_a_future_timestamp() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let start_ts = client.current_timestamp().await?.as_u64() * 2;
+        let batch = coprocessor::BatchRequest {
+            start_ts,
+            ..Default::default()
+        };
+        let mut connect = mpp::EstablishMppConnectionRequest::default();
+        connect.sender_meta.get_or_insert_default().start_ts = start_ts;
+        for error in [
+            client
+                .send(batch)
+                .to_store(1)
+                .stream()
+                .try_next()
+                .await
+                .unwrap_err(),
+            client
+                .send(connect)
+                .to_store(1)
+                .stream()
+                .try_next()
+                .await
+                .unwrap_err(),
+        ] {
+            assert!(error.to_string().contains("in the future"), "{error}");
+        }
+        Ok(())
+    });
+}

@@ -15,6 +15,9 @@ pub(super) fn version_of(command: &Command) -> Option<Timestamp> {
     let version = match command {
         Command::Coprocessor(request) => request.start_ts,
         Command::BatchCoprocessor(request) => request.start_ts,
+        Command::EstablishMppConnection(request) => {
+            request.sender_meta.as_ref().map_or(0, |task| task.start_ts)
+        }
         Command::Get(request) => request.version,
         Command::BatchGet(request) => request.version,
         Command::Scan(request) => request.version,
