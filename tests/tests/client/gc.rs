@@ -104,7 +104,10 @@ fn a_barrier_keeps_old_versions_until_it_is_dropped() {
         sim.sleep(HOUR).await;
         assert!(client.gc().run(MINUTE).await?.safe_point > at);
         let late = client.gc().barrier("backup", at, HOUR).await;
-        assert!(matches!(late, Err(Error::Pd { .. })), "{late:?}");
+        assert!(
+            matches!(late, Err(Error::SnapshotTooOld { .. })),
+            "{late:?}"
+        );
         Ok(())
     });
 }

@@ -101,17 +101,28 @@ impl Gc {
     /// Keeps all versions that a snapshot at `at` needs. `ttl` is rounded up to seconds. See [`Barrier`].
     ///
     /// The safe point stops at [`at.previous()`](Timestamp::previous), so that a transaction that began at `at` can commit.
+    /// If it has reached `at` already, the barrier protects reads only.
     ///
     /// # Errors
     ///
-    /// [`Error::Pd`]: the safe point is above `at` already, or the name is empty or `gc_worker`. Others: PD
-    /// did not answer.
+    /// [`Error::SnapshotTooOld`]: the safe point is above `at` already. [`Error::Pd`]: the name is empty or
+    /// `gc_worker`. Others: PD did not answer.
     ///
     /// # Dropping the future
     ///
     /// PD may keep the barrier until `ttl` is over.
     pub async fn barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Barrier> {
-        Barrier::set(self.clone(), name, at, ttl).await
+        let set = Barrier::set(self.clone(), name, at, ttl).await;
+        if let Err(Error::Pd { .. }) = set
+            && let Ok(safe_point) = self.safe_point().await
+            && safe_point > at
+        {
+            return Err(Error::SnapshotTooOld {
+                start_ts: at,
+                safe_point,
+            });
+        }
+        set
     }
 
     /// Deletes all versions of all keys in a range, region by region. Snapshots of the past lose them, too, and
