@@ -162,7 +162,7 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// The key is locked.
+    /// The key is locked. A failed transaction removes its locks in the background, so they may remain briefly.
     pub fn put(&self, key: impl Into<Key>, value: impl Into<Value>) {
         let (key, value) = (self.stored(key), value.into());
         self.with(|cluster, now_ms| by_key::put(cluster, now_ms, &key, &value));

@@ -41,7 +41,7 @@ pub use cluster::request_hook::{Failure, RequestInfo};
 pub use handle::{Cluster, Outage};
 pub use in_process::ClusterBuilder;
 #[cfg(feature = "sim")]
-pub use sim::{Faults, Sim, Simulation};
+pub use sim::{Fault, Faults, Sim, Simulation};
 #[cfg(feature = "sim")]
 pub use simulate::simulate;
 

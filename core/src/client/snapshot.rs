@@ -67,6 +67,9 @@ impl Snapshot {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// A lagging follower can use up the timeout of a call. With a shorter
+    /// [`with_attempt_timeout`](Self::with_attempt_timeout), other replicas are tried.
     pub fn with_replica_read(&self, replicas: ReplicaRead) -> Self {
         self.with(|profile| profile.reads.replicas = ReplicaChoice::Fixed(replicas))
     }

@@ -32,7 +32,8 @@ const RETRY: Duration = Duration::from_secs(1);
 ///
 /// It is renewed in the background, and removed when it is dropped; if this process ends otherwise, PD removes
 /// it when its time to live is over. To continue in another process, [`leave`](Self::leave) it, and set one
-/// with the same name there.
+/// with the same name there. If two processes hold the same name, dropping either barrier removes it for both until
+/// the next renewal. An early return with `?` drops it, too.
 ///
 /// A barrier replaces an earlier one with its name. To move a barrier, assign the new one to the same variable.
 /// PD removes a barrier by its name alone. If you drop one and set the same name again, a removal that timed out and
