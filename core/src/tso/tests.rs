@@ -407,16 +407,16 @@ proptest! {
         let mut tickets = Vec::new();
         let mut ended = Vec::new();
         let mut last = Timestamp::ZERO;
-        let tail = std::iter::repeat_n([Event::Send, Event::Answer(0)], 40).flatten();
+        // In the worst case every event adds a caller and every round serves only one.
+        let tail = std::iter::repeat_n([Event::Send, Event::Answer(0)], events.len()).flatten();
         for event in events.into_iter().chain(tail) {
             let mut done = Vec::new();
             match event {
                 Event::Push { ttl } => {
                     let completion = tickets.len() as u32;
                     if let Ok(ticket) = batcher.push(now + Duration::from_millis(ttl), completion) {
-                            tickets.push(ticket);
-                            ended.push(false);
-
+                        tickets.push(ticket);
+                        ended.push(false);
                     }
                 }
                 Event::Cancel(index) if !tickets.is_empty() => {
