@@ -143,6 +143,10 @@ impl LockKeys {
     ///
     /// Keys that the transaction has locked already are not checked, so call this before writing them. With fair
     /// locking, [`max_conflict_ts`](LockedKeys::max_conflict_ts) reports the conflict instead.
+    ///
+    /// After a failed lock call, use a new timestamp. With the old one, other clients may remove the new locks together
+    /// with those of the failed call, and the commit may fail. A late lock of the failed call may also make
+    /// [`only_if_exists`](Self::only_if_exists) skip a key that was inserted after `at`.
     pub fn for_update_ts(self, at: Timestamp) -> Self {
         self.with("for_update_ts", |options| options.for_update_ts = Some(at))
     }

@@ -214,7 +214,7 @@ impl LockCall {
         let mut call = call.with_deadline(self.deadline);
         let cluster = &self.locks.cluster;
         presplit(cluster, &call, &self.keys, key_of, |key| key.len()).await;
-        let reached = self.locks.reach_for_update_ts(&mut call).await;
+        let reached = self.prepare_for_update_ts(&mut call).await;
         let policy = Policy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
@@ -256,6 +256,16 @@ impl LockCall {
             self.roll_back(io, turn, up_to);
         }
         Err(error)
+    }
+
+    async fn prepare_for_update_ts(&self, call: &mut Call<'_>) -> Result<()> {
+        // If a lost request has locked a key, TiKV reads it at the `for_update_ts` and reports no newer commit. The
+        // commit detects that, but not for a key that is skipped as absent.
+        if self.options.only_if_exists && self.locks.state.lock().has_lost_forced_request {
+            let now = self.locks.cluster.oracle.timestamp(call).await?;
+            self.locks.raise_for_update_ts(now);
+        }
+        self.locks.reach_for_update_ts(call).await
     }
 
     /// Removes the locks of this call in the background.

@@ -701,3 +701,28 @@ fn a_late_lock_with_a_higher_timestamp_does_not_hide_a_conflict() {
         });
     }
 }
+
+#[test]
+fn a_late_forced_lock_does_not_hide_a_new_key_from_only_if_exists() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client
+            .with_timeout(Duration::from_secs(1))
+            .begin_pessimistic()
+            .await?;
+        txn.put("a", "1").await?;
+        fail_once(
+            &sim,
+            "PessimisticLock",
+            Failure::Delay(Duration::from_secs(3)),
+        );
+        txn.lock_keys(["k"]).await.unwrap_err();
+        writing(&client, &["k"]).await?.commit().await?;
+        until_locked(&sim, "k").await;
+
+        let locked = txn.lock_keys(["j", "k"]).only_if_exists().await?;
+        assert!(locked.get("k").unwrap().exists);
+        txn.commit().await?;
+        Ok(())
+    });
+}
