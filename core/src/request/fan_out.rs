@@ -139,6 +139,15 @@ impl<W: Work> FanOut<'_, W> {
         let batches = self.group(call, items).await.map_err(Failed::unsent)?;
         let queued = batches.into_iter().map(|batch| (call.split(), batch));
         let mut queue: Queue<'_, W::State> = queued.collect();
+        // Most calls have one batch. It needs no `FuturesUnordered`, which makes two large allocations.
+        while queue.len() <= 1 {
+            let Some((part, batch)) = queue.pop_front() else {
+                return Ok(());
+            };
+            let (part, moved) = self.finish(part, batch).await;
+            call.merge(&part);
+            queue.extend(moved?.into_iter().map(|batch| (part.split(), batch)));
+        }
         let mut first = self.policy.first;
         first = first.filter(|item| to_front(&mut queue, *item));
         let mut sent = FuturesUnordered::new();

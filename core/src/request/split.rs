@@ -109,7 +109,7 @@ async fn presplit_all<K>(
         }
         let places: Vec<usize> = places.collect();
         let parts = cut(&places, config.presplit_bytes, |item| weight(&items[item]));
-        let starts = parts.iter().skip(1).filter_map(|part| part.first());
+        let starts = parts.skip(1).filter_map(|part| part.first());
         split_keys.extend(starts.map(|item| Key::from(keys[*item].to_vec())));
     }
     if split_keys.is_empty() {

@@ -75,7 +75,8 @@ impl Index {
     /// Adds an entry at the place that [`Index::locate`] found for its key just before.
     pub(super) fn insert(&mut self, table: &Table, place: Place, id: EntryId) {
         if self.leaves.is_empty() {
-            self.leaves.push(Leaf::default());
+            // `push` would allocate four.
+            self.leaves = vec![Leaf::default()];
         }
         let Some(right) = self.insert_in_leaf(table, place.leaf, place.at, id) else {
             return;

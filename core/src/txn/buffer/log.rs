@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::arena::{Arena, Place, Source};
-use super::table::{EntryId, Position};
+use super::table::{EntryId, FIRST_CAPACITY, Position};
 
 /// The records of a buffer, and their values.
 #[derive(Debug, Default)]
@@ -44,6 +44,9 @@ impl ValueLog {
         } else {
             self.values.push(value)
         };
+        if self.records.is_empty() {
+            self.records.reserve(FIRST_CAPACITY);
+        }
         let position = self.end();
         self.records.push(Record {
             prev,

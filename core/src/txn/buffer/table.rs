@@ -17,6 +17,9 @@ pub(super) type Position = u32;
 /// Where a chain of records ends, or that there is none.
 pub(super) const NO_RECORD: Position = Position::MAX;
 
+/// For how many writes the first one makes room.
+pub(super) const FIRST_CAPACITY: usize = 16;
+
 /// All entries of a buffer.
 #[derive(Debug, Default)]
 pub(super) struct Table {
@@ -40,6 +43,9 @@ pub(super) struct Slot {
 impl Table {
     /// Adds a dead entry for `key`, which is at most `u16::MAX` bytes long.
     pub(super) fn push(&mut self, key: &[u8]) -> EntryId {
+        if self.entries.is_empty() {
+            self.entries.reserve(FIRST_CAPACITY);
+        }
         let id = self.entries.len() as EntryId;
         self.entries.push(Slot {
             key: self.keys.push(Source::Borrowed(key)),

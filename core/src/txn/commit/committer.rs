@@ -122,15 +122,14 @@ pub(crate) async fn commit(
     let start_ts = input.reads.version();
     let deadline = input.profile.deadline(io.began());
     let point = Arc::new(CommitPoint::default());
-    let committer = Committer {
+    let committer = Arc::new(Committer {
         input,
         start_ts,
         deadline,
         point: point.clone(),
-    };
+    });
     let mut work = pin!(detached(io, "commit", move |io| async move {
         let _running = running;
-        let committer = Arc::new(committer);
         let ended = committer.execute(&io).await;
         let mode = ended.as_ref().ok().map(|committed| committed.mode);
         let call = Call::new(&io, &committer.input.profile, 0);
@@ -539,7 +538,7 @@ impl Committer {
         let from = items.partition_point(|item| **key(*item) < **region.start());
         let held = &items[from..];
         let held = &held[..held.partition_point(|item| region.contains(key(*item)))];
-        let mut batches = cut(held, limit, |item| key(item).len()).into_iter();
+        let mut batches = cut(held, limit, |item| key(item).len());
         let batch = batches.find(|batch| batch.binary_search(&primary).is_ok());
         batch.map_or_else(|| vec![primary], <[usize]>::to_vec)
     }

@@ -252,10 +252,11 @@ impl Mutations {
     /// the primary is such a key.
     pub(crate) fn to_commit(&self) -> Vec<usize> {
         let is_written = |item: &usize| self.items[*item].op() != Op::CheckNotExists;
-        match is_written(&self.primary) {
-            true => (0..self.items.len()).filter(is_written).collect(),
-            false => Vec::new(),
+        let mut items = Vec::with_capacity(self.len());
+        if is_written(&self.primary) {
+            items.extend((0..self.len()).filter(is_written));
         }
+        items
     }
 
     /// The keys of which a commit writes a version.
