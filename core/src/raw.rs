@@ -20,7 +20,7 @@ use crate::key::{Key, KvPair, Value};
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::request::{
-    Failed, KeyWork, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, key_of, send_to,
+    Failed, KeyWork, Kind, Options, Policy, ScanCursor, Work, check_page, fan_out, key_of, send_to,
     to_bytes,
 };
 use crate::sync::Mutex;
@@ -441,16 +441,14 @@ impl Raw<'_> {
         let (region, reply) = send_to(self.cluster, call, place, &options, request).await?;
         let part = cursor.part(region.range());
         let full = reply.kvs.len() >= limit as usize;
-        let mut page = Page::new(&part, cursor.reverse, limit);
         let mut rows: Vec<KvPair> = Vec::with_capacity(reply.kvs.len());
         for pair in reply.kvs {
             if let Some(error) = pair.error {
                 return Err(KeyFailure::from(*error).into_error());
             }
-            let row = KvPair::new(pair.key, pair.value);
-            page.admit(rows.last().map(KvPair::key), row.key())?;
-            rows.push(row);
+            rows.push(KvPair::new(pair.key, pair.value));
         }
+        check_page(&rows, &part, cursor.reverse, limit)?;
         cursor.advance(&part, rows.last().map(|row| row.key().clone()), full);
         Ok(rows)
     }

@@ -227,9 +227,14 @@ impl Scan {
         let mut rows = Vec::new();
         while let Some(row) = self.try_next().await? {
             // The rest of the page at once.
-            let more = self.rows.len().min(self.left);
-            self.left -= more;
-            rows.extend(std::iter::once(row).chain(self.rows.drain(..more)));
+            let mut page = std::mem::take(&mut self.rows);
+            page.truncate(self.left);
+            self.left -= page.len();
+            page.push_front(row);
+            match rows.is_empty() {
+                true => rows = page.into(),
+                false => rows.extend(page),
+            }
         }
         Ok(rows)
     }

@@ -15,6 +15,8 @@ const VALUE: u8 = 3 << 3 | 2;
 /// Decodes and removes the leading rows that contain only a key and an optional value. The rest is for the generated
 /// code, which also reports what is malformed.
 pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
+    // A reference count for this response alone. Other cores change that of the frame at the same time.
+    *bytes = Bytes::from_owner(std::mem::take(bytes));
     let (mut rows, mut at) = (Vec::new(), 0);
     while let Some(row) = field(bytes, at, ROW)
         && let Some(key) = field(&bytes[..row.end], row.start, KEY)
@@ -39,6 +41,7 @@ pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
 }
 
 /// Where the content of the field at `at` is, if it has this tag and is complete.
+#[inline(always)]
 fn field(bytes: &[u8], at: usize, tag: u8) -> Option<Range<usize>> {
     let mut rest = bytes.get(at..)?.strip_prefix(&[tag])?;
     let len = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;

@@ -24,7 +24,7 @@ pub(crate) use batch::cut;
 pub(crate) use commit_point::{CommitParts, CommitPoint};
 pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{Answer, Batch, KeyWork, Policy, Work, fan_out, key_of, to_bytes};
-pub(crate) use page::Page;
+pub(crate) use page::check_page;
 pub(crate) use place::{Failed, send_to};
 pub(crate) use region::{Kind, Options, Outcome, send};
 pub(crate) use split::{presplit, split, until_scattered};

@@ -2,51 +2,36 @@
 //! range that was asked, each beyond the one before it. A server that breaks this would have a scan
 //! repeat rows, leave some out, or go on for ever.
 
+use std::cmp::Ordering;
+
 use crate::error::{Error, Result};
-use crate::key::{Key, KeyRange};
+use crate::key::{KeyRange, KvPair};
 
-/// The rows of one page, in the order in which they come.
-pub(crate) struct Page<'a> {
-    part: &'a KeyRange,
+/// Checks the answer to a request for at most `limit` rows of `part`.
+pub(crate) fn check_page(
+    rows: &[KvPair],
+    part: &KeyRange,
     reverse: bool,
-    /// How many more rows it may have.
-    left: u32,
-}
-
-impl<'a> Page<'a> {
-    /// A page of `part` with at most `limit` rows.
-    pub(crate) fn new(part: &'a KeyRange, reverse: bool, limit: u32) -> Self {
-        Page {
-            part,
-            reverse,
-            left: limit,
-        }
-    }
-
-    /// Takes the next row's key in, which follows `last`.
-    pub(crate) fn admit(&mut self, last: Option<&Key>, key: &Key) -> Result<()> {
-        let wrong = |what: &str| {
-            Err(Error::protocol(format!(
-                "a scan of {:?} answered with {key}, which {what}",
-                self.part
-            )))
-        };
-        let in_order = last.is_none_or(|last| match self.reverse {
-            false => last < key,
-            true => key < last,
-        });
-        if self.left == 0 {
-            return wrong("is more than was asked for");
-        }
-        if !in_order {
-            return wrong("is out of order");
-        }
-        if !self.part.contains(key) {
-            return wrong("lies outside");
-        }
-        self.left -= 1;
-        Ok(())
-    }
+    limit: u32,
+) -> Result<()> {
+    let reject = |row: Option<&KvPair>, what: &str| match row.map(KvPair::key) {
+        Some(key) => Err(Error::protocol(format!(
+            "a scan of {part:?} answered with {key}, which {what}"
+        ))),
+        None => Ok(()),
+    };
+    reject(rows.get(limit as usize), "is more than was asked for")?;
+    let order = if reverse {
+        Ordering::Greater
+    } else {
+        Ordering::Less
+    };
+    let unordered = rows
+        .windows(2)
+        .find(|pair| pair[0].key()[..].cmp(pair[1].key()) != order);
+    reject(unordered.map(|pair| &pair[1]), "is out of order")?;
+    let mut ends = rows.first().into_iter().chain(rows.last());
+    reject(ends.find(|row| !part.contains(row.key())), "lies outside")
 }
 
 #[cfg(test)]
@@ -55,14 +40,8 @@ mod tests {
 
     fn admitted(reverse: bool, keys: &[&'static str]) -> bool {
         let part = KeyRange::from("b".."y");
-        let mut page = Page::new(&part, reverse, 3);
-        let mut last: Option<Key> = None;
-        keys.iter().all(|&key| {
-            let key = Key::from(key);
-            let admitted = page.admit(last.as_ref(), &key).is_ok();
-            last = Some(key);
-            admitted
-        })
+        let rows: Vec<_> = keys.iter().map(|key| KvPair::new(*key, "")).collect();
+        check_page(&rows, &part, reverse, 3).is_ok()
     }
 
     #[test]
@@ -75,8 +54,8 @@ mod tests {
             (false, &["c", "c"], false),
             (true, &["c", "x"], false),
             (true, &["c", "c"], false),
-            (false, &["a"], false),
-            (false, &["y"], false),
+            (false, &["a", "c"], false),
+            (false, &["c", "y"], false),
             (false, &["b", "c", "d", "e"], false),
         ] {
             assert_eq!(admitted(reverse, keys), fits, "{reverse} {keys:?}");

@@ -27,7 +27,7 @@ use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::replica::Isolation;
 use crate::request::{
-    Answer, Batch, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, send_to,
+    Answer, Batch, Kind, Options, Policy, ScanCursor, Work, check_page, fan_out, send_to,
 };
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::{Instant, Timestamp};
@@ -396,48 +396,53 @@ impl SnapshotReader {
             self.check_safe_point(call, call.ended_at()).await?;
             let part = cursor.part(region.range());
             let full = reply.pairs.len() >= limit as usize;
-            let page = Page::new(&part, cursor.reverse, limit);
-            let (rows, last) = self.rows(call, page, reply.pairs).await?;
+            let (mut rows, locked) = rows_of(reply.pairs)?;
+            check_page(&rows, &part, cursor.reverse, limit)?;
+            let last = rows.last().map(|row| row.key().clone());
+            if !locked.is_empty() {
+                rows = boxed(self.read_locked(call, rows, locked)).await?;
+            }
             cursor.advance(&part, last, full);
             return Ok(rows);
         }
         Ok(Vec::new())
     }
 
-    /// The rows of a page, and its last key. Rows that are locked are read by themselves.
-    async fn rows(
+    /// Reads the values of the locked rows of a page, and removes those that have none.
+    async fn read_locked(
         &self,
         call: &mut Call<'_>,
-        mut page: Page<'_>,
-        pairs: Vec<kvrpcpb::KvPair>,
-    ) -> Result<(Vec<KvPair>, Option<Key>)> {
-        let mut rows = Vec::with_capacity(pairs.len());
-        let mut locked = Vec::new();
-        for pair in pairs {
-            let mut key = Key::from(pair.key);
-            if let Some(error) = pair.error {
-                let locks = locks_of(KeyFailure::from(*error))?;
-                if let Some(lock) = locks.first().filter(|_| key.is_empty()) {
-                    key = lock.key.clone();
-                }
-                locked.push(key.clone());
-            }
-            page.admit(rows.last().map(KvPair::key), &key)?;
-            rows.push(KvPair::new(key, pair.value));
-        }
-        let last = rows.last().map(|row| row.key().clone());
-        if !locked.is_empty() {
-            locked.sort();
-            // The read meets the locks again, all of them together, and deals with them.
-            let mut found = self.batch_get(call, &locked, Wanted::Value).await?;
-            let read = |row: KvPair| match locked.binary_search(row.key()) {
-                Ok(place) => Some(KvPair::new(row.into_parts().0, found[place].take()?.value)),
-                Err(_) => Some(row),
-            };
-            rows = rows.into_iter().filter_map(read).collect();
-        }
-        Ok((rows, last))
+        rows: Vec<KvPair>,
+        mut locked: Vec<Key>,
+    ) -> Result<Vec<KvPair>> {
+        locked.sort();
+        // The read meets the locks again, all of them together, and deals with them.
+        let mut found = self.batch_get(call, &locked, Wanted::Value).await?;
+        let read = |row: KvPair| match locked.binary_search(row.key()) {
+            Ok(place) => Some(KvPair::new(row.into_parts().0, found[place].take()?.value)),
+            Err(_) => Some(row),
+        };
+        Ok(rows.into_iter().filter_map(read).collect())
     }
+}
+
+/// The rows of a page, and the keys of those that are locked.
+fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Vec<KvPair>, Vec<Key>)> {
+    let mut locked = Vec::new();
+    for pair in &mut pairs {
+        if let Some(error) = pair.error.take() {
+            let locks = locks_of(KeyFailure::from(*error))?;
+            if let Some(lock) = locks.first().filter(|_| pair.key.is_empty()) {
+                pair.key = lock.key.as_bytes().clone();
+            }
+            locked.push(pair.key.clone().into());
+        }
+    }
+    // Collected in place.
+    let rows = pairs
+        .into_iter()
+        .map(|pair| KvPair::new(pair.key, pair.value));
+    Ok((rows.collect(), locked))
 }
 
 /// Reads keys of one version.
