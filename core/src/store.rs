@@ -341,14 +341,14 @@ impl Store {
     }
 
     /// What PD answered about the store; `None` if PD does not know it.
-    fn resolve(&self, found: Option<&metapb::Store>) -> Resolution {
+    fn resolve(&self, found: Option<&metapb::Store>) {
         let mut record = self.write();
         let alive = found.filter(|store| store.state() != metapb::StoreState::Tombstone);
         let Some(store) = alive else {
             return self.mark_tombstone(&mut record);
         };
         if store.address.is_empty() {
-            return Resolution::NoAddress;
+            return;
         }
         let meta = StoreMeta::from_pd(store);
         let before = record.state;
@@ -359,7 +359,7 @@ impl Store {
             self.liveness.store(REACHABLE, Ordering::Release);
         }
         if *record.meta == meta && before != ResolveState::Tombstone {
-            return Resolution::Confirmed;
+            return;
         }
         if record.meta.address != meta.address
             || record.meta.engine != meta.engine
@@ -374,12 +374,11 @@ impl Store {
             record.endpoint = Some(endpoint);
         }
         record.meta = Arc::new(meta);
-        Resolution::Changed
     }
 
-    fn mark_tombstone(&self, record: &mut Record) -> Resolution {
+    fn mark_tombstone(&self, record: &mut Record) {
         if record.state == ResolveState::Tombstone {
-            return Resolution::Confirmed;
+            return;
         }
         if record.state != ResolveState::Unresolved {
             // Regions that count on the store must stop doing so.
@@ -387,7 +386,6 @@ impl Store {
         }
         self.has_moved.store(true, Ordering::Release);
         record.state = ResolveState::Tombstone;
-        Resolution::Removed
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Record> {
@@ -439,33 +437,10 @@ impl Engine {
     }
 }
 
-/// The result of asking PD about a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Resolution {
-    /// Address and labels are as they were.
-    Confirmed,
-    /// The store is new, has come back, or its address or labels changed.
-    Changed,
-    /// The store has left the cluster.
-    Removed,
-    /// PD knows the store but no address of it. Nothing was changed.
-    NoAddress,
-}
-
 /// All stores. (client-go: `storeCache`)
 #[derive(Debug, Default)]
 pub(crate) struct StoreTable {
     stores: RwLock<BTreeMap<u64, Arc<Store>>>,
-}
-
-/// What a list of all stores told.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Listing {
-    /// Stores that are new, have come back, or changed address or labels.
-    pub(crate) changed: Vec<u64>,
-    /// Stores that were known and are not listed. PD's leader should be asked before that is
-    /// believed.
-    pub(crate) missing: Vec<u64>,
 }
 
 impl StoreTable {
@@ -492,31 +467,27 @@ impl StoreTable {
 
     /// PD's answer about one store; `None` if PD does not know it. Only PD's leader may be
     /// believed when it denies a store.
-    pub(crate) fn resolve(&self, id: u64, found: Option<&metapb::Store>) -> Resolution {
-        self.get_or_add(id).resolve(found)
+    pub(crate) fn resolve(&self, id: u64, found: Option<&metapb::Store>) {
+        self.get_or_add(id).resolve(found);
     }
 
-    /// PD's list of all stores, with or without tombstones.
-    pub(crate) fn update(&self, listed: &[metapb::Store]) -> Listing {
-        let mut listing = Listing::default();
+    /// PD's list of all stores, with or without tombstones. Returns the known stores that are not listed:
+    /// only PD's leader can confirm that they were removed.
+    pub(crate) fn update(&self, listed: &[metapb::Store]) -> Vec<u64> {
         for store in listed {
             let known = self.get(store.id);
             if known.is_none() && store.state() == metapb::StoreState::Tombstone {
                 continue;
             }
-            if self.resolve(store.id, Some(store)) == Resolution::Changed {
-                listing.changed.push(store.id);
-            }
+            self.resolve(store.id, Some(store));
         }
         let listed: BTreeSet<u64> = listed.iter().map(|store| store.id).collect();
-        listing.missing = self
-            .read()
+        self.read()
             .values()
             .filter(|store| store.resolve_state() != ResolveState::Tombstone)
             .map(|store| store.id)
             .filter(|id| !listed.contains(id))
-            .collect();
-        listing
+            .collect()
     }
 
     /// All TiKV stores that are not removed.

@@ -75,7 +75,7 @@ impl Stores {
     /// then it is certain that they were removed.
     pub(crate) async fn list(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<metapb::Store>> {
         let listed = self.pd.stores(call).await?;
-        let missing = self.table.update(&listed).missing;
+        let missing = self.table.update(&listed);
         self.resolve_later(call.io(), missing);
         Ok(listed)
     }

@@ -33,35 +33,32 @@ const NOW: Instant = Instant::from_millis(1_000);
 
 #[test]
 fn resolve_state_transition() {
-    use Resolution::{Changed, Confirmed, NoAddress, Removed};
     use ResolveState::{NeedCheck, Resolved, Tombstone, Unresolved};
 
     let up = pd_store(1, "a", &[]);
     let moved = pd_store(1, "b", &[("zone", "z1")]);
     let nowhere = pd_store(1, "", &[]);
     let dead = tombstone(1);
-    let table: [(&[Option<&metapb::Store>], Resolution, ResolveState, u32); 10] = [
-        (&[Some(&up)], Changed, Resolved, 0),
-        (&[Some(&nowhere)], NoAddress, Unresolved, 0),
-        (&[None], Removed, Tombstone, 0),
-        (&[Some(&dead)], Removed, Tombstone, 0),
-        (&[Some(&dead), Some(&dead)], Confirmed, Tombstone, 0),
-        (&[Some(&up), Some(&up)], Confirmed, Resolved, 0),
-        (&[Some(&up), Some(&moved)], Changed, Resolved, 0),
-        (&[Some(&up), Some(&nowhere)], NoAddress, Resolved, 0),
-        (&[Some(&up), Some(&dead)], Removed, Tombstone, 1),
+    let table: [(&[Option<&metapb::Store>], ResolveState, u32); 10] = [
+        (&[Some(&up)], Resolved, 0),
+        (&[Some(&nowhere)], Unresolved, 0),
+        (&[None], Tombstone, 0),
+        (&[Some(&dead)], Tombstone, 0),
+        (&[Some(&dead), Some(&dead)], Tombstone, 0),
+        (&[Some(&up), Some(&up)], Resolved, 0),
+        (&[Some(&up), Some(&moved)], Resolved, 0),
+        (&[Some(&up), Some(&nowhere)], Resolved, 0),
+        (&[Some(&up), Some(&dead)], Tombstone, 1),
         // PD's leader reports it Up again.
-        (&[Some(&up), None, Some(&up)], Changed, Resolved, 1),
+        (&[Some(&up), None, Some(&up)], Resolved, 1),
     ];
-    for (answers, last, state, fail_epoch) in table {
+    for (answers, state, fail_epoch) in table {
         let stores = StoreTable::new();
         let store = stores.get_or_add(1);
         assert_eq!((store.resolve_state(), store.address()), (Unresolved, None));
-        let resolution = answers
-            .iter()
-            .map(|answer| stores.resolve(1, *answer))
-            .last();
-        assert_eq!(resolution, Some(last), "{answers:?}");
+        for answer in answers {
+            stores.resolve(1, *answer);
+        }
         assert_eq!(store.resolve_state(), state, "{answers:?}");
         assert_eq!(store.fail_epoch(), fail_epoch, "{answers:?}");
         assert_eq!(store.address().is_some(), state == Resolved, "{answers:?}");
@@ -79,7 +76,7 @@ fn resolve_state_transition() {
     );
     assert_eq!(stores.need_check().len(), 1);
     assert!(stores.in_state(ResolveState::Resolved).is_empty());
-    assert_eq!(stores.resolve(1, Some(&up)), Confirmed);
+    stores.resolve(1, Some(&up));
     assert_eq!(store.resolve_state(), Resolved);
 }
 
@@ -136,8 +133,8 @@ fn a_listing_adds_updates_revives_and_notes_who_is_missing() {
     assert!(stores.get(9).is_none());
     stores.resolve(2, None);
     stores.get(1).unwrap().mark_need_check();
-    let listing = stores.update(&[pd_store(2, "b", &[]), pd_store(3, "c", &[])]);
-    assert_eq!((listing.changed, listing.missing), (vec![2, 3], vec![1]));
+    let missing = stores.update(&[pd_store(2, "b", &[]), pd_store(3, "c", &[])]);
+    assert_eq!(missing, [1]);
     assert_eq!(
         stores.get(2).unwrap().resolve_state(),
         ResolveState::Resolved
