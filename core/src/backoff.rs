@@ -165,30 +165,20 @@ impl Backoffer {
         history.kinds[kind as usize] += pause;
     }
 
-    /// A backoffer for one of several branches: knows what was waited so far, but begins each
-    /// kind at its base again. (client-go: `Backoffer.Fork`)
-    pub(crate) fn fork(&self) -> Backoffer {
+    /// A backoffer for a part of the same work. It starts with what was waited so far, and its pauses
+    /// go on growing. (client-go: `Backoffer.Fork`, whose pauses begin at their base again)
+    pub(crate) fn split(&self) -> Backoffer {
         Backoffer {
-            completed: [0; BackoffKind::COUNT],
             history: self.history.clone(),
             ..*self
         }
     }
 
-    /// A backoffer for a part of the same work: as [`fork`](Backoffer::fork), but its pauses go on
-    /// growing.
-    pub(crate) fn split(&self) -> Backoffer {
-        Backoffer {
-            completed: self.completed,
-            ..self.fork()
-        }
-    }
-
-    /// Takes over what a fork, or a fork of a fork, has waited. Of several branches adopt the
+    /// Takes over what a part, or a part of a part, has waited. Of several branches adopt the
     /// last to end, so that a budget bounds the slowest branch and not their sum.
     /// (client-go: `Backoffer.UpdateUsingForked`)
-    pub(crate) fn merge(&mut self, fork: &Backoffer) {
-        self.history.clone_from(&fork.history);
+    pub(crate) fn merge(&mut self, part: &Backoffer) {
+        self.history.clone_from(&part.history);
     }
 
     /// How long was waited, for whatever reason.
@@ -286,7 +276,7 @@ impl Backoffer {
     }
 }
 
-/// What has happened to an operation so far. A fork has a copy.
+/// What has happened to an operation so far. A part has a copy.
 #[derive(Clone, Debug, Default)]
 struct History {
     total: Duration,

@@ -87,27 +87,23 @@ fn backoff_deep_copy() {
     let mut backoffer = Backoffer::new(4, TWO);
     let exhausted = std::iter::repeat_with(|| pause(&mut backoffer, RegionMiss));
     assert_eq!(exhausted.take_while(Result::is_ok).count(), 3);
-    let mut fork = backoffer.fork();
-    assert_eq!(fork.waited(), backoffer.waited());
-    assert_eq!(fork.failures(), 3);
-    // The fork inherits the blame, whatever it is about to wait for.
-    assert_eq!(dominant(pause(&mut fork, TikvRpc).unwrap_err()), RegionMiss);
+    let mut part = backoffer.split();
+    assert_eq!(part.waited(), backoffer.waited());
+    assert_eq!(part.failures(), 3);
+    // The part inherits the blame, whatever it is about to wait for.
+    assert_eq!(dominant(pause(&mut part, TikvRpc).unwrap_err()), RegionMiss);
 }
 
 #[test]
 fn backoff_update_using_fork() {
     let mut parent = Backoffer::new(2_000, TWO);
     pause(&mut parent, RegionMiss).unwrap();
-    let mut fork = parent.fork();
-    // Each kind begins at its base again.
-    assert_eq!(
-        pause(&mut fork, RegionMiss).unwrap(),
-        Duration::from_millis(2)
-    );
-    let mut grandchild = fork.fork();
+    let mut part = parent.split();
+    pause(&mut part, RegionMiss).unwrap();
+    let mut grandchild = part.split();
     pause(&mut grandchild, TikvRpc).unwrap();
-    parent.merge(&fork);
-    assert_eq!((parent.waited(), parent.failures()), (fork.waited(), 2));
+    parent.merge(&part);
+    assert_eq!((parent.waited(), parent.failures()), (part.waited(), 2));
     parent.merge(&grandchild);
     assert_eq!(parent.waited(), grandchild.waited());
 }
@@ -228,8 +224,8 @@ fn a_cap_by_a_clock_that_stands_still_is_not_asked_without_end() {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Pause(BackoffKind),
-    /// Go on in a fork; come back with what it waited, or without.
-    Fork,
+    /// Go on in a part; come back with what it waited, or without.
+    Split,
     Return {
         merges: bool,
     },
@@ -238,7 +234,7 @@ enum Step {
 fn steps() -> impl Strategy<Value = Step> {
     prop_oneof![
         20 => (0..BackoffKind::COUNT).prop_map(|n| Step::Pause(BackoffKind::ALL[n])),
-        2 => Just(Step::Fork),
+        2 => Just(Step::Split),
         2 => any::<bool>().prop_map(|merges| Step::Return { merges }),
     ]
 }
@@ -270,14 +266,14 @@ proptest! {
                             assert_eq!(Some(dominant(error)), first);
                         }
                     },
-                    Step::Fork => {
-                        let fork = stack[last].fork();
-                        stack.push(fork);
+                    Step::Split => {
+                        let part = stack[last].split();
+                        stack.push(part);
                     }
                     Step::Return { merges } if last > 0 => {
-                        let fork = stack.pop().unwrap();
+                        let part = stack.pop().unwrap();
                         if merges {
-                            stack[last - 1].merge(&fork);
+                            stack[last - 1].merge(&part);
                         }
                     }
                     Step::Return { .. } => {}
