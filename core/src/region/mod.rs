@@ -44,7 +44,7 @@ pub(crate) use cache::{GC_REGIONS, Lookup, RegionCache};
 pub(crate) use index::{InsertMode, Inserted};
 pub(crate) use ranges::{adjoin, covers, in_order, merge, remaining};
 pub(crate) use verdict::{
-    Effect, Hint, RegionError, ReplicaFlag, Route, Then, Verdict, judge, judge_probe,
+    Effect, Hint, RegionError, ReplicaFlag, Route, Then, Verdict, has_store_failed, judge,
     transport_verdict,
 };
 

@@ -416,8 +416,6 @@ pub(crate) enum Effect {
     NeedCheck,
     /// Of the store: its name may have been resolved to the address of another one.
     Reconnect,
-    /// Of the store: it failed.
-    FailStore,
 }
 
 /// What a request remembers of a replica.
@@ -522,7 +520,7 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> Verdict {
 }
 
 /// What to do about a request that failed on its way to TiKV. After [`Then::Probe`] comes
-/// [`judge_probe`].
+/// [`has_store_failed`].
 pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> Verdict {
     match error {
         TransportError::Closed { .. } => Verdict::plain(Then::Close),
@@ -541,17 +539,13 @@ pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> Verdic
     }
 }
 
-/// What to do about a store to which a request failed, once it has been probed. With
+/// Whether a store to which a request failed counts as failed, once it has been probed. With
 /// `can_forward` the next attempt reaches an unreachable store through another one.
-pub(crate) fn judge_probe(found: Liveness, can_forward: bool) -> Verdict {
-    let effects = match found {
-        Liveness::Reachable => smallvec![],
-        Liveness::Unreachable if can_forward => smallvec![],
-        Liveness::Unreachable | Liveness::Unknown => smallvec![Effect::FailStore],
-    };
-    Verdict {
-        then: Then::Backoff(BackoffKind::TikvRpc),
-        effects,
+pub(crate) fn has_store_failed(found: Liveness, can_forward: bool) -> bool {
+    match found {
+        Liveness::Reachable => false,
+        Liveness::Unreachable => !can_forward,
+        Liveness::Unknown => true,
     }
 }
 

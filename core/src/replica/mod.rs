@@ -25,7 +25,7 @@ use crate::error::{Error, TransportError};
 use crate::random::Random;
 use crate::region::{
     Effect, Flag, Hint, InvalidReason, Region, RegionError, ReplicaFlag, Route, Then, Verdict,
-    judge, judge_probe, transport_verdict,
+    has_store_failed, judge, transport_verdict,
 };
 use crate::replica::score::{Candidate, Criteria};
 use crate::store::{Label, Liveness, ResolveState, Store};
@@ -337,10 +337,12 @@ impl<'a> Selector<'a> {
     }
 
     /// The [contacted](Target::contacted) store of the failed attempt was probed.
-    pub(crate) fn on_probed(&mut self, found: Liveness, now: Instant) -> Verdict {
-        let verdict = judge_probe(found, self.can_forward());
-        self.carry_out(&verdict, now);
-        verdict
+    pub(crate) fn on_probed(&self, found: Liveness, now: Instant) {
+        if let Some(target) = self.target
+            && has_store_failed(found, self.can_forward())
+        {
+            self.fail_store(target.contacted(), now);
+        }
     }
 
     fn leader_path(&mut self, now: Instant) -> Option<Choice> {
@@ -596,11 +598,6 @@ impl<'a> Selector<'a> {
                 Effect::NeedCheck => self.with_target(|_, store| {
                     store.mark_need_check();
                 }),
-                Effect::FailStore => {
-                    if let Some(target) = self.target {
-                        self.fail_store(target.contacted(), now);
-                    }
-                }
                 // The sender's.
                 Effect::InsertRegions | Effect::ReplaceBuckets | Effect::Reconnect => {}
             }

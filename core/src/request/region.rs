@@ -533,8 +533,7 @@ impl<'a> Attempts<'a> {
                 | Effect::CountBusy
                 | Effect::CountIdle
                 | Effect::EstimatedWait(_)
-                | Effect::MarkSlow
-                | Effect::FailStore => {}
+                | Effect::MarkSlow => {}
             }
         }
         has_new_regions

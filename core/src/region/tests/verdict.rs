@@ -7,7 +7,7 @@ use crate::store::Liveness;
 use crate::why::BackoffKind;
 use tikv_proto::errorpb;
 
-use BackoffKind::{RegionMiss, RegionScheduling, TikvRpc, TikvServerBusy};
+use BackoffKind::{RegionMiss, RegionScheduling, TikvServerBusy};
 use Effect::{Invalidate, MarkSlow};
 use InvalidReason::Other;
 use ReplicaFlag as Flagged;
@@ -445,17 +445,16 @@ fn every_transport_error_has_its_verdict() {
 
 #[test]
 fn a_store_fails_unless_it_answers_a_probe_or_can_be_reached_through_another() {
-    for (found, can_forward, effects) in [
-        (Liveness::Reachable, false, vec![]),
-        (Liveness::Reachable, true, vec![]),
-        (Liveness::Unreachable, false, vec![Effect::FailStore]),
-        (Liveness::Unreachable, true, vec![]),
-        (Liveness::Unknown, false, vec![Effect::FailStore]),
-        (Liveness::Unknown, true, vec![Effect::FailStore]),
+    for (found, can_forward, expected) in [
+        (Liveness::Reachable, false, false),
+        (Liveness::Reachable, true, false),
+        (Liveness::Unreachable, false, true),
+        (Liveness::Unreachable, true, false),
+        (Liveness::Unknown, false, true),
+        (Liveness::Unknown, true, true),
     ] {
-        let verdict = judge_probe(found, can_forward);
-        assert_eq!(verdict.then, Backoff(TikvRpc));
-        assert_eq!(verdict.effects.to_vec(), effects, "{found:?} {can_forward}");
+        let has_failed = has_store_failed(found, can_forward);
+        assert_eq!(has_failed, expected, "{found:?} {can_forward}");
     }
 }
 

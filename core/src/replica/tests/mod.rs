@@ -312,12 +312,17 @@ fn check(table: &str) {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// Takes in what a probe found, as the sender does.
+/// Takes in what a probe found. The verdict is client-go's, which always pauses; the sender does not
+/// pause after an unreachable store.
 fn probed(selector: &mut Selector<'_>, found: Liveness, now: Instant) -> Verdict {
     let contacted = selector.target.unwrap().contacted();
     let store = selector.region.peers()[contacted].store.clone();
     store.on_probed(found, None, now);
-    selector.on_probed(found, now)
+    selector.on_probed(found, now);
+    Verdict {
+        then: Then::Backoff(BackoffKind::TikvRpc),
+        effects: Default::default(),
+    }
 }
 
 /// The store to which a request goes first.
