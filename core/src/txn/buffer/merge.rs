@@ -1,10 +1,10 @@
 //! The union of a buffer and a snapshot: what a transaction reads.
 //!
 //! The buffer wins; its deletions hide rows and are not shown themselves. The rules are [`judge`]
-//! and [`overlay`]; the rest applies them to iterators, to pages, to batches. Pure: where the
+//! and [`overlay`]; the rest applies them to iterators and to batches. Pure: where the
 //! rows come from is the caller's business. (client-go: `KVUnionStore`, `UnionIter`)
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::iter::Peekable;
 
 use bytes::Bytes;
@@ -150,95 +150,6 @@ impl<B: Iterator<Item = Buffered>, S: Iterator<Item: Row>> Iterator for Merge<B,
                 Verdict::DropDeletion | Verdict::DropBoth => {
                     self.buffered.next();
                 }
-            }
-        }
-    }
-}
-
-/// A union whose two sides come in pages, whenever they come.
-///
-/// ```text
-///   loop over next():  Row(r)        show it
-///                      NeedBuffer    push_buffer(page, whether it is the last), go on
-///                      NeedSnapshot  push_snapshot(page, whether it is the last), go on
-///                      Finished      stop
-/// ```
-#[derive(Clone, Debug)]
-pub struct Union<R> {
-    direction: Direction,
-    buffered: VecDeque<Buffered>,
-    buffer_ended: bool,
-    rows: VecDeque<R>,
-    snapshot_ended: bool,
-}
-
-/// What a [`Union`] has, or wants.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step<R> {
-    /// The next visible row.
-    Row(R),
-    /// More of the buffer must be pushed first.
-    NeedBuffer,
-    /// More of the snapshot must be pushed first.
-    NeedSnapshot,
-    /// There is nothing more.
-    Finished,
-}
-
-impl<R: Row> Union<R> {
-    /// A union of which nothing is known yet.
-    pub fn new(direction: Direction) -> Self {
-        Union {
-            direction,
-            buffered: VecDeque::new(),
-            buffer_ended: false,
-            rows: VecDeque::new(),
-            snapshot_ended: false,
-        }
-    }
-
-    /// Adds the buffer's next entries; `ended` if there are no more.
-    pub fn push_buffer(&mut self, page: impl IntoIterator<Item = Buffered>, ended: bool) {
-        self.buffered.extend(page);
-        self.buffer_ended = ended;
-    }
-
-    /// Adds the snapshot's next rows; `ended` if there are no more.
-    pub fn push_snapshot(&mut self, page: impl IntoIterator<Item = R>, ended: bool) {
-        self.rows.extend(page);
-        self.snapshot_ended = ended;
-    }
-
-    /// The next row, or what is missing to know it.
-    #[expect(clippy::should_implement_trait, reason = "a step is no item")]
-    pub fn next(&mut self) -> Step<R> {
-        loop {
-            if self.buffered.is_empty() && !self.buffer_ended {
-                return Step::NeedBuffer;
-            }
-            if self.rows.is_empty() && !self.snapshot_ended {
-                return Step::NeedSnapshot;
-            }
-            let buffered = self
-                .buffered
-                .front()
-                .map(|entry| (&*entry.key, entry.is_delete()));
-            let verdict = judge(buffered, self.rows.front().map(Row::key), self.direction);
-            let entry = match verdict {
-                Verdict::Finished | Verdict::ShowRow => None,
-                _ => self.buffered.pop_front(),
-            };
-            let row = match verdict {
-                Verdict::ShowRow | Verdict::ReplaceRow | Verdict::DropBoth => self.rows.pop_front(),
-                _ => None,
-            };
-            match (verdict, entry, row) {
-                (Verdict::ShowRow, _, Some(row)) => return Step::Row(row),
-                (Verdict::ShowBuffered | Verdict::ReplaceRow, Some(entry), _) => {
-                    return Step::Row(R::from_buffer(entry.key, entry.value));
-                }
-                (Verdict::DropDeletion | Verdict::DropBoth, ..) => {}
-                _ => return Step::Finished,
             }
         }
     }

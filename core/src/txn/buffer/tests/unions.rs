@@ -46,40 +46,18 @@ impl Store {
         rows
     }
 
-    /// What a scan shows: merged at once, and merged page by page.
-    fn scan(&self, range: impl Into<KeyRange>, direction: Direction, size: usize) -> Vec<KvPair> {
+    /// What a scan shows.
+    fn scan(&self, range: impl Into<KeyRange>, direction: Direction) -> Vec<KvPair> {
         let range = range.into();
         let mut cursor = self.buffer.cursor(range.clone(), direction);
         let buffered = self.buffer.page(&mut cursor, usize::MAX).unwrap();
         let rows = self.snapshot(&range, direction);
-        let merged: Vec<KvPair> = merge(buffered, rows.clone(), direction).collect();
-
-        let mut cursor = self.buffer.cursor(range, direction);
-        let mut pages = rows.chunks(size);
-        let mut union = Union::new(direction);
-        let mut paged = Vec::new();
-        loop {
-            match union.next() {
-                Step::Row(row) => paged.push(row),
-                Step::NeedBuffer => {
-                    let page = self.buffer.page(&mut cursor, size).unwrap();
-                    union.push_buffer(page, cursor.is_finished());
-                }
-                Step::NeedSnapshot => {
-                    let page = pages.next().unwrap_or_default().to_vec();
-                    union.push_snapshot(page, pages.len() == 0);
-                }
-                Step::Finished => break,
-            }
-        }
-        assert_eq!(union.next(), Step::Finished);
-        assert_eq!(paged, merged);
-        merged
+        merge(buffered, rows, direction).collect()
     }
 
     fn check(&self, range: impl Into<KeyRange>, direction: Direction, keys: &[&str]) {
         let got: Vec<String> = self
-            .scan(range, direction, 2)
+            .scan(range, direction)
             .iter()
             .map(|row| String::from_utf8_lossy(row.key()).into_owned())
             .collect();
@@ -183,7 +161,6 @@ proptest! {
         writes in vec((vec(0u8..3, 0..4), prop::option::of(1u8..9)), 0..40),
         from in vec(0u8..3, 0..3),
         to in prop::option::of(vec(0u8..3, 0..3)),
-        size in 1usize..6,
     ) {
         let mut store = Store::default();
         store.rows.extend(rows.into_iter().map(|(key, value)| (key, vec![value])));
@@ -206,8 +183,8 @@ proptest! {
         let range = KeyRange::new(from, to.map(Key::from));
         let within = overlaid.iter().filter(|(key, _)| range.contains(key));
         let mut expected: Vec<_> = within.map(|(key, value)| KvPair::new(key, value)).collect();
-        prop_assert_eq!(&store.scan(range.clone(), Direction::Forward, size), &expected);
+        prop_assert_eq!(&store.scan(range.clone(), Direction::Forward), &expected);
         expected.reverse();
-        prop_assert_eq!(&store.scan(range, Direction::Reverse, size), &expected);
+        prop_assert_eq!(&store.scan(range, Direction::Reverse), &expected);
     }
 }
