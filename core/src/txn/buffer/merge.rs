@@ -5,7 +5,6 @@
 //! rows come from is the caller's business. (client-go: `KVUnionStore`, `UnionIter`)
 
 use std::collections::BTreeSet;
-use std::iter::Peekable;
 
 use bytes::Bytes;
 
@@ -89,68 +88,34 @@ pub fn judge(buffered: Option<(&[u8], bool)>, row: Option<&[u8]>, direction: Dir
     }
 }
 
-/// A row of a scan.
-pub trait Row {
-    /// The row's key.
-    fn key(&self) -> &[u8];
-
-    /// The row that a buffered value makes. It has no commit timestamp yet.
-    fn from_buffer(key: Key, value: Bytes) -> Self;
-}
-
-impl Row for KvPair {
-    fn key(&self) -> &[u8] {
-        KvPair::key(self)
-    }
-
-    fn from_buffer(key: Key, value: Bytes) -> Self {
-        KvPair::new(key, value)
-    }
-}
-
 /// Merges buffered entries and rows of a snapshot, both in `direction`, into what is visible.
-pub fn merge<R: Row>(
+pub fn merge(
     buffered: impl IntoIterator<Item = Buffered>,
-    rows: impl IntoIterator<Item = R>,
+    rows: impl IntoIterator<Item = KvPair>,
     direction: Direction,
-) -> impl Iterator<Item = R> {
-    Merge {
-        buffered: buffered.into_iter().peekable(),
-        rows: rows.into_iter().peekable(),
-        direction,
-    }
-}
-
-struct Merge<B: Iterator<Item = Buffered>, S: Iterator> {
-    buffered: Peekable<B>,
-    rows: Peekable<S>,
-    direction: Direction,
-}
-
-impl<B: Iterator<Item = Buffered>, S: Iterator<Item: Row>> Iterator for Merge<B, S> {
-    type Item = S::Item;
-
-    fn next(&mut self) -> Option<S::Item> {
+) -> impl Iterator<Item = KvPair> {
+    let mut buffered = buffered.into_iter().peekable();
+    let mut rows = rows.into_iter().peekable();
+    std::iter::from_fn(move || {
         loop {
-            let buffered = self
-                .buffered
+            let entry = buffered
                 .peek()
                 .map(|entry| (&*entry.key, entry.is_delete()));
-            let verdict = judge(buffered, self.rows.peek().map(Row::key), self.direction);
+            let verdict = judge(entry, rows.peek().map(|row| &**row.key()), direction);
             if matches!(verdict, Verdict::ReplaceRow | Verdict::DropBoth) {
-                self.rows.next();
+                rows.next();
             }
             match verdict {
                 Verdict::Finished => return None,
-                Verdict::ShowRow => return self.rows.next(),
+                Verdict::ShowRow => return rows.next(),
                 Verdict::ShowBuffered | Verdict::ReplaceRow => {
-                    let Buffered { key, value } = self.buffered.next()?;
-                    return Some(Row::from_buffer(key, value));
+                    let Buffered { key, value } = buffered.next()?;
+                    return Some(KvPair::new(key, value));
                 }
                 Verdict::DropDeletion | Verdict::DropBoth => {
-                    self.buffered.next();
+                    buffered.next();
                 }
             }
         }
-    }
+    })
 }
