@@ -201,16 +201,7 @@ impl MemBuffer {
 
     /// Makes the buffer new, except for its limits (client-go: `Reset`).
     pub fn reset(&mut self) {
-        *self = MemBuffer {
-            key_limit: self.key_limit,
-            entry_limit: self.entry_limit,
-            total_limit: self.total_limit,
-            write_seq: self.write_seq + 1,
-            snapshot_seq: self.snapshot_seq + 1,
-            // Continued, so that no checkpoint of before is taken for one of after.
-            checkpoint_serial: self.checkpoint_serial,
-            ..MemBuffer::new()
-        };
+        self.take_writes();
     }
 
     /// The first record that may be overwritten in place: no stage, checkpoint or reader of
