@@ -383,19 +383,6 @@ impl Source {
         }
     }
 
-    /// Checks that a scan of this source can be what it is to be.
-    fn check(&self, cursor: &ScanCursor) -> Result<()> {
-        match self {
-            Source::Pipelined => Err(Error::invalid_argument(
-                "a pipelined transaction cannot scan its own writes; `snapshot()` scans the data without them",
-            )),
-            Source::Transaction { .. } | Source::Raw { .. } if cursor.sample_step > 0 => Err(
-                Error::invalid_argument("only scans of snapshots can be sampled"),
-            ),
-            _ => Ok(()),
-        }
-    }
-
     /// The next rows: at most `limit` from TiKV, and `wanted` in all. Moves the cursor past them.
     async fn page(
         &self,
@@ -404,9 +391,17 @@ impl Source {
         limit: u32,
         wanted: usize,
     ) -> Result<Vec<KvPair>> {
-        self.check(cursor)?;
         let mut rows = match self {
-            Source::Pipelined => Vec::new(),
+            Source::Pipelined => {
+                return Err(Error::invalid_argument(
+                    "a pipelined transaction cannot scan its own writes; `snapshot()` scans the data without them",
+                ));
+            }
+            Source::Transaction { .. } | Source::Raw { .. } if cursor.sample_step > 0 => {
+                return Err(Error::invalid_argument(
+                    "only scans of snapshots can be sampled",
+                ));
+            }
             Source::Snapshot(reads) => reads.scan_page(call, cursor, limit).await?,
             Source::Raw { cluster, options } => {
                 Raw { cluster, options }
