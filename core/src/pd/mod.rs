@@ -225,8 +225,7 @@ impl Pd {
             let request = pdpb::GetMembersRequest {
                 header: Some(self.header(cluster_id)),
             };
-            let deadline = call.now() + MEMBER_TIMEOUT.min(call.config().pd.timeout);
-            let answer = self.send(call, &url, request.into(), deadline).await;
+            let answer = self.send_to_member(call, &url, request.into()).await;
             let learned = answer
                 .and_then(read::<pdpb::GetMembersRequest>)
                 .and_then(|reply| {
@@ -280,6 +279,17 @@ impl Pd {
             },
             ..Default::default()
         }
+    }
+
+    /// Sends a request with a short timeout, because another member can be asked instead.
+    async fn send_to_member(
+        &self,
+        call: &mut Call<'_>,
+        url: &Arc<str>,
+        command: Command,
+    ) -> Result<Response> {
+        let deadline = call.now() + MEMBER_TIMEOUT.min(call.config().pd.timeout);
+        self.send(call, url, command, deadline).await
     }
 
     async fn send(

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tikv_proto::pdpb;
 
 use super::queries::{Batch, Query, region_in};
-use super::{MEMBER_TIMEOUT, Pd, PdRegion, is_final, is_unimplemented, read};
+use super::{Pd, PdRegion, is_final, is_unimplemented, read};
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::flight::until;
@@ -197,8 +197,7 @@ impl Pd {
         let url = self.members().follower(self.profile.random().draw());
         let url = url.ok_or_else(no_region)?;
         request.header = Some(self.header(self.cluster_id()));
-        let deadline = call.now() + MEMBER_TIMEOUT.min(call.config().pd.timeout);
-        let sent = self.send(call, &url, request.into(), deadline).await;
+        let sent = self.send_to_member(call, &url, request.into()).await;
         read::<pdpb::QueryRegionRequest>(sent.inspect_err(|_| self.members().skip_follower(&url))?)
     }
 

@@ -16,7 +16,7 @@ use tikv_proto::tsopb::{
 use tikv_proto::{pdpb, tsopb};
 
 use super::gc::NULL_KEYSPACE;
-use super::{MEMBER_TIMEOUT, Pd, is_final, is_unimplemented};
+use super::{Pd, is_final, is_unimplemented};
 use crate::action::{TsoGroup, TsoRequest};
 use crate::boxed::boxed;
 use crate::call::Call;
@@ -190,9 +190,8 @@ impl Pd {
             )),
             mod_revision: self.timestamps.revision.load(Ordering::Relaxed),
         };
-        let deadline = call.now() + MEMBER_TIMEOUT.min(call.config().pd.timeout);
         let command = Command::FindGroupByKeyspaceId(request);
-        let reply = match self.send(call, url, command, deadline).await? {
+        let reply = match self.send_to_member(call, url, command).await? {
             Response::FindGroupByKeyspaceId(reply) => reply,
             other => {
                 let message = format!("FindGroupByKeyspaceID was answered with {}", other.label());
