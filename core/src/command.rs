@@ -84,9 +84,9 @@ pub trait FromRegionError {
     fn from_region_error(error: errorpb::Error) -> Self;
 }
 
-/// Ties a message to the command that carries it, and to its response.
-macro_rules! request {
-    ($Request:ident, $variant:ident, $request:ty, $response:ty) => {
+/// Ties each message to the command that carries it, and to its response.
+macro_rules! requests {
+    ($Request:ident; $( $variant:ident: $request:ty, $response:ty; )*) => {$(
         impl From<$request> for Command {
             fn from(request: $request) -> Self {
                 Command::$variant(request)
@@ -104,7 +104,7 @@ macro_rules! request {
                 }
             }
         }
-    };
+    )*};
 }
 
 macro_rules! catalogue {
@@ -346,8 +346,8 @@ macro_rules! catalogue {
 
         pub(crate) use {pd_command, pd_response};
 
-        $( request!(TikvRequest, $variant, $request, $response); )*
-        $( request!(PdRequest, $pd_variant, $pd_request, $pd_response); )*
+        requests! { TikvRequest; $( $variant: $request, $response; )* }
+        requests! { PdRequest; $( $pd_variant: $pd_request, $pd_response; )* }
     };
 }
 
@@ -456,60 +456,18 @@ catalogue! {
     }
 }
 
-request!(
-    TikvRequest,
-    BatchCoprocessor,
-    coprocessor::BatchRequest,
-    coprocessor::BatchResponse
-);
-request!(
-    TikvRequest,
-    DispatchMppTask,
-    mpp::DispatchTaskRequest,
-    mpp::DispatchTaskResponse
-);
-request!(
-    TikvRequest,
-    CancelMppTask,
-    mpp::CancelTaskRequest,
-    mpp::CancelTaskResponse
-);
-request!(
-    TikvRequest,
-    MppIsAlive,
-    mpp::IsAliveRequest,
-    mpp::IsAliveResponse
-);
-request!(
-    TikvRequest,
-    Compact,
-    kvrpcpb::CompactRequest,
-    kvrpcpb::CompactResponse
-);
-request!(
-    TikvRequest,
-    GetTiFlashSystemTable,
-    kvrpcpb::TiFlashSystemTableRequest,
-    kvrpcpb::TiFlashSystemTableResponse
-);
-request!(
-    TikvRequest,
-    GetRegionProperties,
-    debugpb::GetRegionPropertiesRequest,
-    debugpb::GetRegionPropertiesResponse
-);
-request!(
-    TikvRequest,
-    GetStoreSafeTs,
-    kvrpcpb::StoreSafeTsRequest,
-    kvrpcpb::StoreSafeTsResponse
-);
-request!(
-    TikvRequest,
-    EstablishMppConnection,
-    mpp::EstablishMppConnectionRequest,
-    mpp::MppDataPacket
-);
+requests! {
+    TikvRequest;
+    BatchCoprocessor: coprocessor::BatchRequest, coprocessor::BatchResponse;
+    DispatchMppTask: mpp::DispatchTaskRequest, mpp::DispatchTaskResponse;
+    CancelMppTask: mpp::CancelTaskRequest, mpp::CancelTaskResponse;
+    MppIsAlive: mpp::IsAliveRequest, mpp::IsAliveResponse;
+    Compact: kvrpcpb::CompactRequest, kvrpcpb::CompactResponse;
+    GetTiFlashSystemTable: kvrpcpb::TiFlashSystemTableRequest, kvrpcpb::TiFlashSystemTableResponse;
+    GetRegionProperties: debugpb::GetRegionPropertiesRequest, debugpb::GetRegionPropertiesResponse;
+    GetStoreSafeTs: kvrpcpb::StoreSafeTsRequest, kvrpcpb::StoreSafeTsResponse;
+    EstablishMppConnection: mpp::EstablishMppConnectionRequest, mpp::MppDataPacket;
+}
 
 impl TikvRequest for Command {
     type Response = Response;
