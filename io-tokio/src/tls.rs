@@ -14,7 +14,7 @@ use std::path::PathBuf;
 /// let tls = Tls::ca_file("/etc/tikv/ca.pem").identity_files("/etc/tikv/client.pem", "/etc/tikv/client-key.pem");
 /// let config = Config::default().with_tls(tls);
 /// ```
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(
     feature = "serde",
     derive(serde::Deserialize),
@@ -152,16 +152,6 @@ impl fmt::Debug for Pem {
             Pem::Bytes(bytes) => write!(f, "{} bytes", bytes.len()),
             Pem::File(path) => write!(f, "{}", path.display()),
         }
-    }
-}
-
-impl fmt::Debug for Tls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls")
-            .field("ca", &self.ca)
-            .field("identity", &self.identity)
-            .field("server_name", &self.server_name)
-            .finish()
     }
 }
 
