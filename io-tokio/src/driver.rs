@@ -119,7 +119,7 @@ struct KeptPool {
 impl TokioDriver {
     /// A driver on the current tokio runtime, with no connection yet. Of the options it uses those of the
     /// connections: [`Config::grpc`], [`Config::tls`] and the timeout of [`Config::pd`].
-    /// The runtime must have I/O and time enabled.
+    /// With the feature `metrics`, it also uses `Config::metrics`. The runtime must have I/O and time enabled.
     ///
     /// # Errors
     ///

@@ -425,7 +425,7 @@ impl RawClient {
         Request::new(self.regions(), Arc::new(resolver), Arc::default(), message)
     }
 
-    /// Waits until PD returns timestamps and every store that sends heartbeats to PD responds.
+    /// Waits until PD returns timestamps and every TiKV store that sends heartbeats to PD responds.
     /// Stores without a heartbeat for more than 20 s are ignored.
     ///
     /// # Errors

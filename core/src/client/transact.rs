@@ -142,8 +142,9 @@ impl TransactionClient {
     /// let options = TransactionOptions::pessimistic();
     /// client
     ///     .transact_with(options, async |txn| {
-    ///         let left = txn.get_for_update("from").await?.unwrap_or_default();
-    ///         txn.put("to", left).await?;
+    ///         if let Some(value) = txn.get_for_update("from").await? {
+    ///             txn.put("to", value).await?;
+    ///         }
     ///         txn.delete("from").await
     ///     })
     ///     .await
@@ -152,7 +153,8 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// As [`transact`](Self::transact).
+    /// As [`transact`](Self::transact). [`Error::InvalidArgument`]: the options set
+    /// [`start_ts`](TransactionOptions::start_ts), or turn [`resolve_locks`](TransactionOptions::resolve_locks) off.
     ///
     /// # Dropping the future
     ///

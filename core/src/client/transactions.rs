@@ -38,7 +38,7 @@ use crate::txn::pipelined::PipelineOptions;
 
 /// A client of TiKV's transactions (client-go: `txnkv.Client`, `KVStore`).
 ///
-/// Cheap to clone; clones share everything but the timeout. Dropping the last one stops
+/// Cheap to clone; clones share everything but their `with_*` options. Dropping the last one stops
 /// whatever it started, as soon as the driver is dropped too; [`close`](Self::close) first waits.
 #[derive(Clone)]
 pub struct TransactionClient {
@@ -552,7 +552,7 @@ impl TransactionClient {
         )
     }
 
-    /// Waits until PD returns timestamps and every store that sends heartbeats to PD responds.
+    /// Waits until PD returns timestamps and every TiKV store that sends heartbeats to PD responds.
     /// Stores without a heartbeat for more than 20 s are ignored.
     ///
     /// # Errors

@@ -28,7 +28,9 @@ use crate::txn::pessimistic::TxnLocks;
 ///     }
 ///     statement.retry().await?;
 /// };
-/// txn.buffer().put(b"row/7", &row.unwrap_or_default().repeat(2))?;
+/// if let Some(row) = row {
+///     txn.buffer().put(b"row/7", &row.repeat(2))?;
+/// }
 /// statement.finish().await?;
 /// # Ok(())
 /// # }
@@ -56,7 +58,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// The transaction is not pessimistic, or has ended, or another statement is running.
+    /// The transaction is not pessimistic, or has ended, or another statement is running. Or
+    /// [`next_gen`](crate::ProtocolConfig::next_gen) is on: such clusters have no fair locking.
     pub fn fair_locking(&self) -> Result<FairLocking> {
         self.check_open()?;
         let Some(locks) = self.inner.written.locks() else {
