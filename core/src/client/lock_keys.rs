@@ -67,6 +67,17 @@ pub struct LockKeys {
 }
 
 /// What a call found out about the keys that it locked.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// let txn = client.begin_pessimistic().await?;
+/// let locked = txn.lock_keys(["user/7", "cart/7"]).return_values().await?;
+/// if locked.get("user/7").is_some_and(|user| user.exists) {
+///     println!("the cart holds {:?}", locked.into_value("cart/7"));
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockedKeys(BTreeMap<Key, LockedKey>);
 

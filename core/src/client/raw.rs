@@ -34,6 +34,24 @@ use crate::txn::resolver::LockResolver;
 ///
 /// Every operation stands by itself; there are no transactions, and a cluster's raw data is not
 /// visible to transactions. Cheap to clone.
+///
+/// ```
+/// # use std::time::Duration;
+/// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+/// client.ready(Duration::from_secs(30)).await?;
+///
+/// client.put("user/7", "Ada").await?;
+/// assert_eq!(client.get("user/7").await?, Some("Ada".into()));
+/// client.delete("user/7").await?;
+///
+/// client.batch_put([("a", "1"), ("b", "2"), ("c", "3")]).await?;
+/// client.batch_delete(["b", "c"]).await?;
+/// assert_eq!(client.batch_get(["a", "b"]).await?, [Some("1".into()), None]);
+///
+/// client.close(Duration::from_secs(5)).await;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct RawClient {
     driver: Arc<dyn Driver>,
@@ -47,6 +65,16 @@ pub struct RawClient {
 impl RawClient {
     /// Connects to a cluster through a driver. Applications mostly use `connect_raw` of the driver's
     /// crate instead. Clients that are given the same driver share its connections.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// use tikv_core::{ProtocolConfig, RawClient};
+    ///
+    /// // Shares the connections of a transaction client.
+    /// let raw = RawClient::connect_on(client.driver(), "pd0:2379", ProtocolConfig::default()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -183,6 +211,15 @@ impl RawClient {
     /// Writes a value that disappears after a time. TiKV counts whole seconds, so the time is
     /// rounded up. TiKV refuses it unless it runs with `storage.enable-ttl`, or with API version 2.
     ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// // The session expires in half an hour.
+    /// client.put_with_ttl("session/9", "Ada", Duration::from_secs(1800)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// The time is zero, or TTL is not enabled; else as [`put`](Self::put).
@@ -227,6 +264,16 @@ impl RawClient {
 
     /// Writes many values that each disappear after a time of their own
     /// (client-go: `BatchPutWithTTL`). See [`put_with_ttl`](Self::put_with_ttl).
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// let session = ("session/9", "Ada", Duration::from_secs(1800));
+    /// let code = ("code/9", "4711", Duration::from_secs(60));
+    /// client.batch_put_with_ttl([session, code]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -351,6 +398,14 @@ impl RawClient {
     /// ([`raw_concurrency`](crate::config::RequestConfig::raw_concurrency)). Not atomic, also not with
     /// compare-and-swap.
     ///
+    /// ```
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// client.delete_range(tikv_core::KeyRange::prefix("log/")).await?;
+    /// assert_eq!(client.get("log/7").await?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`put`](Self::put). A part may be deleted after an error; the same call deletes the rest.
@@ -420,6 +475,17 @@ impl RawClient {
     }
 
     /// Prepares any request to TiKV, such as a [`RawCoprocessorRequest`](tikv_proto::kvrpcpb::RawCoprocessorRequest).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// use tikv_core::wire::proto::kvrpcpb::RawGetRequest;
+    ///
+    /// let request = RawGetRequest { key: "user/7".into(), ..Default::default() };
+    /// let reply = client.send(request).to_key("user/7").await?;
+    /// println!("{:?} from {}", reply.message.value, reply.address);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn send<M: TikvRequest>(&self, message: M) -> Request<M> {
         let resolver = LockResolver::new(self.cluster.clone());
         Request::new(self.regions(), Arc::new(resolver), Arc::default(), message)

@@ -35,6 +35,23 @@ use crate::txn::snapshot::SnapshotReader;
 /// [`into_vec`](Scan::into_vec). What is to be read is set before the first row is taken.
 /// The stream ends after an error that is not [temporary](Error::is_temporary).
 ///
+/// ```
+/// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
+/// use tikv_core::KeyRange;
+///
+/// let orders = KeyRange::prefix("order/");
+/// let mut rows = snapshot.scan(orders.clone()).page_size(1_000).prefetch(1);
+/// while let Some(row) = rows.try_next().await? {
+///     println!("{} is {:?}", row.key(), row.value());
+/// }
+///
+/// let count = snapshot.scan(orders.clone()).count().await?;
+/// let last_keys = snapshot.scan(orders).reverse().keys_only().limit(10).into_vec().await?;
+/// assert_eq!(last_keys.len() as u64, count.min(10));
+/// # Ok(())
+/// # }
+/// ```
+///
 /// # Dropping
 ///
 /// Ends the scan; a page on its way is dropped with it.

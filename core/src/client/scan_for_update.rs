@@ -104,6 +104,16 @@ impl ScanForUpdate {
 
     /// All rows that are left.
     ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// // Removes the last ten jobs.
+    /// let jobs = txn.scan_for_update("job/".."job0").reverse().limit(10).into_vec().await?;
+    /// txn.batch_delete(jobs.iter().map(|job| job.key())).await?;
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`try_next`](Self::try_next).

@@ -22,6 +22,20 @@ use crate::txn::snapshot::{Found, SnapshotReader, Wanted};
 ///
 /// Cheap to clone. Reads of one snapshot may run at the same time; what one learns about locks in
 /// the way helps the others.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// let snapshot = client.snapshot().await?;
+/// let stock = snapshot.get("stock/7").await?;
+///
+/// // All reads agree, even if other transactions commit in between.
+/// assert_eq!(snapshot.key_exists("stock/7").await?, stock.is_some());
+/// let values = snapshot.batch_get(["stock/7", "stock/8"]).await?;
+/// assert_eq!(values[0], stock);
+/// let rows = snapshot.scan("stock/".."stock0").into_vec().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Snapshot {
     driver: Arc<dyn Driver>,
@@ -173,6 +187,16 @@ impl Snapshot {
 
     /// The value of a key, and when it was committed (client-go: `WithReturnCommitTS`).
     ///
+    /// ```
+    /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
+    /// if let Some((price, commit_ts)) = snapshot.get_with_commit_ts("price/7").await? {
+    ///     assert!(commit_ts <= snapshot.timestamp());
+    ///     println!("{price:?} since {commit_ts}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`get`](Self::get); [`Error::Protocol`](crate::Error::Protocol) if TiKV is too old to return
@@ -230,6 +254,14 @@ impl Snapshot {
     }
 
     /// The values of many keys, and when each was committed, in the order asked.
+    ///
+    /// ```
+    /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
+    /// let prices = snapshot.batch_get_with_commit_ts(["price/7", "price/8"]).await?;
+    /// let last_change = prices.into_iter().flatten().map(|(_, commit_ts)| commit_ts).max();
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///

@@ -65,6 +65,23 @@ use crate::txn::snapshot::{SnapshotReader, Wanted};
 /// # }
 /// ```
 ///
+/// ```
+/// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+/// // Reads see the writes of the transaction. Its snapshot does not.
+/// txn.insert("user/7", "Ada").await?;
+/// assert_eq!(txn.get("user/7").await?, Some("Ada".into()));
+/// assert_eq!(txn.snapshot().get("user/7").await?, None);
+///
+/// txn.batch_put([("a", "1"), ("b", "2"), ("c", "3")]).await?;
+/// txn.batch_delete(["b", "c"]).await?;
+/// assert!(!txn.key_exists("c").await?);
+/// assert_eq!(txn.batch_get(["a", "b"]).await?, [Some("1".into()), None]);
+/// let rows = txn.scan("a".."d").into_vec().await?;
+/// assert_eq!(rows[0], tikv_core::KvPair::new("a", "1"));
+/// # Ok(())
+/// # }
+/// ```
+///
 /// # Dropping
 ///
 /// An open transaction that is dropped is rolled back. Its locks are removed in the background.
@@ -137,6 +154,17 @@ impl From<AssertionLevel> for kvrpcpb::AssertionLevel {
 }
 
 /// A point in a transaction to go back to.
+///
+/// ```
+/// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+/// txn.put("order/7", "open").await?;
+/// let savepoint = txn.savepoint();
+/// txn.put("order/7", "paid").await?;
+/// txn.rollback_to(savepoint)?;
+/// assert_eq!(txn.get("order/7").await?, Some("open".into()));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Copy, Debug)]
 pub struct Savepoint {
     start_ts: Timestamp,
@@ -322,6 +350,16 @@ impl Transaction {
 
     /// [`get_for_update`](Self::get_for_update) for many keys, in the order asked; the same key may be asked
     /// for twice.
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// let seats = txn.batch_get_for_update(["seat/1", "seat/2"]).await?;
+    /// if seats.iter().all(Option::is_none) {
+    ///     txn.batch_put([("seat/1", "Ada"), ("seat/2", "Ada")]).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///

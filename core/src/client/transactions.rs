@@ -40,6 +40,23 @@ use crate::txn::pipelined::PipelineOptions;
 ///
 /// Cheap to clone; clones share everything but their `with_*` options. Dropping the last one stops
 /// whatever it started, as soon as the driver is dropped too; [`close`](Self::close) first waits.
+///
+/// ```
+/// # use std::time::Duration;
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// client.ready(Duration::from_secs(30)).await?;
+///
+/// let txn = client.with_timeout(Duration::from_secs(2)).begin().await?;
+/// txn.put("stock/7", "41").await?;
+/// txn.commit().await?;
+/// assert_eq!(client.snapshot().await?.get("stock/7").await?, Some("41".into()));
+///
+/// // Before the process exits, let background commits finish.
+/// let closed = client.close(Duration::from_secs(5)).await;
+/// println!("{} did not finish", closed.left);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct TransactionClient {
     driver: Arc<dyn Driver>,
@@ -48,6 +65,21 @@ pub struct TransactionClient {
 }
 
 /// How a transaction is begun and committed.
+///
+/// ```
+/// # use std::time::Duration;
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// use tikv_core::{Mode, TransactionOptions};
+///
+/// let options = TransactionOptions::pessimistic().lock_timeout(Duration::from_millis(200));
+/// let txn = client.begin_with(options).await?;
+/// assert_eq!(txn.mode(), Mode::Pessimistic);
+/// // Fails if another transaction holds the lock for more than 200 ms.
+/// txn.put("stock/7", "41").await?;
+/// txn.commit().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct TransactionOptions {
@@ -259,6 +291,14 @@ impl TransactionOptions {
     /// know from the flags which writes change nothing. The value of a deletion is empty. Keys that are locked
     /// stay locked until the commit. `is_sent` must not use the transaction. Not for pipelined transactions
     /// (client-go: `SetKVFilter`, where `true` means that it is not sent).
+    ///
+    /// ```
+    /// use tikv_core::TransactionOptions;
+    ///
+    /// // The transaction can read its writes under `tmp/`, but does not commit them.
+    /// let options = TransactionOptions::optimistic()
+    ///     .mutation_filter(|key, _value, _flags| !key.starts_with(b"tmp/"));
+    /// ```
     pub fn mutation_filter(
         mut self,
         is_sent: impl Fn(&Key, &[u8], KeyFlags) -> bool + Send + Sync + 'static,
@@ -273,6 +313,17 @@ impl TransactionOptions {
     ///
     /// Writes through [`Transaction::buffer`] are not reported. Code that makes them can ask
     /// [`memory`](crate::txn::buffer::MemBuffer::memory) itself.
+    ///
+    /// ```
+    /// use tikv_core::{Error, TransactionOptions};
+    ///
+    /// let options = TransactionOptions::optimistic().memory_hook(|bytes| {
+    ///     if bytes > 64 * 1024 * 1024 {
+    ///         return Err(Error::invalid_argument("the writes use more than 64 MiB"));
+    ///     }
+    ///     Ok(())
+    /// });
+    /// ```
     pub fn memory_hook(
         mut self,
         hook: impl Fn(usize) -> Result<()> + Send + Sync + 'static,
@@ -300,6 +351,17 @@ impl TransactionOptions {
 impl TransactionClient {
     /// Connects to a cluster through a driver. Applications mostly use `connect` of the driver's crate
     /// instead. Clients that are given the same driver share its connections.
+    ///
+    /// ```
+    /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// use tikv_core::{ProtocolConfig, TransactionClient};
+    ///
+    /// // Shares the connections of a raw client.
+    /// let config = ProtocolConfig::default();
+    /// let client = TransactionClient::connect_on(raw.driver(), "pd0:2379", config).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -388,6 +450,19 @@ impl TransactionClient {
     /// write it until this one ends. Use it where conflicts are frequent, or where a commit that fails is
     /// expensive. See [`Transaction`]. (client-go: `SetPessimistic`)
     ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let txn = client.begin_pessimistic().await?;
+    /// // Locks both keys and swaps their values.
+    /// let seats = txn.batch_get_for_update(["seat/1", "seat/2"]).await?;
+    /// if let [Some(first), Some(second)] = seats.as_slice() {
+    ///     txn.batch_put([("seat/1", second.clone()), ("seat/2", first.clone())]).await?;
+    /// }
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// PD gave no timestamp in time.
@@ -400,6 +475,17 @@ impl TransactionClient {
     }
 
     /// Begins a transaction.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// use tikv_core::TransactionOptions;
+    ///
+    /// // Always commits in two phases.
+    /// let options = TransactionOptions::optimistic().async_commit(false).one_pc(false);
+    /// let txn = client.begin_with(options).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -454,6 +540,17 @@ impl TransactionClient {
     /// A view of the data as it was at `version`; [`Timestamp::MAX`] reads whatever is newest,
     /// each key by itself. Reads of a version that PD's time has not reached are
     /// [invalid](Error::InvalidArgument): they could not be repeated.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let before = client.current_timestamp().await?;
+    /// let txn = client.begin().await?;
+    /// txn.insert("user/7", "Ada").await?;
+    /// txn.commit().await?;
+    /// assert_eq!(client.snapshot_at(before).get("user/7").await?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn snapshot_at(&self, version: Timestamp) -> Snapshot {
         let reads = Arc::new(self.shared.reads(version));
         Snapshot::new(self.driver.clone(), reads, self.profile.clone())
@@ -542,6 +639,18 @@ impl TransactionClient {
 
     /// Prepares any request to TiKV or TiFlash, such as a coprocessor request. See [`Request`].
     /// (client-go: `SendReq`)
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// use tikv_core::wire::proto::kvrpcpb::MvccGetByKeyRequest;
+    ///
+    /// // Lists all versions of a key.
+    /// let request = MvccGetByKeyRequest { key: "user/7".into(), ..Default::default() };
+    /// let reply = client.send(request).to_key("user/7").await?;
+    /// println!("store {} has {:?}", reply.store, reply.message.info);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn send<M: TikvRequest>(&self, message: M) -> Request<M> {
         let (resolver, safe_point) = (&self.shared.resolver, &self.shared.safe_point);
         Request::new(

@@ -22,6 +22,19 @@ use crate::why::Why;
 impl Transaction {
     /// Commits the writes, all or none.
     ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// txn.put("order/7", "paid").await?;
+    /// match txn.commit().await {
+    ///     Ok(committed) => println!("committed at {:?}", committed.commit_ts),
+    ///     Err(error) if error.is_undetermined() => println!("may be committed: {error}"),
+    ///     Err(error) if error.is_retryable() => println!("not committed, begin again: {error}"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// - [retryable](Error::is_retryable): another transaction was in the way; begin again;
@@ -171,6 +184,16 @@ impl Transaction {
 
     /// Ends the transaction without writing anything, and waits until its locks are removed, but no longer
     /// than its timeout says. Locks that can't be removed expire.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let txn = client.begin_pessimistic().await?;
+    /// txn.put("order/7", "paid").await?;
+    /// // Discards the write and releases its lock.
+    /// txn.rollback().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///

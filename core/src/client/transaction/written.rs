@@ -128,6 +128,18 @@ impl Transaction {
     ///
     /// If the future is dropped, a flush that has begun continues.
     ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// use tikv_core::TransactionOptions;
+    ///
+    /// let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+    /// txn.insert("import/7", "done").await?;
+    /// // If the key exists, this fails before any row is loaded.
+    /// txn.flush().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`Error::WriteConflict`], [`Error::KeyExists`] or another failure of this or an earlier flush: the transaction
