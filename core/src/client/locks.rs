@@ -33,6 +33,24 @@ const PAGE_SIZE: u32 = 1024;
 /// Lists and resolves locks, from [`TransactionClient::locks`](super::TransactionClient::locks). For builders of
 /// databases, and to find blocking transactions: transactions and snapshots resolve the locks that they meet
 /// automatically. (client-go: `LockResolver`)
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// use tikv_core::TxnStatus;
+///
+/// let locks = client.locks();
+/// let mut scan = locks.scan("order/".."order0");
+/// while let Some(lock) = scan.try_next().await? {
+///     if locks.status(&lock).await? == TxnStatus::Open {
+///         let left = client.oracle().time_left(&lock);
+///         println!("{} is locked by {}, TTL left: {left:?}", lock.key(), lock.held_by());
+///     }
+/// }
+/// // Removes the locks of transactions that have ended or expired.
+/// let removed = locks.resolve("order/".."order0").await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Locks {
     regions: Regions,
@@ -176,6 +194,27 @@ impl Locks {
 
     /// Resolves the locks that a read at `version` has met: a request of your own, such as one of a coprocessor,
     /// that was not sent by [`send`](super::TransactionClient::send). (client-go: `ResolveLocksForRead`)
+    ///
+    /// ```
+    /// use tikv_core::wire::proto::kvrpcpb::{Context, LockInfo};
+    /// use tikv_core::{Lock, Result, Timestamp, TransactionClient};
+    ///
+    /// /// Prepares the retry of a read that a lock has blocked.
+    /// async fn before_retry(
+    ///     client: &TransactionClient,
+    ///     version: Timestamp,
+    ///     lock: LockInfo,
+    ///     context: &mut Context,
+    /// ) -> Result<()> {
+    ///     let resolved = client.locks().resolve_for_read(version, [Lock::from(lock)]).await?;
+    ///     context.resolved_locks.extend(resolved.ignore.iter().map(|txn| txn.as_u64()));
+    ///     context.committed_locks.extend(resolved.access.iter().map(|txn| txn.as_u64()));
+    ///     if let Some(wait) = resolved.wait {
+    ///         client.runtime().sleep(wait).await;
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
     ///
     /// # Errors
     ///
@@ -366,6 +405,19 @@ async fn read_locks(
 ///
 /// Garbage collection needs this for all transactions that began before its safe point. Large ranges can be done in
 /// parts, with [`Regions::for_each`].
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// use tikv_core::{KeyRange, Timestamp};
+///
+/// // Ends transactions that hold locks and began more than an hour ago.
+/// let now = client.current_timestamp().await?;
+/// let hour_ago = Timestamp::new(now.physical_ms() - 3_600_000, 0);
+/// let resolve = client.locks().resolve(KeyRange::all()).started_before(hour_ago);
+/// let removed = resolve.roll_back_open().await?;
+/// # Ok(())
+/// # }
+/// ```
 ///
 /// # Errors
 ///

@@ -17,6 +17,15 @@ use crate::time::Timestamp;
 /// New timestamps come from [`current_timestamp`](super::TransactionClient::current_timestamp).
 ///
 /// Cheap to clone. The client's timeout applies to each call.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// // Usually sends no request to PD. The snapshot may miss the latest commits.
+/// let recent = client.oracle().low_resolution().await?;
+/// let price = client.snapshot_at(recent).get("price/7").await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Oracle {
     /// The same cluster and options.
@@ -84,6 +93,16 @@ impl Oracle {
     /// [`Timestamp::ZERO`] if none was set. An example is the latest timestamp at which a replicated cluster can be
     /// read (client-go: `GetExternalTimestamp`).
     ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let now = client.current_timestamp().await?;
+    /// client.oracle().set_external(now).await?;
+    /// // Every client of the cluster can read it. It never decreases.
+    /// assert!(client.oracle().external().await? >= now);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// PD did not answer in time.
@@ -96,6 +115,15 @@ impl Oracle {
     }
 
     /// Sets the timestamp that [`external`](Self::external) returns (client-go: `SetExternalTimestamp`).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// // After replication has applied a consistent set of changes:
+    /// let consistent = client.current_timestamp().await?;
+    /// client.oracle().set_external(consistent).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -111,6 +139,15 @@ impl Oracle {
 
     /// The minimum current timestamp of the timestamp oracles of all keyspace groups. It is not ahead of any keyspace's
     /// time. Keyspaces whose oracle is ahead may have later commits (client-go: `GetAllTSOKeyspaceGroupMinTS`).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// // Clients of all keyspaces can read at this version.
+    /// let version = client.oracle().min_of_keyspace_groups().await?;
+    /// let snapshot = client.snapshot_at(version);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///

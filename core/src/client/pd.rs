@@ -23,6 +23,21 @@ use crate::pd::keyspace_id;
 /// For PD requests that have no method here, use [`send`](Self::send).
 ///
 /// Cheap to clone. The client's timeout applies to each call.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// let pd = client.pd();
+/// for keyspace in pd.keyspaces().await? {
+///     println!("keyspace {} has the id {}", keyspace.name, keyspace.id);
+/// }
+/// for group in pd.resource_groups().await? {
+///     if group.name.starts_with("test_") {
+///         pd.delete_resource_group(&group.name).await?;
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Pd {
     /// The same cluster and options.
@@ -49,6 +64,18 @@ pub struct KeyspaceInfo {
 /// A small read costs about half a unit, a small write 1.7 units for each replica. Each 64 KiB read by a
 /// transaction, each 3 ms of CPU time, and each 1 KiB written to a replica, adds one. Requests that are sent to a
 /// store instead of a region cost nothing.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// use tikv_core::{Burstable, ResourceGroup};
+///
+/// let mut group = ResourceGroup::new("reports", 500);
+/// group.burstable = Burstable::Moderated;
+/// group.priority = 1;
+/// client.pd().put_resource_group(group).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ResourceGroup {

@@ -44,6 +44,19 @@ pub struct Progress {
 ///
 /// The tasks run within the future that is awaited, not on threads of their own.
 ///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// let snapshot = &client.snapshot().await?;
+/// let task = client.regions().for_each("order/".."order0", |part| async move {
+///     let rows = snapshot.scan(part.clone()).count().await?;
+///     println!("{part:?} has {rows} rows");
+///     Ok(())
+/// });
+/// let region_count = task.concurrency(4).regions_per_task(1).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
 /// # Errors
 ///
 /// The first error of a task, or of the look-up of a region. No other task begins after it, and those that

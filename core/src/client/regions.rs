@@ -24,6 +24,19 @@ use crate::store::{self, Engine, Liveness};
 /// requests (client-go: `RegionCache`).
 ///
 /// Cheap to clone. The client's timeout applies to each call.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// let regions = client.regions();
+/// let users = regions.locate_range("user/".."user0").await?;
+/// for store in regions.stores().await? {
+///     let leaders = users.iter().filter_map(|region| region.leader);
+///     let count = leaders.filter(|leader| leader.store == store.id).count();
+///     println!("{} leads {count} of {} regions", store.address, users.len());
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Regions {
     pub(super) driver: Arc<dyn Driver>,
@@ -146,6 +159,15 @@ impl Regions {
     /// The regions that hold the keys of some ranges, in order, each once. Those that are not cached are looked up
     /// together (client-go: `BatchLocateKeyRanges`).
     ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let tables = ["order/".."order0", "user/".."user0"];
+    /// let regions = client.regions().locate_ranges(tables).await?;
+    /// assert!(regions.iter().any(|region| region.range.contains(b"user/7")));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`locate_range`](Self::locate_range); or the ranges overlap.
@@ -163,6 +185,19 @@ impl Regions {
 
     /// The region with this id, from the cache if it is there. `None` if there is none, or if it is outside of the
     /// client's keyspace (client-go: `LocateRegionByID`).
+    ///
+    /// ```
+    /// # async fn example(regions: tikv_core::Regions) -> tikv_core::Result<()> {
+    /// let cached = regions.locate("user/7").await?;
+    /// // The next look-up asks PD.
+    /// regions.invalidate(&cached);
+    /// match regions.locate_id(cached.id).await? {
+    ///     Some(region) => println!("it now holds {:?}", region.range),
+    ///     None => println!("it was merged into another region"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -233,6 +268,17 @@ impl Regions {
 
     /// Whether PD is still moving the replicas of a region that was scattered
     /// (client-go: `CheckRegionInScattering`).
+    ///
+    /// ```
+    /// # async fn example(regions: tikv_core::Regions) -> tikv_core::Result<()> {
+    /// for id in regions.split_at(["t7/", "t8/"]).scatter().await? {
+    ///     if regions.is_scattering(id).await? {
+    ///         println!("region {id} is still being moved");
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///

@@ -107,6 +107,18 @@ pub struct Reply<T> {
 /// The responses to a [`Request`], as they come. After an error there are no more.
 ///
 /// Dropped, it cancels the requests that are under way.
+///
+/// ```
+/// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+/// use tikv_core::wire::proto::kvrpcpb::RawChecksumRequest;
+///
+/// let mut replies = client.send(RawChecksumRequest::default()).over(["a".."z"]).stream();
+/// while let Some(reply) = replies.try_next().await? {
+///     println!("region {:?} has {} keys", reply.region, reply.message.total_kvs);
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[must_use = "nothing is sent until this is polled"]
 pub struct Replies<T> {
     replies: BoxStream<'static, Result<Reply<Response>>>,
@@ -142,12 +154,34 @@ impl<M: TikvRequest> Request<M> {
 
     /// Sends the request to this version of the region. The call fails if the region has changed since it was looked
     /// up.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// use tikv_core::wire::proto::kvrpcpb::RawGetRequest;
+    ///
+    /// let region = client.regions().locate("user/7").await?;
+    /// let request = RawGetRequest { key: "user/7".into(), ..Default::default() };
+    /// let reply = client.send(request).to_region(&region).await?;
+    /// assert_eq!(reply.region, Some(region.id));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn to_region(self, region: &Region) -> Self {
         self.to(Destination::Region(Box::new(region.clone())))
     }
 
     /// To a store, whatever its regions. It is sent once, and may take as long as `requests.range_timeout`
     /// says. Resource control and `stores.max_in_flight` do not apply.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient, store: u64) -> tikv_core::Result<()> {
+    /// use tikv_core::wire::proto::kvrpcpb::StoreSafeTsRequest;
+    ///
+    /// let request = StoreSafeTsRequest { key_range: Some(Default::default()) };
+    /// let safe_ts = client.send(request).to_store(store).await?.message.safe_ts;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn to_store(self, store: u64) -> Self {
         self.to(Destination::Store(store))
     }
@@ -155,6 +189,17 @@ impl<M: TikvRequest> Request<M> {
     /// To one of the [replicas](Region::peers) of a region, such as one on TiFlash. It is sent once, as by
     /// [`to_store`](Self::to_store). A region error is returned in the response: [invalidate](Regions::invalidate)
     /// the region then, and look it up again (client-go: `GetTiFlashRPCContext`).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::RawClient, request: tikv_core::wire::Command) -> tikv_core::Result<()> {
+    /// let region = client.regions().locate("user/7").await?;
+    /// if let Some(learner) = region.peers.iter().find(|peer| peer.is_learner) {
+    ///     let reply = client.send(request).to_peer(&region, learner).await?;
+    ///     assert_eq!(reply.store, learner.store);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn to_peer(mut self, region: &Region, peer: &Peer) -> Self {
         let role = match peer.is_learner {
             true => metapb::PeerRole::Learner,

@@ -117,6 +117,16 @@ impl<T> Drop for End<T> {
 
 /// A [spawned](Runtime::spawn) task. Await it for the result.
 ///
+/// ```
+/// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+/// let reader = client.clone();
+/// let task = client.runtime().spawn(async move { reader.get("user/7").await });
+/// // The outer error is that of the task, the inner one that of the read.
+/// let user = task.await??;
+/// # Ok(())
+/// # }
+/// ```
+///
 /// # Errors
 ///
 /// [`Error::Closed`]: the task has panicked, or its driver was closed before it ended.

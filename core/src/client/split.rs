@@ -25,6 +25,16 @@ const BUDGET_MAX_MS: u32 = 120_000;
 /// regions that it would have named are missing, and are not scattered. PD merges small regions again an
 /// hour later (`split-merge-interval`), unless its `max-merge-region-size` is 0.
 ///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// // Spreads a table over the stores before a bulk load.
+/// let keys = (1..10).map(|shard| format!("order/{shard}"));
+/// let new_regions = client.regions().split_at(keys).scatter().await?;
+/// println!("{} regions are new", new_regions.len());
+/// # Ok(())
+/// # }
+/// ```
+///
 /// # Errors
 ///
 /// A region was not available within the budget, or PD did not answer. Some of the regions may be split

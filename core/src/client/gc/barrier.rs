@@ -143,6 +143,16 @@ impl Barrier {
     }
 
     /// Leaves the barrier in PD until its time to live is over.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let (at, ttl) = (client.current_timestamp().await?, Duration::from_secs(3600));
+    /// // Another process has an hour to set a barrier with this name and continue.
+    /// client.gc().barrier("export/7", at, ttl).await?.leave();
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn leave(mut self) {
         self.is_left = true;
     }

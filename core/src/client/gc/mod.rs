@@ -75,6 +75,15 @@ impl Gc {
     }
 
     /// Collects garbage once. See [`GcRun`].
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let report = client.gc().run(Duration::from_secs(3600)).await?;
+    /// assert!(client.gc().safe_point().await? >= report.safe_point);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn run(&self, keep: Duration) -> GcRun {
         GcRun {
             gc: self.clone(),
@@ -86,6 +95,15 @@ impl Gc {
 
     /// Below this timestamp snapshots are no longer valid: what they read may be incomplete, so it fails with
     /// [`Error::SnapshotTooOld`].
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient, version: tikv_core::Timestamp) -> tikv_core::Result<()> {
+    /// if version < client.gc().safe_point().await? {
+    ///     println!("version {version} can no longer be read");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -102,6 +120,21 @@ impl Gc {
     ///
     /// The safe point stops at [`at.previous()`](Timestamp::previous), so that a transaction that began at `at` can commit.
     /// If it has reached `at` already, the barrier protects reads only.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// // Protects a long transaction until it has ended.
+    /// let txn = client.begin().await?;
+    /// let (at, ttl) = (txn.start_timestamp(), Duration::from_secs(600));
+    /// let barrier = client.gc().barrier(&format!("report at {at}"), at, ttl).await?;
+    /// let orders = txn.scan("order/".."order0").count().await?;
+    /// txn.put("report/orders", orders.to_string()).await?;
+    /// txn.commit().await?;
+    /// drop(barrier);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -128,6 +161,14 @@ impl Gc {
     /// Deletes all versions of all keys in a range, region by region. Snapshots of the past lose them, too, and
     /// open transactions do not notice; so this is for data that nobody uses any more. It returns the number of regions
     /// in the range (client-go: `DeleteRange`).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let dropped_table = tikv_core::KeyRange::prefix("t7/");
+    /// let region_count = client.gc().delete_range(dropped_table).concurrency(4).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
         let client = self.client.clone();
         let regions = client.regions();
@@ -146,6 +187,14 @@ impl Gc {
     /// As [`delete_range`](Self::delete_range), but on all stores at once and bypassing Raft: it is much faster, and
     /// frees the disk at once. Replicas may differ afterwards, so the range must never be read or written
     /// again (client-go: `UnsafeDestroyRange`).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// // Table 7 was dropped, and its id is never used again.
+    /// client.gc().unsafe_destroy_range(tikv_core::KeyRange::prefix("t7/")).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -294,6 +343,19 @@ impl Gc {
 /// [`Barrier`] keeps what is needed for longer. The round takes at least 100 s, until all clients know of the
 /// new safe point; TiKV removes the old versions in the time after it. The client's timeout applies to each
 /// step, not to the round. Test it in the simulator, where these 100 s take no time.
+///
+/// ```
+/// # use std::time::Duration;
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// // Keeps the versions of the last hour.
+/// let round = client.gc().run(Duration::from_secs(3600)).concurrency(4);
+/// let report = round.on_progress(|done| println!("{} regions", done.regions)).await?;
+/// if let Some(blocker) = &report.blocker {
+///     println!("the safe point stopped at {}: {blocker}", report.safe_point);
+/// }
+/// # Ok(())
+/// # }
+/// ```
 ///
 /// # Errors
 ///

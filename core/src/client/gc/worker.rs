@@ -30,6 +30,17 @@ const CONCURRENCY: usize = 8;
 /// Any number of processes may have one; each round is run by one of them. If that process ends before the
 /// round is over, another one finishes the round after the next interval. A round that fails is reported to the
 /// log, and repeated a minute after its start. The client's timeout does not apply.
+///
+/// ```
+/// # use std::time::Duration;
+/// # async fn example(client: tikv_core::TransactionClient, shutdown: impl Future<Output = ()>) -> tikv_core::Result<()> {
+/// // Keep the worker in a variable: `let _ = ..` would stop it at once.
+/// let worker = client.gc().worker(Duration::from_secs(3600));
+/// shutdown.await;
+/// drop(worker);
+/// # Ok(())
+/// # }
+/// ```
 #[must_use = "it stops when it is dropped"]
 pub struct GcWorker {
     task: AbortHandle,
