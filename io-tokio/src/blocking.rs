@@ -31,6 +31,14 @@ use crate::config::Config;
 
 /// Connects a client of transactions, with every option at its default.
 ///
+/// ```no_run
+/// use tikv::blocking::{Wait, connect};
+///
+/// let client = connect("127.0.0.1:2379")?;
+/// let stock = client.snapshot().wait()?.get("stock/7").wait()?;
+/// # Ok::<(), tikv::Error>(())
+/// ```
+///
 /// # Errors
 ///
 /// As [`tikv::connect`](crate::connect); or this is inside of a tokio runtime.
@@ -39,6 +47,14 @@ pub fn connect(pd: impl Into<Endpoints>) -> Result<TransactionClient> {
 }
 
 /// Connects a client of raw data, with every option at its default.
+///
+/// ```no_run
+/// use tikv::blocking::{Wait, connect_raw};
+///
+/// let client = connect_raw("127.0.0.1:2379")?;
+/// client.put("user/7", "Ada").wait()?;
+/// # Ok::<(), tikv::Error>(())
+/// ```
 ///
 /// # Errors
 ///
@@ -50,6 +66,14 @@ pub fn connect_raw(pd: impl Into<Endpoints>) -> Result<RawClient> {
 impl Config {
     /// As [`connect`](Self::connect), for programs without a runtime. See [`blocking`](crate::blocking).
     ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// let mut config = tikv::Config::default();
+    /// config.connect_timeout = Duration::from_secs(30);
+    /// let client = config.connect_blocking("127.0.0.1:2379")?;
+    /// # Ok::<(), tikv::Error>(())
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`connect`](Self::connect); or this is inside of a tokio runtime.
@@ -59,6 +83,13 @@ impl Config {
     }
 
     /// As [`connect_raw`](Self::connect_raw), for programs without a runtime.
+    ///
+    /// ```no_run
+    /// let mut config = tikv::Config::default();
+    /// config.grpc.connections = 1;
+    /// let client = config.connect_raw_blocking("127.0.0.1:2379")?;
+    /// # Ok::<(), tikv::Error>(())
+    /// ```
     ///
     /// # Errors
     ///
@@ -95,6 +126,16 @@ where
 }
 
 /// Waits for a call that can't fail, such as [`TransactionClient::close`].
+///
+/// ```no_run
+/// # use std::time::Duration;
+/// use tikv::blocking::{block_on, connect};
+///
+/// let client = connect("127.0.0.1:2379")?;
+/// let closed = block_on(client.close(Duration::from_secs(5)))?;
+/// println!("{} commits and rollbacks did not finish", closed.left);
+/// # Ok::<(), tikv::Error>(())
+/// ```
 ///
 /// # Errors
 ///

@@ -33,6 +33,14 @@ pub async fn connect(pd: impl Into<Endpoints>) -> Result<TransactionClient> {
 
 /// Connects a client of raw data, with every option at its default. (client-go: `rawkv.NewClient`)
 ///
+/// ```no_run
+/// # async fn example() -> tikv::Result<()> {
+/// let client = tikv::connect_raw("127.0.0.1:2379").await?;
+/// client.put("user/7", "Ada").await?;
+/// # Ok(())
+/// # }
+/// ```
+///
 /// # Errors
 ///
 /// As [`connect`].
@@ -80,6 +88,15 @@ impl Config {
     }
 
     /// Connects a client of raw data with these options.
+    ///
+    /// ```no_run
+    /// # async fn example() -> tikv::Result<()> {
+    /// let mut config = tikv::Config::default();
+    /// config.keyspace = Some(tikv::Keyspace::Name("shop".into()));
+    /// let client = config.connect_raw("pd0:2379,pd1:2379").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///

@@ -52,6 +52,26 @@ use crate::unary::{Request, UnaryChannel};
 ///
 /// The futures it makes may be polled by any executor; the sockets live on the tokio runtime that
 /// the driver was made in.
+///
+/// ```no_run
+/// # use std::time::Duration;
+/// # async fn example() -> tikv::Result<()> {
+/// use std::sync::Arc;
+/// use tikv::driver::{ProtocolConfig, TokioDriver};
+/// use tikv::{Config, RawClient};
+///
+/// let driver = TokioDriver::new(&Config::default())?;
+/// let shared = Arc::new(driver.clone());
+/// let client = RawClient::connect_on(shared, "127.0.0.1:2379", ProtocolConfig::default()).await?;
+/// client.put("user/7", "Ada").await?;
+/// println!("connected to {} stores", driver.stats().stores);
+///
+/// // Close the clients first, so that their background work can finish.
+/// client.close(Duration::from_secs(5)).await;
+/// driver.close().await;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct TokioDriver {
     handle: Arc<DriverHandle>,
@@ -134,6 +154,18 @@ impl TokioDriver {
     }
 
     /// A driver on this runtime.
+    ///
+    /// ```
+    /// use tikv::Config;
+    /// use tikv::driver::TokioDriver;
+    ///
+    /// let runtime = tokio::runtime::Runtime::new()?;
+    /// let driver = TokioDriver::on(runtime.handle().clone(), &Config::default())?;
+    /// // Connections are opened on first use.
+    /// assert_eq!(driver.stats().stores, 0);
+    /// runtime.block_on(driver.close());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     ///
     /// # Errors
     ///
