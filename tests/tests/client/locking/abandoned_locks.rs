@@ -654,3 +654,22 @@ fn try_async_resolve() {
         Ok(())
     });
 }
+
+/// A fallback to two-phase commit is not cached, so the reader has to wait for one whole check.
+#[test]
+fn an_async_commit_is_resolved_although_each_check_is_slow() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?.with_timeout(Duration::from_secs(30));
+        leave_fallen_back(&client, 1).await?;
+        // Longer than the first timeout.
+        let delay = Duration::from_secs(3);
+        sim.cluster().on_request(move |request| {
+            let is_check = matches!(request.message, Command::CheckSecondaryLocks(_));
+            is_check.then_some(Failure::Delay(delay))
+        });
+        let began = sim.now();
+        assert_eq!(value(&client, "fb1").await?, None);
+        assert!(sim.now() - began >= delay, "no secondary was checked");
+        Ok(())
+    });
+}

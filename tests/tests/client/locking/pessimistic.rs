@@ -703,6 +703,29 @@ fn a_late_lock_with_a_higher_timestamp_does_not_hide_a_conflict() {
 }
 
 #[test]
+fn heartbeats_end_at_the_maximum_ttl() {
+    let seen = Requests::default();
+    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+        let client = client_with(&sim, |config| {
+            config.txn.lock_ttl = Duration::from_secs(1);
+            config.txn.max_lock_ttl = Duration::from_secs(3);
+        })
+        .await?;
+        let txn = client.begin_pessimistic().await?;
+        txn.put("k", "1").await?;
+        // Each heartbeat begins with a request for a timestamp.
+        let at_start = seen.count(&["Tso"]);
+        sim.sleep(Duration::from_secs(5)).await;
+        let at_end = seen.count(&["Tso"]);
+        assert!(at_end > at_start);
+        sim.sleep(Duration::from_secs(5)).await;
+        assert_eq!(seen.count(&["Tso"]), at_end);
+        txn.rollback().await?;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_late_forced_lock_does_not_hide_a_new_key_from_only_if_exists() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;

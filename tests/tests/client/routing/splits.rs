@@ -9,7 +9,10 @@ use tikv_core::{Error, KeyRange, ProtocolConfig, Result, TransactionClient, Tran
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::region::errors::{entry_too_large, region_not_found};
 
-use crate::{Requests, WAY, calm, keep_busy, leader_of, lock_on, region_of, report, split_at};
+use crate::{
+    Requests, WAY, calm, client_with, keep_busy, leader_of, lock_on, region_of, report, split_at,
+    writing,
+};
 
 /// Where regions begin.
 async fn borders(client: &TransactionClient) -> Result<Vec<String>> {
@@ -235,6 +238,23 @@ fn scattering_has_one_budget_for_all_regions() {
                 .is_err()
         );
         assert!(sim.now() - began < Duration::from_secs(300));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_presplit_that_does_not_end_leaves_time_for_the_commit() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |config| {
+            (config.txn.presplit_keys, config.txn.presplit_bytes) = (2, 1);
+        })
+        .await?;
+        let timeout = Duration::from_secs(2);
+        let txn = writing(&client.with_timeout(timeout), &["a", "b"]).await?;
+        keep_busy(&sim, "a", "SplitRegion", u32::MAX);
+        let began = sim.now();
+        txn.commit().await?;
+        assert!(sim.now() - began >= timeout / 2, "no split was tried");
         Ok(())
     });
 }
