@@ -99,6 +99,25 @@ fn a_keyspace_is_not_mistaken_for_the_next_one() {
 }
 
 #[test]
+fn the_highest_keyspace_id_does_not_overflow() {
+    let driver = TestDriver::new(|_| {
+        let last = keyspacepb::KeyspaceMeta {
+            keyspace: Some(keyspacepb::keyspace_meta::Keyspace::Id(u32::MAX)),
+            ..Default::default()
+        };
+        Response::GetAllKeyspaces(keyspacepb::GetAllKeyspacesResponse {
+            header: None,
+            keyspaces: vec![last],
+        })
+    });
+    let on: Arc<dyn Driver> = driver.clone();
+    let (pd, io) = (pd(), Io::new(&on, "test"));
+    let mut call = Call::new(&io, &pd.profile, 40_000);
+    let found = driver.block_on(pd.enter_keyspace(&mut call, &Keyspace::Id(7)));
+    assert_eq!(found, Err(Error::KeyspaceNotFound { name: "7".into() }));
+}
+
+#[test]
 fn units_are_those_of_the_keyspace() {
     let driver = TestDriver::new(|command| {
         let Command::AcquireTokenBuckets(request) = command else {

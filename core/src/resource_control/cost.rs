@@ -356,4 +356,17 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn the_bytes_of_batched_tasks_saturate() {
+        let response = Response::Coprocessor(coprocessor::Response {
+            exec_details_v2: details(u64::MAX, 0),
+            batch_responses: vec![coprocessor::StoreBatchTaskResponse {
+                exec_details_v2: details(1, 0),
+                ..Default::default()
+            }],
+            ..Default::default()
+        });
+        assert_eq!(read(&response, false), (u64::MAX, Duration::ZERO));
+    }
 }

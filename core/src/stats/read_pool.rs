@@ -255,4 +255,15 @@ mod tests {
         assert_eq!(of_both.queue_wait.min, Duration::ZERO);
         assert_eq!(of_both.turns_waited.min, 0);
     }
+
+    #[test]
+    fn sums_of_extreme_figures_saturate() {
+        let extreme = kvrpcpb::PoolTaskDetails {
+            poll_count: u64::MAX,
+            ..first()
+        };
+        let of_both = sum(&[extreme, first()]);
+        assert_eq!(of_both.polls.total, u64::MAX);
+        assert_eq!(of_both.cpu.count, u64::MAX);
+    }
 }

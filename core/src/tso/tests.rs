@@ -140,6 +140,7 @@ fn an_answer_that_does_not_fit_ends_the_stream_but_not_the_queue() {
         (grant(5, 0, 2), impossible(5, 0)),
         (grant(5, -1, 2), impossible(5, -1)),
         (grant(-5, 5, 2), impossible(-5, 5)),
+        (grant(1 << 45, 5, 2), impossible(1 << 45, 5)),
         (grant(1 << 46, 5, 2), impossible(1 << 46, 5)),
         (grant(5, 1 << 18, 2), impossible(5, 1 << 18)),
         (grant(i64::MAX, i64::MAX, 2), impossible(i64::MAX, i64::MAX)),
