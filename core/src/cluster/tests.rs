@@ -68,6 +68,25 @@ fn regions_that_are_due_for_a_reload_are_used_while_pd_is_away() {
 }
 
 #[test]
+fn a_look_up_by_id_reloads_a_due_region_in_the_background() {
+    let (driver, cluster, log) = cluster_with_log();
+    let on: Arc<dyn Driver> = driver.clone();
+    let io = Io::new(&on, "test");
+    let mut call = Call::new(&io, &cluster.profile, 1_000);
+    let (key, regions) = (Key::from("a"), &cluster.regions);
+    let region = driver
+        .block_on(regions.locate(&mut call, Place::At(&key)))
+        .unwrap();
+    region.set_flag(Flag::DelayedReady);
+    let found = regions.locate_id(&mut call, region.id()).now_or_never();
+    assert_eq!(count(&log, "QueryRegion"), 1);
+    let found = found.expect("nothing to wait for").unwrap();
+    assert!(found.is_some_and(|found| Arc::ptr_eq(&found, &region)));
+    driver.block_on(settle());
+    assert_eq!(count(&log, "QueryRegion"), 2);
+}
+
+#[test]
 fn looking_up_stores_ends_with_the_callers_deadline() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
