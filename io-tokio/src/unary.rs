@@ -331,3 +331,51 @@ pub(crate) fn forwarded<T>(
     }
     Ok(request)
 }
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use tikv_mock::server::GrpcCluster;
+    use tikv_proto::pdpb;
+
+    use super::*;
+    use crate::Config;
+
+    fn look_up() -> Request {
+        let query = pdpb::QueryRegionRequest {
+            header: Some(pdpb::RequestHeader {
+                cluster_id: 1,
+                ..Default::default()
+            }),
+            keys: vec!["k".into()],
+            ..Default::default()
+        };
+        Request {
+            path: "/pdpb.PD/QueryRegion",
+            body: query.encode_to_vec().into(),
+            to_store: false,
+            forward_to: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn the_stream_of_a_discarded_connection_is_not_kept() {
+        let cluster = GrpcCluster::builder().start().await.unwrap();
+        let channel = Arc::new(UnaryChannel::new(
+            cluster.pd_address().to_string().into(),
+            Arc::new(Connector::new(Config::default().grpc, None)),
+            Tasks::new(tokio::runtime::Handle::current()),
+        ));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        channel.exchange(look_up(), deadline).await.unwrap();
+        assert!(channel.lock().exchange.is_some());
+
+        // The server runs on this thread, so it can't respond during the first poll.
+        let mut pending = Box::pin(channel.exchange(look_up(), deadline));
+        assert!(pending.as_mut().now_or_never().is_none());
+        channel.reconnect();
+        channel.numbered_channel().await.unwrap();
+        pending.await.unwrap();
+        assert!(channel.lock().exchange.is_none());
+    }
+}
