@@ -168,3 +168,56 @@ async fn call(
     }
     Ok(measured)
 }
+
+#[cfg(test)]
+mod tests {
+    use tikv::request::Response;
+    use tikv::request::proto::kvrpcpb;
+    use tikv_mock::Cluster;
+
+    use super::*;
+
+    /// Only a test that fails waits so long.
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    /// A client with which a caller ends at its first write.
+    async fn failing_writes(cluster: &Cluster) -> Client {
+        cluster.on_request(|request| {
+            let response = Response::RawPut(kvrpcpb::RawPutResponse {
+                error: "no writes".into(),
+                ..Default::default()
+            });
+            (request.command == "RawPut").then(|| tikv_mock::Failure::Reply(Box::new(response)))
+        });
+        Client::Raw(cluster.raw_client().await.unwrap())
+    }
+
+    fn half_reads(keys: u32) -> BenchArgs {
+        BenchArgs {
+            callers: 1,
+            time: TIMEOUT * 2,
+            reads: 50,
+            keys,
+            value_bytes: 1,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_measurement_ends_with_its_last_caller() {
+        let cluster = Cluster::start();
+        let (client, bench) = (failing_writes(&cluster).await, half_reads(1));
+        let measured = measure(&client, Output { json: true }, &bench);
+        let ended = tokio::time::timeout(TIMEOUT, measured).await;
+        let error = ended.expect("the progress bar is not awaited").unwrap_err();
+        assert!(error.to_string().contains("no writes"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn writes_are_drawn_with_any_number_of_keys() {
+        let cluster = Cluster::start();
+        let client = failing_writes(&cluster).await;
+        let ended = call(client, half_reads(u32::MAX), 0, Instant::now() + TIMEOUT).await;
+        let error = ended.map(drop).expect_err("a write is drawn");
+        assert!(error.to_string().contains("no writes"), "{error}");
+    }
+}

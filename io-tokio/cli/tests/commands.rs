@@ -1,5 +1,6 @@
 //! Runs the program against a simulated cluster.
 
+use std::io::Write;
 use std::process::{Command, Output};
 
 use tikv_mock::server::GrpcCluster;
@@ -83,4 +84,24 @@ async fn writes_leave_no_locks() {
     assert!(!prints(&cluster, "locks").await.contains("held by"));
 
     assert!(!tikv(&cluster, "gc --keep 1h --raw").await.status.success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_closed_output_ends_the_command_without_an_error() {
+    let cluster = GrpcCluster::builder().start().await.unwrap();
+    prints(&cluster, "put a 1").await;
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    drop(reader);
+    // A process that another test is starting may briefly have a copy of the reader.
+    while writer.write_all(b"\n").is_ok() {}
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
+    command.env("PD_ADDRS", cluster.pd_address().to_string());
+    // If the command went on after the first row, it would report the missing key.
+    command.args(["get", "a", "missing"]).stdout(writer);
+    let ended = tokio::task::spawn_blocking(move || command.output().unwrap());
+    let ended = ended.await.unwrap();
+    assert!(
+        ended.status.success() && ended.stderr.is_empty(),
+        "{ended:?}"
+    );
 }
