@@ -232,8 +232,8 @@ mod tests {
                         let answer = pd.set_external_timestamp(now_ms, member, request).unwrap();
                         let set = message(&answer.header).is_empty();
                         // The request allocates a timestamp itself.
-                        let bound = pd.next_tso(now_ms);
-                        prop_assert_eq!(set, timestamp > external && timestamp < bound);
+                        let bound = pd.tso.physical << LOGICAL_BITS | pd.tso.logical;
+                        prop_assert_eq!(set, timestamp > external && timestamp <= bound);
                         external = if set { timestamp } else { external };
                         last = bound;
                     }
