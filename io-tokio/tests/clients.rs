@@ -119,7 +119,7 @@ async fn fails_within(limit: Duration, pd: String) -> Error {
 
 #[tokio::test]
 async fn a_pd_that_is_not_there_or_does_not_answer_is_a_clear_error_in_time() {
-    let nowhere = nowhere().await;
+    let nowhere = nowhere();
     let error = fails_within(Duration::from_secs(2), nowhere.clone()).await;
     assert!(error.to_string().contains(&nowhere), "{error}");
     assert!(error.to_string().contains("refused"), "{error}");

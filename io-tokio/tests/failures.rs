@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 #[tokio::test]
 async fn an_address_where_nobody_listens_is_an_error_at_once() {
     let driver = driver();
-    let nowhere = nowhere().await;
+    let nowhere = nowhere();
     let began = Instant::now();
     let deadline = within(&driver, 10_000);
     for operation in [

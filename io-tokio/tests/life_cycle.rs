@@ -160,7 +160,7 @@ async fn error_halfway_in_new_kv_store() {
     let mut config = tikv::Config::default();
     config.connect_timeout = Duration::from_millis(50);
     // A store is no member of PD, and nobody answers at the other address.
-    for endpoint in [address(&cluster, 1).to_string(), nowhere().await] {
+    for endpoint in [address(&cluster, 1).to_string(), nowhere()] {
         config.clone().connect(endpoint).await.unwrap_err();
         eventually("no task of the client is left", || alive() == before).await;
     }

@@ -111,7 +111,7 @@ async fn a_store_is_reached_through_another_one() {
         .await;
     assert!(matches!(answer, Ok(Response::GetMembers(_))), "{answer:?}");
 
-    let gone = to_address(&nowhere().await, deadline);
+    let gone = to_address(&nowhere(), deadline);
     let refused = io.send(gone.rpc().with_via(&other)).await.unwrap_err();
     assert!(
         refused.to_string().contains("can't be reached"),
@@ -137,7 +137,7 @@ async fn a_request_is_answered_by_a_stream() {
         );
     }
 
-    let gone = Endpoint::store(1, nowhere().await);
+    let gone = Endpoint::store(1, nowhere());
     let refused = io.open(Rpc::new(&gone, &command, deadline)).await;
     assert!(
         matches!(refused, Err(TransportError::Connect { .. })),

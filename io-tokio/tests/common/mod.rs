@@ -215,8 +215,7 @@ pub(crate) async fn mute() -> (String, JoinHandle<()>) {
     (address, task)
 }
 
-/// An address at which nobody listens.
-pub(crate) async fn nowhere() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().to_string()
+/// An address at which nobody listens. A port that was just released could be assigned to another test.
+pub(crate) fn nowhere() -> String {
+    "127.0.0.1:1".to_owned()
 }
