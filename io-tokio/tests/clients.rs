@@ -242,10 +242,10 @@ async fn no_increment_is_lost_while_stores_die_and_regions_move() {
 #[tokio::test]
 async fn a_call_has_the_time_it_was_given() {
     let cluster = serve().await;
-    let client = connect(&cluster)
-        .await
-        .with_timeout(Duration::from_millis(300));
-    let snapshot = client.snapshot().await.unwrap();
+    let client = connect(&cluster).await;
+    let now = client.current_timestamp().await.unwrap();
+    let client = client.with_timeout(Duration::from_millis(300));
+    let snapshot = client.snapshot_at(now);
     for (store, _) in cluster.stores() {
         cluster.stop_store(store).await;
     }

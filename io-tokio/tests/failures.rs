@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::*;
+use futures_util::FutureExt;
 use tikv::Config;
 use tikv::driver::TokioDriver;
 use tikv_core::driver::{Driver, TransportError};
@@ -95,23 +96,21 @@ async fn a_deadline_that_has_passed_sends_nothing() {
 async fn later_deadlines_do_not_hide_earlier_ones() {
     let driver = driver();
     let (mute, _task) = mute().await;
-    let mut all = JoinSet::new();
-    for millis in [400, 50, 300, 100, 200] {
-        let (driver, mute) = (driver.clone(), mute.clone());
-        all.spawn(async move {
-            let deadline = within(&driver, millis);
-            send(&driver, to_address(&mute, deadline))
-                .await
-                .unwrap_err();
-            let late = driver.now() - deadline;
+    let get = |millis| send(&driver, to_address(&mute, within(&driver, millis)));
+    let earlier = async {
+        eventually("the first is sent", || driver.stats().in_flight == 1).await;
+        let (second, third) = tokio::join!(get(100), get(50));
+        for error in [second.unwrap_err(), third.unwrap_err()] {
             assert!(
-                late < Duration::from_millis(500),
-                "{late:?} after {millis} ms"
+                matches!(error, TransportError::Deadline { .. }),
+                "{error:?}"
             );
-            millis
-        });
+        }
+    };
+    tokio::select! {
+        answer = get(60_000) => panic!("the first has time left: {answer:?}"),
+        ended = tokio::time::timeout(PATIENCE / 4, earlier) => ended.unwrap(),
     }
-    assert_eq!(all.join_all().await, [50, 100, 200, 300, 400]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -238,11 +237,14 @@ async fn idle_connections_close_and_open_again() {
     for _ in 0..3 {
         let deadline = within(&driver, 5_000);
         let get = to_leader(&cluster, raw_get("k"), deadline);
-        assert_eq!(value(send(&driver, get).await), None);
+        // Checked while the request is pending: later, the connection may be idle already.
+        let mut get = Box::pin(send(&driver, get));
+        assert!(get.as_mut().now_or_never().is_none());
+        assert_eq!(driver.stats().stores, 1);
+        assert_eq!(value(get.await), None);
         timestamp(&driver, &url, deadline).await.unwrap();
         let look_up = to_pd(&url, query_region("k"), deadline);
         send(&driver, look_up).await.unwrap();
-        assert!(driver.stats().tasks > 0);
         eventually("nothing is left open", || {
             let stats = driver.stats();
             stats.stores == 0 && stats.tasks == 0

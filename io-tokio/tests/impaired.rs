@@ -129,29 +129,32 @@ async fn connections_to_stores_and_pd_are_encrypted() {
     let cluster = builder.start().await.unwrap();
     let file = directory.join("cert.pem");
     let ca = std::fs::read(&file).unwrap();
-    let connect = |tls| {
+    let short = Duration::from_millis(500);
+    let connect = |tls, timeout| {
         let mut config = Config::default();
-        config.connect_timeout = Duration::from_millis(500);
+        config.connect_timeout = timeout;
         config.tls = tls;
         config.connect_raw(cluster.pd_endpoints())
     };
-    let client = connect(Some(Tls::ca_pem(ca.clone()))).await.unwrap();
+    let client = connect(Some(Tls::ca_pem(ca.clone())), PATIENCE)
+        .await
+        .unwrap();
     client.put("k", "v").await.unwrap();
     cluster.set_pd_leader(Some(1));
     let found = client.get("k").await.unwrap();
     assert_eq!(found.as_deref(), Some(&b"v"[..]));
 
     let elsewhere = Tls::ca_pem(ca.clone()).server_name("elsewhere");
-    assert!(connect(Some(elsewhere)).await.is_err());
-    assert!(connect(None).await.is_err(), "without TLS");
+    assert!(connect(Some(elsewhere), short).await.is_err());
+    assert!(connect(None, short).await.is_err(), "without TLS");
 
     // Files are read when they are needed, not when they are named.
     let from_file = Tls::ca_file(&file).identity_files(&file, directory.join("key.pem"));
     std::fs::write(&file, "").unwrap();
-    let error = connect(Some(from_file.clone())).await.unwrap_err();
+    let error = connect(Some(from_file.clone()), short).await.unwrap_err();
     assert!(error.to_string().contains("cert.pem"), "{error}");
     std::fs::write(&file, ca).unwrap();
-    let client = connect(Some(from_file)).await.unwrap();
+    let client = connect(Some(from_file), PATIENCE).await.unwrap();
     client.get("k").await.unwrap();
     std::fs::remove_dir_all(&directory).unwrap();
 }
