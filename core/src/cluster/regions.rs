@@ -671,6 +671,6 @@ impl Regions {
             .cache
             .on_epoch_not_match(old, current, answered_by, table, io.now());
         let overlaps = |region: &Arc<Region>| !region.range().intersect(old.range()).is_empty();
-        cached.regions.iter().any(overlaps)
+        cached.iter().any(overlaps)
     }
 }

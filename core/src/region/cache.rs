@@ -91,13 +91,6 @@ pub(crate) struct Cover {
     pub(crate) holes: Vec<KeyRange>,
 }
 
-/// The regions of an epoch error, in the cache.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Relocated {
-    /// The regions that the server named and that are cached now.
-    pub(crate) regions: Vec<Arc<Region>>,
-}
-
 impl RegionCache {
     /// An empty cache whose regions live for `ttl`.
     pub(crate) fn new(ttl: Ttl) -> Self {
@@ -181,7 +174,7 @@ impl RegionCache {
         answered_by: u64,
         stores: &StoreTable,
         now: Instant,
-    ) -> Relocated {
+    ) -> Vec<Arc<Region>> {
         let same_epoch = |data: &RegionData| RegionVerId::of(&data.meta) == old.ver_id();
         if !current.iter().any(same_epoch) {
             old.invalidate(InvalidReason::EpochNotMatch, now);
@@ -191,16 +184,16 @@ impl RegionCache {
             invalidate_old: true,
             from_pd_leader: false,
         };
-        let mut relocated = Relocated::default();
+        let mut cached = Vec::new();
         for mut data in current {
             data.leader = guess_leader(&data.meta, &old_leader, answered_by);
             data.buckets = old.buckets();
             // A region that can't be built is one that will be asked for again.
             if let Ok(inserted) = self.load(data, stores, mode, now) {
-                relocated.regions.push(inserted.region().clone());
+                cached.push(inserted.region().clone());
             }
         }
-        relocated
+        cached
     }
 
     /// Groups keys by region, run by run: with sorted keys each region comes once. Stops at the

@@ -325,7 +325,7 @@ fn region_epoch_not_match_brings_the_parts() {
     elsewhere.meta.peers.remove(1);
     let parts = vec![left, right, elsewhere];
     let relocated = f.cache.on_epoch_not_match(&old, parts, 3, &f.stores, at(0));
-    assert_eq!(relocated.regions.len(), 3);
+    assert_eq!(relocated.len(), 3);
     assert_eq!(old.invalid_reason(), Some(InvalidReason::EpochNotMatch));
     // The peer that led goes on to lead, also in the part beside it.
     assert_eq!(f.region(1).leader_place(), 1);
