@@ -578,6 +578,7 @@ fn unimplemented(command: &Command) -> GrpcError {
 }
 
 /// The version that a get, a batch get or a scan reads.
+#[cfg(feature = "sim")]
 pub(crate) fn read_version(command: &Command) -> Option<u64> {
     match command {
         Command::Get(get) => Some(get.version),
