@@ -16,6 +16,10 @@ use crate::tls::Tls;
 /// After how long without a result another attempt to connect begins.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The largest HTTP/2 frame that a server may send. With the default of 16 KiB, a page of a scan takes many system
+/// calls. A connection may keep a buffer of this size.
+const FRAME_BYTES_MAX: u32 = 1 << 20;
+
 /// Makes connections, all of the same kind.
 #[derive(Debug)]
 pub(crate) struct Connector {
@@ -113,6 +117,7 @@ impl Connector {
             .connect_timeout(config.connect_timeout)
             .http2_keep_alive_interval(config.keepalive_interval)
             .keep_alive_timeout(config.keepalive_timeout)
+            .max_frame_size(FRAME_BYTES_MAX)
             .initial_stream_window_size(config.window_bytes)
             .initial_connection_window_size(config.window_bytes))
     }
