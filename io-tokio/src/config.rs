@@ -110,6 +110,10 @@ impl Default for MetricsConfig {
 pub struct GrpcConfig {
     /// How many connections are kept to each store. Default 4
     /// (client-go: `grpc-connection-count`).
+    ///
+    /// They form `max(1, min(worker threads, connections / 2))` groups, or one if
+    /// [`max_in_flight`](Self::max_in_flight) is set. Each group has a queue, and a thread always uses the same group.
+    /// With two connections for each worker thread, up to the limit of 64, workers share no queue.
     pub connections: usize,
     /// How many requests travel in one message at most. Default 128 (client-go: `max-batch-size`).
     pub max_batch_size: usize,

@@ -99,9 +99,8 @@ impl Connector {
         client
     }
 
-    /// After how much time without a request connections are closed.
-    pub(crate) fn idle_timeout(&self) -> Duration {
-        self.config.idle_timeout
+    pub(crate) fn config(&self) -> &GrpcConfig {
+        &self.config
     }
 
     fn endpoint(&self, address: &str) -> Result<Endpoint, Arc<str>> {

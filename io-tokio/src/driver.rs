@@ -37,6 +37,7 @@ use crate::log;
 #[cfg(feature = "metrics")]
 use crate::metrics::Metrics;
 use crate::pool::{Pool, Submission};
+use crate::shards::Shards;
 use crate::stats::IoStats;
 use crate::status;
 use crate::tasks::Tasks;
@@ -106,7 +107,7 @@ pub(crate) struct Inner {
     pub(crate) io: Tasks,
     /// Background work of the protocol.
     background: Tasks,
-    pools: Registry<PoolKey, Pool>,
+    pools: Registry<PoolKey, Shards>,
     channels: Registry<Arc<str>, UnaryChannel>,
     oracles: Registry<OracleKey, TsoStream>,
     timers: Arc<Timers>,
@@ -129,11 +130,11 @@ const CALL: u64 = 1;
 const BATCHED: u64 = 2;
 const TIMESTAMP: u64 = 3;
 
-/// The pool of a store, kept with its endpoint.
-struct KeptPool {
-    /// The driver that it belongs to.
+/// The pools of a store, kept with its endpoint.
+struct KeptPools {
+    /// The driver that they belong to.
     driver: u64,
-    pool: Arc<Pool>,
+    shards: Arc<Shards>,
 }
 
 impl TokioDriver {
@@ -253,7 +254,7 @@ impl Driver for TokioDriver {
 
     fn reconnect(&self, store: &Endpoint) {
         let inner = &self.handle.inner;
-        inner.pool(store, None).reconnect();
+        inner.pools(store, None).iter().for_each(Pool::reconnect);
         if let Ok(channel) = inner.channel(store.address()) {
             channel.reconnect();
         }
@@ -302,22 +303,23 @@ impl Inner {
             deadline: rpc.deadline,
             reply,
         };
-        let push = |pool: &Arc<Pool>| {
+        let push = |shards: &Shards| {
+            let pool = shards.local();
             let ticket = pool.push(submission);
             ticket.map_or(Ticket::default(), |ticket| {
                 Ticket(pool.id() << 2 | BATCHED, ticket.into())
             })
         };
         if let Some(via) = rpc.via {
-            return push(&self.pool(via, Some(rpc.to)));
+            return push(&self.pools(via, Some(rpc.to)));
         }
-        let keep = || KeptPool {
+        let keep = || KeptPools {
             driver: self.id,
-            pool: self.pool(rpc.to, None),
+            shards: self.pools(rpc.to, None),
         };
         match rpc.to.connection(keep) {
-            Some(kept) if kept.driver == self.id => push(&kept.pool),
-            _ => push(&self.pool(rpc.to, None)),
+            Some(kept) if kept.driver == self.id => push(&kept.shards),
+            _ => push(&self.pools(rpc.to, None)),
         }
     }
 
@@ -419,7 +421,11 @@ impl Inner {
             }
             BATCHED => {
                 let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
-                let pool = pools.values().find(|pool| pool.id() == id).cloned();
+                let pool = pools
+                    .values()
+                    .flat_map(|shards| shards.iter())
+                    .find(|pool| pool.id() == id)
+                    .cloned();
                 drop(pools);
                 if let Some(pool) = pool {
                     pool.cancel(number.into());
@@ -441,25 +447,32 @@ impl Inner {
     }
 
     /// The connections to a store, whose requests it forwards to another one if that is given.
-    fn pool(&self, to: &Endpoint, forward_to: Option<&Arc<Endpoint>>) -> Arc<Pool> {
-        let make = || {
+    fn pools(&self, to: &Endpoint, forward_to: Option<&Arc<Endpoint>>) -> Arc<Shards> {
+        let pool = |connections| {
             Pool::new(
                 self.next_id(),
                 to.address().clone(),
                 forward_to.cloned(),
-                &self.config,
+                connections,
                 self.connector.clone(),
                 self.clock,
                 self.io.clone(),
             )
         };
+        let make = || {
+            Arc::new(match forward_to {
+                // Forwarding is rare, and has streams for each pair of stores.
+                Some(_) => Shards::single(pool(1)),
+                None => Shards::new(&self.config, self.runtime.metrics().num_workers(), pool),
+            })
+        };
         let target = forward_to.map(|target| target.address().clone());
         match self.get_or_make(&self.pools, &(to.address().clone(), target), make) {
-            Ok(pool) => pool,
+            Ok(shards) => shards,
             Err(_) => {
-                let closed = make();
+                let closed = pool(1);
                 closed.close();
-                closed
+                Arc::new(Shards::single(closed))
             }
         }
     }
@@ -530,7 +543,7 @@ impl Inner {
             .unwrap_or_else(PoisonError::into_inner)
             .clear();
         // What waits is answered before its tasks are stopped, and outside of every lock.
-        for pool in pools.into_values() {
+        for pool in pools.values().flat_map(|shards| shards.iter()) {
             pool.close();
         }
         for oracle in oracles.into_values() {
@@ -582,7 +595,9 @@ impl Inner {
         let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
         let oracles = self.oracles.read().unwrap_or_else(PoisonError::into_inner);
         IoStats::collect(
-            pools.values().map(|pool| pool.stats()),
+            pools
+                .values()
+                .map(|shards| shards.iter().map(|pool| pool.stats())),
             oracles.values().map(|oracle| oracle.pending()),
             self.background.len(),
             self.io.len(),

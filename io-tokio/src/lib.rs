@@ -33,7 +33,7 @@
 //! |---|---|
 //! | `client` | [`connect`], [`connect_raw`], [`Config::connect`] |
 //! | `driver` | [`TokioDriver`](driver::TokioDriver): starts and cancels the actions of the core |
-//! | `pool` `stream` `writer` | the BatchCommands streams of one store |
+//! | `shards` `pool` `stream` `writer` | the BatchCommands streams of one store |
 //! | `tso` | the timestamp stream of one PD member |
 //! | `unary` | unary calls |
 //! | `connect` `tls` `raw_codec` `status` | everything that uses tonic's types |
@@ -65,6 +65,7 @@ mod log;
 mod metrics;
 mod pool;
 mod raw_codec;
+mod shards;
 pub mod stats;
 mod status;
 mod tasks;

@@ -1,4 +1,4 @@
-//! The connections to one store, and the requests on them.
+//! Connections to one store, and the requests on them.
 //!
 //! What goes where is decided by [`Mux`]; this file gives it a lock, a clock and tasks. Callers push
 //! and cancel, the tasks of the connections (see [`stream`](crate::stream)) pull frames and hand
@@ -19,7 +19,6 @@ use tikv_core::driver::{Endpoint, Instant, Payload, Received, Reply, Responder, 
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
-use crate::config::GrpcConfig;
 use crate::connect::Connector;
 use crate::deadlines::Deadlines;
 use crate::tasks::Tasks;
@@ -28,7 +27,7 @@ use crate::writer::Writer;
 /// How often [`Pool::reconnect`] has an effect.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The connections to one store. They open with the first request and close when none has come for
+/// Connections to one store that share a queue. They open with the first request and close when none has come for
 /// a while; the pool itself stays.
 #[derive(Debug)]
 pub(crate) struct Pool {
@@ -96,17 +95,14 @@ impl Pool {
         id: u64,
         address: Arc<str>,
         forward_to: Option<Arc<Endpoint>>,
-        config: &GrpcConfig,
+        connections: usize,
         connector: Arc<Connector>,
         clock: Clock,
         tasks: Tasks,
     ) -> Arc<Self> {
+        let config = connector.config();
         let mux = MuxConfig {
-            // Forwarding is rare, and has streams for each pair of stores.
-            connections: match forward_to {
-                Some(_) => 1,
-                None => config.connections,
-            },
+            connections,
             frame_entries_max: config.max_batch_size,
             in_flight_max: config.max_in_flight.unwrap_or(usize::MAX),
             ..MuxConfig::default()
@@ -124,9 +120,9 @@ impl Pool {
             }),
             address,
             forward_to,
+            idle_timeout: config.idle_timeout,
             connector,
             clock,
-            idle_timeout: config.idle_timeout,
             tasks,
             earlier: Notify::new(),
         })

@@ -30,7 +30,7 @@ pub struct IoStats {
 
 impl IoStats {
     pub(crate) fn collect(
-        pools: impl Iterator<Item = PoolStats>,
+        stores: impl Iterator<Item = impl Iterator<Item = PoolStats>>,
         timestamps: impl Iterator<Item = usize>,
         background: usize,
         tasks: usize,
@@ -41,13 +41,17 @@ impl IoStats {
             tasks,
             ..IoStats::default()
         };
-        for pool in pools {
-            stats.stores += usize::from(pool.is_connected);
-            stats.queued += pool.queued;
-            stats.in_flight += pool.in_flight;
-            stats.frames += pool.mux.frames;
-            stats.requests += pool.mux.sent;
-            stats.answers += pool.mux.completed;
+        for pools in stores {
+            let mut is_connected = false;
+            for pool in pools {
+                is_connected |= pool.is_connected;
+                stats.queued += pool.queued;
+                stats.in_flight += pool.in_flight;
+                stats.frames += pool.mux.frames;
+                stats.requests += pool.mux.sent;
+                stats.answers += pool.mux.completed;
+            }
+            stats.stores += usize::from(is_connected);
         }
         stats
     }

@@ -258,7 +258,7 @@ impl UnaryChannel {
         while let Some(this) = channel.upgrade() {
             let idle_at = {
                 let mut state = this.lock();
-                let idle_timeout = this.connector.idle_timeout();
+                let idle_timeout = this.connector.config().idle_timeout;
                 let idle_at = state.used_at.map(|used_at| used_at + idle_timeout);
                 match idle_at.filter(|at| *at > Instant::now()) {
                     Some(idle_at) => idle_at,

@@ -199,3 +199,24 @@ async fn when_the_last_clone_is_dropped_every_task_stops() {
     drop((clone, on));
     eventually("no task of the driver is left", || alive() == before).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_of_all_threads_are_counted_and_fail_when_the_driver_closes() {
+    const THREADS: usize = 16;
+    let driver = driver();
+    let (mute, _task) = mute().await;
+    let start = |_| {
+        let (driver, request) = (driver.clone(), to_address(&mute, within(&driver, 60_000)));
+        tokio::task::spawn_blocking(move || futures_executor::block_on(send(&driver, request)))
+    };
+    let waiting: Vec<_> = (0..THREADS).map(start).collect();
+    eventually("all are sent", || driver.stats().in_flight == THREADS).await;
+    assert_eq!(driver.stats().stores, 1);
+    driver.close().await;
+    for result in join_all(waiting).await {
+        assert_eq!(
+            result.unwrap().unwrap_err(),
+            TransportError::Closed { sent: true }
+        );
+    }
+}

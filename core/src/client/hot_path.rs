@@ -48,7 +48,7 @@ fn a_cached_point_get_stays_below_its_ceilings() {
     assert!(bytes <= FUTURE_BYTES_MAX, "{bytes}");
 }
 
-/// All cores write to such a lock. The driver takes one more, for the queue of the store.
+/// All cores write to such a lock. The driver takes one more, for the queue that the thread uses for the store.
 #[test]
 fn the_region_index_is_the_only_lock_that_point_gets_share() {
     let driver = TestDriver::with_one_region();
