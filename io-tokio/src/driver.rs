@@ -6,8 +6,10 @@
 //!
 //! # async fn example() -> tikv::Result<()> {
 //! let client = tikv::connect("127.0.0.1:2379").await?;
-//! // On the same connections:
-//! let raw = RawClient::connect_on(client.driver(), "127.0.0.1:2379", ProtocolConfig::default());
+//! // On the same connections. Raw data beside transactions needs a keyspace.
+//! let mut config = ProtocolConfig::default();
+//! config.keyspace = Some("cache".into());
+//! let raw = RawClient::connect_on(client.driver(), "127.0.0.1:2379", config);
 //! # let _ = raw.await?;
 //! # Ok(())
 //! # }

@@ -9,8 +9,7 @@ use crate::keyspace::Keyspace;
 /// (client-go: `ParsePath`).
 ///
 /// ```
-/// use tikv_core::Endpoints;
-///
+/// # use tikv_core::Endpoints;
 /// let one = Endpoints::from("127.0.0.1:2379");
 /// let several = Endpoints::from("pd0:2379,pd1:2379");
 /// assert_eq!(several, Endpoints::from(["pd0:2379", "pd1:2379"]));

@@ -36,8 +36,7 @@ const PAGE_SIZE: u32 = 1024;
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-/// use tikv_core::TxnStatus;
-///
+/// # use tikv_core::TxnStatus;
 /// let locks = client.locks();
 /// let mut scan = locks.scan("order/".."order0");
 /// while let Some(lock) = scan.try_next().await? {
@@ -87,7 +86,7 @@ pub struct ResolvingLock {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ResolvedLocks {
-    /// How long to wait before the request is sent again; `None`: it can be sent at once.
+    /// How long to wait at most before the request is sent again; `None`: it can be sent at once.
     pub wait: Option<Duration>,
     /// Transactions whose locks the read can ignore: for `resolved_locks` of its context.
     pub ignore: Vec<Timestamp>,
@@ -196,9 +195,9 @@ impl Locks {
     /// that was not sent by [`send`](super::TransactionClient::send). (client-go: `ResolveLocksForRead`)
     ///
     /// ```
-    /// use tikv_core::wire::proto::kvrpcpb::{Context, LockInfo};
-    /// use tikv_core::{Lock, Result, Timestamp, TransactionClient};
-    ///
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::kvrpcpb::{Context, LockInfo};
+    /// # use tikv_core::{Lock, Result, Timestamp, TransactionClient};
     /// /// Prepares the retry of a read that a lock has blocked.
     /// async fn before_retry(
     ///     client: &TransactionClient,
@@ -210,7 +209,8 @@ impl Locks {
     ///     context.resolved_locks.extend(resolved.ignore.iter().map(|txn| txn.as_u64()));
     ///     context.committed_locks.extend(resolved.access.iter().map(|txn| txn.as_u64()));
     ///     if let Some(wait) = resolved.wait {
-    ///         client.runtime().sleep(wait).await;
+    ///         // Most locks are gone long before they expire.
+    ///         client.runtime().sleep(wait.min(std::time::Duration::from_millis(20))).await;
     ///     }
     ///     Ok(())
     /// }
@@ -279,8 +279,7 @@ impl Locks {
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-/// use tikv_core::{KeyRange, Timestamp};
-///
+/// # use tikv_core::{KeyRange, Timestamp};
 /// // Who has locked rows for more than a minute?
 /// let now = client.current_timestamp().await?;
 /// let minute_ago = Timestamp::new(now.physical_ms() - 60_000, 0);
@@ -408,12 +407,11 @@ async fn read_locks(
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-/// use tikv_core::{KeyRange, Timestamp};
-///
-/// // Ends transactions that hold locks and began more than an hour ago.
+/// # use tikv_core::{KeyRange, Timestamp};
+/// // Ends transactions that hold locks and began more than an hour ago, even if they are still running.
 /// let now = client.current_timestamp().await?;
 /// let hour_ago = Timestamp::new(now.physical_ms() - 3_600_000, 0);
-/// let resolve = client.locks().resolve(KeyRange::all()).started_before(hour_ago);
+/// let resolve = client.locks().resolve(KeyRange::prefix("order/")).started_before(hour_ago);
 /// let removed = resolve.roll_back_open().await?;
 /// # Ok(())
 /// # }

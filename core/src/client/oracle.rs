@@ -95,10 +95,8 @@ impl Oracle {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// let now = client.current_timestamp().await?;
-    /// client.oracle().set_external(now).await?;
-    /// // Every client of the cluster can read it. It never decreases.
-    /// assert!(client.oracle().external().await? >= now);
+    /// let replicated = client.oracle().external().await?;
+    /// let value = client.snapshot_at(replicated).get("user/7").await?;
     /// # Ok(())
     /// # }
     /// ```

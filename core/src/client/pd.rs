@@ -31,9 +31,7 @@ use crate::pd::keyspace_id;
 ///     println!("keyspace {} has the id {}", keyspace.name, keyspace.id);
 /// }
 /// for group in pd.resource_groups().await? {
-///     if group.name.starts_with("test_") {
-///         pd.delete_resource_group(&group.name).await?;
-///     }
+///     println!("resource group {}", group.name);
 /// }
 /// # Ok(())
 /// # }
@@ -67,8 +65,7 @@ pub struct KeyspaceInfo {
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-/// use tikv_core::{Burstable, ResourceGroup};
-///
+/// # use tikv_core::{Burstable, ResourceGroup};
 /// let mut group = ResourceGroup::new("reports", 500);
 /// group.burstable = Burstable::Moderated;
 /// group.priority = 1;
@@ -187,7 +184,8 @@ impl Pd {
     /// [metadata](tikv_proto::meta_storagepb) of any kind, for the processes of a database:
     ///
     /// ```
-    /// use tikv_core::wire::proto::meta_storagepb::{GetRequest, PutRequest};
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::meta_storagepb::{GetRequest, PutRequest};
     ///
     /// /// Announces a node of a database. Returns how many there are.
     /// async fn announce(client: tikv_core::RawClient, address: &'static str) -> tikv_core::Result<usize> {
@@ -250,8 +248,7 @@ impl Pd {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// use tikv_core::ResourceGroup;
-    ///
+    /// # use tikv_core::ResourceGroup;
     /// client.pd().put_resource_group(ResourceGroup::new("batch", 500)).await?;
     /// let batch = client.with_resource_group("batch");
     /// # Ok(())

@@ -104,7 +104,8 @@ impl<'t> RangeTask<'t> {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// let mut rest = Some(tikv_core::KeyRange::prefix("log/"));
+    /// # use tikv_core::KeyRange;
+    /// let mut rest = Some(KeyRange::prefix("log/"));
     /// while let Some(range) = rest.clone() {
     ///     let delete = client.gc().delete_range(range);
     ///     match delete.on_progress(|progress| rest = progress.remaining.clone()).await {

@@ -68,10 +68,11 @@ impl RawClient {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// use tikv_core::{ProtocolConfig, RawClient};
-    ///
-    /// // Shares the connections of a transaction client.
-    /// let raw = RawClient::connect_on(client.driver(), "pd0:2379", ProtocolConfig::default()).await?;
+    /// # use tikv_core::{ProtocolConfig, RawClient};
+    /// // Shares the connections of a transaction client. Both kinds of data in one cluster need keyspaces.
+    /// let mut config = ProtocolConfig::default();
+    /// config.keyspace = Some("cache".into());
+    /// let raw = RawClient::connect_on(client.driver(), "pd0:2379", config).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -400,7 +401,8 @@ impl RawClient {
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
-    /// client.delete_range(tikv_core::KeyRange::prefix("log/")).await?;
+    /// # use tikv_core::KeyRange;
+    /// client.delete_range(KeyRange::prefix("log/")).await?;
     /// assert_eq!(client.get("log/7").await?, None);
     /// # Ok(())
     /// # }
@@ -478,10 +480,12 @@ impl RawClient {
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
-    /// use tikv_core::wire::proto::kvrpcpb::RawGetRequest;
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::kvrpcpb::RawGetRequest;
     ///
     /// let request = RawGetRequest { key: "user/7".into(), ..Default::default() };
     /// let reply = client.send(request).to_key("user/7").await?;
+    /// assert_eq!(reply.message.error, "", "errors in the message are the caller's to handle");
     /// println!("{:?} from {}", reply.message.value, reply.address);
     /// # Ok(())
     /// # }

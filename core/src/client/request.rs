@@ -50,9 +50,9 @@ use crate::why::{BackoffKind, Why};
 /// prefix. Other context fields, such as the isolation level or resource group, are sent with the request.
 ///
 /// ```
-/// use tikv_core::wire::proto::coprocessor;
-/// use tikv_core::{KeyRange, Result, TransactionClient};
-///
+/// # mod tikv { pub use tikv_core::wire as request; }
+/// use tikv::request::proto::coprocessor;
+/// # use tikv_core::{KeyRange, Result, TransactionClient};
 /// /// Runs a plan on every region of a table.
 /// async fn run(client: TransactionClient, plan: Vec<u8>, table: KeyRange) -> Result<Vec<Vec<u8>>> {
 ///     let request = coprocessor::Request {
@@ -110,10 +110,12 @@ pub struct Reply<T> {
 ///
 /// ```
 /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
-/// use tikv_core::wire::proto::kvrpcpb::RawChecksumRequest;
+/// # mod tikv { pub use tikv_core::wire as request; }
+/// use tikv::request::proto::kvrpcpb::RawChecksumRequest;
 ///
 /// let mut replies = client.send(RawChecksumRequest::default()).over(["a".."z"]).stream();
 /// while let Some(reply) = replies.try_next().await? {
+///     assert_eq!(reply.message.error, "");
 ///     println!("region {:?} has {} keys", reply.region, reply.message.total_kvs);
 /// }
 /// # Ok(())
@@ -157,7 +159,8 @@ impl<M: TikvRequest> Request<M> {
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
-    /// use tikv_core::wire::proto::kvrpcpb::RawGetRequest;
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::kvrpcpb::RawGetRequest;
     ///
     /// let region = client.regions().locate("user/7").await?;
     /// let request = RawGetRequest { key: "user/7".into(), ..Default::default() };
@@ -175,7 +178,8 @@ impl<M: TikvRequest> Request<M> {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient, store: u64) -> tikv_core::Result<()> {
-    /// use tikv_core::wire::proto::kvrpcpb::StoreSafeTsRequest;
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::kvrpcpb::StoreSafeTsRequest;
     ///
     /// let request = StoreSafeTsRequest { key_range: Some(Default::default()) };
     /// let safe_ts = client.send(request).to_store(store).await?.message.safe_ts;
@@ -191,11 +195,15 @@ impl<M: TikvRequest> Request<M> {
     /// the region then, and look it up again (client-go: `GetTiFlashRPCContext`).
     ///
     /// ```
-    /// # async fn example(client: tikv_core::RawClient, request: tikv_core::wire::Command) -> tikv_core::Result<()> {
+    /// # async fn example(client: tikv_core::RawClient, request: tikv_core::wire::proto::kvrpcpb::RawGetRequest) -> tikv_core::Result<()> {
+    /// # use tikv_core::ReplicaRead;
     /// let region = client.regions().locate("user/7").await?;
     /// if let Some(learner) = region.peers.iter().find(|peer| peer.is_learner) {
-    ///     let reply = client.send(request).to_peer(&region, learner).await?;
-    ///     assert_eq!(reply.store, learner.store);
+    ///     let request = client.send(request).replica_read(ReplicaRead::Learner);
+    ///     let reply = request.to_peer(&region, learner).await?;
+    ///     if reply.message.region_error.is_some() {
+    ///         client.regions().invalidate(&region);
+    ///     }
     /// }
     /// # Ok(())
     /// # }

@@ -18,8 +18,7 @@ use crate::why::Why;
 ///
 /// ```
 /// use std::time::Duration;
-/// use tikv_core::{Error, TransactionClient};
-///
+/// # use tikv_core::{Error, TransactionClient};
 /// /// Counts up once a minute, in the background.
 /// fn count_minutes(client: &TransactionClient) {
 ///     let (runtime, client) = (client.runtime(), client.clone());

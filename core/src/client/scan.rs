@@ -37,8 +37,7 @@ use crate::txn::snapshot::SnapshotReader;
 ///
 /// ```
 /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
-/// use tikv_core::KeyRange;
-///
+/// # use tikv_core::KeyRange;
 /// let orders = KeyRange::prefix("order/");
 /// let mut rows = snapshot.scan(orders.clone()).page_size(1_000).prefetch(1);
 /// while let Some(row) = rows.try_next().await? {

@@ -25,8 +25,7 @@ const ROWS_PER_CALL: usize = 32;
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-/// use tikv_core::KeyRange;
-///
+/// # use tikv_core::KeyRange;
 /// let txn = client.begin_pessimistic().await?;
 /// let mut jobs = txn.scan_for_update(KeyRange::prefix("job/")).skip_locked().limit(1);
 /// if let Some(job) = jobs.try_next().await? {

@@ -29,7 +29,7 @@ const BUDGET_MAX_MS: u32 = 120_000;
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
 /// // Spreads a table over the stores before a bulk load.
 /// let keys = (1..10).map(|shard| format!("order/{shard}"));
-/// let new_regions = client.regions().split_at(keys).scatter().await?;
+/// let new_regions = client.regions().split_at(keys).wait(std::time::Duration::from_secs(60)).await?;
 /// println!("{} regions are new", new_regions.len());
 /// # Ok(())
 /// # }

@@ -68,16 +68,18 @@ use crate::txn::snapshot::{SnapshotReader, Wanted};
 /// ```
 /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
 /// // Reads see the writes of the transaction. Its snapshot does not.
-/// txn.insert("user/7", "Ada").await?;
+/// let before = txn.get("user/7").await?;
+/// txn.put("user/7", "Ada").await?;
 /// assert_eq!(txn.get("user/7").await?, Some("Ada".into()));
-/// assert_eq!(txn.snapshot().get("user/7").await?, None);
+/// assert_eq!(txn.snapshot().get("user/7").await?, before);
 ///
 /// txn.batch_put([("a", "1"), ("b", "2"), ("c", "3")]).await?;
 /// txn.batch_delete(["b", "c"]).await?;
 /// assert!(!txn.key_exists("c").await?);
 /// assert_eq!(txn.batch_get(["a", "b"]).await?, [Some("1".into()), None]);
 /// let rows = txn.scan("a".."d").into_vec().await?;
-/// assert_eq!(rows[0], tikv_core::KvPair::new("a", "1"));
+/// # use tikv_core::KvPair;
+/// assert_eq!(rows[0], KvPair::new("a", "1"));
 /// # Ok(())
 /// # }
 /// ```
@@ -357,6 +359,7 @@ impl Transaction {
     /// if seats.iter().all(Option::is_none) {
     ///     txn.batch_put([("seat/1", "Ada"), ("seat/2", "Ada")]).await?;
     /// }
+    /// txn.commit().await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -69,8 +69,7 @@ pub struct TransactionClient {
 /// ```
 /// # use std::time::Duration;
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-/// use tikv_core::{Mode, TransactionOptions};
-///
+/// # use tikv_core::{Mode, TransactionOptions};
 /// let options = TransactionOptions::pessimistic().lock_timeout(Duration::from_millis(200));
 /// let txn = client.begin_with(options).await?;
 /// assert_eq!(txn.mode(), Mode::Pessimistic);
@@ -132,8 +131,7 @@ impl TransactionOptions {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// use tikv_core::TransactionOptions;
-    ///
+    /// # use tikv_core::TransactionOptions;
     /// let txn = client.begin_with(TransactionOptions::pipelined()).await?;
     /// for row in 0..1_000_000_u32 {
     ///     txn.put(row.to_be_bytes(), "a row").await?;
@@ -293,8 +291,7 @@ impl TransactionOptions {
     /// (client-go: `SetKVFilter`, where `true` means that it is not sent).
     ///
     /// ```
-    /// use tikv_core::TransactionOptions;
-    ///
+    /// # use tikv_core::TransactionOptions;
     /// // The transaction can read its writes under `tmp/`, but does not commit them.
     /// let options = TransactionOptions::optimistic()
     ///     .mutation_filter(|key, _value, _flags| !key.starts_with(b"tmp/"));
@@ -315,8 +312,7 @@ impl TransactionOptions {
     /// [`memory`](crate::txn::buffer::MemBuffer::memory) itself.
     ///
     /// ```
-    /// use tikv_core::{Error, TransactionOptions};
-    ///
+    /// # use tikv_core::{Error, TransactionOptions};
     /// let options = TransactionOptions::optimistic().memory_hook(|bytes| {
     ///     if bytes > 64 * 1024 * 1024 {
     ///         return Err(Error::invalid_argument("the writes use more than 64 MiB"));
@@ -354,10 +350,10 @@ impl TransactionClient {
     ///
     /// ```
     /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
-    /// use tikv_core::{ProtocolConfig, TransactionClient};
-    ///
-    /// // Shares the connections of a raw client.
-    /// let config = ProtocolConfig::default();
+    /// # use tikv_core::{ProtocolConfig, TransactionClient};
+    /// // Shares the connections of a raw client. Both kinds of data in one cluster need keyspaces.
+    /// let mut config = ProtocolConfig::default();
+    /// config.keyspace = Some("orders".into());
     /// let client = TransactionClient::connect_on(raw.driver(), "pd0:2379", config).await?;
     /// # Ok(())
     /// # }
@@ -478,8 +474,7 @@ impl TransactionClient {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// use tikv_core::TransactionOptions;
-    ///
+    /// # use tikv_core::TransactionOptions;
     /// // Always commits in two phases.
     /// let options = TransactionOptions::optimistic().async_commit(false).one_pc(false);
     /// let txn = client.begin_with(options).await?;
@@ -642,7 +637,8 @@ impl TransactionClient {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// use tikv_core::wire::proto::kvrpcpb::MvccGetByKeyRequest;
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::kvrpcpb::MvccGetByKeyRequest;
     ///
     /// // Lists all versions of a key.
     /// let request = MvccGetByKeyRequest { key: "user/7".into(), ..Default::default() };

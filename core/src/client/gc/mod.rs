@@ -164,7 +164,8 @@ impl Gc {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// let dropped_table = tikv_core::KeyRange::prefix("t7/");
+    /// # use tikv_core::KeyRange;
+    /// let dropped_table = KeyRange::prefix("t7/");
     /// let region_count = client.gc().delete_range(dropped_table).concurrency(4).await?;
     /// # Ok(())
     /// # }
@@ -191,7 +192,8 @@ impl Gc {
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// // Table 7 was dropped, and its id is never used again.
-    /// client.gc().unsafe_destroy_range(tikv_core::KeyRange::prefix("t7/")).await?;
+    /// # use tikv_core::KeyRange;
+    /// client.gc().unsafe_destroy_range(KeyRange::prefix("t7/")).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -343,6 +345,8 @@ impl Gc {
 /// [`Barrier`] keeps what is needed for longer. The round takes at least 100 s, until all clients know of the
 /// new safe point; TiKV removes the old versions in the time after it. The client's timeout applies to each
 /// step, not to the round. Test it in the simulator, where these 100 s take no time.
+///
+/// Do not run it on TiDB's data: TiDB collects its own garbage.
 ///
 /// ```
 /// # use std::time::Duration;

@@ -31,6 +31,8 @@ const CONCURRENCY: usize = 8;
 /// round is over, another one finishes the round after the next interval. A round that fails is reported to the
 /// log, and repeated a minute after its start. The client's timeout does not apply.
 ///
+/// Do not run it on TiDB's data: TiDB collects its own garbage.
+///
 /// ```
 /// # use std::time::Duration;
 /// # async fn example(client: tikv_core::TransactionClient, shutdown: impl Future<Output = ()>) -> tikv_core::Result<()> {

@@ -27,8 +27,11 @@ impl Transaction {
     /// txn.put("order/7", "paid").await?;
     /// match txn.commit().await {
     ///     Ok(committed) => println!("committed at {:?}", committed.commit_ts),
-    ///     Err(error) if error.is_undetermined() => println!("may be committed: {error}"),
-    ///     Err(error) if error.is_retryable() => println!("not committed, begin again: {error}"),
+    ///     Err(error) if error.is_undetermined() => {
+    ///         eprintln!("order 7 may be paid: read it before paying again");
+    ///         return Err(error);
+    ///     }
+    ///     // Nothing is written. `transact` would begin again after a conflict.
     ///     Err(error) => return Err(error),
     /// }
     /// # Ok(())

@@ -130,12 +130,13 @@ impl Transaction {
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// use tikv_core::TransactionOptions;
-    ///
+    /// # use tikv_core::TransactionOptions;
     /// let txn = client.begin_with(TransactionOptions::pipelined()).await?;
     /// txn.insert("import/7", "done").await?;
     /// // If the key exists, this fails before any row is loaded.
     /// txn.flush().await?;
+    /// txn.put("row/1", "Ada").await?;
+    /// txn.commit().await?;
     /// # Ok(())
     /// # }
     /// ```
