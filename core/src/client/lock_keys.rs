@@ -120,6 +120,9 @@ impl LockKeys {
 
     /// Locks only keys that have a value, and reads the values. If the transaction has no locks yet,
     /// pass a single key. (client-go: `LockOnlyIfExists`)
+    ///
+    /// Can fail with [`Error::WriteConflict`] if another transaction has inserted one of the keys, and an earlier lock
+    /// request of this one was lost or had a higher [`for_update_ts`](Self::for_update_ts).
     pub fn only_if_exists(self) -> Self {
         self.with("only_if_exists", |options| {
             options.only_if_exists = true;
@@ -156,8 +159,7 @@ impl LockKeys {
     /// locking, [`max_conflict_ts`](LockedKeys::max_conflict_ts) reports the conflict instead.
     ///
     /// After a failed lock call, use a new timestamp. With the old one, other clients may remove the new locks together
-    /// with those of the failed call, and the commit may fail. A late lock of the failed call may also make
-    /// [`only_if_exists`](Self::only_if_exists) skip a key that was inserted after `at`.
+    /// with those of the failed call, and the commit may fail.
     pub fn for_update_ts(self, at: Timestamp) -> Self {
         self.with("for_update_ts", |options| options.for_update_ts = Some(at))
     }

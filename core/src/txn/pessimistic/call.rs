@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
@@ -21,7 +22,7 @@ use super::wait::LockWait;
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
-use crate::error::{Error, Result};
+use crate::error::{ConflictReason, Error, Result, WriteConflict};
 use crate::flight::detached;
 use crate::io::Io;
 use crate::key::Key;
@@ -214,7 +215,7 @@ impl LockCall {
         let mut call = call.with_deadline(self.deadline);
         let cluster = &self.locks.cluster;
         presplit(cluster, &call, &self.keys, key_of, |key| key.len()).await;
-        let reached = self.prepare_for_update_ts(&mut call).await;
+        let reached = self.locks.reach_for_update_ts(&mut call).await;
         let policy = Policy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
@@ -258,16 +259,6 @@ impl LockCall {
         Err(error)
     }
 
-    async fn prepare_for_update_ts(&self, call: &mut Call<'_>) -> Result<()> {
-        // If a lost request has locked a key, TiKV reads it at the `for_update_ts` and reports no newer commit. The
-        // commit detects that, but not for a key that is skipped as absent.
-        if self.options.only_if_exists && self.locks.state.lock().has_lost_forced_request {
-            let now = self.locks.cluster.oracle.timestamp(call).await?;
-            self.locks.raise_for_update_ts(now);
-        }
-        self.locks.reach_for_update_ts(call).await
-    }
-
     /// Removes the locks of this call in the background.
     fn roll_back(self: &Arc<Self>, io: &Io<'_>, turn: Turn, up_to: Timestamp) {
         let keys = self.keys.clone();
@@ -281,14 +272,49 @@ impl LockCall {
     /// Completes what is known of the keys, all of which are locked.
     async fn finish(&self, call: &mut Call<'_>) -> Result<()> {
         if self.options.shared {
-            boxed(self.read_absent(call)).await?;
+            boxed(self.complete_shared(call)).await?;
+        } else if self.options.only_if_exists && !self.is_forced() {
+            boxed(self.check_skipped(call)).await?;
         }
         self.record()
     }
 
-    /// Reads the keys that have no value according to TiKV. Its answer is the same for a key whose lock the transaction
-    /// shares already, as after a lost response.
-    async fn read_absent(&self, call: &mut Call<'_>) -> Result<()> {
+    /// Checks the keys that were skipped as absent. If a delayed request has locked one, TiKV reads it at the
+    /// `for_update_ts` and reports no newer commit. For keys that are not skipped, the commit detects that.
+    async fn check_skipped(&self, call: &mut Call<'_>) -> Result<()> {
+        let (asked_at, _) = *self.sent.lock();
+        if !self.locks.may_have_lock_above(asked_at) {
+            return Ok(());
+        }
+        match self.read_absent(call).await?.pop() {
+            None => Ok(()),
+            Some((key, _)) => Err(Error::WriteConflict(Box::new(WriteConflict {
+                reason: ConflictReason::PessimisticRetry,
+                ..WriteConflict::new(key, self.locks.start_ts, Timestamp::ZERO)
+            }))),
+        }
+    }
+
+    /// TiKV also answers "absent" for a key whose lock the transaction shares already, as after a lost response.
+    async fn complete_shared(&self, call: &mut Call<'_>) -> Result<()> {
+        // Nobody else can commit to the keys now.
+        let rows = self.read_absent(call).await?;
+        let mut found = self.found.lock();
+        for (key, value) in rows {
+            if let Ok(place) = self.keys.binary_search(&key) {
+                let met = found[place].as_ref().map(|found| found.conflict_ts);
+                found[place] = Some(Found {
+                    value: self.options.return_values.then_some(value),
+                    exists: true,
+                    conflict_ts: met.unwrap_or_default(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the newest version of the keys that TiKV reported as absent. Returns those that have a value.
+    async fn read_absent(&self, call: &mut Call<'_>) -> Result<Vec<(Key, Bytes)>> {
         let absent: Vec<Key> = {
             let found = self.found.lock();
             let is_absent =
@@ -298,9 +324,8 @@ impl LockCall {
             absent.map(|(key, _)| key.clone()).collect()
         };
         if absent.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        // Nobody else can commit to the keys now.
         let (cluster, resolver) = (self.locks.cluster.clone(), self.locks.resolver.clone());
         let shared = ReadServices {
             cluster,
@@ -309,18 +334,10 @@ impl LockCall {
         };
         let newest = SnapshotReader::new(Arc::new(shared), Timestamp::MAX);
         let rows = newest.batch_get(call, &absent, Wanted::Value).await?;
-        let mut found = self.found.lock();
-        for (key, row) in absent.iter().zip(rows) {
-            if let (Ok(place), Some(row)) = (self.keys.binary_search(key), row) {
-                let met = found[place].as_ref().map(|found| found.conflict_ts);
-                found[place] = Some(Found {
-                    value: self.options.return_values.then_some(row.value),
-                    exists: true,
-                    conflict_ts: met.unwrap_or_default(),
-                });
-            }
-        }
-        Ok(())
+        let rows = absent.into_iter().zip(rows);
+        Ok(rows
+            .filter_map(|(key, row)| Some((key, row?.value)))
+            .collect())
     }
 
     /// Notes in the buffer which keys are locked.

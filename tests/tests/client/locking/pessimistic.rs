@@ -727,25 +727,29 @@ fn heartbeats_end_at_the_maximum_ttl() {
 
 #[test]
 fn a_late_forced_lock_does_not_hide_a_new_key_from_only_if_exists() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let txn = client
-            .with_timeout(Duration::from_secs(1))
-            .begin_pessimistic()
-            .await?;
-        txn.put("a", "1").await?;
-        fail_once(
-            &sim,
-            "PessimisticLock",
-            Failure::Delay(Duration::from_secs(3)),
-        );
-        txn.lock_keys(["k"]).await.unwrap_err();
-        writing(&client, &["k"]).await?.commit().await?;
-        until_locked(&sim, "k").await;
+    for is_fair in [false, true] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let txn = client
+                .with_timeout(Duration::from_secs(1))
+                .begin_pessimistic()
+                .await?;
+            txn.put("a", "1").await?;
+            fail_once(
+                &sim,
+                "PessimisticLock",
+                Failure::Delay(Duration::from_secs(3)),
+            );
+            txn.lock_keys(["k"]).await.unwrap_err();
+            writing(&client, &["k"]).await?.commit().await?;
+            until_locked(&sim, "k").await;
 
-        let locked = txn.lock_keys(["j", "k"]).only_if_exists().await?;
-        assert!(locked.get("k").unwrap().exists);
-        txn.commit().await?;
-        Ok(())
-    });
+            let absent = txn.lock_keys(["i", "j"]).only_if_exists().await?;
+            assert!(!absent.get("j").unwrap().exists);
+            let _statement = is_fair.then(|| txn.fair_locking().unwrap());
+            let locked = txn.lock_keys(["j", "k"]).only_if_exists().await;
+            assert!(matches!(locked, Err(Error::WriteConflict(_))), "{locked:?}");
+            Ok(())
+        });
+    }
 }
