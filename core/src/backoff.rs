@@ -165,7 +165,7 @@ impl Backoffer {
         history.kinds[kind as usize] += pause;
     }
 
-    /// A backoffer for a part of the same work. It starts with what was waited so far, and its pauses
+    /// A backoffer for a part of the same work. It inherits the time waited so far, and its pauses
     /// go on growing. (client-go: `Backoffer.Fork`, whose pauses begin at their base again)
     pub(crate) fn split(&self) -> Backoffer {
         Backoffer {
@@ -174,7 +174,7 @@ impl Backoffer {
         }
     }
 
-    /// Takes over what a part, or a part of a part, has waited. Of several branches adopt the
+    /// Copies the history of a descendant made by `split`. With several branches, merge the
     /// last to end, so that a budget bounds the slowest branch and not their sum.
     /// (client-go: `Backoffer.UpdateUsingForked`)
     pub(crate) fn merge(&mut self, part: &Backoffer) {

@@ -14,7 +14,7 @@ const CONNECTIONS_MIN: usize = 2;
 pub(crate) struct Shards(Box<[Arc<Pool>]>);
 
 impl Shards {
-    /// The pools for a runtime with so many worker threads. `make` gets the number of connections of each.
+    /// Creates the pools for `workers` worker threads. `make` receives each pool's connection count.
     pub(crate) fn new(
         config: &GrpcConfig,
         workers: usize,

@@ -90,7 +90,7 @@ fn backoff_deep_copy() {
     let mut part = backoffer.split();
     assert_eq!(part.waited(), backoffer.waited());
     assert_eq!(part.failures(), 3);
-    // The part inherits the blame, whatever it is about to wait for.
+    // The part reports the parent's dominant kind, even when it backs off for another reason.
     assert_eq!(dominant(pause(&mut part, TikvRpc).unwrap_err()), RegionMiss);
 }
 
@@ -224,7 +224,7 @@ fn a_cap_by_a_clock_that_stands_still_is_not_asked_without_end() {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Pause(BackoffKind),
-    /// Go on in a part; come back with what it waited, or without.
+    /// Continues in a part. `Return` goes back to the parent, and may merge the part's history.
     Split,
     Return {
         merges: bool,

@@ -63,7 +63,7 @@ pub struct Scan {
     page_size: Option<u32>,
     /// How many pages were full, and small.
     full_pages: u32,
-    /// Whether a page was too large to grow.
+    /// Whether any page so far exceeded [`GROWING_PAGE_BYTES`].
     has_large_rows: bool,
     /// How many pages may be read ahead.
     pages_ahead: usize,

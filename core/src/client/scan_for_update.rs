@@ -37,7 +37,7 @@ const ROWS_PER_CALL: usize = 32;
 /// # }
 /// ```
 ///
-/// No row can mean that all remaining jobs are locked: poll again. A job that takes longer than GC keeps versions needs
+/// Without rows, all remaining jobs may be locked: poll again. A job that takes longer than GC keeps versions needs
 /// a [`Barrier`](crate::Barrier). Even then, its lock expires after `Config::txn.max_lock_ttl`.
 #[must_use = "nothing is read before rows are taken from it"]
 pub struct ScanForUpdate {

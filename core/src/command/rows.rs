@@ -15,7 +15,7 @@ const VALUE: u8 = 3 << 3 | 2;
 /// Decodes and removes the leading rows that contain only a key and an optional value. The rest is for the generated
 /// code, which also reports what is malformed.
 pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
-    // A reference count for this response alone. Other cores change that of the frame at the same time.
+    // Gives this response its own reference count, because cores contend for that of the frame.
     *bytes = Bytes::from_owner(std::mem::take(bytes));
     let (mut rows, mut at) = (Vec::new(), 0);
     while let Some(row) = field(bytes, at, ROW)

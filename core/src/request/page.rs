@@ -20,7 +20,10 @@ pub(crate) fn check_page(
         ))),
         None => Ok(()),
     };
-    reject(rows.get(limit as usize), "is more than was asked for")?;
+    reject(
+        rows.get(limit as usize),
+        "is beyond the requested row limit",
+    )?;
     let order = if reverse {
         Ordering::Greater
     } else {
@@ -31,7 +34,10 @@ pub(crate) fn check_page(
         .find(|pair| pair[0].key()[..].cmp(pair[1].key()) != order);
     reject(unordered.map(|pair| &pair[1]), "is out of order")?;
     let mut ends = rows.first().into_iter().chain(rows.last());
-    reject(ends.find(|row| !part.contains(row.key())), "lies outside")
+    reject(
+        ends.find(|row| !part.contains(row.key())),
+        "lies outside the requested range",
+    )
 }
 
 #[cfg(test)]

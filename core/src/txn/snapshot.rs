@@ -416,7 +416,7 @@ impl SnapshotReader {
         mut locked: Vec<Key>,
     ) -> Result<Vec<KvPair>> {
         locked.sort();
-        // The read meets the locks again, all of them together, and deals with them.
+        // `batch_get` meets the same locks and resolves them together.
         let mut found = self.batch_get(call, &locked, Wanted::Value).await?;
         let read = |row: KvPair| match locked.binary_search(row.key()) {
             Ok(place) => Some(KvPair::new(row.into_parts().0, found[place].take()?.value)),

@@ -180,7 +180,7 @@ mod tests {
     /// Only a test that fails waits so long.
     const TIMEOUT: Duration = Duration::from_secs(20);
 
-    /// A client with which a caller ends at its first write.
+    /// A client whose writes fail, so that each caller stops at its first write.
     async fn failing_writes(cluster: &Cluster) -> Client {
         cluster.on_request(|request| {
             let response = Response::RawPut(kvrpcpb::RawPutResponse {

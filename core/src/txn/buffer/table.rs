@@ -17,7 +17,7 @@ pub(super) type Position = u32;
 /// Where a chain of records ends, or that there is none.
 pub(super) const NO_RECORD: Position = Position::MAX;
 
-/// For how many writes the first one makes room.
+/// The number of entries reserved on the first write.
 pub(super) const FIRST_CAPACITY: usize = 16;
 
 /// All entries of a buffer.

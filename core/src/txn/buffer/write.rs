@@ -37,7 +37,7 @@ impl MemBuffer {
             total_limit: self.total_limit,
             write_seq: self.write_seq + 1,
             snapshot_seq: self.snapshot_seq + 1,
-            // Continued, so that no checkpoint of before is taken for one of after.
+            // Keeps the counter, so that an old checkpoint is not mistaken for a new one.
             checkpoint_serial: self.checkpoint_serial,
             ..MemBuffer::new()
         };

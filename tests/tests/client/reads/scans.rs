@@ -239,7 +239,7 @@ fn a_few_pages_are_collected_by_one_request() {
             );
             assert_eq!(seen.count(&[" Scan "]), sent);
         }
-        // Not after large rows.
+        // After a page with large rows, the rest is read page by page.
         sim.cluster().put("0", vec![7; 1 << 20]);
         client
             .snapshot()
