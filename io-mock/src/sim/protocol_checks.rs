@@ -73,7 +73,7 @@ const REQUESTS_MAX: u32 = 4_000;
 /// More requests than any call of the workloads needs within a second.
 const REQUESTS_PER_SECOND_MAX: u32 = 500;
 
-/// The same for commits and rollbacks: 40 batches of one key, each sent to 4
+/// The same for commits, flushes and rollbacks: 40 batches of one key, each sent to 4
 /// followers that name an unreachable leader, in the 9 rounds that the backoff allows.
 const COMMIT_REQUESTS_PER_SECOND_MAX: u32 = 1_500;
 
@@ -86,7 +86,7 @@ impl ProtocolChecks {
         label: &'static str,
     ) {
         let RequestCount { total, this_second } = requests;
-        let per_second = match label.contains("commit") || label == "roll_back" {
+        let per_second = match label.contains("commit") || matches!(label, "flush" | "roll_back") {
             true => COMMIT_REQUESTS_PER_SECOND_MAX,
             false => REQUESTS_PER_SECOND_MAX,
         };
