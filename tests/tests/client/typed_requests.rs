@@ -451,7 +451,10 @@ fn no_stream_is_opened_at_a_future_timestamp() {
         };
         let mut connect = mpp::EstablishMppConnectionRequest::default();
         connect.sender_meta.get_or_insert_default().start_ts = start_ts;
+        let mut dispatch = mpp::DispatchTaskRequest::default();
+        dispatch.meta.get_or_insert_default().start_ts = start_ts;
         for error in [
+            client.send(dispatch).to_store(1).await.unwrap_err(),
             client
                 .send(batch)
                 .to_store(1)

@@ -41,6 +41,9 @@ pub(super) fn newest_of(command: &Command) -> Timestamp {
         Command::PessimisticLock(request) => &[request.for_update_ts],
         Command::Flush(request) => &[request.start_ts],
         Command::BufferBatchGet(request) => &[request.version],
+        Command::DispatchMppTask(request) => {
+            &[request.meta.as_ref().map_or(0, |task| task.start_ts)]
+        }
         read => &[version_of(read).map_or(0, Timestamp::as_u64)],
     };
     // The highest number stands for the latest version.
