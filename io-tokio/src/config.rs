@@ -113,7 +113,7 @@ pub struct GrpcConfig {
     ///
     /// They form `max(1, min(worker threads, connections / 2))` groups, or one if
     /// [`max_in_flight`](Self::max_in_flight) is set. Each group has a queue, and a thread always uses the same group.
-    /// With two connections for each worker thread, up to the limit of 64, workers share no queue.
+    /// For a busy client on many cores, use two connections per worker thread, up to the limit of 64.
     pub connections: usize,
     /// How many requests travel in one message at most. Default 128 (client-go: `max-batch-size`).
     pub max_batch_size: usize,

@@ -33,7 +33,7 @@ pub use tikv_core::ProtocolConfig;
 pub use tikv_core::driver::*;
 
 use crate::clock::Clock;
-use crate::config::{Config, GrpcConfig};
+use crate::config::Config;
 use crate::connect::Connector;
 use crate::log;
 #[cfg(feature = "metrics")]
@@ -98,7 +98,6 @@ struct DriverHandle {
 /// What everything that runs shares.
 #[derive(Debug)]
 pub(crate) struct Inner {
-    config: GrpcConfig,
     pd_timeout: Duration,
     connector: Arc<Connector>,
     pub(crate) runtime: Handle,
@@ -179,7 +178,6 @@ impl TokioDriver {
         let clock = Clock::start();
         let inner = Inner {
             connector: Arc::new(Connector::new(config.grpc.clone(), config.tls.clone())),
-            config: config.grpc.clone(),
             pd_timeout: config.pd.timeout,
             background: io.child().counted_apart(),
             io,
@@ -256,7 +254,7 @@ impl Driver for TokioDriver {
 
     fn reconnect(&self, store: &Endpoint) {
         let inner = &self.handle.inner;
-        inner.pools(store, None).iter().for_each(Pool::reconnect);
+        inner.pools(store, None).reconnect();
         if let Ok(channel) = inner.channel(store.address()) {
             channel.reconnect();
         }
@@ -423,11 +421,7 @@ impl Inner {
             }
             BATCHED => {
                 let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
-                let pool = pools
-                    .values()
-                    .flat_map(|shards| shards.iter())
-                    .find(|pool| pool.id() == id)
-                    .cloned();
+                let pool = pools.values().find_map(|shards| shards.find(id)).cloned();
                 drop(pools);
                 if let Some(pool) = pool {
                     pool.cancel(number.into());
@@ -465,7 +459,11 @@ impl Inner {
             Arc::new(match forward_to {
                 // Forwarding is rare, and has streams for each pair of stores.
                 Some(_) => Shards::single(pool(1)),
-                None => Shards::new(&self.config, self.runtime.metrics().num_workers(), pool),
+                None => Shards::new(
+                    self.connector.config(),
+                    self.runtime.metrics().num_workers(),
+                    pool,
+                ),
             })
         };
         let target = forward_to.map(|target| target.address().clone());
@@ -498,7 +496,7 @@ impl Inner {
         let channel = self.channel(&request.url)?;
         let key = (request.url.clone(), cluster_id, group);
         self.get_or_make(&self.oracles, &key, || {
-            let (id, idle_timeout) = (self.next_id(), self.config.idle_timeout);
+            let (id, idle_timeout) = (self.next_id(), self.connector.config().idle_timeout);
             let (clock, tasks) = (self.clock, self.io.clone());
             let asked = (cluster_id, group);
             TsoStream::new(
@@ -545,8 +543,8 @@ impl Inner {
             .unwrap_or_else(PoisonError::into_inner)
             .clear();
         // What waits is answered before its tasks are stopped, and outside of every lock.
-        for pool in pools.values().flat_map(|shards| shards.iter()) {
-            pool.close();
+        for shards in pools.into_values() {
+            shards.close();
         }
         for oracle in oracles.into_values() {
             oracle.close();
@@ -597,9 +595,7 @@ impl Inner {
         let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
         let oracles = self.oracles.read().unwrap_or_else(PoisonError::into_inner);
         IoStats::collect(
-            pools
-                .values()
-                .map(|shards| shards.iter().map(|pool| pool.stats())),
+            pools.values().map(|shards| shards.stats()),
             oracles.values().map(|oracle| oracle.pending()),
             self.background.len(),
             self.io.len(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::config::GrpcConfig;
-use crate::pool::Pool;
+use crate::pool::{Pool, PoolStats};
 
 /// While one connection of a pool is stalled or broken, its requests use another.
 const CONNECTIONS_MIN: usize = 2;
@@ -27,7 +27,8 @@ impl Shards {
         Shards([pool].into())
     }
 
-    /// The pool of the calling thread.
+    /// The pool of the calling thread. Threads are numbered for the whole process, so beside other runtimes the
+    /// workers may be spread unevenly.
     pub(crate) fn local(&self) -> &Arc<Pool> {
         // Threads that run tasks are numbered by themselves, so that the main thread leaves no gap among them.
         static WORKERS: AtomicUsize = AtomicUsize::new(0);
@@ -41,8 +42,20 @@ impl Shards {
         &self.0[THREAD.with(|thread| thread % self.0.len())]
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Pool>> {
-        self.0.iter()
+    pub(crate) fn find(&self, id: u64) -> Option<&Arc<Pool>> {
+        self.0.iter().find(|pool| pool.id() == id)
+    }
+
+    pub(crate) fn reconnect(&self) {
+        self.0.iter().for_each(Pool::reconnect);
+    }
+
+    pub(crate) fn close(&self) {
+        self.0.iter().for_each(|pool| pool.close());
+    }
+
+    pub(crate) fn stats(&self) -> impl Iterator<Item = PoolStats> {
+        self.0.iter().map(|pool| pool.stats())
     }
 }
 
