@@ -1,6 +1,8 @@
 //! The rows of a range as a stream: the next page is fetched when the last row of the one before
 //! has been taken, or ahead of that.
 
+mod page_size;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
@@ -12,6 +14,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
 
+use self::page_size::PageSize;
 use super::conflict::Conflict;
 use crate::backoff::budget;
 use crate::boxed::boxed;
@@ -60,11 +63,7 @@ pub struct Scan {
     source: Source,
     cursor: ScanCursor,
     left: usize,
-    page_size: Option<u32>,
-    /// How many pages were full, and small.
-    full_pages: u32,
-    /// Whether any page so far exceeded [`GROWING_PAGE_BYTES`].
-    has_large_rows: bool,
+    page_size: PageSize,
     /// How many pages may be read ahead.
     pages_ahead: usize,
     profile: Arc<Profile>,
@@ -110,17 +109,6 @@ pub(super) enum Source {
     },
 }
 
-/// TiKV allocates room for all rows that a request asks for.
-const PAGE_ROWS_MAX: u32 = 65_536;
-/// A limit of up to so many first pages is read by one request.
-const PAGES_AT_ONCE: u32 = 4;
-/// How often the size of a page doubles.
-const DOUBLINGS_MAX: u32 = 4;
-/// Pages with more bytes do not grow.
-const GROWING_PAGE_BYTES: usize = 512 * 1024;
-/// After a larger page, the next one has as few rows as the first.
-const LARGE_PAGE_BYTES: usize = 4 * GROWING_PAGE_BYTES;
-
 impl Scan {
     pub(super) fn new(
         driver: Arc<dyn Driver>,
@@ -133,9 +121,7 @@ impl Scan {
             source,
             cursor: ScanCursor::new(range, false, false),
             left: usize::MAX,
-            page_size: None,
-            full_pages: 0,
-            has_large_rows: false,
+            page_size: PageSize::new(profile.config.requests.page_size),
             pages_ahead: 0,
             profile,
             began: None,
@@ -168,7 +154,7 @@ impl Scan {
     /// Sets the number of rows per page, up to 65,536. Default: the configured number for the first page
     /// ([`page_size`](crate::config::RequestConfig::page_size)), and twice as many after each full page, up to 16 times as many, unless the rows are large.
     pub fn page_size(mut self, rows: u32) -> Self {
-        self.page_size = Some(rows.max(1));
+        self.page_size.set(rows);
         self
     }
 
@@ -301,22 +287,7 @@ impl Scan {
         let began = self.began.unwrap_or_else(|| self.driver.now());
         let deadline = self.profile.deadline(began);
         let left = self.left.saturating_sub(self.rows.len());
-        let limit = u32::try_from(left).unwrap_or(u32::MAX);
-        // A caller that collects a few pages keeps all their rows anyway, and saves round trips.
-        let few = self
-            .profile
-            .config
-            .requests
-            .page_size
-            .saturating_mul(PAGES_AT_ONCE)
-            .min(PAGE_ROWS_MAX);
-        let is_whole =
-            self.is_one_call && self.page_size.is_none() && !self.has_large_rows && limit <= few;
-        let limit = if is_whole {
-            limit
-        } else {
-            limit.min(self.rows_of_a_page())
-        };
+        let limit = self.page_size.limit(left, self.is_one_call);
         let (driver, profile) = (self.driver.clone(), self.profile.clone());
         let (source, before) = (self.source.clone(), self.cursor.clone());
         boxed(async move {
@@ -330,17 +301,11 @@ impl Scan {
         })
     }
 
-    fn rows_of_a_page(&self) -> u32 {
-        let first = self.profile.config.requests.page_size;
-        let grown = first.saturating_mul(1 << self.full_pages.min(DOUBLINGS_MAX));
-        self.page_size.unwrap_or(grown).min(PAGE_ROWS_MAX)
-    }
-
     /// Whether more rows are to be fetched although there are some.
     fn reads_ahead(&self) -> bool {
         let rows = self
             .pages_ahead
-            .saturating_mul(self.rows_of_a_page() as usize);
+            .saturating_mul(self.page_size.rows() as usize);
         self.rows.len() < rows.min(self.left) && !self.cursor.done && !self.ahead_failed
     }
 
@@ -359,21 +324,13 @@ impl Scan {
             return Poll::Pending;
         };
         self.cursor = cursor;
-        let size = |rows: &Vec<KvPair>| {
-            let bytes = rows.iter().map(|row| row.key().len() + row.value().len());
-            (
-                rows.len() >= self.rows_of_a_page() as usize,
-                bytes.sum::<usize>(),
-            )
-        };
-        let size = rows.as_ref().map(size);
-        self.has_large_rows |= size.is_ok_and(|(_, bytes)| bytes > GROWING_PAGE_BYTES);
-        self.full_pages = match size {
-            Ok((true, ..=GROWING_PAGE_BYTES)) => self.full_pages.saturating_add(1),
-            Ok((_, ..=LARGE_PAGE_BYTES)) => self.full_pages,
-            // The rows have become larger, perhaps too large for one response.
-            Ok(_) | Err(_) => 0,
-        };
+        match &rows {
+            Ok(rows) => {
+                let bytes = rows.iter().map(|row| row.key().len() + row.value().len());
+                self.page_size.on_page(rows.len(), bytes.sum());
+            }
+            Err(_) => self.page_size.on_error(),
+        }
         self.ahead_failed = rows.is_err();
         match rows {
             Err(error) if !page.is_ahead => {
