@@ -16,7 +16,7 @@ pub struct WriteConflict {
     pub primary: Key,
     /// When the failed transaction began.
     pub start_ts: Timestamp,
-    /// When the other one began.
+    /// When the other one began; zero if not known.
     pub conflict_start_ts: Timestamp,
     /// When the other one committed; zero if it holds a lock and has not.
     pub conflict_commit_ts: Timestamp,
@@ -50,6 +50,10 @@ impl fmt::Display for WriteConflict {
             Timestamp::ZERO => write!(
                 f,
                 "transaction {other} has locked it, and this one started at {start_ts}"
+            ),
+            at if other.is_zero() => write!(
+                f,
+                "it was written at {at}, after this transaction started at {start_ts}"
             ),
             at => write!(
                 f,

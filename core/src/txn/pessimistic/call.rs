@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
@@ -27,6 +26,7 @@ use crate::flight::detached;
 use crate::io::Io;
 use crate::key::Key;
 use crate::planted_bug::{Bug, planted};
+use crate::replica::Isolation;
 use crate::request::{
     Answer, Batch, Failed, Kind, Options, Policy, Work, fan_out, key_of, presplit,
 };
@@ -37,7 +37,7 @@ use crate::txn::buffer::FlagOp;
 use crate::txn::commit::millis;
 use crate::txn::lock::Lock;
 use crate::txn::lock::verdict::Caller;
-use crate::txn::snapshot::{ReadServices, SnapshotReader, Wanted};
+use crate::txn::snapshot::{self, ReadServices, SnapshotReader, Wanted};
 use crate::why::BackoffKind;
 
 /// An answer that blocks comes after a wait in TiKV. If it comes sooner than this again and again, the client
@@ -130,6 +130,7 @@ impl TxnLocks {
             is_only_lock,
             sent: Mutex::default(),
             newest: Mutex::default(),
+            may_be_hidden: AtomicBool::new(false),
             is_cancelled: AtomicBool::new(false),
         });
         let caller = CancelOnDrop(call.clone());
@@ -196,6 +197,8 @@ struct LockCall {
     found: Mutex<Vec<Option<Found>>>,
     /// The newest commit that its requests have met.
     newest: Mutex<Timestamp>,
+    /// Whether a delayed lock may have hidden a newer version from any batch.
+    may_be_hidden: AtomicBool,
     /// Whether the caller has left, or a part of the call has failed.
     is_cancelled: AtomicBool,
 }
@@ -273,7 +276,7 @@ impl LockCall {
     async fn finish(&self, call: &mut Call<'_>) -> Result<()> {
         if self.options.shared {
             boxed(self.complete_shared(call)).await?;
-        } else if self.options.only_if_exists && !self.is_forced() {
+        } else if self.options.only_if_exists && self.may_be_hidden.load(Ordering::Acquire) {
             boxed(self.check_skipped(call)).await?;
         }
         self.record()
@@ -282,29 +285,29 @@ impl LockCall {
     /// Checks the keys that were skipped as absent. If a delayed request has locked one, TiKV reads it at the
     /// `for_update_ts` and reports no newer commit. For keys that are not skipped, the commit detects that.
     async fn check_skipped(&self, call: &mut Call<'_>) -> Result<()> {
-        let (asked_at, _) = *self.sent.lock();
-        if !self.locks.may_have_lock_above(asked_at) {
+        let Some((key, row)) = self.read_absent(call, Wanted::CommitTs).await?.pop() else {
             return Ok(());
-        }
-        match self.read_absent(call).await?.pop() {
-            None => Ok(()),
-            Some((key, _)) => Err(Error::WriteConflict(Box::new(WriteConflict {
-                reason: ConflictReason::PessimisticRetry,
-                ..WriteConflict::new(key, self.locks.start_ts, Timestamp::ZERO)
-            }))),
-        }
+        };
+        // The rollback of this call then removes the delayed lock, and the next call sees the key.
+        let now = self.locks.cluster.oracle.timestamp(call).await?;
+        self.locks.raise_for_update_ts(now);
+        Err(Error::WriteConflict(Box::new(WriteConflict {
+            reason: ConflictReason::PessimisticRetry,
+            conflict_commit_ts: row.commit_ts,
+            ..WriteConflict::new(key, self.locks.start_ts, Timestamp::ZERO)
+        })))
     }
 
     /// TiKV also answers "absent" for a key whose lock the transaction shares already, as after a lost response.
     async fn complete_shared(&self, call: &mut Call<'_>) -> Result<()> {
         // Nobody else can commit to the keys now.
-        let rows = self.read_absent(call).await?;
+        let rows = self.read_absent(call, Wanted::Value).await?;
         let mut found = self.found.lock();
-        for (key, value) in rows {
+        for (key, row) in rows {
             if let Ok(place) = self.keys.binary_search(&key) {
                 let met = found[place].as_ref().map(|found| found.conflict_ts);
                 found[place] = Some(Found {
-                    value: self.options.return_values.then_some(value),
+                    value: self.options.return_values.then_some(row.value),
                     exists: true,
                     conflict_ts: met.unwrap_or_default(),
                 });
@@ -314,7 +317,11 @@ impl LockCall {
     }
 
     /// Reads the newest version of the keys that TiKV reported as absent. Returns those that have a value.
-    async fn read_absent(&self, call: &mut Call<'_>) -> Result<Vec<(Key, Bytes)>> {
+    async fn read_absent(
+        &self,
+        call: &Call<'_>,
+        wanted: Wanted,
+    ) -> Result<Vec<(Key, snapshot::Found)>> {
         let absent: Vec<Key> = {
             let found = self.found.lock();
             let is_absent =
@@ -333,11 +340,14 @@ impl LockCall {
             safe_point: Arc::default(),
         };
         let newest = SnapshotReader::new(Arc::new(shared), Timestamp::MAX);
-        let rows = newest.batch_get(call, &absent, Wanted::Value).await?;
+        // Only keys that this transaction has locked matter, so the read does not wait for the locks of others.
+        let mut profile = Profile::clone(&self.profile);
+        profile.set_isolation(Isolation::ReadCommitted);
+        let mut call = Call::new(call.io(), &profile, budget::PESSIMISTIC_LOCK_MS)
+            .with_deadline(self.deadline);
+        let rows = newest.batch_get(&mut call, &absent, wanted).await?;
         let rows = absent.into_iter().zip(rows);
-        Ok(rows
-            .filter_map(|(key, row)| Some((key, row?.value)))
-            .collect())
+        Ok(rows.filter_map(|(key, row)| Some((key, row?))).collect())
     }
 
     /// Notes in the buffer which keys are locked.
@@ -565,6 +575,7 @@ impl Work for Locking<'_> {
                 match &locked[..] {
                     [locked] if call.is_forced() => call.note_forced(locked)?,
                     _ if call.locks.may_have_lock_above(batch.state.for_update_ts()) => {
+                        call.may_be_hidden.store(true, Ordering::Release);
                         let items = batch.items.iter().zip(&locked);
                         for (item, _) in items.filter(|(_, found)| call.locks_key(found)) {
                             call.locks

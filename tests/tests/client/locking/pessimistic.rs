@@ -744,11 +744,36 @@ fn a_late_forced_lock_does_not_hide_a_new_key_from_only_if_exists() {
             writing(&client, &["k"]).await?.commit().await?;
             until_locked(&sim, "k").await;
 
-            let absent = txn.lock_keys(["i", "j"]).only_if_exists().await?;
+            // Another transaction prewrites a skipped key before it is read again.
+            fail_once(&sim, "BatchGet", Failure::Delay(Duration::from_millis(200)));
+            let prewrite = tikv_proto::kvrpcpb::PrewriteRequest {
+                mutations: vec![tikv_proto::kvrpcpb::Mutation {
+                    key: "i".into(),
+                    value: "1".into(),
+                    ..Default::default()
+                }],
+                primary_lock: "i".into(),
+                start_version: client.current_timestamp().await?.into(),
+                lock_ttl: 20_000,
+                use_async_commit: true,
+                ..Default::default()
+            };
+            let prewriting = async {
+                sim.sleep(Duration::from_millis(100)).await;
+                client.send(prewrite).to_key("i").await
+            };
+            let locking = txn.lock_keys(["i", "j"]).only_if_exists().no_wait();
+            let (absent, _) = futures_util::try_join!(locking.into_future(), prewriting)?;
             assert!(!absent.get("j").unwrap().exists);
+
             let _statement = is_fair.then(|| txn.fair_locking().unwrap());
-            let locked = txn.lock_keys(["j", "k"]).only_if_exists().await;
-            assert!(matches!(locked, Err(Error::WriteConflict(_))), "{locked:?}");
+            let lock = || txn.lock_keys(["j", "k"]).only_if_exists();
+            let error = lock().await.unwrap_err();
+            assert!(
+                error.is_conflict() && error.to_string().contains("it was written at"),
+                "{error}"
+            );
+            assert!(lock().await?.get("k").unwrap().exists);
             Ok(())
         });
     }
