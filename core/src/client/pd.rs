@@ -73,7 +73,7 @@ pub struct KeyspaceInfo {
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ResourceGroup {
     /// Its name, up to 32 bytes.
@@ -103,6 +103,25 @@ pub enum Burstable {
     Moderated,
     /// Without limit: units are only counted.
     Unlimited,
+}
+
+/// Compares the public fields, so that a group equals what PD returns for it.
+impl PartialEq for ResourceGroup {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            name,
+            fill_rate,
+            burstable,
+            priority,
+            background,
+            wire: _,
+        } = self;
+        *name == other.name
+            && *fill_rate == other.fill_rate
+            && *burstable == other.burstable
+            && *priority == other.priority
+            && *background == other.background
+    }
 }
 
 impl ResourceGroup {
