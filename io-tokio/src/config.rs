@@ -113,6 +113,7 @@ pub struct GrpcConfig {
     ///
     /// They form `max(1, min(worker threads, connections / 2))` groups, or one if
     /// [`max_in_flight`](Self::max_in_flight) is set. Each group has a queue, and a thread always uses the same group.
+    /// If a group cannot connect, its requests do not move to another group.
     /// For a busy client on many cores, use two connections per worker thread, up to the limit of 64.
     pub connections: usize,
     /// How many requests travel in one message at most. Default 128 (client-go: `max-batch-size`).
