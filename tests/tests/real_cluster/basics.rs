@@ -1,47 +1,11 @@
-//! The suite for a real cluster, which `PD_ADDRS` names: `host:port`, several separated by commas. A cluster
-//! with API v2 needs `KEYSPACE` as well.
-//!
-//! Without it every test returns at once, with a note. All keys stand under prefixes that are
-//! removed first, so that the suite can be run again on the same cluster; no range without an end
-//! is written or deleted.
+//! The conformance suite, counters and long scans. These tests use fixed keys, and remove them first.
 
 use std::time::Duration;
 
 use tikv::{Error, KeyRange, Result, TransactionClient};
 use tikv_tests::conformance;
 
-/// Where PD is; `None`, and a note, if nobody says.
-fn pd() -> Option<Vec<String>> {
-    match std::env::var("PD_ADDRS") {
-        Ok(addresses) if !addresses.trim().is_empty() => Some(
-            addresses
-                .split(',')
-                .map(|address| address.trim().to_owned())
-                .collect(),
-        ),
-        _ => {
-            println!("PD_ADDRS is not set: no real cluster, nothing tested");
-            None
-        }
-    }
-}
-
-fn config() -> tikv::Config {
-    let name = std::env::var("KEYSPACE")
-        .ok()
-        .filter(|name| !name.is_empty());
-    let mut config = tikv::Config::default();
-    config.keyspace = name.as_deref().map(Into::into);
-    config
-}
-
-const READY: Duration = Duration::from_secs(60);
-
-async fn connect(pd: Vec<String>) -> Result<TransactionClient> {
-    let client = config().connect(pd).await?;
-    client.ready(READY).await?;
-    Ok(client)
-}
+use crate::{Target, number};
 
 /// Deletes what an earlier run has left.
 async fn remove(client: &TransactionClient, range: KeyRange) -> Result<()> {
@@ -66,8 +30,8 @@ async fn remove(client: &TransactionClient, range: KeyRange) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_suite_of_all_drivers() -> Result<()> {
-    let Some(pd) = pd() else { return Ok(()) };
-    let client = connect(pd).await?;
+    let target = Target::new().await;
+    let client = target.client().await?;
     for prefix in [
         "rw/",
         "conflict/",
@@ -94,8 +58,8 @@ async fn the_suite_of_all_drivers() -> Result<()> {
 async fn no_increment_is_lost() -> Result<()> {
     const CALLERS: u64 = 8;
     const EACH: u64 = 25;
-    let Some(pd) = pd() else { return Ok(()) };
-    let client = connect(pd).await?;
+    let target = Target::new().await;
+    let client = target.client().await?;
     let key = "real/counter";
     remove(&client, KeyRange::prefix(key)).await?;
     let callers: Vec<_> = (0..CALLERS)
@@ -140,17 +104,11 @@ async fn increment(client: &tikv_core::TransactionClient, key: &str) -> Result<(
         .await
 }
 
-fn number(value: Option<&[u8]>) -> u64 {
-    value.map_or(0, |value| {
-        String::from_utf8_lossy(value).parse().expect("a number")
-    })
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn long_scans_are_complete_in_both_directions() -> Result<()> {
     const ROWS: usize = 3_000;
-    let Some(pd) = pd() else { return Ok(()) };
-    let client = connect(pd).await?;
+    let target = Target::new().await;
+    let client = target.client().await?;
     let range = || KeyRange::prefix("real/rows/");
     remove(&client, range()).await?;
     for first in (0..ROWS).step_by(500) {
@@ -180,19 +138,5 @@ async fn long_scans_are_complete_in_both_directions() -> Result<()> {
         ROWS,
         "a snapshot does not move"
     );
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn raw_calls() -> Result<()> {
-    let Some(pd) = pd() else { return Ok(()) };
-    let client = config().connect_raw(pd).await?;
-    client.ready(READY).await?;
-    let all = KeyRange::prefix("raw/");
-    client.delete_range(all.clone()).await?;
-    conformance::raw(&client).await?;
-    client.delete_range(all.clone()).await?;
-    assert_eq!(client.scan(all).into_vec().await?, []);
-    client.close(Duration::from_secs(5)).await;
     Ok(())
 }

@@ -1,0 +1,158 @@
+//! The suite for a real cluster of at least three stores. Run it with `--test-threads=1`.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `PD_ADDRS` | `host:port`, several separated by commas. Without it, each test serves a `tikv-mock` cluster |
+//! | `KEYSPACE` | the keyspace, in a cluster with API v2 |
+//! | `DISPOSABLE_CLUSTER` | `1` adds the tests that advance the GC safe point or the external timestamp; a GC round takes 100 s |
+//! | `TRANSFERS` | how many transfers each caller of `transfers` attempts |
+//!
+//! The tests leave keys and regions behind, mostly under `real/`.
+
+mod basics;
+mod gc;
+mod locking;
+mod pd;
+mod raw;
+mod reads;
+mod recovery;
+mod transfers;
+mod writes;
+
+use std::time::Duration;
+
+use tikv::{Config, KeyRange, RawClient, Result, Timestamp, TransactionClient, TransactionOptions};
+use tikv_mock::Cluster;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|it| !it.trim().is_empty())
+}
+
+/// The cluster under test.
+struct Target {
+    pd: tikv::Endpoints,
+    config: Config,
+    _mock: Option<Cluster>,
+}
+
+impl Target {
+    async fn new() -> Self {
+        let mut config = Config::default();
+        if let Some(pd) = variable("PD_ADDRS") {
+            config.keyspace = variable("KEYSPACE").as_deref().map(Into::into);
+            let pd = pd
+                .split(',')
+                .map(|it| it.trim().to_owned())
+                .collect::<Vec<_>>()
+                .into();
+            return Target {
+                pd,
+                config,
+                _mock: None,
+            };
+        }
+        let cluster = Cluster::start();
+        let pd = cluster.serve().await.expect("loopback ports are free");
+        Target {
+            pd,
+            config,
+            _mock: Some(cluster),
+        }
+    }
+
+    /// The cluster, if a test may make changes that affect all its users and cannot be undone.
+    async fn disposable() -> Option<Self> {
+        if variable("DISPOSABLE_CLUSTER").as_deref() != Some("1") {
+            println!("skipped: DISPOSABLE_CLUSTER is not 1");
+            return None;
+        }
+        Some(Self::new().await)
+    }
+
+    async fn client(&self) -> Result<TransactionClient> {
+        let client = self.config.clone().connect(self.pd.clone()).await?;
+        client.ready(MINUTE).await?;
+        Ok(client)
+    }
+
+    async fn raw_client(&self) -> Result<RawClient> {
+        let client = self.config.clone().connect_raw(self.pd.clone()).await?;
+        client.ready(MINUTE).await?;
+        Ok(client)
+    }
+}
+
+/// A prefix that no other test or run uses.
+struct Prefix(String);
+
+impl Prefix {
+    /// Splits regions so that the keys `a`, `b` and `c` are in three of them.
+    async fn new(client: &TransactionClient) -> Result<Self> {
+        let now = u64::from(client.current_timestamp().await?);
+        let prefix = Prefix(format!("real/{now}/"));
+        client.regions().split_at(prefix.keys(["b", "c"])).await?;
+        Ok(prefix)
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.0)
+    }
+
+    fn keys<const N: usize>(&self, names: [&str; N]) -> [String; N] {
+        names.map(|name| self.key(name))
+    }
+
+    fn range(&self) -> KeyRange {
+        KeyRange::prefix(&*self.0)
+    }
+}
+
+/// Each kind of transaction, with each commit protocol that it supports.
+fn all_modes() -> [TransactionOptions; 5] {
+    let two_phase = |options: TransactionOptions| options.async_commit(false).one_pc(false);
+    [
+        TransactionOptions::optimistic(),
+        two_phase(TransactionOptions::optimistic()),
+        TransactionOptions::pessimistic(),
+        two_phase(TransactionOptions::pessimistic()),
+        TransactionOptions::pipelined(),
+    ]
+}
+
+/// Sets all keys to one value, and returns the commit timestamp.
+async fn write(client: &TransactionClient, keys: &[String], value: &str) -> Result<Timestamp> {
+    let txn = client.begin().await?;
+    txn.batch_put(keys.iter().map(|key| (key, value))).await?;
+    Ok(txn.commit().await?.commit_ts.expect("it has written"))
+}
+
+fn number(value: Option<&[u8]>) -> u64 {
+    value.map_or(0, |value| {
+        String::from_utf8_lossy(value).parse().expect("a number")
+    })
+}
+
+/// Polls for a change that servers make in the background.
+async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    let deadline = tokio::time::Instant::now() + MINUTE;
+    let mut polls = tokio::time::interval(Duration::from_millis(50));
+    while !holds().await? {
+        polls.tick().await;
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "not within a minute: {what}"
+        );
+    }
+    Ok(())
+}
+
+async fn has_no_locks(client: &TransactionClient, prefix: &Prefix) -> Result<bool> {
+    Ok(client
+        .locks()
+        .scan(prefix.range())
+        .try_next()
+        .await?
+        .is_none())
+}

@@ -1,0 +1,121 @@
+//! Timestamps, keyspaces, resource groups and metadata.
+
+use futures_util::future::try_join_all;
+use tikv::stats::Stats;
+use tikv::{Burstable, Error, ResourceGroup, Result};
+use tikv_proto::meta_storagepb::{DeleteRequest, GetRequest, PutRequest};
+
+use crate::{Prefix, Target, write};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timestamps_are_unique() -> Result<()> {
+    let target = Target::new().await;
+    let client = target.client().await?;
+    let mut all = try_join_all((0..10_000).map(|_| client.current_timestamp())).await?;
+    all.sort();
+    all.dedup();
+    assert_eq!(all.len(), 10_000);
+    assert!(client.oracle().min_of_keyspace_groups().await? > all[9_999]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_external_timestamp_only_advances() -> Result<()> {
+    let Some(target) = Target::disposable().await else {
+        return Ok(());
+    };
+    let client = target.client().await?;
+    let now = client.current_timestamp().await?;
+    client.oracle().set_external(now).await?;
+    let error = client
+        .oracle()
+        .set_external(now.previous())
+        .await
+        .unwrap_err();
+    assert!(!error.is_temporary(), "{error:?}");
+    assert_eq!(client.oracle().external().await?, now);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_keyspace_is_an_error() -> Result<()> {
+    let mut target = Target::new().await;
+    let known = target.client().await?.pd().keyspaces().await?;
+    assert!(
+        known.iter().any(|keyspace| keyspace.name == "DEFAULT"),
+        "{known:?}"
+    );
+    for keyspace in ["no_such_keyspace".into(), tikv::Keyspace::Id(0xff_0000)] {
+        target.config.keyspace = Some(keyspace);
+        let error = target.client().await.unwrap_err();
+        assert!(matches!(error, Error::KeyspaceNotFound { .. }), "{error:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resource_group_is_stored_and_charged() -> Result<()> {
+    let target = Target::new().await;
+    let client = target.client().await?;
+    let prefix = Prefix::new(&client).await?;
+    let keys = prefix.keys(["a", "b", "c"]);
+    let mut group = ResourceGroup::new("real", 1_000);
+    for burstable in [Burstable::Unlimited, Burstable::Moderated, group.burstable] {
+        group.burstable = burstable;
+        client.pd().put_resource_group(group.clone()).await?;
+        let groups = client.pd().resource_groups().await?;
+        assert!(groups.contains(&group), "{groups:?}");
+    }
+    let stats = Stats::new();
+    let member = client.with_resource_group("real").with_stats(&stats);
+    write(&member, &keys, "1").await?;
+    member.snapshot().await?.batch_get(&keys).await?;
+    let units = stats.take().request_units;
+    assert!(units.read > 0.0 && units.write > 0.0, "{units:?}");
+
+    client.pd().delete_resource_group("real").await?;
+    let late = target.client().await?.with_resource_group("real");
+    let error = write(&late, &keys, "2").await.unwrap_err();
+    assert!(matches!(error, Error::InvalidArgument { .. }), "{error:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metadata_is_stored() -> Result<()> {
+    let target = Target::new().await;
+    let pd = target.client().await?.pd();
+    let key = "/real/metadata";
+    pd.send(PutRequest {
+        key: key.into(),
+        value: "1".into(),
+        ..Default::default()
+    })
+    .await?;
+    let get = GetRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    assert_eq!(pd.send(get.clone()).await?.kvs[0].value, "1");
+    pd.send(DeleteRequest {
+        key: key.into(),
+        ..Default::default()
+    })
+    .await?;
+    assert_eq!(pd.send(get).await?.kvs, []);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn regions_are_looked_up_at_followers() -> Result<()> {
+    let mut target = Target::new().await;
+    target.config.pd.follower_reads = true;
+    let client = target.client().await?;
+    let prefix = Prefix::new(&client).await?;
+    let keys = prefix.keys(["a", "b", "c"]);
+    write(&client, &keys, "1").await?;
+    for _ in 0..5 {
+        let cold = target.client().await?.snapshot().await?;
+        assert_eq!(cold.scan(prefix.range()).reverse().count().await?, 3);
+    }
+    Ok(())
+}
