@@ -1,8 +1,12 @@
 //! The commit point: once it is passed, the transaction may be committed, even if the call returns an error.
 
+use std::fmt;
 use std::sync::Arc;
 
-use crate::error::Error;
+use futures_util::future::BoxFuture;
+
+use crate::call::Call;
+use crate::error::{Error, Result};
 use crate::planted_bug::{Bug, planted};
 use crate::store::Store;
 use crate::sync::Mutex;
@@ -13,9 +17,20 @@ use crate::time::Timestamp;
 ///
 /// Shared by the commit and by its caller, who may stop waiting at any moment: either every part may have
 /// been executed, or the caller forbids the missing ones and knows that nothing is committed.
-#[derive(Debug)]
 pub(crate) struct CommitPoint {
     state: Mutex<State>,
+    resend_check: Option<Arc<dyn ResendCheck>>,
+}
+
+/// Decides whether a prewrite may be sent again after an attempt that may have committed the transaction.
+pub(crate) trait ResendCheck: Send + Sync {
+    fn check<'a>(&'a self, call: &'a Call<'_>) -> BoxFuture<'a, Result<()>>;
+}
+
+impl fmt::Debug for CommitPoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.state.fmt(f)
+    }
 }
 
 #[derive(Debug)]
@@ -54,11 +69,19 @@ impl Default for CommitPoint {
                 commit_ts: Timestamp::ZERO,
                 asked: None,
             }),
+            resend_check: None,
         }
     }
 }
 
 impl CommitPoint {
+    pub(crate) fn new(resend_check: Arc<dyn ResendCheck>) -> Self {
+        CommitPoint {
+            resend_check: Some(resend_check),
+            ..Self::default()
+        }
+    }
+
     /// The prewrites of all mutations commit the transaction.
     pub(crate) fn decide_by_prewrites(&self, mutations: usize) {
         let mut parts = vec![Part::Missing; mutations + 1];
@@ -140,6 +163,12 @@ pub(crate) struct CommitParts {
 }
 
 impl CommitParts {
+    /// The check that the next attempt has to pass, if it repeats a prewrite that may have been executed.
+    pub(super) fn resend_check(&self) -> Option<&dyn ResendCheck> {
+        let is_due = self.parts != [PRIMARY] && self.may_be_applied();
+        self.point.resend_check.as_deref().filter(|_| is_due)
+    }
+
     /// To be called before each attempt, with the store that it goes to. `false`: it must not be sent.
     pub(super) fn try_start(&self, store: &Arc<Store>) -> bool {
         let mut state = self.point.state.lock();

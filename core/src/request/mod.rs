@@ -21,7 +21,7 @@ mod region;
 mod split;
 
 pub(crate) use batch::cut;
-pub(crate) use commit_point::{CommitParts, CommitPoint};
+pub(crate) use commit_point::{CommitParts, CommitPoint, ResendCheck};
 pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{Answer, Batch, KeyWork, Policy, Work, fan_out, key_of, to_bytes};
 pub(crate) use page::check_page;

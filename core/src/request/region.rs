@@ -257,6 +257,15 @@ impl<'a> Attempts<'a> {
                 call.back_off(pause.kind, pause.cause.clone()).await?;
                 now = call.now();
             }
+            if let Some(resend) = self
+                .options
+                .commits
+                .as_ref()
+                .and_then(CommitParts::resend_check)
+            {
+                resend.check(call).await?;
+                now = call.now();
+            }
             let mut units = None;
             if call.profile().resource_group.is_some() {
                 let (groups, region) = (&self.cluster.resource_groups, self.selector.region());

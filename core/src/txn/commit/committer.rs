@@ -121,7 +121,7 @@ pub(crate) async fn commit(
     };
     let start_ts = input.reads.version();
     let deadline = input.profile.deadline(io.began());
-    let point = Arc::new(CommitPoint::default());
+    let point = Arc::new(CommitPoint::new(input.reads.clone()));
     let committer = Arc::new(Committer {
         input,
         start_ts,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tikv_core::{Error, KeyRange, Timestamp};
+use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
 use crate::{calm, keep_busy, two_phase, writing};
@@ -112,6 +113,36 @@ fn the_safe_point_is_checked_again_after_a_slow_prewrite() {
         collect_garbage(&sim, client.current_timestamp().await?);
         let error = commit.await.unwrap_err();
         assert!(matches!(error, Error::SnapshotTooOld { .. }), "{error}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_repeated_prewrite_does_not_restore_a_collected_key() {
+    calm(&[]).run(async |sim| {
+        let (client, other) = (sim.client().await?, sim.client().await?);
+        let txn = client.begin_pessimistic().await?;
+        txn.batch_put([("a", "1"), ("z", "1")]).await?;
+        // The first attempt commits in one phase. The third follows after more than a second.
+        let failures = std::sync::Mutex::new(vec![Failure::ServerIsBusy, Failure::LoseReply]);
+        sim.cluster().on_request(move |request| {
+            failures
+                .lock()
+                .unwrap()
+                .pop_if(|_| request.command == "Prewrite")
+        });
+        let commit = sim.spawn(txn.commit());
+        sim.sleep(Duration::from_millis(600)).await;
+        other.transact(async |txn| txn.delete("z").await).await?;
+        crate::report(&sim, &crate::split_at(&sim, &["m"]));
+        collect_garbage(&sim, other.current_timestamp().await?);
+
+        let outcome = commit.await;
+        assert_eq!(
+            other.snapshot().await?.batch_get(["a", "z"]).await?,
+            [Some("1".into()), None]
+        );
+        assert!(outcome.unwrap_err().is_undetermined());
         Ok(())
     });
 }
