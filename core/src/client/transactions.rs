@@ -171,7 +171,9 @@ impl TransactionOptions {
     /// Checks that the options make sense together.
     fn check(&self) -> Result<()> {
         let (mode, pipeline) = (self.mode, self.pipeline);
-        let problem = if mode != Mode::Pessimistic && self.lock_timeout.is_some() {
+        let problem = if self.start_ts == Some(Timestamp::ZERO) {
+            "`start_ts` is zero: pass a timestamp from PD"
+        } else if mode != Mode::Pessimistic && self.lock_timeout.is_some() {
             "`lock_timeout` has an effect in pessimistic transactions only"
         } else if mode != Mode::Pipelined && pipeline != PipelineOptions::default() {
             "`flush_concurrency`, `resolve_concurrency` and `write_throttle` have an effect in pipelined \
@@ -485,7 +487,7 @@ impl TransactionClient {
     /// # Errors
     ///
     /// PD gave no timestamp in time, or the client is closed. [`Error::InvalidArgument`]: an option has no effect in this
-    /// kind of transaction, or the start timestamp is in the future.
+    /// kind of transaction, or the start timestamp is zero or in the future.
     ///
     /// # Dropping the future
     ///

@@ -318,3 +318,14 @@ fn a_commit_that_a_reader_has_pushed_fetches_and_checks_a_new_timestamp() {
         Ok(())
     });
 }
+
+/// Locks with this timestamp could not be resolved.
+#[test]
+fn a_start_timestamp_of_zero_is_refused() {
+    calm(&[]).run(async |sim| {
+        let options = TransactionOptions::pessimistic().start_ts(tikv_core::Timestamp::ZERO);
+        let error = sim.client().await?.begin_with(options).await.unwrap_err();
+        assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+        Ok(())
+    });
+}
