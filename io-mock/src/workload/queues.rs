@@ -215,7 +215,15 @@ impl Job {
             && let Some(value) = value
             && let Some(end) = number(tail(into))
         {
-            txn.insert(&item(into, end), value.clone()).await?;
+            match txn.insert(&item(into, end), value.clone()).await {
+                // That is right only if the counter's lock has expired, and then the commit fails with a retryable error.
+                Err(error @ Error::KeyExists { .. })
+                    if txn.inner().mode() == tikv_core::Mode::Pessimistic =>
+                {
+                    return txn.commit().await.and(Err(error));
+                }
+                inserted => inserted?,
+            }
             txn.put(&tail(into), (end + 1).to_string().into()).await?;
             queue_txn.put.push((into, value));
         }

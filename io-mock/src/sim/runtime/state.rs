@@ -456,6 +456,7 @@ impl SimState {
     ) -> ServeResult {
         let now_ms = self.now_ms();
         if self.is_blackholed(node, asked) {
+            self.network.mark_lost(client, node);
             return ServeResult::Dropped;
         }
         let death = self.draw_crash_point(node, asked.command);

@@ -345,6 +345,13 @@ impl Network {
         self.links.keys().copied().collect()
     }
 
+    /// Notes that a node has received a request and will not respond.
+    pub(crate) fn mark_lost(&mut self, client: ClientId, node: Node) {
+        if let Some(link) = self.links.get_mut(&(client, node)) {
+            link.has_lost = true;
+        }
+    }
+
     /// The links whose connection has lost a message, or still delays one.
     pub(crate) fn stalled_links(&self, now: Instant) -> Vec<(ClientId, Node)> {
         let stalled = self
