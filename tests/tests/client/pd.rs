@@ -82,12 +82,12 @@ fn the_global_configuration_is_kept_by_pd() {
         };
         pd.send(StoreGlobalConfigRequest {
             changes: vec![item],
-            config_path: "/shop/".into(),
+            config_path: "/global/config/shop/".into(),
         })
         .await?;
         let load = LoadGlobalConfigRequest {
             names: vec!["limit".into()],
-            config_path: "/shop/".into(),
+            config_path: "/global/config/shop/".into(),
         };
         let found = other.send(load).await?.items;
         assert_eq!(found[0].payload, "7");

@@ -84,6 +84,8 @@ async fn a_resource_group_is_stored_and_charged() -> Result<()> {
 async fn metadata_is_stored() -> Result<()> {
     let target = Target::new().await;
     let pd = target.client().await?.pd();
+    let error = pd.send(PutRequest::default()).await.unwrap_err();
+    assert!(error.to_string().contains("key is not provided"), "{error}");
     let key = "/real/metadata";
     pd.send(PutRequest {
         key: key.into(),

@@ -155,8 +155,8 @@ fn path(path: &str) -> Result<String, GrpcError> {
     if path.is_empty() {
         return Ok(DEFAULT_PATH.to_owned());
     }
-    if !path.starts_with('/') {
-        let message = format!("invalid config path {path}");
+    if !format!("{path}/").starts_with(DEFAULT_PATH) {
+        let message = format!("global config path {path:?} is not allowed");
         return Err(GrpcError::new(GrpcCode::InvalidArgument, message));
     }
     Ok(format!("{}/", path.trim_end_matches('/')))
@@ -210,10 +210,10 @@ mod tests {
     }
 
     #[test]
-    fn a_path_begins_at_the_root() {
+    fn a_path_is_below_the_default_path() {
         let pd = pd();
         let request = LoadGlobalConfigRequest {
-            config_path: "elsewhere".to_owned(),
+            config_path: "/elsewhere/".to_owned(),
             ..Default::default()
         };
         let refused = pd.load_global_config(request).unwrap_err();

@@ -250,6 +250,12 @@ impl Pd {
         request: PutRequest,
     ) -> Result<PutResponse, GrpcError> {
         self.check_leader(member)?;
+        if request.key.is_empty() {
+            return Ok(PutResponse {
+                header: self.meta_error("etcdserver: key is not provided"),
+                prev_kv: None,
+            });
+        }
         // Leases are not supported.
         if request.lease != 0 {
             return Ok(PutResponse {

@@ -201,7 +201,7 @@ impl ClusterState {
         } else {
             request.split_keys.clone()
         };
-        if !request.is_raw_kv {
+        if !request.is_raw_kv || self.config.api_version == tikv_proto::kvrpcpb::ApiVersion::V2 {
             keys = keys.iter().map(|key| key::encode(key)).collect();
         }
         keys.sort();
