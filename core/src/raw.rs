@@ -94,15 +94,18 @@ impl AddAssign for Checksum {
 }
 
 /// A column family of TiKV (client-go: `SetColumnFamily`).
+///
+/// **Do not write new data to `Lock` or `Write`.** TiKV decodes their entries as records of transactions. A single raw
+/// entry there makes scans of transactions or of locks fail, including those that TiKV runs in the background.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ColumnFamily {
     /// `default`.
     #[default]
     Default,
-    /// `lock`, which TiKV keeps in memory as far as it can.
+    /// `lock`, which holds the locks of transactions.
     Lock,
-    /// `write`.
+    /// `write`, which holds the commit records of transactions.
     Write,
 }
 
@@ -494,6 +497,9 @@ pub(crate) fn refused(error: String) -> Result<()> {
     } else {
         let hint = match error.to_lowercase().contains("ttl is not enabled") {
             true => " (set storage.enable-ttl in TiKV)",
+            false if error.contains("Api version in request does not match") => {
+                crate::keyspace::API_VERSION_HINT
+            }
             false => "",
         };
         Err(Error::Aborted {

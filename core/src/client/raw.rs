@@ -101,7 +101,7 @@ impl RawClient {
         })
     }
 
-    /// A client of this column family. TiKV has them only with API version 1.
+    /// A client of this column family. TiKV has them only with API version 1. See the warning at [`ColumnFamily`].
     /// (client-go: `SetColumnFamily`)
     pub fn with_column_family(&self, family: ColumnFamily) -> Self {
         let mut client = self.clone();

@@ -11,6 +11,7 @@ use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::key::Key;
+use crate::keyspace::KeyMode;
 use crate::request::{split, until_scattered};
 
 /// The budget of pauses for each key (client-go: `splitRegionBackoff`).
@@ -39,7 +40,7 @@ const BUDGET_MAX_MS: u32 = 120_000;
 ///
 /// A region was not available within the budget, or PD did not answer. Some of the regions may be split
 /// then, and stay so. The client's timeout covers everything that was asked for. It is no error if PD declines to
-/// scatter a region, such as a hot one.
+/// scatter a region, such as a hot one. After [`Error::KeyTooLarge`] nothing is split.
 ///
 /// # Dropping the future
 ///
@@ -97,6 +98,23 @@ impl Split {
         let Regions {
             cluster, profile, ..
         } = &self.regions;
+        // Requests over ranges send the boundaries of regions as keys. A raw client's limit excludes the prefix already.
+        let (codec, limit) = (
+            cluster.regions.codec(),
+            profile.config.requests.max_key_bytes,
+        );
+        let limit = match codec.mode() {
+            KeyMode::Raw => limit,
+            KeyMode::Txn => codec.key_len_max(limit),
+        };
+        if let Some(size) = self
+            .keys
+            .iter()
+            .map(|key| key.len())
+            .find(|size| *size > limit)
+        {
+            return Err(Error::KeyTooLarge { size, limit });
+        }
         let io = self.regions.io("split")?;
         let keys = u32::try_from(self.keys.len()).unwrap_or(u32::MAX);
         let budget_ms = keys.saturating_mul(BUDGET_PER_KEY_MS).min(BUDGET_MAX_MS);

@@ -49,7 +49,10 @@ impl Pd {
                     return Ok(found);
                 }
                 None => {
-                    let cause = unusable(&keyspace.to_string(), "is being created");
+                    let cause = unusable(
+                        &keyspace.to_string(),
+                        "is disabled, or is still being created",
+                    );
                     call.back_off(BackoffKind::PdRpc, cause).await?;
                 }
             }
@@ -63,7 +66,7 @@ impl Pd {
     ) -> Result<Option<KeyspaceMeta>> {
         let name = match keyspace {
             Keyspace::Name(name) => name,
-            // PD does not serve `LoadKeyspaceByID`.
+            // Not every PD serves `LoadKeyspaceByID`.
             Keyspace::Id(id) => {
                 let mut listed = self.list_keyspaces(call, *id, 1).await?.0.into_iter();
                 let id = Some(keyspace_meta::Keyspace::Id(*id));

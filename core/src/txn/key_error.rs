@@ -8,6 +8,7 @@ use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 use super::lock::Lock;
 use crate::error::{AssertionFailed, ConflictReason, Deadlock, Error, WaitFor, WriteConflict};
 use crate::key::Key;
+use crate::keyspace::API_VERSION_HINT;
 use crate::time::Timestamp;
 
 /// One key's failure.
@@ -155,7 +156,7 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
         let is_other_version = OTHER_API_VERSION.iter().any(|name| text.contains(name));
         let message = match is_other_version {
             true => format!(
-                "{text}: with storage.api-version = 2, name a keyspace (`Config::keyspace`); with version 1, storage.enable-ttl rules out transactions"
+                "{text}{API_VERSION_HINT}; with version 1, storage.enable-ttl rules out transactions"
             )
             .into(),
             false if is_lost => format!("its locks expired or were lost ({text})").into(),

@@ -501,3 +501,36 @@ fn keyspaces_are_consistent_under_faults() {
         });
     }
 }
+
+#[test]
+fn raw_regions_split_at_exactly_the_given_keys() {
+    calm_shop().run(async |sim| {
+        let regions = sim.raw_client().await?.regions();
+        for key in [vec![0], vec![0xff; 9], vec![b'k'; 8_188]] {
+            assert_eq!(regions.split_at([key.clone()]).await?.len(), 1);
+            let cold = sim.raw_client().await?.regions();
+            sim.sleep(Duration::from_secs(120)).await;
+            assert_eq!(**cold.locate(key.clone()).await?.range.start(), *key);
+        }
+        for regions in [regions, sim.client().await?.regions()] {
+            let error = regions.split_at([vec![b'k'; 8_189]]).await.unwrap_err();
+            assert!(
+                matches!(error, Error::KeyTooLarge { size: 8_189, .. }),
+                "{error}"
+            );
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_raw_write_with_the_wrong_api_version_names_the_option() {
+    calm_shop().run(async |sim| {
+        let driver = std::sync::Arc::new(sim.driver());
+        let client =
+            RawClient::connect_on(driver, sim.pd_endpoints(), ProtocolConfig::default()).await?;
+        let error = client.put("k", "1").await.unwrap_err();
+        assert!(error.to_string().contains("Config::keyspace"), "{error}");
+        Ok(())
+    });
+}

@@ -187,7 +187,7 @@ impl Gc {
 
     /// As [`delete_range`](Self::delete_range), but on all stores at once and bypassing Raft: it is much faster, and
     /// frees the disk at once. Replicas may differ afterwards, so the range must never be read or written
-    /// again (client-go: `UnsafeDestroyRange`).
+    /// again (client-go: `UnsafeDestroyRange`). Without a keyspace, the empty key is not removed.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
