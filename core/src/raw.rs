@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, Place};
 use crate::config::ProtocolConfig;
 use crate::error::{Error, Result, Undetermined};
 use crate::key::{Key, KvPair, Value};
+use crate::keyspace::API_VERSION_HINT;
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::request::{
@@ -495,13 +496,16 @@ pub(crate) fn refused(error: String) -> Result<()> {
     if error.is_empty() {
         Ok(())
     } else {
-        let hint = match error.to_lowercase().contains("ttl is not enabled") {
-            true => " (set storage.enable-ttl in TiKV)",
-            false if error.contains("Api version in request does not match") => {
-                crate::keyspace::API_VERSION_HINT
-            }
-            false => "",
-        };
+        let text = error.to_lowercase();
+        let hints = [
+            ("ttl is not enabled", " (set storage.enable-ttl in TiKV)"),
+            ("api version in request does not match", API_VERSION_HINT),
+            ("apiversionnotmatched", API_VERSION_HINT),
+        ];
+        let hint = hints
+            .iter()
+            .find(|(cause, _)| text.contains(cause))
+            .map_or("", |(_, hint)| hint);
         Err(Error::Aborted {
             message: (error + hint).into(),
         })
