@@ -257,6 +257,13 @@ impl<'a> Attempts<'a> {
                 call.back_off(pause.kind, pause.cause.clone()).await?;
                 now = call.now();
             }
+            let mut units = None;
+            if call.profile().resource_group.is_some() {
+                let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
+                let replicas = region.peers().len() + region.other_peers().len();
+                units = boxed(groups.acquire(call, command, replicas)).await?;
+                now = call.now();
+            }
             if let Some(resend) = self
                 .options
                 .commits
@@ -264,13 +271,6 @@ impl<'a> Attempts<'a> {
                 .and_then(CommitParts::resend_check)
             {
                 resend.check(call).await?;
-                now = call.now();
-            }
-            let mut units = None;
-            if call.profile().resource_group.is_some() {
-                let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
-                let replicas = region.peers().len() + region.other_peers().len();
-                units = boxed(groups.acquire(call, command, replicas)).await?;
                 now = call.now();
             }
             let timeout = self.timeout(call);

@@ -25,7 +25,7 @@ const OLD: Duration = Duration::from_secs(1);
 const FRESH: Duration = Duration::from_secs(1);
 /// While PD does not answer, one fetched so long ago will do: garbage is collected later than that
 /// (client-go: `gcSafePointCacheInterval`, less a margin for clocks).
-pub(super) const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
+const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
 
 /// The safe point of one client's cluster.
 #[derive(Default)]

@@ -5,6 +5,7 @@
 //! are kept, so that a key is read once.
 //! (client-go: `KVSnapshot`, `Scanner`)
 
+mod resend;
 mod values;
 
 use std::collections::BTreeSet;
@@ -27,8 +28,7 @@ use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::replica::Isolation;
 use crate::request::{
-    Answer, Batch, Kind, Options, Policy, ResendCheck, ScanCursor, Work, check_page, fan_out,
-    send_to,
+    Answer, Batch, Kind, Options, Policy, ScanCursor, Work, check_page, fan_out, send_to,
 };
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::{Instant, Timestamp};
@@ -36,7 +36,7 @@ use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::verdict::Caller;
 use crate::txn::lock::{Lock, locked};
 use crate::txn::resolver::LockResolver;
-use crate::txn::safe_point::{FRESH_WITHOUT_PD, SafePoint};
+use crate::txn::safe_point::SafePoint;
 use crate::why::BackoffKind;
 
 /// How many keys one batch request asks for (client-go: `batchGetSize`).
@@ -87,23 +87,6 @@ struct EncounteredLocks {
     /// Of the latest version: what this read has learned. A later one reads a later version, to
     /// which a transaction that was passed by may matter.
     latest: KnownLocks,
-}
-
-/// TiKV recognizes a repeated prewrite by the commit record of its key. If the key was deleted and GC has removed its
-/// records, the prewrite locks it again, and the committed primary restores the deleted value.
-impl ResendCheck for SnapshotReader {
-    fn check<'a>(&'a self, call: &'a Call<'_>) -> BoxFuture<'a, Result<()>> {
-        boxed(async move {
-            let checked = self.check_safe_point_for_commit(call).await;
-            let age = self.shared.cluster.oracle.age_of(self.version, call.now());
-            match checked {
-                Err(Error::SnapshotTooOld { .. }) => checked,
-                // GC waits longer than this after it advances the safe point, so PD's answer is not needed.
-                _ if age <= FRESH_WITHOUT_PD => Ok(()),
-                _ => checked,
-            }
-        })
-    }
 }
 
 impl SnapshotReader {
