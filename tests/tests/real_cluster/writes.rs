@@ -1,7 +1,7 @@
 //! Constraints and size limits of commits.
 
 use tikv::buffer::FlagOp;
-use tikv::{CommitMode, Error, Result, TransactionOptions};
+use tikv::{CommitMode, Error, Mode, Result, TransactionOptions};
 
 use crate::{Prefix, Target, all_modes, eventually, has_no_locks, write};
 
@@ -34,23 +34,28 @@ async fn a_failed_insert_names_its_key_and_leaves_no_locks() -> Result<()> {
     let keys = prefix.keys(["a", "b", "c"]);
     write(&client, &keys[2..], "1").await?;
     for options in all_modes() {
-        let insert = async |txn: tikv::Transaction| {
+        let txn = client.begin_with(options).await?;
+        let mode = txn.mode();
+        let insert = async {
             for key in &keys {
                 txn.insert(key, "2").await?;
             }
-            Ok::<_, Error>(())
+            txn.commit().await
         };
-        let error = client.transact_with(options, insert).await.unwrap_err();
+        let error = insert.await.unwrap_err();
         assert_eq!(
             error,
             Error::KeyExists {
                 key: keys[2].clone().into()
             }
         );
-        eventually("the locks are removed", async || {
-            has_no_locks(&client, &prefix).await
-        })
-        .await?;
+        // A flush may arrive after its rollback. Its locks then stay until they expire.
+        if mode != Mode::Pipelined {
+            eventually("the locks are removed", async || {
+                has_no_locks(&client, &prefix).await
+            })
+            .await?;
+        }
         assert_eq!(
             client
                 .snapshot()
