@@ -157,9 +157,9 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { api: v1 }
+          - { api: v1, disposable: 1 }
           # With TTL in API v1, TiKV serves raw data only.
-          - { api: v1ttl, tests: raw_calls }
+          - { api: v1ttl, tests: "raw::" }
           - { api: v2, keyspace: DEFAULT }
     steps:
       - uses: actions/checkout@v4
@@ -177,3 +177,4 @@ jobs:
         env:
           PD_ADDRS: 127.0.0.1:2379
           KEYSPACE: ${{ matrix.keyspace }}
+          DISPOSABLE_CLUSTER: ${{ matrix.disposable }}
