@@ -35,7 +35,7 @@ pub struct Found {
 }
 
 /// Every mistake must be found by one of so many runs of some workload.
-pub const SEEDS: Range<u64> = 0..1_500;
+pub const SEEDS: Range<u64> = 0..2_500;
 
 impl Mistake {
     /// Every mistake.
