@@ -40,7 +40,7 @@ const BUDGET_MAX_MS: u32 = 120_000;
 ///
 /// A region was not available within the budget, or PD did not answer. Some of the regions may be split
 /// then, and stay so. The client's timeout covers everything that was asked for. It is no error if PD declines to
-/// scatter a region, such as a hot one. After [`Error::KeyTooLarge`] nothing is split.
+/// scatter a region, such as a hot one. [`Error::KeyTooLarge`]: a key exceeds the limit; no region was split.
 ///
 /// # Dropping the future
 ///
@@ -98,7 +98,8 @@ impl Split {
         let Regions {
             cluster, profile, ..
         } = &self.regions;
-        // Requests over ranges send the boundaries of regions as keys. A raw client's limit excludes the prefix already.
+        // A split key becomes a region boundary, which range requests send as a key, so it must fit the size limit.
+        // A raw client's limit excludes the prefix already.
         let (codec, limit) = (
             cluster.regions.codec(),
             profile.config.requests.max_key_bytes,

@@ -264,6 +264,7 @@ impl<'a> Attempts<'a> {
                 units = boxed(groups.acquire(call, command, replicas)).await?;
                 now = call.now();
             }
+            // After all other waits, so that the result still holds when the request is sent.
             if let Some(resend) = self
                 .options
                 .commits

@@ -156,7 +156,7 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
         let is_other_version = OTHER_API_VERSION.iter().any(|name| text.contains(name));
         let message = match is_other_version {
             true => format!(
-                "{text}{API_VERSION_HINT}; with version 1, storage.enable-ttl rules out transactions"
+                "{text}{API_VERSION_HINT}; transactions need API v2, or API v1 without storage.enable-ttl"
             )
             .into(),
             false if is_lost => format!("its locks expired or were lost ({text})").into(),

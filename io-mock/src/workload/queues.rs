@@ -216,7 +216,7 @@ impl Job {
             && let Some(end) = number(tail(into))
         {
             match txn.insert(&item(into, end), value.clone()).await {
-                // That is right only if the counter's lock has expired, and then the commit fails with a retryable error.
+                // Valid only if the counter's lock has expired. The commit must then fail with a retryable error.
                 Err(error @ Error::KeyExists { .. })
                     if txn.inner().mode() == tikv_core::Mode::Pessimistic =>
                 {

@@ -6,7 +6,7 @@ use tikv_tests::conformance;
 use crate::Target;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_of_all_drivers() -> Result<()> {
+async fn the_raw_conformance_suite_passes() -> Result<()> {
     let target = Target::new().await;
     let client = target.raw_client().await?;
     let all = KeyRange::prefix("raw/");

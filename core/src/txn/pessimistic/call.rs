@@ -130,7 +130,7 @@ impl TxnLocks {
             is_only_lock,
             sent: Mutex::default(),
             newest: Mutex::default(),
-            may_be_hidden: AtomicBool::new(false),
+            may_have_missed_commit: AtomicBool::new(false),
             is_cancelled: AtomicBool::new(false),
         });
         let caller = CancelOnDrop(call.clone());
@@ -198,7 +198,7 @@ struct LockCall {
     /// The newest commit that its requests have met.
     newest: Mutex<Timestamp>,
     /// Whether a delayed lock may have hidden a newer version from any batch.
-    may_be_hidden: AtomicBool,
+    may_have_missed_commit: AtomicBool,
     /// Whether the caller has left, or a part of the call has failed.
     is_cancelled: AtomicBool,
 }
@@ -276,7 +276,8 @@ impl LockCall {
     async fn finish(&self, call: &mut Call<'_>) -> Result<()> {
         if self.options.shared {
             boxed(self.complete_shared(call)).await?;
-        } else if self.options.only_if_exists && self.may_be_hidden.load(Ordering::Acquire) {
+        } else if self.options.only_if_exists && self.may_have_missed_commit.load(Ordering::Acquire)
+        {
             boxed(self.check_skipped(call)).await?;
         }
         self.record()
@@ -288,7 +289,7 @@ impl LockCall {
         let Some((key, row)) = self.read_absent(call, Wanted::CommitTs).await?.pop() else {
             return Ok(());
         };
-        // The rollback of this call then removes the delayed lock, and the next call sees the key.
+        // Raise `for_update_ts` to at least that of the delayed lock, so that this call's rollback removes the lock.
         let now = self.locks.cluster.oracle.timestamp(call).await?;
         self.locks.raise_for_update_ts(now);
         Err(Error::WriteConflict(Box::new(WriteConflict {
@@ -575,7 +576,7 @@ impl Work for Locking<'_> {
                 match &locked[..] {
                     [locked] if call.is_forced() => call.note_forced(locked)?,
                     _ if call.locks.may_have_lock_above(batch.state.for_update_ts()) => {
-                        call.may_be_hidden.store(true, Ordering::Release);
+                        call.may_have_missed_commit.store(true, Ordering::Release);
                         let items = batch.items.iter().zip(&locked);
                         for (item, _) in items.filter(|(_, found)| call.locks_key(found)) {
                             call.locks
