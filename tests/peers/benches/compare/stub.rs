@@ -4,6 +4,7 @@
 use std::error::Error;
 use std::sync::LazyLock;
 
+use bytes::buf::Chain;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::RecvStream;
 use h2::server::SendResponse;
@@ -88,7 +89,7 @@ async fn serve(socket: TcpStream) -> Result {
     Ok(())
 }
 
-async fn call(request: http::Request<RecvStream>, mut respond: SendResponse<Bytes>) -> Result {
+async fn call(request: http::Request<RecvStream>, mut respond: SendResponse<Chain<Bytes, Bytes>>) -> Result {
     let (head, mut body) = request.into_parts();
     let method = head.uri.path().rsplit('/').next().unwrap_or_default();
     let arm = METHODS.iter().find(|(_, name)| *name == method);
@@ -111,7 +112,8 @@ async fn call(request: http::Request<RecvStream>, mut respond: SendResponse<Byte
                 None => Bytes::new(),
             };
             let len = (response.len() as u32).to_be_bytes();
-            responses.send_data([&[0][..], &len, &response].concat().into(), false)?;
+            let header = Bytes::from([&[0][..], &len].concat());
+            responses.send_data(header.chain(response), false)?;
         }
     }
     let mut trailers = http::HeaderMap::new();
