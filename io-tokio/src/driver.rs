@@ -23,6 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use tikv_core::Result;
 use tikv_core::batch_commands::frame;
 use tikv_core::wire::{Command, Response, encode_request};
@@ -43,6 +44,7 @@ use crate::shards::Shards;
 use crate::stats::IoStats;
 use crate::status;
 use crate::tasks::Tasks;
+use crate::thread;
 use crate::timers::Timers;
 use crate::tso::TsoStream;
 use crate::unary::{Request, UnaryChannel};
@@ -106,8 +108,8 @@ pub(crate) struct Inner {
     id: u64,
     /// Connections, streams, timers and requests that go alone.
     pub(crate) io: Tasks,
-    /// Background work of the protocol.
-    background: Tasks,
+    /// Background work of the protocol, a set for each worker thread: each commit spawns a task.
+    background: Box<[Tasks]>,
     pools: Registry<PoolKey, Shards>,
     channels: Registry<Arc<str>, UnaryChannel>,
     oracles: Registry<OracleKey, TsoStream>,
@@ -175,14 +177,14 @@ impl TokioDriver {
     pub fn on(runtime: Handle, config: &Config) -> Result<Self> {
         config.validate()?;
         let io = Tasks::new(runtime.clone());
-        let clock = Clock::start();
+        let (clock, workers) = (Clock::start(), runtime.metrics().num_workers());
         let inner = Inner {
             connector: Arc::new(Connector::new(config.grpc.clone(), config.tls.clone())),
             pd_timeout: config.pd.timeout,
-            background: io.child().counted_apart(),
+            background: (0..workers).map(|_| io.child().counted_apart()).collect(),
             io,
             runtime,
-            timers: Timers::new(clock),
+            timers: Timers::new(clock, workers),
             clock,
             id: random_seed(),
             pools: RwLock::default(),
@@ -210,7 +212,7 @@ impl TokioDriver {
     pub async fn close(&self) {
         let inner = &self.handle.inner;
         inner.close();
-        inner.background.wait().await;
+        join_all(inner.background.iter().map(Tasks::wait)).await;
         inner.io.wait().await;
     }
 
@@ -241,7 +243,8 @@ impl Driver for TokioDriver {
     }
 
     fn spawn(&self, task: Task) {
-        self.handle.inner.background.spawn(task);
+        let background = &self.handle.inner.background;
+        background[thread::index(background.len())].spawn(task);
     }
 
     fn now(&self) -> Instant {
@@ -533,7 +536,7 @@ impl Inner {
     fn close(&self) {
         self.closed.store(true, Ordering::Release);
         // Before `timers.close()` ends all sleeps: a background task would continue as if its sleep were over.
-        self.background.stop();
+        self.background.iter().for_each(Tasks::stop);
         let pools =
             std::mem::take(&mut *self.pools.write().unwrap_or_else(PoisonError::into_inner));
         let oracles =
@@ -597,7 +600,7 @@ impl Inner {
         IoStats::collect(
             pools.values().map(|shards| shards.stats()),
             oracles.values().map(|oracle| oracle.pending()),
-            self.background.len(),
+            self.background.iter().map(Tasks::len).sum(),
             self.io.len(),
         )
     }

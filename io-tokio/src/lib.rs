@@ -38,7 +38,7 @@
 //! | `unary` | unary calls |
 //! | `connect` `tls` `raw_codec` `status` | everything that uses tonic's types |
 //! | `log` `metrics` | the core's events and figures, for `tracing` and `metrics` |
-//! | `timers` `deadlines` `tasks` `clock` `stats` | time, tasks, numbers |
+//! | `timers` `deadlines` `tasks` `clock` `thread` `stats` | time, tasks, numbers |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(
@@ -69,6 +69,7 @@ mod shards;
 pub mod stats;
 mod status;
 mod tasks;
+mod thread;
 mod timers;
 mod tls;
 mod tso;

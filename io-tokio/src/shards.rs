@@ -1,10 +1,10 @@
 //! Divides the connections to one store among several pools, so that threads do not all take the same lock.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::config::GrpcConfig;
 use crate::pool::{Pool, PoolStats};
+use crate::thread;
 
 /// While one connection of a pool is stalled or broken, its requests use another.
 const CONNECTIONS_MIN: usize = 2;
@@ -27,19 +27,9 @@ impl Shards {
         Shards([pool].into())
     }
 
-    /// The pool of the calling thread. Threads are numbered for the whole process, so beside other runtimes the
-    /// workers may be spread unevenly.
+    /// The pool of the calling thread.
     pub(crate) fn local(&self) -> &Arc<Pool> {
-        // Threads that run tasks are numbered by themselves, so that the main thread leaves no gap among them.
-        static WORKERS: AtomicUsize = AtomicUsize::new(0);
-        static OTHERS: AtomicUsize = AtomicUsize::new(0);
-        thread_local! {
-            static THREAD: usize = match tokio::task::try_id() {
-                Some(_) => WORKERS.fetch_add(1, Ordering::Relaxed),
-                None => OTHERS.fetch_add(1, Ordering::Relaxed),
-            };
-        }
-        &self.0[THREAD.with(|thread| thread % self.0.len())]
+        &self.0[thread::index(self.0.len())]
     }
 
     pub(crate) fn find(&self, id: u64) -> Option<&Arc<Pool>> {

@@ -3,14 +3,49 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures_util::future::join_all;
 use tikv_core::driver::{Instant, Reply, Responder};
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
+use crate::thread;
+
+/// A queue for each worker thread, because every commit starts a sleep.
+#[derive(Debug)]
+pub(crate) struct Timers(Box<[Queue]>);
+
+impl Timers {
+    pub(crate) fn new(clock: Clock, workers: usize) -> Arc<Self> {
+        Arc::new(Timers((0..workers).map(|_| Queue::new(clock)).collect()))
+    }
+
+    /// Answers at `until`; at once if the driver is closed. Returns the number of the sleep, which names its queue.
+    pub(crate) fn start(&self, until: Instant, reply: Responder) -> u64 {
+        let queue = thread::index(self.0.len());
+        self.0[queue].start(until, reply) * self.0.len() as u64 + queue as u64
+    }
+
+    /// Cancels a sleep, from any thread.
+    pub(crate) fn cancel(&self, until: Instant, number: u64) {
+        let queues = self.0.len() as u64;
+        self.0[(number % queues) as usize].cancel(until, number / queues);
+    }
+
+    /// Ends every sleep now, and all later ones at once.
+    pub(crate) fn close(&self) {
+        self.0.iter().for_each(Queue::close);
+    }
+
+    /// Answers each sleep in time, for as long as it is polled.
+    pub(crate) async fn run(&self) {
+        join_all(self.0.iter().map(Queue::run)).await;
+    }
+}
 
 /// Sleeps by when they end.
 #[derive(Debug)]
-pub(crate) struct Timers {
+#[repr(align(128))] // Two queues share no cache line.
+struct Queue {
     clock: Clock,
     state: Mutex<State>,
     /// Called when a sleep ends before the task would look.
@@ -26,9 +61,9 @@ struct State {
     closed: bool,
 }
 
-impl Timers {
-    pub(crate) fn new(clock: Clock) -> Arc<Self> {
-        Arc::new(Timers {
+impl Queue {
+    fn new(clock: Clock) -> Self {
+        Queue {
             clock,
             state: Mutex::new(State {
                 sleeps: BTreeMap::new(),
@@ -37,11 +72,10 @@ impl Timers {
                 closed: false,
             }),
             earlier: Notify::new(),
-        })
+        }
     }
 
-    /// Answers at `until`; at once if the driver is closed. Returns the number of the sleep.
-    pub(crate) fn start(&self, until: Instant, reply: Responder) -> u64 {
+    fn start(&self, until: Instant, reply: Responder) -> u64 {
         let mut state = self.lock();
         if state.closed {
             drop(state);
@@ -60,14 +94,13 @@ impl Timers {
         number
     }
 
-    pub(crate) fn cancel(&self, until: Instant, number: u64) {
+    fn cancel(&self, until: Instant, number: u64) {
         let cancelled = self.lock().sleeps.remove(&(until, number));
         // Not under the lock: it may wake a task.
         drop(cancelled);
     }
 
-    /// Ends every sleep now, and all later ones at once.
-    pub(crate) fn close(&self) {
+    fn close(&self) {
         let sleeps = {
             let mut state = self.lock();
             state.closed = true;
@@ -78,8 +111,7 @@ impl Timers {
         }
     }
 
-    /// Answers each sleep in time, for as long as it is polled.
-    pub(crate) async fn run(&self) {
+    async fn run(&self) {
         loop {
             let now = self.clock.now();
             let (due, next) = {
@@ -104,5 +136,58 @@ impl Timers {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing under the lock can panic half way through a change.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tikv_core::driver::{Action, Driver, Io, Task, Ticket, Why};
+
+    use super::*;
+
+    impl Driver for Timers {
+        fn start(&self, _: Action<'_>, reply: Responder) -> Ticket {
+            Ticket(self.start(Instant::FAR_FUTURE, reply), 0)
+        }
+
+        fn cancel(&self, ticket: Ticket) {
+            self.cancel(Instant::FAR_FUTURE, ticket.0);
+        }
+
+        fn spawn(&self, _: Task) {}
+
+        fn now(&self) -> Instant {
+            Instant::ZERO
+        }
+
+        fn seed(&self) -> u64 {
+            0
+        }
+    }
+
+    #[test]
+    fn another_thread_cancels_exactly_the_sleep_that_was_dropped() {
+        let timers = Timers::new(Clock::start(), 3);
+        let driver: Arc<dyn Driver> = timers.clone();
+        let io = Io::new(&driver, "test");
+        let start = |_| {
+            let mut sleep = Box::pin(io.sleep_until(Instant::FAR_FUTURE, Why::Heartbeat));
+            let ended = std::thread::scope(|threads| {
+                threads.spawn(|| sleep.as_mut().now_or_never()).join()
+            });
+            assert_eq!(ended.unwrap(), None);
+            sleep
+        };
+        let mut sleeps: Vec<_> = (0..12).map(start).collect();
+        while sleeps.pop().is_some() {
+            assert!(
+                sleeps
+                    .iter_mut()
+                    .all(|sleep| sleep.now_or_never().is_none())
+            );
+            let queued: usize = timers.0.iter().map(|queue| queue.lock().sleeps.len()).sum();
+            assert_eq!(queued, sleeps.len());
+        }
     }
 }
