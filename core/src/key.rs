@@ -357,7 +357,13 @@ impl KeyRange {
 
     /// Whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
-        key >= &*self.start && self.end.as_ref().is_none_or(|end| key < &**end)
+        self.starts_by(key) && self.end.as_ref().is_none_or(|end| key < &**end)
+    }
+
+    /// Whether the range starts at or before `key`.
+    pub(crate) fn starts_by(&self, key: &[u8]) -> bool {
+        // An empty slice may point to unmapped memory, which makes a vectorized `memcmp` many times slower.
+        self.start.is_empty() || key >= &*self.start
     }
 
     /// The keys that are in both ranges.
