@@ -74,6 +74,14 @@ impl Profile {
         }
     }
 
+    /// A clone whose requests write to no reference count of this one.
+    pub(crate) fn unshared(&self) -> Self {
+        Profile {
+            context: Bytes::copy_from_slice(&self.context),
+            ..self.clone()
+        }
+    }
+
     /// When a call has to end that begins now.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let own = self.timeout.map(|timeout| now + timeout);

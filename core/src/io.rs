@@ -19,6 +19,7 @@ use crate::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::interface::{Driver, Span, Ticket};
 use crate::responder::Wait;
 use crate::stats::measure::Measure;
+use crate::sync::RwLock;
 use crate::time::{Instant, Timestamp};
 use crate::why::{BackoffKind, Why};
 
@@ -59,7 +60,28 @@ enum DriverRef<'d> {
     /// The call does.
     Owned(Arc<dyn Driver>),
     /// Background work does not: it ends with the last client.
-    Weak(Weak<dyn Driver>),
+    Task(Arc<TaskDriver>),
+}
+
+/// The driver of one background task.
+struct TaskDriver {
+    weak: Weak<dyn Driver>,
+    /// Set while the task is polled. All cores write the driver's count, so it is raised once per poll, not per use.
+    polled: RwLock<Option<Arc<dyn Driver>>>,
+}
+
+impl TaskDriver {
+    /// Polls the task, unless the driver is gone: it would be answered nothing but errors.
+    fn poll(&self, poll: impl FnOnce() -> Poll<()>) -> Poll<()> {
+        let Some(driver) = self.weak.upgrade() else {
+            return Poll::Ready(());
+        };
+        *self.polled.write() = Some(driver);
+        let polled = poll();
+        // Dropped outside of the lock: the last reference drops the driver, and with it other tasks.
+        let _driver = self.polled.write().take();
+        polled
+    }
 }
 
 impl<'d> Io<'d> {
@@ -109,7 +131,12 @@ impl<'d> Io<'d> {
         match &self.driver {
             DriverRef::Borrowed(driver) => Some(act(driver)),
             DriverRef::Owned(driver) => Some(act(driver)),
-            DriverRef::Weak(driver) => driver.upgrade().map(|driver| act(&driver)),
+            DriverRef::Task(task) => {
+                if let Some(driver) = &*task.polled.read() {
+                    return Some(act(driver));
+                }
+                task.weak.upgrade().map(|driver| act(&driver))
+            }
         }
     }
 
@@ -310,18 +337,16 @@ where
     F: FnOnce(Io<'static>) -> Fut + Send + 'static,
     Fut: Future<Output = ()> + Send + 'static,
 {
-    let weak = Arc::downgrade(driver);
-    let io = Io::begin(DriverRef::Weak(weak.clone()), label, driver.now(), false);
+    let task = Arc::new(TaskDriver {
+        weak: Arc::downgrade(driver),
+        polled: RwLock::default(),
+    });
+    let io = Io::begin(DriverRef::Task(task.clone()), label, driver.now(), false);
     // Periodic work runs as long as its client, and is not slow for that.
     io.reported_slow.store(true, Ordering::Relaxed);
     driver.spawn(boxed(async move {
         let mut work = pin!(work(io));
-        // Without its driver the work would be answered nothing but errors.
-        poll_fn(|cx| match weak.upgrade() {
-            Some(_driver) => work.as_mut().poll(cx),
-            None => Poll::Ready(()),
-        })
-        .await;
+        poll_fn(|cx| task.poll(|| work.as_mut().poll(cx))).await;
     }));
 }
 

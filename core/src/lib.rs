@@ -12,7 +12,7 @@
 //!
 //! | layer | modules | contains |
 //! |---|---|---|
-//! | base | `time` `key` `codec` `keyspace` `why` `error` `config` `event` | timestamps, keys, errors, options, log events |
+//! | base | `per_thread` `time` `key` `codec` `keyspace` `why` `error` `config` `event` | timestamps, keys, errors, options, log events |
 //! | driver interface | `health` `command` `context` `action` [`driver`] `io` `flight` `turns` | the contract with the driver |
 //! | decisions | `random` `backoff` `store` `region` `replica` | what is known of the cluster, and what a failure means |
 //! | calls | [`stats`] `resource_control` `call` `pd` [`tso`] [`batch_commands`] | what travels with a call; requests to PD; streams |
@@ -54,6 +54,7 @@ mod io;
 mod key;
 mod keyspace;
 mod pd;
+mod per_thread;
 #[doc(hidden)] // For the tests of this workspace.
 pub mod planted_bug;
 mod random;

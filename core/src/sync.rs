@@ -6,16 +6,15 @@ use std::sync::{Mutex as StdMutex, PoisonError, RwLock as StdRwLock};
 pub(crate) use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 
 #[derive(Default)]
-pub(crate) struct Mutex<T>(StdMutex<T>);
+pub(crate) struct Mutex<T>(StdMutex<T>, Counter);
 
 impl<T> Mutex<T> {
     pub(crate) const fn new(value: T) -> Self {
-        Mutex(StdMutex::new(value))
+        Mutex(StdMutex::new(value), Counter::new())
     }
 
-    #[cfg_attr(test, track_caller)]
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
-        count();
+        self.1.count();
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -31,22 +30,20 @@ impl<T: fmt::Debug> fmt::Debug for Mutex<T> {
 }
 
 #[derive(Default)]
-pub(crate) struct RwLock<T>(StdRwLock<T>);
+pub(crate) struct RwLock<T>(StdRwLock<T>, Counter);
 
 impl<T> RwLock<T> {
     pub(crate) const fn new(value: T) -> Self {
-        RwLock(StdRwLock::new(value))
+        RwLock(StdRwLock::new(value), Counter::new())
     }
 
-    #[cfg_attr(test, track_caller)]
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
-        count();
+        self.1.count();
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    #[cfg_attr(test, track_caller)]
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, T> {
-        count();
+        self.1.count();
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -58,35 +55,64 @@ impl<T: fmt::Debug> fmt::Debug for RwLock<T> {
 }
 
 #[cfg(not(test))]
-fn count() {}
+#[derive(Default)]
+struct Counter;
+
+#[cfg(not(test))]
+impl Counter {
+    const fn new() -> Self {
+        Counter
+    }
+
+    fn count(&self) {}
+}
 
 #[cfg(test)]
-use counted::count;
+use counted::Counter;
 
 #[cfg(test)]
 pub(crate) mod counted {
-    use std::cell::RefCell;
-    use std::panic::Location;
-
-    use smallvec::SmallVec;
-
-    /// Source files. It does not allocate, since allocations are counted, too.
-    type Files = SmallVec<[&'static str; 16]>;
+    use std::cell::Cell;
+    use std::sync::atomic::{AtomicU8, Ordering};
 
     thread_local! {
-        static TAKEN: RefCell<Option<Files>> = const { RefCell::new(None) };
+        static THREAD: Cell<u8> = const { Cell::new(NO_THREAD) };
+        static TAKEN: Cell<Locks> = const { Cell::new(Locks { all: 0, shared: 0 }) };
     }
 
-    #[track_caller]
-    pub(super) fn count() {
-        let file = Location::caller().file();
-        TAKEN.with_borrow_mut(|taken| taken.as_mut().map(|files| files.push(file)));
+    const NO_THREAD: u8 = 0;
+
+    /// How often locks were taken.
+    #[derive(Clone, Copy, Default)]
+    pub(crate) struct Locks {
+        pub(crate) all: usize,
+        /// Of locks that another thread has taken, too.
+        pub(crate) shared: usize,
     }
 
-    /// For each lock that this thread takes meanwhile, the file that takes it.
-    pub(crate) fn locks_taken(act: impl FnOnce()) -> Files {
-        TAKEN.set(Some(Files::new()));
+    /// One bit for each thread that has taken a lock.
+    #[derive(Default)]
+    pub(super) struct Counter(AtomicU8);
+
+    impl Counter {
+        pub(super) const fn new() -> Self {
+            Counter(AtomicU8::new(NO_THREAD))
+        }
+
+        pub(super) fn count(&self) {
+            let (thread, mut taken) = (THREAD.get(), TAKEN.get());
+            taken.all += 1;
+            taken.shared += usize::from(self.0.fetch_or(thread, Ordering::Relaxed) & !thread != 0);
+            TAKEN.set(taken);
+        }
+    }
+
+    /// The locks that `act` takes, counted as those of thread number `thread`, which is below 8.
+    pub(crate) fn locks_taken(thread: usize, act: impl FnOnce()) -> Locks {
+        THREAD.set(1 << thread);
+        TAKEN.take();
         act();
-        TAKEN.take().unwrap_or_default()
+        THREAD.set(NO_THREAD);
+        TAKEN.take()
     }
 }

@@ -231,6 +231,8 @@ pub(crate) fn one_region(command: &Command) -> Response {
             value: "value".into(),
             ..Default::default()
         }),
+        Command::BatchGet(_) => Response::BatchGet(kvrpcpb::BatchGetResponse::default()),
+        Command::Scan(_) => Response::Scan(kvrpcpb::ScanResponse::default()),
         Command::Prewrite(_) => Response::Prewrite(kvrpcpb::PrewriteResponse::default()),
         Command::Commit(_) => Response::Commit(kvrpcpb::CommitResponse::default()),
         Command::GetMembers(_) => {

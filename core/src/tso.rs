@@ -251,6 +251,7 @@ impl<T> TsoBatcher<T> {
             return Ok(());
         };
         let mut waiters = batch.waiters;
+        done.reserve(waiters.len());
         let step = 1 << grant.suffix_bits;
         let mut timestamp = first.as_u64();
         for waiter in waiters.drain(..) {

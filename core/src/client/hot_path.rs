@@ -1,12 +1,18 @@
-//! What a point get of a cached region may cost. A change that needs more must say why.
+//! What calls to a cached region may cost. A change that needs more must say why.
 
-use std::sync::Arc;
+use std::future::poll_fn;
+use std::sync::{Arc, Weak};
 
 use allocation_counter::measure;
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
 
-use super::TransactionClient;
+use super::{Transaction, TransactionClient, TransactionOptions};
+use crate::boxed::boxed;
 use crate::config::ProtocolConfig;
-use crate::driver::Driver;
+use crate::driver::{Action, Driver, Instant, Responder, Task, Ticket};
+use crate::error::Result;
+use crate::per_thread::set_slot;
 use crate::sync::counted::locks_taken;
 use crate::testing::TestDriver;
 use crate::time::Timestamp;
@@ -34,11 +40,11 @@ fn a_cached_point_get_stays_below_its_ceilings() {
         drop(driver.take_tasks());
         let mut locks = 0;
         let memory = measure(|| {
-            locks = locks_taken(|| {
+            locks = locks_taken(0, || {
                 let value = driver.block_on(snapshot.get("k")).unwrap();
                 assert_eq!(value.as_deref(), Some(&b"value"[..]));
             })
-            .len();
+            .all;
         });
         let allocations = memory.count_total;
         assert!(allocations <= ALLOCATIONS_MAX, "{version}: {allocations}");
@@ -48,32 +54,148 @@ fn a_cached_point_get_stays_below_its_ceilings() {
     assert!(bytes <= FUTURE_BYTES_MAX, "{bytes}");
 }
 
-/// All cores write to such a lock. The driver takes one more, for the queue that the thread uses for the store.
+/// What stays: the reference count of the region. Timestamps come in order from one queue, so callers also share
+/// the newest one and the address of its server. A commit holds the driver while its task is polled.
 #[test]
-fn the_region_index_is_the_only_lock_that_point_gets_share() {
-    let driver = TestDriver::with_one_region();
-    let connecting =
-        TransactionClient::connect_on(driver.clone(), "pd:1", ProtocolConfig::default());
-    let client = driver.block_on(connecting).unwrap();
-    let version = driver.block_on(client.current_timestamp()).unwrap();
-    let get = || {
-        drop(
-            driver
-                .block_on(client.snapshot_at(version).get("k"))
-                .unwrap(),
-        )
+fn calls_write_little_memory_that_threads_share() {
+    type Act = fn(&TransactionClient, Timestamp) -> BoxFuture<'_, Result<()>>;
+    let get: Act =
+        |client, at| boxed(async move { client.snapshot_at(at).get("k").await.map(drop) });
+    let batch_get: Act = |client, at| {
+        boxed(async move { client.snapshot_at(at).batch_get(["a", "b"]).await.map(drop) })
     };
-    get();
-    drop(driver.take_tasks());
-    let mut shared = locks_taken(get);
-    // Those of the snapshot, of the request, and of this driver.
-    shared.retain(|file| {
-        !["snapshot.rs", "responder.rs", "testing.rs"]
-            .iter()
-            .any(|own| file.ends_with(own))
+    let scan: Act = |client, at| boxed(client.snapshot_at(at).scan("a".."z").count().map_ok(drop));
+    let timestamp: Act = |client, _| boxed(client.current_timestamp().map_ok(drop));
+    let transaction: Act = |client, _| {
+        let options = TransactionOptions::optimistic()
+            .async_commit(false)
+            .one_pc(false);
+        boxed(client.transact_with(options, async |txn: Transaction| txn.put("k", "1").await))
+    };
+    let counted = [get, batch_get, scan, timestamp, transaction].map(|act| {
+        let driver = Arc::new(Sampler {
+            inner: TestDriver::with_one_region(),
+            samples: Arc::default(),
+        });
+        let connecting =
+            TransactionClient::connect_on(driver.clone(), "pd:1", ProtocolConfig::default());
+        let client = driver.inner.block_on(connecting).unwrap();
+        let version = driver.inner.block_on(client.current_timestamp()).unwrap();
+        driver.inner.block_on(get(&client, version)).unwrap();
+        let run = |thread| {
+            set_slot(thread);
+            locks_taken(thread, || {
+                driver.inner.block_on(act(&client, version)).unwrap()
+            })
+        };
+        // Creates the copies of both threads.
+        for thread in [0, 1, 0, 1] {
+            run(thread);
+        }
+        drop(driver.inner.take_tasks());
+        driver.watch(&client);
+        let locks = run(0).shared;
+        (locks, driver.sample())
     });
-    assert!(
-        matches!(shared[..], [file] if file.ends_with("cache.rs")),
-        "{shared:?}"
+    assert_eq!(
+        counted,
+        [(0, 2), (0, 2), (0, 2), (1, 2), (2, 18)],
+        "locks, and changes of reference counts"
     );
+}
+
+/// Reads the reference counts of a client whenever the driver is used or a task was polled. It misses a clone that
+/// is dropped before the next sample.
+struct Sampler {
+    inner: Arc<TestDriver>,
+    samples: Arc<std::sync::Mutex<Samples>>,
+}
+
+#[derive(Default)]
+struct Samples {
+    /// Each with its last count.
+    watched: Vec<(Weak<dyn Send + Sync>, usize)>,
+    /// PD's address, which is no sized type.
+    url: Option<(Weak<str>, usize)>,
+    changes: usize,
+}
+
+impl Sampler {
+    fn watch(self: &Arc<Self>, client: &TransactionClient) {
+        let (shared, cluster) = (client.shared(), &client.shared().cluster);
+        let region = cluster.regions.cached(&"k".into()).unwrap();
+        let all: [Arc<dyn Send + Sync>; 14] = [
+            self.clone(),
+            shared.clone(),
+            shared.resolver.clone(),
+            shared.safe_point.clone(),
+            cluster.clone(),
+            cluster.profile.clone(),
+            cluster.profile.config.clone(),
+            cluster.pd.clone(),
+            cluster.oracle.clone(),
+            cluster.regions.clone(),
+            cluster.background.clone(),
+            region.peers()[0].store.clone(),
+            region.peers()[0].store.endpoint().unwrap(),
+            region,
+        ];
+        let all = all.map(|value| Arc::downgrade(&value));
+        self.samples.lock().unwrap().watched = all.map(|weak| (weak.clone(), 0)).into();
+        self.sample();
+        self.samples.lock().unwrap().changes = 0;
+    }
+
+    fn sample(&self) -> usize {
+        self.samples.lock().unwrap().take()
+    }
+}
+
+impl Samples {
+    /// Reads the counts, and returns by how much they have changed in all.
+    fn take(&mut self) -> usize {
+        let counts = self
+            .watched
+            .iter_mut()
+            .map(|(weak, last)| (weak.strong_count() + weak.weak_count(), last));
+        let url = self
+            .url
+            .iter_mut()
+            .map(|(weak, last)| (weak.strong_count(), last));
+        for (count, last) in counts.chain(url) {
+            self.changes += count.abs_diff(std::mem::replace(last, count));
+        }
+        self.changes
+    }
+}
+
+impl Driver for Sampler {
+    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
+        if let Action::Timestamp(request) = action {
+            let url = &mut self.samples.lock().unwrap().url;
+            url.get_or_insert((Arc::downgrade(&request.url), 0));
+        }
+        self.sample();
+        self.inner.start(action, reply)
+    }
+
+    fn cancel(&self, _: Ticket) {}
+
+    fn spawn(&self, mut task: Task) {
+        let samples = self.samples.clone();
+        self.inner.spawn(boxed(poll_fn(move |cx| {
+            let polled = task.as_mut().poll(cx);
+            samples.lock().unwrap().take();
+            polled
+        })));
+    }
+
+    fn now(&self) -> Instant {
+        self.sample();
+        self.inner.now()
+    }
+
+    fn seed(&self) -> u64 {
+        self.inner.seed()
+    }
 }

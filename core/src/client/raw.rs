@@ -27,6 +27,7 @@ use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::key::{Key, KeyRange, Value};
 use crate::keyspace::KeyMode;
+use crate::per_thread::LocalArc;
 use crate::raw::{Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, check_key, refused};
 use crate::txn::resolver::LockResolver;
 
@@ -462,7 +463,12 @@ impl RawClient {
             options: self.options,
         };
         let profile = self.profile.clone();
-        Scan::new(self.driver.clone(), source, range.into(), profile)
+        Scan::new(
+            LocalArc::new(self.driver.clone()),
+            source,
+            range.into(),
+            profile,
+        )
     }
 
     /// The regions of the cluster.

@@ -24,6 +24,7 @@ use crate::driver::Driver;
 use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::key::{Key, KeyRange, KvPair};
+use crate::per_thread::LocalArc;
 use crate::raw::{Raw, RawOptions};
 use crate::request::ScanCursor;
 use crate::sync::Mutex;
@@ -59,7 +60,7 @@ use crate::txn::snapshot::SnapshotReader;
 /// Ends the scan; a page on its way is dropped with it.
 #[must_use = "a scan reads nothing before rows are taken from it"]
 pub struct Scan {
-    driver: Arc<dyn Driver>,
+    driver: LocalArc<dyn Driver>,
     source: Source,
     cursor: ScanCursor,
     left: usize,
@@ -111,7 +112,7 @@ pub(super) enum Source {
 
 impl Scan {
     pub(super) fn new(
-        driver: Arc<dyn Driver>,
+        driver: LocalArc<dyn Driver>,
         source: Source,
         range: KeyRange,
         profile: Arc<Profile>,

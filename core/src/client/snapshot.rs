@@ -14,6 +14,7 @@ use crate::driver::Driver;
 use crate::error::Result;
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
+use crate::per_thread::LocalArc;
 use crate::replica::{Isolation, ReplicaChoice, ReplicaRead};
 use crate::time::Timestamp;
 use crate::txn::snapshot::{Found, SnapshotReader, Wanted};
@@ -38,14 +39,14 @@ use crate::txn::snapshot::{Found, SnapshotReader, Wanted};
 /// ```
 #[derive(Clone)]
 pub struct Snapshot {
-    driver: Arc<dyn Driver>,
+    driver: LocalArc<dyn Driver>,
     reads: Arc<SnapshotReader>,
     profile: Arc<Profile>,
 }
 
 impl Snapshot {
     pub(super) fn new(
-        driver: Arc<dyn Driver>,
+        driver: LocalArc<dyn Driver>,
         reads: Arc<SnapshotReader>,
         profile: Arc<Profile>,
     ) -> Self {

@@ -31,6 +31,7 @@ use crate::driver::Driver;
 use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::key::{Key, KeyRange, Value};
+use crate::per_thread::LocalArc;
 use crate::planted_bug::{Bug, planted};
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::{Instant, Timestamp};
@@ -97,8 +98,8 @@ pub struct Transaction {
 
 /// What the clones of a transaction share.
 struct Inner {
-    driver: Arc<dyn Driver>,
-    shared: Arc<Shared>,
+    driver: LocalArc<dyn Driver>,
+    shared: LocalArc<Shared>,
     reads: Arc<SnapshotReader>,
     buffer: Arc<Mutex<MemBuffer>>,
     began: Instant,
@@ -112,7 +113,7 @@ struct Inner {
 
 /// What a transaction is begun with.
 pub(super) struct Begin {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: LocalArc<Shared>,
     pub(super) start_ts: Timestamp,
     pub(super) profile: Arc<Profile>,
     pub(super) options: TransactionOptions,
@@ -174,7 +175,7 @@ pub struct Savepoint {
 }
 
 impl Transaction {
-    pub(super) fn new(driver: Arc<dyn Driver>, begin: Begin) -> Self {
+    pub(super) fn new(driver: LocalArc<dyn Driver>, begin: Begin) -> Self {
         let Begin {
             shared,
             start_ts,

@@ -1,5 +1,6 @@
 //! The client of transactional data: begins transactions and snapshots.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::pd::Pd;
 use super::regions::Regions;
 use super::request::Request;
 use super::runtime::Runtime;
-use super::shared::Shared;
+use super::shared::{Handles, Shared};
 use super::snapshot::Snapshot;
 use super::transaction::{AssertionLevel, Begin, Mode, Transaction};
 use super::{Closed, Endpoints};
@@ -29,6 +30,7 @@ use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::key::Key;
 use crate::keyspace::KeyMode;
+use crate::per_thread::PerThread;
 use crate::planted_bug::{Bug, planted};
 use crate::random::Random;
 use crate::time::{Instant, Timestamp};
@@ -61,6 +63,7 @@ use crate::txn::pipelined::PipelineOptions;
 pub struct TransactionClient {
     driver: Arc<dyn Driver>,
     shared: Arc<Shared>,
+    handles: Arc<PerThread<Handles>>,
     pub(super) profile: Arc<Profile>,
 }
 
@@ -378,6 +381,7 @@ impl TransactionClient {
             driver,
             profile: cluster.profile.clone(),
             shared: Arc::new(Shared::new(cluster)),
+            handles: Arc::default(),
         })
     }
 
@@ -413,14 +417,21 @@ impl TransactionClient {
         self.profile.random()
     }
 
-    pub(super) fn shared(&self) -> &Shared {
+    pub(super) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
+    fn handles(&self) -> &Handles {
+        self.handles
+            .get_or_init(|| Handles::new(&self.driver, &self.shared))
+    }
+
     /// The same client, all of whose calls end at `until` at the latest.
-    pub(super) fn until(&self, until: Option<Instant>) -> Self {
-        let mut client = self.clone();
-        Arc::make_mut(&mut client.profile).until = until;
+    pub(super) fn until(&self, until: Option<Instant>) -> Cow<'_, Self> {
+        let mut client = Cow::Borrowed(self);
+        if until != self.profile.until {
+            Arc::make_mut(&mut client.to_mut().profile).until = until;
+        }
         client
     }
 
@@ -507,12 +518,13 @@ impl TransactionClient {
             let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
             boxed(oracle.check_reached(&mut call, start_ts)).await?;
         }
-        let mut profile = self.profile.clone();
+        let handles = self.handles();
+        let mut profile = handles.profile(&self.profile);
         options.set_context(&mut profile);
         Ok(Transaction::new(
-            self.driver.clone(),
+            handles.driver.clone(),
             Begin {
-                shared: self.shared.clone(),
+                shared: handles.shared.clone(),
                 start_ts,
                 profile,
                 options,
@@ -550,7 +562,12 @@ impl TransactionClient {
     /// ```
     pub fn snapshot_at(&self, version: Timestamp) -> Snapshot {
         let reads = Arc::new(self.shared.reads(version));
-        Snapshot::new(self.driver.clone(), reads, self.profile.clone())
+        let handles = self.handles();
+        Snapshot::new(
+            handles.driver.clone(),
+            reads,
+            handles.profile(&self.profile),
+        )
     }
 
     /// A view of the data as it was `age` ago, read from any replica that has it, without contacting the leader. This

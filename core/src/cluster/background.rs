@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
+use crate::per_thread::{Padded, SLOTS, slot};
 use crate::sync::{Mutex, MutexGuard};
 
 /// The work of one client that nobody waits for.
 #[derive(Default)]
 pub(crate) struct Background {
     closed: AtomicBool,
-    state: Mutex<State>,
+    /// Work is counted by the thread that begins it.
+    counters: [Counter; SLOTS],
 }
+
+type Counter = Arc<Padded<Mutex<State>>>;
 
 #[derive(Default)]
 struct State {
@@ -22,36 +26,37 @@ struct State {
 
 /// One piece of work; over when this is dropped.
 pub(crate) struct Running {
-    background: Arc<Background>,
+    counter: Counter,
 }
 
 impl Background {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+    /// All at once: one by one, work could be missed that has begun other work and ended.
+    fn lock_all(&self) -> [MutexGuard<'_, State>; SLOTS] {
+        self.counters.each_ref().map(|counter| counter.lock())
     }
 
     /// Counts a piece of work that finishes what was begun.
-    pub(crate) fn enter(self: &Arc<Self>) -> Running {
-        self.lock().running += 1;
-        Running {
-            background: self.clone(),
-        }
+    pub(crate) fn enter(&self) -> Running {
+        let counter = self.counters[slot()].clone();
+        counter.lock().running += 1;
+        Running { counter }
     }
 
     /// Counts a piece of work that begins something new; `None` once the client is closed.
-    pub(crate) fn begin(self: &Arc<Self>) -> Option<Running> {
-        let mut state = self.lock();
+    pub(crate) fn begin(&self) -> Option<Running> {
+        let counter = &self.counters[slot()];
+        let mut state = counter.lock();
         if self.is_closed() {
             return None;
         }
         state.running += 1;
-        let background = self.clone();
-        Some(Running { background })
+        let counter = counter.clone();
+        Some(Running { counter })
     }
 
     /// Lets nothing new begin.
     pub(crate) fn close(&self) {
-        let _state = self.lock();
+        let _states = self.lock_all();
         self.closed.store(true, Ordering::Release);
     }
 
@@ -61,16 +66,16 @@ impl Background {
 
     /// How many pieces of work are not over.
     pub(crate) fn running(&self) -> usize {
-        self.lock().running
+        self.lock_all().iter().map(|state| state.running).sum()
     }
 
     /// Waits until all work is over.
     pub(crate) async fn idle(&self) {
         poll_fn(|cx| {
-            let mut state = self.lock();
-            if state.running == 0 {
+            let mut states = self.lock_all();
+            let Some(state) = states.iter_mut().find(|state| state.running > 0) else {
                 return Poll::Ready(());
-            }
+            };
             if !state
                 .waiting
                 .iter()
@@ -86,7 +91,7 @@ impl Background {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let mut state = self.background.lock();
+        let mut state = self.counter.lock();
         state.running -= 1;
         if state.running == 0 {
             let waiting = std::mem::take(&mut state.waiting);
@@ -99,13 +104,17 @@ impl Drop for Running {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::per_thread::set_slot;
     use futures_util::FutureExt;
 
     #[test]
     fn closing_waits_for_the_last_piece_of_work() {
         let background = Arc::<Background>::default();
         assert!(background.idle().now_or_never().is_some());
-        let (first, second) = (background.enter(), background.enter());
+        let [first, second] = [0, 1].map(|slot| {
+            set_slot(slot);
+            background.enter()
+        });
         drop(first);
         assert_eq!(background.running(), 1);
         assert!(background.idle().now_or_never().is_none());

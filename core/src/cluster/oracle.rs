@@ -53,8 +53,11 @@ impl Oracle {
                 "PD granted timestamp {ts} although it had granted {before} before"
             )));
         }
-        let mut granted = self.granted();
-        if ts > granted.0 {
+        // Another caller of the same batch may have recorded a newer one, and then the lock is not needed.
+        if ts > self.newest()
+            && let mut granted = self.granted()
+            && ts > granted.0
+        {
             *granted = (ts, call.ended_at());
             let offset =
                 (ts.physical_ms() * 1_000).wrapping_sub(call.ended_at().as_nanos() / 1_000);

@@ -418,9 +418,9 @@ impl Regions {
         Ok(Some(self.insert(call, found, mode).await?.region().clone()))
     }
 
-    /// The id of the region of `key`, if that is cached.
-    pub(crate) fn cached_id(&self, key: &Key) -> Option<u64> {
-        self.cache.covering(key).map(|region| region.id())
+    /// The region of `key` if it is cached, usable or not.
+    pub(crate) fn cached(&self, key: &Key) -> Option<Arc<Region>> {
+        self.cache.covering(key)
     }
 
     /// Looks at the next few regions of the cache and throws out those that are of no more use.

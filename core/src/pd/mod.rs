@@ -33,7 +33,8 @@ use crate::event::Event;
 use crate::flight::Flights;
 use crate::io::Io;
 use crate::keyspace::{KeyCodec, KeyMode};
-use crate::sync::{Mutex, MutexGuard};
+use crate::per_thread::ReadMostly;
+use crate::sync::Mutex;
 use crate::time::Instant;
 use crate::why::{BackoffKind, Why};
 
@@ -79,7 +80,7 @@ impl PdRegion {
 
 /// The way to PD.
 pub(crate) struct Pd {
-    members: Mutex<Members>,
+    members: ReadMostly<Members>,
     cluster_id: AtomicU64,
     /// Since when no leader has been found, in nanoseconds on the driver's clock.
     lost_since: AtomicU64,
@@ -107,7 +108,7 @@ impl Pd {
     ) -> Result<Self> {
         let members = Members::new(endpoints, tls)?;
         Ok(Pd {
-            members: Mutex::new(members),
+            members: ReadMostly::new(members),
             cluster_id: AtomicU64::new(0),
             lost_since: AtomicU64::new(NOT_LOST),
             loss: Mutex::default(),
@@ -131,10 +132,6 @@ impl Pd {
     /// Zero until [`Pd::refresh`] succeeded once.
     pub(crate) fn cluster_id(&self) -> u64 {
         self.cluster_id.load(Ordering::Relaxed)
-    }
-
-    fn members(&self) -> MutexGuard<'_, Members> {
-        self.members.lock()
     }
 
     /// Asks the members who leads. One question is under way at a time.
@@ -213,10 +210,9 @@ impl Pd {
     }
 
     async fn ask_members(&self, call: &mut Call<'_>) -> Result<()> {
-        let (urls, cluster_id) = {
-            let members = self.members();
-            (members.urls().to_vec(), members.cluster_id())
-        };
+        let (urls, cluster_id) = self
+            .members
+            .read(|members| (members.urls().to_vec(), members.cluster_id()));
         self.asked_at
             .store(call.now().as_nanos(), Ordering::Relaxed);
         let mut last = Error::Closed;
@@ -229,11 +225,12 @@ impl Pd {
             let learned = answer
                 .and_then(read::<pdpb::GetMembersRequest>)
                 .and_then(|reply| {
-                    let mut members = self.members();
-                    let learned = members.learn(&url, &reply);
-                    self.cluster_id
-                        .store(members.cluster_id(), Ordering::Relaxed);
-                    learned
+                    self.members.write(|members| {
+                        let learned = members.learn(&url, &reply);
+                        self.cluster_id
+                            .store(members.cluster_id(), Ordering::Relaxed);
+                        learned
+                    })
                 });
             match learned {
                 Ok(()) => return Ok(()),
@@ -254,7 +251,7 @@ impl Pd {
 
     /// The error if no PD member responded in time.
     pub(crate) fn no_answer(&self) -> TransportError {
-        let urls = self.members().urls().join(", ");
+        let urls = self.members.read(|members| members.urls().join(", "));
         TransportError::Deadline {
             address: urls.into(),
             sent: true,
@@ -262,11 +259,12 @@ impl Pd {
     }
 
     async fn leader(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Arc<str>> {
-        if let Some(leader) = self.members().leader() {
-            return Ok(leader.clone());
+        let known = || self.members.read(|members| members.leader().cloned());
+        if let Some(leader) = known() {
+            return Ok(leader);
         }
         self.refresh_for(call).await?;
-        self.members().leader().cloned().ok_or(Error::Closed)
+        known().ok_or(Error::Closed)
     }
 
     fn header(&self, cluster_id: u64) -> pdpb::RequestHeader {

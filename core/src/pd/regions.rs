@@ -194,11 +194,15 @@ impl Pd {
         call: &mut Call<'_>,
         mut request: pdpb::QueryRegionRequest,
     ) -> Result<pdpb::QueryRegionResponse> {
-        let url = self.members().follower(self.profile.random().draw());
+        let url = self
+            .members
+            .read(|members| members.follower(self.profile.random().draw()));
         let url = url.ok_or_else(no_region)?;
         request.header = Some(self.header(self.cluster_id()));
         let sent = self.send_to_member(call, &url, request.into()).await;
-        read::<pdpb::QueryRegionRequest>(sent.inspect_err(|_| self.members().skip_follower(&url))?)
+        read::<pdpb::QueryRegionRequest>(
+            sent.inspect_err(|_| self.members.write(|members| members.skip_follower(&url)))?,
+        )
     }
 
     /// The regions of sorted ranges, `limit` at most, in order, without their buckets. PD may leave some

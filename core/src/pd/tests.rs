@@ -28,7 +28,9 @@ fn pd() -> Arc<Pd> {
         members: vec![leader],
         ..Default::default()
     };
-    pd.members().learn(&"http://pd:1".into(), &reply).unwrap();
+    pd.members
+        .write(|members| members.learn(&"http://pd:1".into(), &reply))
+        .unwrap();
     Arc::new(pd)
 }
 

@@ -24,7 +24,7 @@ use crate::command::{Command, Response};
 use crate::error::{Error, Result};
 use crate::flight::Flights;
 use crate::io::Io;
-use crate::sync::Mutex;
+use crate::per_thread::ReadMostly;
 use crate::time::{Instant, Timestamp};
 use crate::why::{BackoffKind, Why};
 
@@ -36,7 +36,7 @@ const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(super) struct Timestamps {
     /// With the beginning of the look-up that found it. `None` before the first look-up.
-    allocator: Mutex<Option<(Allocator, Instant)>>,
+    allocator: ReadMostly<Option<(Allocator, Instant)>>,
     look_ups: Arc<Flights<(), Result<Allocator>>>,
     /// When the last look-up began, in nanoseconds on the driver's clock.
     asked_at: AtomicU64,
@@ -54,7 +54,8 @@ enum Allocator {
 
 impl Timestamps {
     fn has_primary(&self) -> bool {
-        matches!(*self.allocator.lock(), Some((Allocator::Primary(..), _)))
+        self.allocator
+            .read(|known| matches!(known, Some((Allocator::Primary(..), _))))
     }
 }
 
@@ -103,7 +104,7 @@ impl Pd {
     }
 
     async fn allocator(self: &Arc<Self>, call: &Call<'_>) -> Result<Allocator> {
-        let known = self.timestamps.allocator.lock().clone();
+        let known = self.timestamps.allocator.read(Clone::clone);
         if let Some((known, found_at)) = known {
             // By now, PD may forward to the microservice, whose default group does not have the keyspace.
             let is_doubtful = known == Allocator::PdLeader
@@ -140,7 +141,9 @@ impl Pd {
             let found = pd
                 .find_allocator(&mut Call::new(&io, &pd.profile, 0))
                 .await?;
-            *pd.timestamps.allocator.lock() = Some((found.clone(), now));
+            pd.timestamps
+                .allocator
+                .write(|known| *known = Some((found.clone(), now)));
             Ok(found)
         });
         async { found.await? }
@@ -167,7 +170,7 @@ impl Pd {
     async fn find_primary(&self, call: &mut Call<'_>, servers: &[String]) -> Result<Allocator> {
         let mut last = no_primary("no server of the timestamp microservice is known");
         for server in servers {
-            let url = self.members().with_scheme(server);
+            let url = self.members.read(|members| members.with_scheme(server));
             match self.ask_for_primary(call, &url).await {
                 Err(Error::Closed) => return Err(Error::Closed),
                 Err(error) => last = error,
@@ -201,7 +204,7 @@ impl Pd {
         let (address, id) = primary(&reply)?;
         let revision = &self.timestamps.revision;
         revision.fetch_max(reply.mod_revision, Ordering::Relaxed);
-        let url = self.members().with_scheme(address);
+        let url = self.members.read(|members| members.with_scheme(address));
         Ok(Allocator::Primary(url, TsoGroup { id, keyspace_id }))
     }
 }

@@ -1,6 +1,6 @@
-//! The region cache: the index behind its one lock.
+//! The region cache: the index behind its lock.
 //!
-//! A look-up takes the lock shared, clones one `Arc` and lets go; nothing that waits is done under it.
+//! A look-up takes its thread's lock, clones one `Arc` and lets go; nothing that waits is done under it.
 //! What is missing the cache says, as a value; loading it is the loader's affair, as is calling
 //! [`RegionCache::collect`] from time to time. (client-go: `RegionCache`)
 
@@ -10,18 +10,18 @@ use std::sync::Arc;
 use tikv_proto::metapb;
 
 use crate::key::{Key, KeyRange};
+use crate::per_thread::ReadMostly;
 use crate::region::index::RegionIndex;
 use crate::region::{
     BuildError, Flag, InsertMode, Inserted, InvalidReason, Region, RegionData, RegionVerId, Ttl,
 };
 use crate::store::{Liveness, StoreTable};
-use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::time::Instant;
 
 /// All cached regions. (client-go: `RegionCache`)
 #[derive(Debug)]
 pub(crate) struct RegionCache {
-    index: RwLock<RegionIndex>,
+    index: ReadMostly<RegionIndex>,
     ttl: Ttl,
 }
 
@@ -95,7 +95,7 @@ impl RegionCache {
     /// An empty cache whose regions live for `ttl`.
     pub(crate) fn new(ttl: Ttl) -> Self {
         RegionCache {
-            index: RwLock::default(),
+            index: ReadMostly::default(),
             ttl,
         }
     }
@@ -107,40 +107,40 @@ impl RegionCache {
 
     /// How many regions are cached, usable or not.
     pub(crate) fn len(&self) -> usize {
-        self.read().len()
+        self.index.read(RegionIndex::len)
     }
 
     /// The region of `key`. (client-go: `LocateKey`)
     pub(crate) fn lookup(&self, key: &[u8], now: Instant) -> Lookup {
-        judge_found(self.read().at(key), now)
+        self.index.read(|index| judge_found(index.at(key), now))
     }
 
     /// Whatever is cached of the region of `key`, usable or not.
     pub(crate) fn covering(&self, key: &[u8]) -> Option<Arc<Region>> {
-        self.read().at(key).cloned()
+        self.index.read(|index| index.at(key).cloned())
     }
 
     /// The region in which a range that ends at `end` ends, `None` being the end of all keys.
     /// (client-go: `LocateEndKey`)
     pub(crate) fn lookup_end(&self, end: Option<&[u8]>, now: Instant) -> Lookup {
-        judge_found(self.read().before(end), now)
+        self.index.read(|index| judge_found(index.before(end), now))
     }
 
     /// The region of this id. (client-go: `LocateRegionByID`)
     pub(crate) fn lookup_id(&self, id: u64, now: Instant) -> Lookup {
-        judge_found(self.read().by_id(id), now)
+        self.index.read(|index| judge_found(index.by_id(id), now))
     }
 
     /// The region of `key` if it is usable as it is.
     /// (client-go: `TryLocateKey`)
     pub(crate) fn peek(&self, key: &[u8], now: Instant) -> Option<Arc<Region>> {
-        let region = self.read().at(key).cloned()?;
+        let region = self.covering(key)?;
         is_usable(&region, now).then_some(region)
     }
 
     /// The region of this id and epoch, whatever its state.
     pub(crate) fn get(&self, ver_id: RegionVerId) -> Option<Arc<Region>> {
-        self.read().by_ver_id(ver_id).cloned()
+        self.index.read(|index| index.by_ver_id(ver_id).cloned())
     }
 
     /// Builds a region from what PD said and puts it in.
@@ -161,7 +161,7 @@ impl RegionCache {
 
     /// Puts a region in, unless something newer is there.
     pub(crate) fn insert(&self, region: Arc<Region>, mode: InsertMode, now: Instant) -> Inserted {
-        self.write().insert(region, mode, now)
+        self.index.write(|index| index.insert(region, mode, now))
     }
 
     /// A server named the regions that replaced one: its parts, or itself with a newer epoch. The leader that was
@@ -265,15 +265,17 @@ impl RegionCache {
 
     /// The regions from a range's start on, a page of them. The lock is held for no longer.
     fn page(&self, range: &KeyRange) -> Vec<Arc<Region>> {
-        let index = self.read();
-        index.overlapping(range).take(PAGE).cloned().collect()
+        self.index
+            .read(|index| index.overlapping(range).take(PAGE).cloned().collect())
     }
 
     /// Looks at `limit` regions from `cursor` on, throws out those that nobody may use, and makes
     /// ready what should be loaded again; returns where to go on next time. Called after loads, and periodically
     /// with [`GC_REGIONS`]. (client-go: `gcRoundFunc`)
     pub(crate) fn collect(&self, cursor: &Key, limit: usize, now: Instant) -> Key {
-        let scanned: Vec<Arc<Region>> = self.read().from(cursor).take(limit).cloned().collect();
+        let scanned: Vec<Arc<Region>> = self
+            .index
+            .read(|index| index.from(cursor).take(limit).cloned().collect());
         let mut dead = Vec::new();
         for region in &scanned {
             if region.is_expired(now) {
@@ -283,24 +285,16 @@ impl RegionCache {
             }
         }
         if !dead.is_empty() {
-            let mut index = self.write();
-            for region in dead {
-                index.remove(region);
-            }
+            self.index.write(|index| {
+                for region in dead {
+                    index.remove(region);
+                }
+            });
         }
         match scanned.last() {
             Some(last) if scanned.len() == limit => last.start().next(),
             _ => Key::EMPTY,
         }
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, RegionIndex> {
-        // Nothing under the lock can panic half way through a change.
-        self.index.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, RegionIndex> {
-        self.index.write()
     }
 }
 

@@ -25,7 +25,7 @@ impl Keyed for Arc<Region> {
 }
 
 /// Regions by start key and by id.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RegionIndex {
     sorted: KeyTree<Arc<Region>>,
     by_id: HashMap<u64, Arc<Region>, FixedState>,

@@ -22,7 +22,7 @@ pub(super) trait Keyed {
 }
 
 /// Items by key.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct KeyTree<T> {
     root: Box<Node<T>>,
 }
@@ -164,7 +164,7 @@ impl<'a, T> Iterator for Iter<'a, T> {
 }
 
 /// No node is empty but a root that is a leaf.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[repr(C)] // What a search reads stands together.
 struct Node<T> {
     heads: Heads,
@@ -173,7 +173,7 @@ struct Node<T> {
 }
 
 /// Leaves are all at one depth.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant)] // Both are about as large as a node of pointers.
 enum Body<T> {
     /// As many items as there are heads, then none.
@@ -492,7 +492,7 @@ impl<'k> Probe<'k> {
 }
 
 /// What a node knows of its keys without reading them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[repr(C, align(64))]
 struct Heads {
     /// What all keys have in common, in words as a [`Probe`] has them, and which bits of these
@@ -508,11 +508,11 @@ struct Heads {
 }
 
 /// Of each key the eight bytes after those in [`Heads`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Tails([u64; FANOUT]);
 
 /// Begins with a cache line of its own.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[repr(align(64))]
 struct Lines([u64; FANOUT]);
 

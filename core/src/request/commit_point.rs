@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::planted_bug::{Bug, planted};
-use crate::store::Store;
+use crate::store::StoreTable;
 use crate::sync::Mutex;
 use crate::time::Timestamp;
 
@@ -41,7 +41,7 @@ struct State {
     /// The commit timestamp that was tried last.
     commit_ts: Timestamp,
     /// The store that was asked last.
-    asked: Option<Arc<Store>>,
+    asked: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,8 +130,9 @@ impl CommitPoint {
     }
 
     /// The failure of a caller who stopped waiting, with the store that has not answered.
-    pub(crate) fn explain(&self, late: Error) -> Error {
-        match &self.state.lock().asked {
+    pub(crate) fn explain(&self, late: Error, stores: &StoreTable) -> Error {
+        let asked = self.state.lock().asked;
+        match asked.and_then(|id| stores.get(id)) {
             Some(store) => late.or_last(|| store.no_answer()),
             None => late,
         }
@@ -170,13 +171,13 @@ impl CommitParts {
     }
 
     /// To be called before each attempt, with the store that it goes to. `false`: it must not be sent.
-    pub(super) fn try_start(&self, store: &Arc<Store>) -> bool {
+    pub(super) fn try_start(&self, store: u64) -> bool {
         let mut state = self.point.state.lock();
         if state.forbidden {
             return false;
         }
         state.commit_ts = self.commit_ts;
-        state.asked = Some(store.clone());
+        state.asked = Some(store);
         self.change(&mut state, |part| match part {
             Part::Missing => Part::Sent,
             other => other,
@@ -217,85 +218,82 @@ impl CommitParts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::StoreTable;
+
+    const STORE: u64 = 1;
 
     #[test]
     fn a_commit_is_forbidden_or_passed_and_never_both() {
-        let store = StoreTable::new().get_or_add(1);
         let point = Arc::new(CommitPoint::default());
         let (first, second) = (point.primary(7.into()), point.primary(8.into()));
-        assert!(first.try_start(&store) && second.try_start(&store));
+        assert!(first.try_start(STORE) && second.try_start(STORE));
         assert_eq!(point.forbid(), Err(8.into()));
         second.prove_missing();
         assert_eq!(point.forbid(), Ok(()));
-        assert!(!second.try_start(&store), "forbidden for good");
+        assert!(!second.try_start(STORE), "forbidden for good");
 
         let point = Arc::new(CommitPoint::default());
         assert_eq!((point.forbid(), point.forbid()), (Ok(()), Ok(())));
-        assert!(!point.primary(7.into()).try_start(&store));
+        assert!(!point.primary(7.into()).try_start(STORE));
     }
 
     #[test]
     fn an_attempt_that_was_refused_does_not_settle_one_without_an_answer() {
-        let store = StoreTable::new().get_or_add(1);
         let point = Arc::new(CommitPoint::default());
         let commit = point.primary(7.into());
-        assert!(commit.try_start(&store));
+        assert!(commit.try_start(STORE));
         commit.on_failure(true);
-        assert!(commit.may_be_applied() && commit.try_start(&store));
+        assert!(commit.may_be_applied() && commit.try_start(STORE));
         commit.on_failure(false);
         assert_eq!(point.forbid(), Err(7.into()));
         // Proof that nothing was committed settles both.
         commit.prove_missing();
-        assert!(commit.try_start(&store));
+        assert!(commit.try_start(STORE));
         commit.on_failure(false);
         assert_eq!(point.forbid(), Ok(()));
     }
 
     #[test]
     fn prewrites_commit_once_none_is_missing() {
-        let store = StoreTable::new().get_or_add(1);
         let begin = || {
             let point = Arc::new(CommitPoint::default());
             point.decide_by_prewrites(3);
             let (some, rest) = (point.prewrites(&[0, 2]), point.prewrites(&[1]));
-            assert!(some.try_start(&store));
+            assert!(some.try_start(STORE));
             (point, some, rest)
         };
         let (point, _, rest) = begin();
         assert_eq!(point.forbid(), Ok(()), "one was not sent");
-        assert!(!rest.try_start(&store));
+        assert!(!rest.try_start(STORE));
 
         let (point, some, rest) = begin();
-        assert!(rest.try_start(&store));
+        assert!(rest.try_start(STORE));
         assert_eq!(point.forbid(), Err(Timestamp::ZERO));
         rest.on_failure(false);
         assert_eq!(point.forbid(), Ok(()), "one was refused");
-        assert!(!some.try_start(&store));
+        assert!(!some.try_start(STORE));
 
         let (point, some, rest) = begin();
-        assert!(rest.try_start(&store));
+        assert!(rest.try_start(STORE));
         // A lost request stays so although its mutations are sent again in other requests.
         some.on_failure(true);
         let again = point.prewrites(&[0]);
-        assert!(again.try_start(&store));
+        assert!(again.try_start(STORE));
         again.on_failure(false);
         assert_eq!(point.forbid(), Err(Timestamp::ZERO));
 
         let (point, _, rest) = begin();
-        assert!(rest.try_start(&store));
+        assert!(rest.try_start(STORE));
         point.decide_by_primary();
         point.decide_by_primary();
-        assert!(point.primary(9.into()).try_start(&store));
+        assert!(point.primary(9.into()).try_start(STORE));
         assert_eq!(point.forbid(), Err(9.into()));
     }
 
     #[test]
     fn after_a_fallback_the_prewrites_do_not_commit() {
-        let store = StoreTable::new().get_or_add(1);
         let point = Arc::new(CommitPoint::default());
         point.decide_by_prewrites(1);
-        assert!(point.prewrites(&[0]).try_start(&store));
+        assert!(point.prewrites(&[0]).try_start(STORE));
         assert!(point.forbid().is_err());
         point.decide_by_primary();
         assert_eq!(point.forbid(), Ok(()));
@@ -305,7 +303,7 @@ mod tests {
     fn the_commit_of_the_primary_is_no_prewrite() {
         let point = Arc::new(CommitPoint::default());
         let commit = point.primary(7.into());
-        assert!(commit.try_start(&StoreTable::new().get_or_add(1)));
+        assert!(commit.try_start(STORE));
         point.repeat_prewrites();
         assert!(!commit.may_be_applied());
         commit.on_failure(true);

@@ -281,7 +281,7 @@ impl<'a> Attempts<'a> {
             let in_flight = limit.map(|limit| target.store.count_in_flight(limit));
             let in_flight = in_flight.transpose()?;
             if let Some(commits) = &self.options.commits
-                && !commits.try_start(target.store)
+                && !commits.try_start(target.store.id())
             {
                 return Err(call.deadline_exceeded(Why::CallerDeadline, self.last.take()));
             }

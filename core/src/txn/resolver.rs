@@ -285,7 +285,8 @@ impl LockResolver {
     fn claim(self: &Arc<Self>, cleanups: &mut Cleanups) -> Claimed {
         let mut under_way = self.under_way.lock();
         let mut items = BTreeSet::new();
-        let region_of = |key: &Key| Target::Region(self.cluster.regions.cached_id(key));
+        let region_of =
+            |key: &Key| Target::Region(self.cluster.regions.cached(key).map(|region| region.id()));
         let mut claim = |txn: Timestamp, target: Target| {
             let item = (txn, target);
             let is_new = under_way.len() < UNDER_WAY_MAX && under_way.insert(item.clone());

@@ -44,8 +44,8 @@ const BATCH_GET_SIZE: usize = 5120;
 /// How many requests of one batch may be under way at once.
 const BATCH_GET_CONCURRENCY: usize = 128;
 
-/// What the snapshots of a client share, behind one reference count.
-// All cores write the count, so the fields are kept off its cache line.
+/// What the snapshots of a client share, behind one reference count for each thread.
+// Keeps the counts of two threads off the same cache line.
 #[repr(align(128))]
 pub(crate) struct ReadServices {
     pub(crate) cluster: Arc<Cluster>,
@@ -104,6 +104,10 @@ impl SnapshotReader {
     /// Reads look past the locks of this transaction.
     pub(crate) fn ignore_locks_of(&self, txn: Timestamp) {
         self.known().ignore.insert(txn);
+    }
+
+    pub(crate) fn services(&self) -> &ReadServices {
+        &self.shared
     }
 
     pub(crate) fn version(&self) -> Timestamp {
@@ -308,8 +312,10 @@ impl SnapshotReader {
         let is_kept = self.keeps(call);
         let mut found = vec![None; keys.len()];
         let mut missing: Vec<usize> = (0..keys.len()).collect();
-        if is_kept {
-            let cache = self.cache();
+        if is_kept
+            && let cache = self.cache()
+            && !cache.is_empty()
+        {
             missing.retain(|item| {
                 let cached = cache.find(&keys[*item], wanted);
                 let is_missing = cached.is_none();
@@ -338,10 +344,11 @@ impl SnapshotReader {
         let found = work.found.into_inner();
         if is_kept {
             let mut cache = self.cache();
-            cache.reserve(missing.len());
-            for item in missing {
-                cache.insert(&keys[item], found[item].as_ref());
-            }
+            let rows = missing
+                .iter()
+                .map(|item| (&keys[*item], found[*item].as_ref()));
+            cache.reserve(rows.clone());
+            rows.for_each(|(key, found)| cache.insert(key, found));
         }
         Ok(found)
     }

@@ -164,8 +164,6 @@ impl Transaction {
         drop(turn);
         let config = &profile.config.txn;
         Ok(Some(CommitInput {
-            cluster: self.inner.shared.cluster.clone(),
-            resolver: self.inner.shared.resolver.clone(),
             assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,
             flushed,

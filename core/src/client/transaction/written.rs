@@ -43,20 +43,26 @@ impl Written {
         buffer: &Arc<Mutex<MemBuffer>>,
         began: Instant,
     ) -> Self {
-        let (cluster, resolver) = (shared.cluster.clone(), shared.resolver.clone());
-        let (buffer, start_ts) = (buffer.clone(), reads.version());
+        let (cluster, resolver) = (&shared.cluster, &shared.resolver);
+        let start_ts = reads.version();
         match options.mode {
             Mode::Optimistic => Written::Nothing,
             Mode::Pessimistic => {
-                let locks = TxnLocks::new(cluster, resolver, buffer, start_ts, began);
+                let locks = TxnLocks::new(
+                    cluster.clone(),
+                    resolver.clone(),
+                    buffer.clone(),
+                    start_ts,
+                    began,
+                );
                 Written::Locks(Arc::new(locks))
             }
             Mode::Pipelined => {
                 reads.ignore_locks_of(start_ts);
                 Written::Pipeline(Arc::new(Pipeline {
-                    cluster,
-                    resolver,
-                    buffer,
+                    cluster: cluster.clone(),
+                    resolver: resolver.clone(),
+                    buffer: buffer.clone(),
                     start_ts,
                     began,
                     options: options.pipeline,

@@ -47,8 +47,6 @@ use crate::why::{BackoffKind, Why};
 
 /// What a commit is given.
 pub(crate) struct CommitInput {
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) resolver: Arc<LockResolver>,
     pub(crate) profile: Arc<Profile>,
     /// What is to be committed; only the primary if all was flushed.
     pub(crate) mutations: Mutations,
@@ -71,6 +69,16 @@ pub(crate) struct CommitInput {
     pub(crate) locks_conflict: bool,
     pub(crate) check: Option<CommitCheck>,
     pub(crate) commit_after: CommitAfter,
+}
+
+impl CommitInput {
+    fn cluster(&self) -> &Arc<Cluster> {
+        &self.reads.services().cluster
+    }
+
+    fn resolver(&self) -> &Arc<LockResolver> {
+        &self.reads.services().resolver
+    }
 }
 
 /// Another transaction, perhaps of another cluster, after which this one must be committed.
@@ -116,12 +124,14 @@ pub(crate) async fn commit(
     input: CommitInput,
     latched: Option<Latched>,
 ) -> Result<Committed> {
-    let Some(running) = input.cluster.background.begin() else {
+    let Some(running) = input.cluster().background.begin() else {
         return Err(Error::Closed);
     };
     let start_ts = input.reads.version();
     let deadline = input.profile.deadline(io.began());
     let point = Arc::new(CommitPoint::new(input.reads.clone()));
+    let reads = input.reads.clone();
+    let stores = &reads.services().cluster.stores.table;
     let committer = Arc::new(Committer {
         input,
         start_ts,
@@ -154,7 +164,7 @@ pub(crate) async fn commit(
             Ok(()) => until(io, Some(io.now() + ABORT_GRACE), Why::Response, work)
                 .await
                 .map_err(|_| late)?,
-            Err(commit_ts) => return Err(undetermined(commit_ts, point.explain(late))),
+            Err(commit_ts) => return Err(undetermined(commit_ts, point.explain(late, stores))),
         },
     };
     match ended {
@@ -179,7 +189,7 @@ impl Committer {
         let call = Call::new(io, &self.input.profile, 0).with_deadline(self.deadline);
         let (mutations, config) = (&self.input.mutations, &call.config().txn);
         if self.input.flushed.is_none() {
-            let (cluster, items) = (&self.input.cluster, mutations.items());
+            let (cluster, items) = (self.input.cluster(), mutations.items());
             presplit(cluster, &call, items, |item| &item.key, Mutations::weight).await;
         }
         let mut modes = match self.input.flushed {
@@ -196,7 +206,7 @@ impl Committer {
             let (first, mut step) = (first.key.clone().into(), call.step(budget::PREWRITE_MS));
             let region = self
                 .input
-                .cluster
+                .cluster()
                 .regions
                 .locate(&mut step, Place::At(&first));
             modes.one_phase = region.await.is_ok_and(|region| region.contains(&last.key));
@@ -209,7 +219,7 @@ impl Committer {
             }
             min_commit_ts = min_commit_ts.max(least?);
         }
-        let (oracle, began) = (&self.input.cluster.oracle, self.input.began);
+        let (oracle, began) = (&self.input.cluster().oracle, self.input.began);
         let elapsed = oracle.txn_age(self.start_ts, began, io.now());
         let mut params = PrewriteParams {
             start_ts: self.start_ts,
@@ -258,7 +268,7 @@ impl Committer {
         };
         drop(self.input.heartbeats.lock().take());
         let alive = async {
-            keep_alive(&call, &self.input.cluster, primary, due).await;
+            keep_alive(&call, self.input.cluster(), primary, due).await;
             pending().await
         };
         match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {
@@ -272,13 +282,17 @@ impl Committer {
     /// This must be a new one, so that everybody who has seen an earlier commit, or its acknowledgement,
     /// finds that one ordered before this one.
     async fn before_commit_by_prewrites(&self, call: &Call<'_>) -> Result<Timestamp> {
-        let (oracle, for_update_ts) = (&self.input.cluster.oracle, self.input.for_update_ts);
+        let (oracle, for_update_ts) = (&self.input.cluster().oracle, self.input.for_update_ts);
         let is_free = self.input.causal_consistency
             && self.input.commit_after.commit_ts.is_zero()
             && oracle.has_reached(for_update_ts);
         if is_free || planted(Bug::PrewriteWithoutTimestamp) {
             self.input.reads.check_safe_point_for_commit(call).await?;
-            let age = self.input.cluster.oracle.age_of(self.start_ts, call.now());
+            let age = self
+                .input
+                .cluster()
+                .oracle
+                .age_of(self.start_ts, call.now());
             self.check_age(call, age)?;
             return Ok(self.start_ts.next());
         }
@@ -432,7 +446,7 @@ impl Committer {
         let after = self.input.commit_after;
         let above = above.max(after.commit_ts);
         loop {
-            let ts = self.input.cluster.oracle.timestamp(&mut call).await?;
+            let ts = self.input.cluster().oracle.timestamp(&mut call).await?;
             after.check_lag(ts)?;
             let age_ms = ts.physical_ms().saturating_sub(self.start_ts.physical_ms());
             self.check_age(&call, Duration::from_millis(age_ms))?;
@@ -483,7 +497,7 @@ impl Committer {
                     .map(|item| &self.input.mutations.items()[*item]);
                 self.commit_request(items.collect(), commit_ts)
             };
-            let (cluster, place) = (&self.input.cluster, Place::At(&primary));
+            let (cluster, place) = (self.input.cluster(), Place::At(&primary));
             let mut sending = pin!(send_to(cluster, &mut call, place, &options, request));
             match until(io, self.deadline, Why::CallerDeadline, sending.as_mut()).await {
                 Ok(sent) => Ok(sent),
@@ -527,7 +541,7 @@ impl Committer {
     /// Whether the record of a commit at `commit_ts`, or later, may have been collected as garbage.
     async fn may_be_garbage(&self, call: &Call<'_>, commit_ts: Timestamp) -> bool {
         let mut call = call.step(budget::TSO_MS);
-        let state = self.input.cluster.pd.gc_state(&mut call).await;
+        let state = self.input.cluster().pd.gc_state(&mut call).await;
         !state.is_ok_and(|state| commit_ts > state.txn_safe_point)
     }
 
@@ -535,7 +549,7 @@ impl Committer {
     fn primary_batch(&self, region: &Region, items: &[usize], limit: usize) -> Vec<usize> {
         let primary = self.input.mutations.primary();
         let key = |item: usize| &self.input.mutations.items()[item].key;
-        let from = items.partition_point(|item| **key(*item) < **region.start());
+        let from = items.partition_point(|item| !region.range().starts_by(key(*item)));
         let held = &items[from..];
         let held = &held[..held.partition_point(|item| region.contains(key(*item)))];
         let mut batches = cut(held, limit, |item| key(item).len());
@@ -576,12 +590,10 @@ impl Committer {
             return;
         }
         let committer = self.clone();
-        let running = self.input.cluster.background.enter();
+        let running = self.input.cluster().background.enter();
         io.spawn(label, move |io| async move {
             let _running = running;
-            let CommitInput {
-                cluster, profile, ..
-            } = &committer.input;
+            let (cluster, profile) = (committer.input.cluster(), &committer.input.profile);
             match &committer.input.flushed {
                 Some(locks) => locks.end(&io, cluster, profile, ending).await,
                 None => {
@@ -614,7 +626,7 @@ impl Committer {
                     request: |items: Vec<&kvrpcpb::Mutation>| self.commit_request(items, commit_ts),
                     on_answer: |_, reply: kvrpcpb::CommitResponse| ended(reply.error),
                 };
-                fan_out(&self.input.cluster, &mut call, &work, items, policy).await
+                fan_out(self.input.cluster(), &mut call, &work, items, policy).await
             }
             TxnOutcome::RolledBack => {
                 let mut call = call.step(budget::CLEANUP_MS);
@@ -630,7 +642,7 @@ impl Committer {
                     },
                     on_answer: |_, reply: kvrpcpb::BatchRollbackResponse| ended(reply.error),
                 };
-                fan_out(&self.input.cluster, &mut call, &work, items, policy).await
+                fan_out(self.input.cluster(), &mut call, &work, items, policy).await
             }
         };
         call.io().report_cleanup(self.start_ts, removed);

@@ -8,6 +8,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
 use crate::error::{Error, Result};
+use crate::key::Key;
 use crate::time::Timestamp;
 
 /// How many bytes of keys and values a snapshot keeps.
@@ -96,8 +97,25 @@ impl ValueCache {
         Some(Some(Found { value, commit_ts }))
     }
 
-    /// Makes room for so many keys.
-    pub(super) fn reserve(&mut self, keys: usize) {
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Makes room for these keys and values.
+    pub(super) fn reserve<'a>(
+        &mut self,
+        rows: impl ExactSizeIterator<Item = (&'a Key, Option<&'a Found>)>,
+    ) {
+        let keys = rows.len();
+        let copied = |(key, found): (&Key, Option<&Found>)| {
+            let len = found.map(|found| found.value.len());
+            key.len() + len.filter(|len| *len < COPIED_BELOW).unwrap_or(0)
+        };
+        self.copied.reserve(
+            rows.map(copied)
+                .sum::<usize>()
+                .min(CACHE_BYTES_MAX - self.bytes),
+        );
         self.entries
             .reserve(keys, |entry| hash(&self.copied[entry.key.clone()]));
     }

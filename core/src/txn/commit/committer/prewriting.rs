@@ -45,7 +45,7 @@ impl Committer {
                 failed_assertion: Mutex::default(),
             };
             let all = (0..self.input.mutations.len()).collect();
-            let ended = fan_out(&self.input.cluster, &mut call, &work, all, policy).await;
+            let ended = fan_out(self.input.cluster(), &mut call, &work, all, policy).await;
             let progress = work.progress.into_inner();
             let failed = ended.err().map(|failed| failed.error);
             let asserted = work.failed_assertion.into_inner();
@@ -77,7 +77,7 @@ impl Committer {
             Achieved::Committed(commit_ts, mode) => (Event::CommittedByPrewrites(commit_ts), mode),
             Achieved::LockedOrCommitted => {
                 let (resolver, primary) =
-                    (&self.input.resolver, self.input.mutations.primary_key());
+                    (self.input.resolver(), self.input.mutations.primary_key());
                 let status = resolver.commit_ts_of(&mut call, &primary, self.start_ts);
                 let event = match boxed(status).await {
                     Ok(Some(commit_ts)) => Event::CommittedByPrewrites(commit_ts),
@@ -100,7 +100,7 @@ impl Committer {
             matches!(error, Error::Restart { .. }).then(|| self.input.mutations.primary_key());
         let outcome = match prewrite::refused_key(&error).or(primary.as_ref()) {
             Some(key) => {
-                let (resolver, mut call) = (&self.input.resolver, call.step(budget::CLEANUP_MS));
+                let (resolver, mut call) = (self.input.resolver(), call.step(budget::CLEANUP_MS));
                 let outcome = resolver.outcome_on(&mut call, key, self.start_ts).await;
                 outcome.unwrap_or(None)
             }
@@ -230,7 +230,7 @@ impl Work for Prewrite<'_> {
         locks: Vec<Lock>,
     ) -> BoxFuture<'a, Result<()>> {
         let start_ts = self.params.start_ts;
-        let (resolver, caller) = (&self.committer.input.resolver, Caller::Writer { start_ts });
+        let (resolver, caller) = (self.committer.input.resolver(), Caller::Writer { start_ts });
         boxed(resolver.wait_for_locks(call, caller, locks, cleared))
     }
 }
