@@ -444,7 +444,8 @@ impl Committer {
         })?;
         self.point.decide_by_primary();
         let after = self.input.commit_after;
-        let above = above.max(after.commit_ts);
+        // The locks demand one above `for_update_ts`, which may be ahead of PD.
+        let above = above.max(after.commit_ts).max(self.input.for_update_ts);
         loop {
             let ts = self.input.cluster().oracle.timestamp(&mut call).await?;
             after.check_lag(ts)?;

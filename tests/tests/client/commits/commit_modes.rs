@@ -709,3 +709,24 @@ fn a_one_phase_commit_is_one_request_after_its_timestamp() {
         Ok(())
     });
 }
+
+/// The locks demand a commit timestamp above that version, and a secondary comes first in the request.
+#[test]
+fn two_phases_commit_above_a_version_ahead_of_pd() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        client.snapshot().await?.get("a").await?;
+        sim.with_cluster(|cluster, now_ms| cluster.pd_mut().jump_tso(now_ms + 60_000));
+        let options = TransactionOptions::pessimistic().async_commit(false);
+        let txn = client.begin_with(options.one_pc(false)).await?;
+        txn.put("b", "primary").await?;
+        client
+            .transact(async |first| first.put("a", "first").await)
+            .await?;
+        txn.put("a", "second").await?;
+        txn.commit().await?;
+        let found = client.begin().await?.get("a").await?;
+        assert_eq!(found.as_deref(), Some(&b"second"[..]));
+        Ok(())
+    });
+}
