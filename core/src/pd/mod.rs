@@ -498,7 +498,7 @@ fn refusal(error: &Error) -> Option<&Arc<str>> {
 }
 
 /// Whether trying again can't help.
-fn is_final(error: &Error) -> bool {
+pub(crate) fn is_final(error: &Error) -> bool {
     is_unimplemented(error)
         || matches!(
             error,

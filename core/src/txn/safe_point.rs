@@ -8,16 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::flight::{Flights, until};
 use crate::io::Io;
+use crate::pd::is_final;
 use crate::planted_bug::{Bug, planted};
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::{Instant, Timestamp};
-use crate::why::Why;
+use crate::why::{BackoffKind, Why};
 
 /// A snapshot of this age may be below the safe point.
 const OLD: Duration = Duration::from_secs(1);
@@ -89,7 +91,7 @@ impl SafePoint {
             known = *self.known();
             if loaded.is_err() && !known.is_fresh(call.now(), FRESH_WITHOUT_PD) {
                 // Another caller may have sent the request long ago.
-                boxed(self.load(call.io(), cluster, patience)).await?;
+                boxed(self.load_with_retries(call, cluster)).await?;
                 known = *self.known();
             }
         }
@@ -99,6 +101,21 @@ impl SafePoint {
                 safe_point: known.safe_point,
             }),
             false => Ok(known.at.map_or(now, |at| at + FRESH)),
+        }
+    }
+
+    /// Outlasts an election of PD, as a request for a timestamp does.
+    async fn load_with_retries(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        cluster: &Arc<Cluster>,
+    ) -> Result<()> {
+        let mut call = call.step(budget::TSO_MS);
+        loop {
+            match self.load(call.io(), cluster, call.deadline()).await {
+                Err(error) if !is_final(&error) => call.back_off(BackoffKind::PdRpc, error).await?,
+                loaded => return loaded,
+            }
         }
     }
 

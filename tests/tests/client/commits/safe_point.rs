@@ -72,6 +72,33 @@ fn old_snapshots_are_read_while_pd_is_away() {
     });
 }
 
+#[test]
+fn the_first_load_of_the_safe_point_waits_for_an_election_of_pd() {
+    for commits in [false, true] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let txn = writing(&client, &["k"]).await?;
+            txn.get("a").await?;
+            sim.sleep(Duration::from_secs(2)).await;
+            let leader = sim.with_cluster(|cluster, now_ms| {
+                let leader = cluster.pd().leader();
+                cluster.pd_mut().set_leader(now_ms, None);
+                leader
+            });
+            let call = sim.spawn(async move {
+                match commits {
+                    true => txn.commit().await.map(drop),
+                    false => txn.get("b").await.map(drop),
+                }
+            });
+            sim.sleep(Duration::from_secs(3)).await;
+            sim.with_cluster(|cluster, now_ms| cluster.pd_mut().set_leader(now_ms, leader));
+            call.await?;
+            Ok(())
+        });
+    }
+}
+
 /// Without the record of the deletion, no store can tell that there is a conflict.
 #[test]
 fn a_transaction_from_before_the_safe_point_does_not_commit() {
