@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures_util::future::{AbortHandle, Abortable, BoxFuture, Either, select};
+use futures_util::future::{AbortHandle, Abortable, BoxFuture, Either, join, select};
 use tikv_proto::kvrpcpb::{self, Op};
 
 use super::flush::Flush;
@@ -13,13 +13,16 @@ use super::plan::{FlushTime, Next, PipelineOptions, next};
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
-use crate::cluster::{Cluster, Running};
+use crate::cluster::{Cluster, Place, Running};
 use crate::error::{Error, Result};
 use crate::flight::until;
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
 use crate::planted_bug::{Bug, planted};
-use crate::request::{KeyWork, Kind, Options, Policy, fan_out, key_of, presplit, to_bytes};
+use crate::region::Region;
+use crate::request::{
+    KeyWork, Kind, Options, Policy, fan_out, key_of, presplit, send_to, to_bytes,
+};
 use crate::stats::measure::Measure;
 use crate::sync::Mutex;
 use crate::time::{Instant, Timestamp};
@@ -537,13 +540,37 @@ impl Pipeline {
             boxed(async move {
                 let _running = running;
                 turn.wait().await;
-                let flushed = pipeline.progress.lock().hand_over(&pipeline);
-                if let Some(Flushed { locks, .. }) = flushed {
-                    let ending = TxnOutcome::RolledBack;
-                    locks.end(&io, &pipeline.cluster, &profile, ending).await;
-                }
+                let (flushed, has_failed) = {
+                    let mut progress = pipeline.progress.lock();
+                    (progress.hand_over(&pipeline), progress.failure.is_some())
+                };
+                let Some(Flushed { primary, locks }) = flushed else {
+                    return;
+                };
+                let forbidden = async {
+                    if has_failed {
+                        pipeline.roll_back_primary(&io, &profile, primary.key).await;
+                    }
+                };
+                let ending = TxnOutcome::RolledBack;
+                let removed = locks.end(&io, &pipeline.cluster, &profile, ending);
+                join(forbidden, removed).await;
             })
         })
+    }
+
+    /// Writes a rollback record, whether the primary is locked or not. Requests of a failed flush may still be
+    /// under way: they can't lock the primary then, so others need not wait for the locks that they leave.
+    async fn roll_back_primary(&self, io: &Io<'_>, profile: &Profile, primary: Bytes) {
+        let mut call = Call::new(io, profile, budget::CLEANUP_MS).in_background();
+        let request = |_: &Region| kvrpcpb::BatchRollbackRequest {
+            start_version: self.start_ts.as_u64(),
+            keys: vec![primary.clone()],
+            ..Default::default()
+        };
+        let (key, options) = (Key::from(primary.clone()), Options::new(Kind::Write));
+        // After a failure, a late lock expires by its TTL.
+        let _ = send_to(&self.cluster, &mut call, Place::At(&key), &options, request).await;
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use tikv_core::wire::Response;
+use tikv_core::wire::{Command, Response};
 use tikv_core::{
     Error, KeyRange, Mode, Result, Transaction, TransactionClient, TransactionOptions,
 };
@@ -471,6 +471,27 @@ fn a_primary_that_is_being_flushed_is_not_lost() {
         fail_once(&sim, "Flush", Failure::Delay(Duration::from_secs(1)));
         assert!(sim.within(WAY, txn.flush()).await.is_none());
         assert_eq!(txn.get("k").await?, None);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_failed_flush_does_not_lock_the_primary_after_the_rollback() {
+    calm(&["m"]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = begin(&client).await?;
+        client.transact(async |txn| txn.put("z", "0").await).await?;
+        sim.cluster().on_request(|request| {
+            let is_primary =
+                matches!(request.message, Command::Flush(flush) if flush.mutations[0].key == "a");
+            is_primary.then_some(Failure::Delay(WAY * 20))
+        });
+        txn.batch_put([("a", "1"), ("z", "1")]).await?;
+        let error = txn.flush().await.unwrap_err();
+        assert!(matches!(error, Error::WriteConflict(_)), "{error}");
+        txn.rollback().await?;
+        sim.sleep(WAY * 40).await;
+        assert_eq!(lock_on(&sim, "a"), None);
         Ok(())
     });
 }
