@@ -353,6 +353,9 @@ impl LockCall {
 
     /// Notes in the buffer which keys are locked.
     fn record(&self) -> Result<()> {
+        if self.options.only_if_exists {
+            self.locks.state.lock().note_rewritten(&self.keys);
+        }
         let mode = match self.options.shared {
             true => FlagOp::SetKeyLockedInShareMode,
             false => FlagOp::SetKeyLockedInExclusiveMode,

@@ -28,6 +28,8 @@ pub(super) struct Statement {
     current: BTreeMap<Key, Held>,
     /// Locks of the attempt before that this one has not asked for.
     previous: BTreeMap<Key, Held>,
+    /// Those of them that a request may have given another `for_update_ts` and primary.
+    rewritten: BTreeSet<Key>,
 }
 
 /// A lock of a statement.
@@ -109,6 +111,14 @@ impl Statement {
         self.previous.remove(key).is_some()
     }
 
+    /// Notes a request with `only_if_exists`. If the attempt before has locked the key, TiKV rewrites the lock
+    /// even if it reports the key as absent.
+    pub(super) fn note_rewritten(&mut self, key: &Key) {
+        if self.was_locked(key) {
+            self.rewritten.insert(key.clone());
+        }
+    }
+
     /// Notes that the transaction keeps the lock of a key, whichever attempt has taken it.
     pub(super) fn keep(&mut self, key: &Key) {
         self.previous.remove(key);
@@ -118,7 +128,7 @@ impl Statement {
     }
 
     /// Takes over a lock from the attempt before, without a request. `None`: it has to be asked for again, because it
-    /// names another primary, may have expired by `now`, or because more has to be known of the key.
+    /// names another primary, was rewritten, may have expired, or because more has to be known of the key.
     pub(super) fn take_over(
         &mut self,
         key: &Key,
@@ -134,6 +144,7 @@ impl Statement {
             false => !options.only_if_exists,
         };
         let will_do = held.primary == *primary
+            && !self.rewritten.contains(key)
             && !expired(held.sent_at)
             && (is_value_known || !options.return_values)
             && is_wanted;
@@ -157,6 +168,7 @@ impl Statement {
     /// Ends the attempt.
     pub(super) fn end(&mut self, ending: Ending) -> Settled {
         self.conflict_ts = Timestamp::ZERO;
+        self.rewritten.clear();
         let previous = std::mem::take(&mut self.previous);
         let mut settled = Settled {
             released: previous.into_keys().collect(),

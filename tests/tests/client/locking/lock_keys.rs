@@ -421,3 +421,24 @@ fn a_long_wait_is_reported_as_slow_but_periodic_work_is_not() {
         Ok(())
     });
 }
+
+/// TiKV answers "absent", and still rewrites the lock of the attempt before.
+#[test]
+fn a_retried_statement_locks_a_key_that_only_if_exists_has_skipped() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = holding(&client, &["p"]).await?;
+        let statement = txn.fair_locking()?;
+        for is_retry in [false, true] {
+            if is_retry {
+                statement.retry().await?;
+            }
+            txn.lock_keys(["k"]).only_if_exists().await?;
+            txn.lock_keys(["k"]).await?;
+        }
+        statement.finish().await?;
+        txn.put("k", "1").await?;
+        txn.commit().await?;
+        Ok(())
+    });
+}

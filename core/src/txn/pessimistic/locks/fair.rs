@@ -304,6 +304,13 @@ impl State {
         }
     }
 
+    /// Notes a request with `only_if_exists`: locks of the previous attempt on its keys can't be taken over.
+    pub(in crate::txn::pessimistic) fn note_rewritten(&mut self, keys: &[Key]) {
+        if let Some(statement) = &mut self.statement {
+            keys.iter().for_each(|key| statement.note_rewritten(key));
+        }
+    }
+
     /// Removes these keys from the locks of the previous attempt. Returns whether it held one.
     pub(in crate::txn::pessimistic) fn remove_previous(&mut self, keys: &[Key]) -> bool {
         let Some(statement) = &mut self.statement else {
