@@ -253,6 +253,10 @@ impl LockResolver {
             let judged = self.judge_one(call, caller, &lock, &mut cleanups, asked);
             resolved.add(lock.txn, judged.await?);
         }
+        if resolved.wait_ms == Some(0) {
+            // A lock should have expired by now. The next check needs a timestamp that shows it.
+            self.cluster.oracle.timestamp(call).await?;
+        }
         if cleanups.is_empty() {
             return Ok(resolved);
         }
@@ -329,10 +333,6 @@ impl LockResolver {
             // The lock's age was judged by a timestamp that lags; PD's clock has gone on.
             let lag_ms = self.cluster.oracle.lag(call.now()).as_millis();
             *ms = ms.saturating_sub(u64::try_from(lag_ms).unwrap_or(u64::MAX));
-            if *ms == 0 {
-                // It should have expired by now. The next look needs a timestamp that shows it.
-                self.cluster.oracle.timestamp(call).await?;
-            }
         }
         match cleanup {
             Cleanup::Nothing | Cleanup::AskSecondaries => {}

@@ -4,13 +4,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tikv_core::stats::Stats;
 use tikv_core::wire::Command;
 use tikv_core::{KeyRange, Lock, Result, Snapshot, Timestamp, TransactionClient, TxnStatus};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
-use crate::{calm, lock_on};
+use crate::{calm, lock_on, writing};
 
 /// Longer than any test here takes.
 const LONG_MS: u64 = 600_000;
@@ -670,6 +671,26 @@ fn an_async_commit_is_resolved_although_each_check_is_slow() {
         let began = sim.now();
         assert_eq!(value(&client, "fb1").await?, None);
         assert!(sim.now() - began >= delay, "no secondary was checked");
+        Ok(())
+    });
+}
+
+#[test]
+fn locks_that_have_just_expired_cost_one_timestamp() {
+    calm(&[]).run(async |sim| {
+        let (client, stats) = (sim.client().await?, Stats::new());
+        let keys: Vec<String> = (0..50).map(|n| format!("k{n:02}")).collect();
+        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+        let mut abandoned = prewrite(client.current_timestamp().await?, "k00", &keys);
+        abandoned.lock_ttl = 1000;
+        send(&client, abandoned).await?;
+        let txn = writing(&client.with_stats(&stats), &keys).await?;
+        // By the client's last timestamp, the locks are still alive.
+        sim.sleep(Duration::from_millis(1200)).await;
+        stats.take();
+        txn.commit().await?;
+        // The other one is the commit timestamp.
+        assert_eq!(stats.take().commands["Tso"].count, 2);
         Ok(())
     });
 }
