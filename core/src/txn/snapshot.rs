@@ -87,6 +87,8 @@ struct EncounteredLocks {
     /// Of the latest version: what this read has learned. A later one reads a later version, to
     /// which a transaction that was passed by may matter.
     latest: KnownLocks,
+    /// How many transactions the last request named as known.
+    sent: usize,
 }
 
 impl SnapshotReader {
@@ -146,6 +148,7 @@ impl SnapshotReader {
             let ignore = known.ignore.iter().map(|ts| ts.as_u64()).collect();
             (ignore, known.access.iter().map(|ts| ts.as_u64()).collect())
         });
+        met.sent = resolved_locks.len() + committed_locks.len();
         Options {
             resolved_locks,
             committed_locks,
@@ -269,7 +272,7 @@ impl SnapshotReader {
     ) -> Result<()> {
         let first = locks.first().map_or(Timestamp::ZERO, |lock| lock.txn);
         let first = *met.first.get_or_insert(first);
-        let before = self.with_known(met, |known| known.count());
+        let before = met.sent;
         if self.version == Timestamp::MAX && lite {
             // A read of the latest version of one key is delayed by the first transaction it meets.
             // Others that lock the key later have not committed before the read began.

@@ -694,3 +694,21 @@ fn locks_that_have_just_expired_cost_one_timestamp() {
         Ok(())
     });
 }
+
+#[test]
+fn a_batch_does_not_pause_for_locks_that_another_batch_has_resolved() {
+    calm(&["m"]).run(async |sim| {
+        let (client, stats) = (sim.client().await?, Stats::new());
+        let start_ts = client.current_timestamp().await?;
+        send(&client, prewrite(start_ts, "a", &["a", "b"])).await?;
+        send(&client, prewrite(start_ts, "a", &["x"])).await?;
+        commit_key(&client, start_ts, "a").await?;
+        // The status is cached from here on.
+        client.locks().status(&lock_at(&client, "b").await?).await?;
+        let snapshot = client.with_stats(&stats).snapshot().await?;
+        let found = snapshot.batch_get(["b", "x"]).await?;
+        assert_eq!(found, [Some("left".into()), Some("left".into())]);
+        assert_eq!(stats.take().backoffs, [].into());
+        Ok(())
+    });
+}
