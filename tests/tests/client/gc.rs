@@ -55,6 +55,20 @@ fn a_round_removes_what_no_valid_snapshot_needs() {
 }
 
 #[test]
+fn the_timeout_does_not_cover_the_whole_search_for_locks() {
+    calm(&["b", "c", "d", "e", "f"]).run(async |sim| {
+        let client = sim.client().await?.with_timeout(SECOND);
+        sim.sleep(2 * MINUTE).await;
+        sim.cluster().on_request(|request| {
+            (request.command == "ScanLock").then_some(Failure::Delay(SECOND / 2))
+        });
+        let report = client.gc().run(MINUTE).concurrency(1).await?;
+        assert_eq!(report.regions, 6);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_round_resolves_old_locks_first() {
     calm(&["g", "p"]).run(async |sim| {
         let client = sim.client().await?;

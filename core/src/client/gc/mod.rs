@@ -263,10 +263,12 @@ impl Gc {
             true => safe_point.next().next(),
         };
         let (locks, resolved) = (self.client.locks(), AtomicU64::new(0));
+        // The timeout applies to each page of locks, not to the search of a whole range.
+        let untimed = self.clone().without_deadline().client.regions();
         let mut regions = 0;
         let mut ranges = self.ranges().await?.into_iter().peekable();
         while let Some(range) = ranges.next() {
-            let resolving = self.client.regions().for_each(range, |part| {
+            let resolving = untimed.for_each(range, |part| {
                 let part = locks.resolve(part).started_before(valid_from);
                 let resolved = &resolved;
                 async move {
