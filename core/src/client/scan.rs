@@ -216,7 +216,7 @@ impl Scan {
     }
 
     /// All rows. This is one call: a timeout covers all pages. A [`limit`](Self::limit) of up to four default
-    /// pages takes one request for each region.
+    /// pages takes one request for each region, unless the transaction has deleted some of the rows.
     ///
     /// # Errors
     ///
@@ -288,7 +288,11 @@ impl Scan {
         let began = self.began.unwrap_or_else(|| self.driver.now());
         let deadline = self.profile.deadline(began);
         let left = self.left.saturating_sub(self.rows.len());
-        let limit = self.page_size.limit(left, self.is_one_call);
+        let mut limit = self.page_size.limit(left, self.is_one_call);
+        if self.page_size.had_page() && self.source.has_deletions() {
+            // Deletions may have hidden rows of the last page, and may hide any number of the next ones.
+            limit = limit.max(self.page_size.rows());
+        }
         let (driver, profile) = (self.driver.clone(), self.profile.clone());
         let (source, before) = (self.source.clone(), self.cursor.clone());
         boxed(async move {
@@ -355,6 +359,11 @@ impl Source {
             Source::Raw { .. } => "raw_scan",
             Source::Pipelined | Source::Snapshot(_) | Source::Transaction { .. } => "scan",
         }
+    }
+
+    /// Whether rows that TiKV returns may be hidden.
+    fn has_deletions(&self) -> bool {
+        matches!(self, Source::Transaction { buffer, .. } if buffer.lock().has_deletions())
     }
 
     /// The next rows: at most `limit` from TiKV, and `wanted` in all. Moves the cursor past them.

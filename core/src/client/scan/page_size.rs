@@ -18,6 +18,7 @@ pub(super) struct PageSize {
     doublings: u32,
     /// Whether any page so far exceeded [`GROWING_PAGE_BYTES`].
     had_large_page: bool,
+    had_page: bool,
 }
 
 impl PageSize {
@@ -27,6 +28,7 @@ impl PageSize {
             fixed: None,
             doublings: 0,
             had_large_page: false,
+            had_page: false,
         }
     }
 
@@ -51,7 +53,13 @@ impl PageSize {
         }
     }
 
+    /// Whether a page has been read.
+    pub(super) fn had_page(&self) -> bool {
+        self.had_page
+    }
+
     pub(super) fn on_page(&mut self, rows: usize, bytes: usize) {
+        self.had_page = true;
         self.had_large_page |= bytes > GROWING_PAGE_BYTES;
         if bytes > LARGE_PAGE_BYTES {
             self.doublings = 0;

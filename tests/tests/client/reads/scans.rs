@@ -252,3 +252,22 @@ fn a_few_pages_are_collected_by_one_request() {
         Ok(())
     });
 }
+
+#[test]
+fn deleted_rows_are_skipped_by_whole_pages() {
+    let requests = Requests::default();
+    let seen = requests.clone();
+    calm(&[]).event_log(requests).run(async move |sim| {
+        let key = |n: u32| format!("k{n:03}");
+        (0..600).for_each(|n| sim.cluster().put(key(n), "1"));
+        let txn = sim.client().await?.begin().await?;
+        txn.batch_delete((0..550).map(key)).await?;
+        let mut scan = txn.scan(KeyRange::all()).limit(1);
+        assert_eq!(scan.try_next().await?, Some(KvPair::new(key(550), "1")));
+        assert_eq!(scan.try_next().await?, None);
+        assert_eq!(seen.count(&[" Scan "]), 1 + 3);
+        let next = txn.scan(scan.remaining()).limit(1).into_vec().await?;
+        assert_eq!(next, [KvPair::new(key(551), "1")]);
+        Ok(())
+    });
+}
