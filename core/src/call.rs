@@ -150,6 +150,8 @@ pub(crate) struct Call<'a> {
     is_patient: bool,
     /// Whether nobody waits for it.
     is_background: bool,
+    /// Whether it is polled only now and then, so that the duration of its requests says nothing about the stores.
+    pub(crate) is_prefetch: bool,
     details: Details,
     /// When the last request ended, or the call began.
     ended_at: Instant,
@@ -170,6 +172,7 @@ impl<'a> Call<'a> {
             backoff: backoff.with_deadline(profile.deadline(io.began())),
             is_patient: false,
             is_background: false,
+            is_prefetch: false,
             details: match (&profile.observers, &profile.resource_group) {
                 (None, None) => Details::Skip,
                 _ => Details::Keep,

@@ -295,9 +295,11 @@ impl Scan {
         }
         let (driver, profile) = (self.driver.clone(), self.profile.clone());
         let (source, before) = (self.source.clone(), self.cursor.clone());
+        let is_ahead = !self.rows.is_empty();
         boxed(async move {
             let io = Io::new(&driver, source.call());
             let mut call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
+            call.is_prefetch = is_ahead;
             let mut cursor = before.clone();
             match source.page(&mut call, &mut cursor, limit, left).await {
                 Ok(rows) => (cursor, Ok(rows)),

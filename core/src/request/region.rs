@@ -304,7 +304,9 @@ impl<'a> Attempts<'a> {
                 sent
             };
             drop(in_flight);
-            self.selector.spent(call.ended_at().since(now));
+            if !call.is_prefetch {
+                self.selector.spent(call.ended_at().since(now));
+            }
             let failure = match sent {
                 Ok(mut response) => match self.accept(&target, command, &mut response) {
                     Ok(()) => return Ok(Outcome::Answer(response)),

@@ -55,6 +55,29 @@ fn one_slow_store_of_three_does_not_slow_down_reads() {
     }
 }
 
+/// A prefetched page is only polled when the application takes a row.
+#[test]
+fn a_slow_consumer_of_a_scan_does_not_make_a_store_slow() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        put(&client, "1").await?;
+        (0..600).for_each(|n| sim.cluster().put(format!("k{n:03}"), "1"));
+        let replicas = ReplicaRead::PreferLeader;
+        p99(&sim, &client, replicas, Duration::from_secs(60)).await?;
+        let leader = sim.with_cluster(|cluster, _| leader_of(cluster, "a").0);
+        sim.cluster().on_request(move |request| {
+            assert!(request.command != "Scan" || request.store == Some(leader));
+            None
+        });
+        let snapshot = client.snapshot().await?.with_replica_read(replicas);
+        let mut scan = snapshot.scan("k"..).page_size(2).prefetch(1);
+        while scan.try_next().await?.is_some() {
+            sim.sleep(WAY * 15).await;
+        }
+        Ok(())
+    });
+}
+
 #[test]
 fn get_health_feedback() {
     let seen = Requests::default();
