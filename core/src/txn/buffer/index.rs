@@ -131,7 +131,8 @@ impl Index {
             return None;
         }
         let mut right = Leaf::default();
-        if at == FANOUT {
+        // Only in the last leaf: elsewhere, keys in descending order would get a leaf each.
+        if at == FANOUT && leaf.next == NO_NODE {
             right.slots.insert(table, 0, id);
         } else {
             right.slots = leaf.slots.split_off(table, FANOUT / 2);

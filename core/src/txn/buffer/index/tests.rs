@@ -93,6 +93,19 @@ fn keys_in_order_fill_the_nodes() {
 }
 
 #[test]
+fn descending_keys_after_a_full_leaf_share_leaves() {
+    let keys = || (0..64_u32).chain((64..6400).rev()).map(u32::to_be_bytes);
+    let (mut table, mut index) = (Table::default(), Index::default());
+    for key in keys() {
+        let place = index.locate(&table, &key).unwrap_err();
+        let id = table.push(&key);
+        index.insert(&table, place, id);
+    }
+    assert!(index.leaves.len() <= 201, "{}", index.leaves.len());
+    check(keys().map(Vec::from));
+}
+
+#[test]
 fn what_keys_share_is_counted_to_the_byte() {
     for len in 0..40 {
         let key = vec![7; len];
