@@ -33,7 +33,8 @@ pub(super) fn with_ranges(mut command: Command, ranges: &VecDeque<KeyRange>) -> 
     };
     match &mut command {
         Command::Coprocessor(request) => {
-            let ranges = ranges.iter().map(bounds);
+            // To the coprocessor, an empty end is the first of all keys.
+            let ranges = ranges.iter().map(KeyRange::wire_bounds_with_end);
             request.ranges = ranges
                 .map(|(start, end)| coprocessor::KeyRange { start, end })
                 .collect();
@@ -41,7 +42,7 @@ pub(super) fn with_ranges(mut command: Command, ranges: &VecDeque<KeyRange>) -> 
         Command::RawCoprocessor(request) => request.ranges = raw().collect(),
         Command::RawChecksum(request) => request.ranges = raw().collect(),
         Command::DeleteRange(request) => {
-            // To this one command, an empty end is the first of all keys.
+            // As for the coprocessor.
             let bounds = ranges.front().map(KeyRange::wire_bounds_with_end);
             (request.start_key, request.end_key) = bounds.unwrap_or_default();
         }

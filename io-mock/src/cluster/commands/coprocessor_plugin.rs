@@ -134,7 +134,8 @@ pub struct PluginRequest<'a> {
 
 impl PluginRequest<'_> {
     /// The values of the keys in `[start, end)` at a version, without checking locks and regions. A
-    /// lagging store returns the data it has. An empty `end` means no upper bound.
+    /// lagging store returns the data it has. As in TiKV's coprocessor, an empty `end` is the lowest key, so
+    /// the range is empty.
     pub fn scan(&self, version: u64, start: &[u8], end: &[u8]) -> Vec<(Bytes, Bytes)> {
         let (no_locks, open) = (BTreeMap::new(), Bytes::new());
         let everything = Reader {
@@ -146,7 +147,7 @@ impl PluginRequest<'_> {
         };
         let range = ScanRange {
             lower: Some(key::encode(start)),
-            upper: (!end.is_empty()).then(|| key::encode(end)),
+            upper: Some(key::encode(end)),
             reverse: false,
             limit: usize::MAX,
             sample_step: 0,

@@ -133,6 +133,7 @@ fn plugin_reads_committed_data() {
     assert_eq!(context.get(8, b"k").as_deref(), Some(&b"old"[..]));
     assert_eq!(context.get(20, b"k").as_deref(), Some(&b"new"[..]));
     assert_eq!(context.get(20, b"k1"), None);
-    assert_eq!(context.scan(20, b"", b"").len(), 1);
+    assert_eq!(context.scan(20, b"", b"z").len(), 1);
+    assert_eq!(context.scan(20, b"", b"").len(), 0);
     assert_eq!(context.scan(20, b"a", b"k").len(), 0);
 }
