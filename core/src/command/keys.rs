@@ -117,7 +117,7 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         }
         Command::Flush(request) => {
             mutations(&mut request.mutations, v);
-            optional(&mut request.primary_key, v);
+            v.key(&mut request.primary_key);
         }
         Command::BufferBatchGet(request) => keys(&mut request.keys, v),
         Command::RawGetKeyTtl(request) => v.key(&mut request.key),

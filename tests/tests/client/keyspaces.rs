@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tikv_core::{
     Error, KeyRange, Keyspace, KvPair, ProtocolConfig, RawClient, ResourceGroup, Result, Scan,
-    Timestamp, TransactionClient,
+    Timestamp, TransactionClient, TransactionOptions,
 };
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use tikv_mock::sim::{SeededRun, Simulation};
@@ -226,6 +226,20 @@ fn region_errors_are_understood() {
         assert_eq!(both_ways(|| now.scan(..)).await?, rows("1"));
         sim.cluster().fail_next("a", Failure::NotLeader);
         assert_eq!(now.get("a").await?.as_deref(), Some(&b"1"[..]));
+        Ok(())
+    });
+}
+
+#[test]
+fn the_empty_key_can_be_the_primary_of_a_pipelined_transaction() {
+    calm_shop().run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+        txn.batch_put([("", "1"), ("a", "1")]).await?;
+        txn.flush().await?;
+        assert_eq!(client.snapshot().await?.get("a").await?, None);
+        txn.commit().await?;
+        assert_eq!(client.snapshot().await?.get("a").await?, Some("1".into()));
         Ok(())
     });
 }
