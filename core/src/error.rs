@@ -207,6 +207,9 @@ pub enum Error {
     /// start their own runtime must each connect their own client.
     #[error("the client is closed, or the runtime on which it was connected has ended")]
     Closed,
+    /// A task that the application has [spawned](crate::Runtime::spawn) has panicked.
+    #[error("the spawned task has panicked")]
+    TaskPanicked,
     /// PD knows no keyspace of this name or id.
     #[error(
         "keyspace {name} does not exist; `pd-ctl keyspace create` makes one, if TiKV has storage.api-version = 2"
@@ -254,7 +257,7 @@ pub enum ErrorKind {
     InvalidArgument,
     /// The server rejected the request or sent an invalid response.
     Server,
-    /// The client or the transaction has ended.
+    /// The client, the transaction or a spawned task has ended.
     Closed,
 }
 
@@ -317,7 +320,7 @@ impl Error {
             | Error::Pd { .. }
             | Error::ClusterIdMismatch { .. }
             | Error::Protocol { .. } => ErrorKind::Server,
-            Error::TransactionEnded | Error::Closed => ErrorKind::Closed,
+            Error::TransactionEnded | Error::Closed | Error::TaskPanicked => ErrorKind::Closed,
         }
     }
 

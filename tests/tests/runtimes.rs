@@ -79,3 +79,19 @@ fn on_no_runtime() {
         }
     });
 }
+
+#[test]
+fn the_error_of_a_task_that_has_panicked_says_so() {
+    let server = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
+    let cluster = Cluster::builder().start();
+    let pd = server.block_on(cluster.serve()).unwrap();
+    let client = blocking::connect(pd).unwrap();
+    let task = client.runtime().spawn(async { panic!("on purpose") });
+    let ended: Result<()> = pollster::block_on(task);
+    let error = ended.unwrap_err();
+    assert!(error.to_string().contains("panicked"), "{error}");
+}

@@ -2,10 +2,13 @@
 //! under simulation, too.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+
+use futures_util::FutureExt;
 
 use crate::error::{Error, Result};
 use crate::interface::Driver;
@@ -68,8 +71,13 @@ impl Runtime {
             _driver: self.driver.clone(),
         };
         self.driver.spawn(Box::pin(async move {
-            let result = task.await;
-            end.set(Slot::Ended(result));
+            match AssertUnwindSafe(task).catch_unwind().await {
+                Ok(result) => end.set(Slot::Ended(result)),
+                Err(payload) => {
+                    end.set(Slot::Panicked);
+                    resume_unwind(payload);
+                }
+            }
         }));
         JoinHandle { place }
     }
@@ -85,7 +93,8 @@ enum Slot<T> {
     /// With the task that waits.
     Running(Option<Waker>),
     Ended(T),
-    /// The task has panicked or was stopped, or its result has been taken.
+    Panicked,
+    /// The task was stopped, or its result has been taken.
     Gone,
 }
 
@@ -128,7 +137,7 @@ impl<T> Drop for End<T> {
 ///
 /// # Errors
 ///
-/// [`Error::Closed`]: the task has panicked, or its driver was closed before it ended.
+/// [`Error::TaskPanicked`], or [`Error::Closed`] if the driver was closed before the task ended.
 pub struct JoinHandle<T> {
     place: Arc<Mutex<Slot<T>>>,
 }
@@ -144,6 +153,7 @@ impl<T> Future for JoinHandle<T> {
         }
         match std::mem::replace(&mut *place, Slot::Gone) {
             Slot::Ended(result) => Poll::Ready(Ok(result)),
+            Slot::Panicked => Poll::Ready(Err(Error::TaskPanicked)),
             Slot::Running(_) | Slot::Gone => Poll::Ready(Err(Error::Closed)),
         }
     }
