@@ -173,7 +173,7 @@ impl LockResolver {
                     }
                     // It has locked the key since.
                 }
-                Some(failure) => return Err(failure.into_error()),
+                Some(failure) => return Err(status_error(failure, lock.txn, &lock.primary)),
             }
         }
     }
@@ -197,7 +197,7 @@ impl LockResolver {
         };
         let reply = self.send(call, primary, request).await?;
         if let Some(error) = reply.error {
-            return Err(KeyFailure::from(*error).into_error());
+            return Err(status_error(KeyFailure::from(*error), txn, primary));
         }
         Ok((reply.commit_version > 0).then(|| reply.commit_version.into()))
     }
@@ -224,6 +224,19 @@ impl LockResolver {
             0 => None,
             commit_ts => Some(TxnOutcome::Committed(commit_ts.into())),
         })
+    }
+}
+
+/// The error for a refused `CheckTxnStatus`.
+fn status_error(failure: KeyFailure, txn: Timestamp, primary: &Key) -> Error {
+    match failure {
+        KeyFailure::PrimaryMismatch { .. } => Error::protocol(format!(
+            "key {primary} is not the primary of transaction {txn}, according to its lock"
+        )),
+        KeyFailure::TxnNotFound => Error::protocol(format!(
+            "transaction {txn} has neither a lock nor a record on its primary {primary}"
+        )),
+        failure => failure.into_error(),
     }
 }
 
