@@ -1,6 +1,6 @@
 //! The buffer in the order of its keys: iterators that borrow it, cursors that do not.
 //!
-//! The borrow checker keeps an [`Iter`] from outliving a write. A scan that waits for the cluster
+//! The borrow checker keeps an [`Iter`] from outliving a write. An application that waits
 //! between two pages can't hold a borrow: its [`Cursor`] remembers where it stands, and notices
 //! when the buffer was written in between.
 
@@ -45,8 +45,7 @@ impl MemBuffer {
         }
     }
 
-    /// A cursor over the values and deletions in `range`. A page of it fails after a write,
-    /// unless it is made [lenient](Cursor::across_writes).
+    /// A cursor over the values and deletions in `range`. A page of it fails after a write.
     pub fn cursor(&self, range: impl Into<KeyRange>, direction: Direction) -> Cursor {
         Cursor::new(range.into(), direction, View::Now(self.write_seq))
     }
@@ -71,7 +70,6 @@ impl MemBuffer {
     pub fn page(&self, cursor: &mut Cursor, limit: usize) -> Result<Vec<Buffered>> {
         self.check_values()?;
         let position = match cursor.view {
-            View::AcrossWrites => None,
             View::Now(write_seq) if write_seq == self.write_seq => None,
             View::Now(_) => {
                 return Err(Error::invalid_argument(
@@ -293,7 +291,6 @@ pub struct Cursor {
 enum View {
     /// The buffer as it is while its write number is this one.
     Now(u64),
-    AcrossWrites,
     Before(BufferSnapshot),
 }
 
@@ -304,16 +301,6 @@ impl Cursor {
             rest,
             direction,
             view,
-        }
-    }
-
-    /// Lets the buffer be written between two pages: each page then shows what is there when it
-    /// is taken. Keys that were passed are not visited again.
-    #[must_use]
-    pub fn across_writes(self) -> Self {
-        Cursor {
-            view: View::AcrossWrites,
-            ..self
         }
     }
 

@@ -1,6 +1,6 @@
 //! The union of a buffer and a snapshot: what a transaction reads.
 //!
-//! The buffer wins; its deletions hide rows and are not shown themselves. The rules are [`judge`]
+//! The buffer wins; its deletions hide rows and are not shown themselves. The rules are `judge`
 //! and [`overlay`]; the rest applies them to iterators and to batches. Pure: where the
 //! rows come from is the caller's business. (client-go: `KVUnionStore`, `UnionIter`)
 
@@ -50,7 +50,7 @@ pub fn overlay_batch(keys: &[Key], buffered: Vec<Option<Bytes>>) -> (Vec<Overlay
 
 /// What to do with the first buffered entry and the first row of the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(super) enum Verdict {
     /// Both sides are at their end.
     Finished,
     /// Show the snapshot's row.
@@ -67,7 +67,11 @@ pub enum Verdict {
 
 /// The rule of the union: a buffered key and whether it is deleted, a key of the snapshot, and
 /// the direction in which both are read.
-pub fn judge(buffered: Option<(&[u8], bool)>, row: Option<&[u8]>, direction: Direction) -> Verdict {
+pub(super) fn judge(
+    buffered: Option<(&[u8], bool)>,
+    row: Option<&[u8]>,
+    direction: Direction,
+) -> Verdict {
     use std::cmp::Ordering::{Equal, Greater, Less};
     let ((_, deleted), order) = match (buffered, row) {
         (None, None) => return Verdict::Finished,

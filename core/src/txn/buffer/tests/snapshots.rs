@@ -201,13 +201,10 @@ fn batched_snapshot_iter_edge_case() {
 }
 
 #[test]
-fn a_cursor_notices_writes_unless_it_is_lenient() {
+fn a_cursor_notices_writes() {
     let mut buffer = filled(10);
     let mut strict = buffer.cursor(.., Direction::Forward);
-    let mut lenient = strict.clone().across_writes();
-    for cursor in [&mut strict, &mut lenient] {
-        assert_eq!(buffer.page(cursor, 4).unwrap().len(), 4);
-    }
+    assert_eq!(buffer.page(&mut strict, 4).unwrap().len(), 4);
     let start = buffer.checkpoint();
     assert_eq!(
         buffer.page(&mut strict.clone(), 4).unwrap().len(),
@@ -218,11 +215,6 @@ fn a_cursor_notices_writes_unless_it_is_lenient() {
     buffer.put(&n(6), b"ahead").unwrap();
     buffer.delete(&n(7)).unwrap();
     assert!(buffer.page(&mut strict, 4).is_err());
-    let page = buffer.page(&mut lenient, 4).unwrap();
-    assert_eq!(page[2].value, b"ahead".as_slice());
-    assert!(page[3].is_delete());
     buffer.revert_to(start).unwrap();
     assert!(buffer.page(&mut strict, 4).is_err());
-    assert_eq!(buffer.page(&mut lenient, 4).unwrap().len(), 2);
-    assert!(lenient.is_finished());
 }
