@@ -436,8 +436,7 @@ impl Pipeline {
         profile: &Profile,
         keys: &[Key],
     ) -> Result<Vec<(Key, Bytes)>> {
-        let mut call =
-            Call::new(io, profile, budget::READ_MS).with_deadline(profile.deadline(io.began()));
+        let mut call = Call::new(io, profile, budget::READ_MS);
         let policy = Policy {
             batch_limit: BATCH_SIZE,
             concurrency: profile.config.txn.commit_concurrency,
