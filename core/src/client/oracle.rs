@@ -40,7 +40,8 @@ impl Oracle {
     /// The newest timestamp that this client has got from PD, if that was less than two seconds ago
     /// ([`OracleConfig::low_resolution_interval`](crate::config::OracleConfig::low_resolution_interval)),
     /// else a new one. Use it where a slightly stale timestamp is acceptable; it usually needs no request
-    /// (client-go: `GetLowResolutionTimestamp`).
+    /// (client-go: `GetLowResolutionTimestamp`). Another transaction may have begun at it, so it must not be the
+    /// [`start_ts`](crate::TransactionOptions::start_ts) of one that writes.
     ///
     /// # Errors
     ///
@@ -64,8 +65,10 @@ impl Oracle {
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// let version = client.oracle().safe_timestamp(Some("eu-1")).await?;
-    /// let snapshot = client.snapshot_at(version).with_stale_read(true);
-    /// let price = snapshot.with_labels([("zone", "eu-1")]).get("price/7").await?;
+    /// if !version.is_zero() {
+    ///     let snapshot = client.snapshot_at(version).with_stale_read(true);
+    ///     let price = snapshot.with_labels([("zone", "eu-1")]).get("price/7").await?;
+    /// }
     /// # Ok(())
     /// # }
     /// ```
@@ -96,7 +99,9 @@ impl Oracle {
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// let replicated = client.oracle().external().await?;
-    /// let value = client.snapshot_at(replicated).get("user/7").await?;
+    /// if !replicated.is_zero() {
+    ///     let value = client.snapshot_at(replicated).get("user/7").await?;
+    /// }
     /// # Ok(())
     /// # }
     /// ```

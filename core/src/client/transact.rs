@@ -89,7 +89,8 @@ impl TransactionClient {
     ///
     /// If nothing else says which error `body` returns, end it with `Ok::<_, tikv::Error>(())`.
     ///
-    /// Calls of one client that conflict on a key take turns, so that none of them fails for ever.
+    /// Calls of one client that conflict on a key take turns, so that none of them fails for ever. A `body` that
+    /// has succeeded is therefore run again, without a conflict of its own, if other calls wait for one of its keys.
     ///
     /// ```
     /// # use tikv_core::TransactionClient;
@@ -115,7 +116,8 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// The error of `body` or of the commit.
+    /// The error of [`begin`](Self::begin), of `body` or of the commit. [`Error::DeadlineExceeded`] if the timeout
+    /// passes: the future of `body` is then dropped wherever it waits.
     ///
     /// # Dropping the future
     ///

@@ -87,7 +87,8 @@ use crate::txn::snapshot::{SnapshotReader, Wanted};
 ///
 /// # Dropping
 ///
-/// An open transaction that is dropped is rolled back. Its locks are removed in the background.
+/// Clones share one transaction. If it is open when the last of them is dropped, it is rolled back, and its locks
+/// are removed in the background. A [`LockKeys`] or a [`ScanForUpdate`](crate::ScanForUpdate) holds a clone.
 #[must_use = "a transaction that is not committed writes nothing"]
 #[derive(Clone)]
 pub struct Transaction {
@@ -458,7 +459,7 @@ impl Transaction {
     }
 
     /// The rows of a range, in order: a stream that fetches page by page. Writes that the transaction makes during the
-    /// scan are visible only in pages that have not been fetched yet.
+    /// scan are visible only in pages that have not been fetched yet. In a pipelined transaction the scan fails.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         self.scan_of(self.inner.reads.clone(), range.into())
     }
@@ -503,7 +504,8 @@ impl Transaction {
     /// # Errors
     ///
     /// The value is empty, or too large; the transaction is too large, or has ended. If it is pessimistic, as
-    /// [`LockKeys`]: nothing is written then.
+    /// [`LockKeys`]: nothing is written then. If it is pipelined, the call may wait for a flush, and returns the
+    /// error of an earlier one, as [`flush`](Self::flush).
     ///
     /// # Dropping the future
     ///
@@ -591,7 +593,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// The transaction is too large, or has ended. If it is pessimistic, as [`LockKeys`].
+    /// The transaction is too large, or has ended. If it is pessimistic or pipelined, as [`put`](Self::put).
     ///
     /// # Dropping the future
     ///

@@ -43,6 +43,9 @@ impl Transaction {
     /// - [retryable](Error::is_retryable): another transaction was in the way; begin again;
     /// - [undetermined](Error::is_undetermined): it may be committed. The answer was lost, or the
     ///   timeout passed or the client was closed while the commit was being decided;
+    /// - [`Error::TransactionEnded`]: it has ended already. A clone may have committed it, or be committing it;
+    /// - [`Error::InvalidArgument`] inside [`transact`](crate::TransactionClient::transact), which commits the
+    ///   transaction itself if its closure returns `Ok`;
     /// - any other: it is not committed, and will not be.
     ///
     /// # Dropping the future
