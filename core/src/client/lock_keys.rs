@@ -23,6 +23,9 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// the options below are refused: the commit fails if another transaction writes one of the keys in the
 /// meantime.
 ///
+/// The lock calls of a transaction and its clones run one after the other. Only the transaction's timeout limits
+/// the wait for earlier calls; [`no_wait`](Self::no_wait) and [`lock_timeout`](Self::lock_timeout) do not.
+///
 /// ```
 /// # use tikv_core::{Error, Result, Transaction};
 /// # async fn example(txn: Transaction) -> Result<bool> {
@@ -101,7 +104,8 @@ impl LockKeys {
         self
     }
 
-    /// Fails at once with [`Error::Locked`] if another transaction holds a lock. (client-go: `LockNoWait`)
+    /// Fails with [`Error::Locked`] instead of waiting for the lock of another transaction.
+    /// (client-go: `LockNoWait`)
     pub fn no_wait(self) -> Self {
         self.with("no_wait", |options| options.timeout = Duration::ZERO)
     }

@@ -180,9 +180,13 @@ impl Locks {
     /// The status of the transaction that holds a lock. If its lock has expired, this rolls the transaction back, or
     /// commits it if all its keys are prewritten for async commit. (client-go: `GetTxnStatus`)
     ///
+    /// An expired pessimistic lock on the primary is only removed. That leaves no record, so the status stays
+    /// [`Open`](TxnStatus::Open), also if the owner has crashed or rolled back.
+    ///
     /// # Errors
     ///
-    /// The region of the primary was not available within the budget.
+    /// The region of the primary was not available within the budget. [`Error::InvalidArgument`](crate::Error::InvalidArgument):
+    /// the lock is a shared one; pass the locks in its `shared_lock_infos`.
     ///
     /// # Dropping the future
     ///
@@ -218,7 +222,8 @@ impl Locks {
     ///
     /// # Errors
     ///
-    /// A region was not available within the budget, or the version is in the future.
+    /// A region was not available within the budget, the version is in the future, or a lock is a shared one, as
+    /// for [`status`](Self::status).
     ///
     /// # Dropping the future
     ///
