@@ -115,7 +115,8 @@ impl RawClient {
     ///
     /// Its writes are sent once: repeated after a lost response, they could overwrite what a
     /// compare-and-swap has written since. They fail as
-    /// [undetermined](crate::Error::is_undetermined) instead. (client-go repeats them.)
+    /// [undetermined](crate::Error::is_undetermined) instead. (client-go repeats them.) The exception is
+    /// [`delete_range`](Self::delete_range), which is not atomic, and is repeated.
     pub fn with_atomic(&self) -> Self {
         let mut client = self.clone();
         client.options.atomic = true;

@@ -73,9 +73,11 @@ use crate::why::{BackoffKind, Why};
 /// # Errors
 ///
 /// - the region was not available within the budget, or refused;
-/// - the destination does not fit the message: nothing was sent;
+/// - the destination does not fit the message, or a timestamp in it is in the future: nothing was sent;
+/// - [`Error::SnapshotTooOld`]: garbage collection has passed the version that was read;
 /// - [undetermined](Error::is_undetermined) if no response arrived for a commit, a prewrite with async or one-phase
-///   commit, a compare-and-swap, or a raw write with `for_cas`. Other writes may be applied despite any error.
+///   commit, a compare-and-swap, a raw write with `for_cas`, or a raw coprocessor request. Other writes may be
+///   applied despite any error.
 ///
 /// An error inside the response, such as a key error, does not fail the call.
 ///
@@ -194,13 +196,17 @@ impl<M: TikvRequest> Request<M> {
     /// [`to_store`](Self::to_store). A region error is returned in the response: [invalidate](Regions::invalidate)
     /// the region then, and look it up again (client-go: `GetTiFlashRPCContext`).
     ///
+    /// Read options are refused. To read from a follower or a learner of TiKV, set `replica_read` in the context of
+    /// the message.
+    ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient, request: tikv_core::wire::proto::kvrpcpb::RawGetRequest) -> tikv_core::Result<()> {
-    /// # use tikv_core::ReplicaRead;
+    /// # use tikv_core::wire::proto::kvrpcpb::{Context, RawGetRequest};
     /// let region = client.regions().locate("user/7").await?;
     /// if let Some(learner) = region.peers.iter().find(|peer| peer.is_learner) {
-    ///     let request = client.send(request).replica_read(ReplicaRead::Learner);
-    ///     let reply = request.to_peer(&region, learner).await?;
+    ///     let context = Context { replica_read: true, ..Default::default() };
+    ///     let request = RawGetRequest { context: Some(context.into()), ..request };
+    ///     let reply = client.send(request).to_peer(&region, learner).await?;
     ///     if reply.message.region_error.is_some() {
     ///         client.regions().invalidate(&region);
     ///     }

@@ -287,6 +287,15 @@ fn a_coprocessor_request_goes_to_the_chosen_replica() {
                 .region_error
                 .map(|error| error.not_leader.is_some());
             assert_eq!(not_leader, (region.leader != Some(*peer)).then_some(true));
+
+            let context = kvrpcpb::Context {
+                replica_read: true,
+                ..Default::default()
+            };
+            let mut plan = plan.clone();
+            plan.context = Some(context.into());
+            let reply = client.send(plan).to_peer(&region, peer).await?;
+            assert_eq!(reply.message.region_error, None);
         }
         let write = client.send(kvrpcpb::CommitRequest::default()).to_key("a");
         let refused = write.replica_read(ReplicaRead::Follower).await;
