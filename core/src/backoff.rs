@@ -206,7 +206,7 @@ impl Backoffer {
     }
 
     /// Tested before a pause, so the last one may overshoot the budget.
-    fn is_exhausted(&self, kind: BackoffKind) -> bool {
+    pub(crate) fn is_exhausted(&self, kind: BackoffKind) -> bool {
         let Some(history) = self.history.as_ref().filter(|_| self.budget_ms > 0) else {
             return false;
         };

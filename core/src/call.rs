@@ -459,6 +459,14 @@ impl<'a> Call<'a> {
         })
     }
 
+    /// Counts the time since `began` as backoff, after a wait for shared work that has given up. Returns whether
+    /// some of the budget is left.
+    pub(crate) fn charge(&mut self, kind: BackoffKind, began: Instant) -> bool {
+        let waited = self.now().since(began);
+        self.backoff.slept(kind, waited);
+        !self.backoff.is_exhausted(kind)
+    }
+
     /// Waits for something that others may wait for too, but no longer than to the call's deadline.
     ///
     /// # Errors

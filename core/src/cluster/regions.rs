@@ -210,7 +210,24 @@ impl Regions {
         });
     }
 
+    /// Waits for loads until one ends, or the budget of the call is used up: the first one may have begun
+    /// long before the call.
     async fn load(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        of: LoadOf,
+        wanted: Wanted,
+    ) -> Result<Arc<Region>> {
+        loop {
+            let began = call.now();
+            match self.join_load(call, of.clone(), wanted.clone()).await {
+                Err(Error::Unavailable(gave_up)) if call.charge(gave_up.reason, began) => {}
+                loaded => return loaded,
+            }
+        }
+    }
+
+    async fn join_load(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         of: LoadOf,

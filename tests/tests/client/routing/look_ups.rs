@@ -249,3 +249,24 @@ fn look_ups_are_held_back_while_pd_is_overloaded() {
         Ok(())
     });
 }
+
+#[test]
+fn a_call_that_joins_a_look_up_late_has_its_own_budget() {
+    calm(&[]).run(async |sim| {
+        let regions = sim.client().await?.regions();
+        let locate = || {
+            let regions = regions.clone();
+            sim.spawn(async move { regions.locate("a").await })
+        };
+        let outage = sim.cluster().stop_pd();
+        let first = locate();
+        sim.sleep(Duration::from_secs(39)).await;
+        let second = locate();
+        sim.sleep(Duration::from_secs(20)).await;
+        drop(outage);
+        let error = first.await.unwrap_err();
+        assert!(matches!(error, Error::Unavailable(_)), "{error}");
+        second.await?;
+        Ok(())
+    });
+}
