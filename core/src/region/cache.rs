@@ -165,7 +165,7 @@ impl RegionCache {
     }
 
     /// A server named the regions that replaced one: its parts, or itself with a newer epoch. The leader that was
-    /// known is kept where it is still a peer, else the store that answered is tried first.
+    /// known is kept where it is still a peer, else the store that answered is tried first. Returns those that were cached.
     /// (client-go: `OnRegionEpochNotMatch`)
     pub(crate) fn on_epoch_not_match(
         &self,
@@ -187,10 +187,12 @@ impl RegionCache {
         let mut cached = Vec::new();
         for mut data in current {
             data.leader = guess_leader(&data.meta, &old_leader, answered_by);
-            data.buckets = old.buckets();
+            // Each region counts the versions of its own buckets.
+            data.buckets = old.buckets().filter(|_| data.meta.id == old.id());
             // A region that can't be built is one that will be asked for again.
-            if let Ok(inserted) = self.load(data, stores, mode, now) {
-                cached.push(inserted.region().clone());
+            let inserted = self.load(data, stores, mode, now);
+            if let Ok(Inserted::Added(region) | Inserted::Kept(region)) = inserted {
+                cached.push(region);
             }
         }
         cached

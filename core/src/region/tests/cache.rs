@@ -572,3 +572,32 @@ fn batch_scan_regions_merger() {
         assert_eq!(got, expected, "{cached} with {loaded}");
     }
 }
+
+/// Each region counts the versions of its buckets by itself.
+#[test]
+fn a_new_region_does_not_get_the_buckets_of_the_one_it_was_split_from() {
+    let f = Fixture::cut(&["", ""]);
+    let old = f.region(1);
+    old.update_buckets(Arc::new(Buckets::new(9 << 32, vec!["k".into()])));
+    let mut right = data(2, "g", "", 1, 2);
+    let parts = vec![data(1, "", "g", 1, 2), right.clone()];
+    f.cache.on_epoch_not_match(&old, parts, 1, &f.stores, at(0));
+    right.buckets = Some(Arc::new(Buckets::new(6 << 32, vec!["p".into()])));
+    f.load(right, REPLACE, 0);
+    let version = |id| f.region(id).buckets().unwrap().version();
+    assert_eq!([version(1), version(2)], [9 << 32, 6 << 32]);
+}
+
+/// Otherwise the request would be repeated without a pause.
+#[test]
+fn an_outdated_region_from_a_store_is_not_reported_as_cached() {
+    let f = Fixture::new();
+    f.load(data(1, "a", "c", 1, 5), REPLACE, 0);
+    f.load(data(2, "x", "z", 1, 8), REPLACE, 0);
+    let merged = vec![data(1, "a", "z", 1, 7)];
+    let old = f.region(1);
+    let cached = f
+        .cache
+        .on_epoch_not_match(&old, merged, 1, &f.stores, at(0));
+    assert!(cached.is_empty(), "{cached:?}");
+}
