@@ -104,7 +104,7 @@ impl Region {
         if !data.down.is_empty() || !usable.unresolved.is_empty() {
             flags |= Flag::ExpireAfterTtl as u8;
         }
-        if data.known_leader().is_none() {
+        if leader.is_none() {
             flags |= Flag::Leaderless as u8;
         }
         let range = in_one_buffer(&data.range);

@@ -280,7 +280,7 @@ impl Region {
         }
     }
 
-    /// Whether PD named a leader. Without one the first peer is tried as such.
+    /// Whether the leader is known. Without one the first peer is tried as such.
     pub(crate) fn has_leader(&self) -> bool {
         !self.has_flag(Flag::Leaderless)
     }

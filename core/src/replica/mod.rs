@@ -298,15 +298,14 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// The attempt was answered. A plain read that someone else than the leader answers shows
-    /// who leads.
+    /// The attempt was answered. Only the leader answers a plain request.
     pub(crate) fn on_success(&mut self) {
         if let Some(target) = self.target {
             if target.proxy.is_some() {
                 self.region.set_proxy(target.proxy);
             }
             let plain = !target.replica_read && !target.stale_read;
-            if plain && target.place != self.region.leader_place() {
+            if plain {
                 self.region.switch_leader(target.place);
             }
         }

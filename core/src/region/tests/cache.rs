@@ -601,3 +601,11 @@ fn an_outdated_region_from_a_store_is_not_reported_as_cached() {
         .on_epoch_not_match(&old, merged, 1, &f.stores, at(0));
     assert!(cached.is_empty(), "{cached:?}");
 }
+
+#[test]
+fn no_other_peer_is_named_in_place_of_a_leader_on_an_unknown_store() {
+    let mut data = data(1, "", "", 1, 1);
+    data.meta.peers.push(peer(1, 7));
+    data.leader = Some(peer(1, 7));
+    assert!(!build(data, &stores()).has_leader());
+}

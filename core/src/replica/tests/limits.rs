@@ -346,3 +346,11 @@ fn a_store_fails_if_no_other_can_forward_to_it() {
         assert_eq!(world.stores.get_or_add(failed).fail_epoch(), 1, "{words:?}");
     }
 }
+
+#[test]
+fn the_first_peer_is_known_to_lead_once_it_has_served_a_request() {
+    let world = World::new(&["read"]);
+    world.region.set_flag(crate::region::Flag::Leaderless);
+    assert_eq!(world.run(options(&["read"]), "").0, "1L");
+    assert!(world.region.has_leader());
+}
