@@ -234,10 +234,12 @@ impl Backoffer {
 
     fn exhausted(&self, kind: BackoffKind, last: Error) -> Error {
         let history = self.history.as_deref();
-        // The excluded kind is reported only if there was no other pause.
+        // The excluded kind is reported only if its own limit was reached.
+        let budget = Duration::from_millis(self.budget_ms.into());
+        let is_budget_used = history.is_some_and(|h| h.total - h.excluded >= budget);
         let dominant = BackoffKind::ALL
             .into_iter()
-            .filter(|kind| !is_excluded(*kind))
+            .filter(|kind| is_budget_used && !is_excluded(*kind))
             .map(|kind| {
                 (
                     history.map_or(Duration::ZERO, |h| h.kinds[kind as usize]),

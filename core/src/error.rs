@@ -412,7 +412,7 @@ impl fmt::Display for Undetermined {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unavailable {
-    /// The kind of backoff that took the most time.
+    /// The kind of backoff that used most of the budget, or `TikvServerBusy` if its own limit of 10 minutes was reached.
     pub reason: BackoffKind,
     /// How often it was tried.
     pub attempts: u32,

@@ -120,6 +120,14 @@ fn backoff_with_max_excluded_exceed() {
 }
 
 #[test]
+fn a_store_that_stays_busy_is_the_reason_in_spite_of_other_short_pauses() {
+    let mut backoffer = Backoffer::new(20_000, TWO);
+    pause(&mut backoffer, RegionMiss).unwrap();
+    let error = (0..200).find_map(|_| pause(&mut backoffer, TikvServerBusy).err());
+    assert_eq!(dominant(error.unwrap()), TikvServerBusy);
+}
+
+#[test]
 fn pauses_double_up_to_their_cap() {
     let mut backoffer = Backoffer::new(0, ONE);
     let mut ms = || pause(&mut backoffer, RegionMiss).unwrap().as_millis();
