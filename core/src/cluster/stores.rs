@@ -60,7 +60,7 @@ impl Stores {
         join_all(ids.into_iter().map(|id| self.resolve_one(io, id))).await;
     }
 
-    async fn resolve_one(self: &Arc<Self>, io: &Io<'_>, id: u64) {
+    async fn resolve_one(self: &Arc<Self>, io: &Io<'_>, id: u64) -> Result<()> {
         let stores = self.clone();
         let load = self.loads.join(io, "load_store", id, move |io| async move {
             let mut call = Call::new(&io, &stores.profile, budget::LOCATE_MS);
@@ -68,7 +68,7 @@ impl Stores {
             stores.table.resolve(id, found.as_ref());
             Ok(())
         });
-        let _ = load.await;
+        load.await?
     }
 
     /// Asks PD for all stores. Those that are not listed any more are asked about one by one, since only
@@ -131,7 +131,7 @@ impl Stores {
     ///
     /// # Errors
     ///
-    /// The store is not in the cluster, or PD did not answer.
+    /// The store is not in the cluster or has no address, or the request to PD failed.
     pub(crate) async fn endpoint(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -139,19 +139,17 @@ impl Stores {
     ) -> Result<Arc<Endpoint>> {
         let store = self.table.get_or_add(id);
         if store.endpoint().is_none() {
-            let resolved = call.wait(Why::Response, self.resolve(call.io(), vec![id]));
+            let resolved = call.wait(Why::Response, self.resolve_one(call.io(), id));
             resolved
                 .await
-                .map_err(|error| error.or_last(|| self.pd.loss()))?;
+                .map_err(|error| error.or_last(|| self.pd.loss()))??;
         }
-        store.endpoint().ok_or_else(|| match store.resolve_state() {
-            ResolveState::Tombstone => Error::Pd {
-                call: "GetStore",
-                message: format!("store {id} is not in the cluster").into(),
+        store.endpoint().ok_or_else(|| Error::Pd {
+            call: "GetStore",
+            message: match store.resolve_state() == ResolveState::Tombstone {
+                true => format!("store {id} is not in the cluster").into(),
+                false => format!("store {id} has no address").into(),
             },
-            ResolveState::Unresolved | ResolveState::Resolved | ResolveState::NeedCheck => {
-                self.pd.loss()
-            }
         })
     }
 

@@ -386,3 +386,15 @@ fn follower_get_stale_region() {
             .any(|(_, why)| matches!(why, crate::why::Why::Backoff(_)))
     );
 }
+
+#[test]
+fn a_store_without_an_endpoint_is_not_blamed_on_a_timeout_of_pd() {
+    let (driver, cluster) = cluster();
+    let on: Arc<dyn Driver> = driver.clone();
+    let io = Io::new(&on, "test");
+    let call = Call::new(&io, &cluster.profile, 1_000);
+    driver.leave_unimplemented("GetStore");
+    let error = driver.block_on(cluster.stores.endpoint(&call, 1));
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains("unknown method"), "{error}");
+}
