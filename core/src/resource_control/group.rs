@@ -65,6 +65,8 @@ pub(crate) struct Group {
     /// The average in a second.
     per_second: f64,
     asked_at: Instant,
+    /// `asked_at` of the last request to PD that has ended.
+    ended_asked_at: Instant,
     /// Whether PD's last grant could be used at once, which means that it has more.
     has_reserve: bool,
     /// What answered requests have used since the beginning, and how much of that each store knows.
@@ -77,8 +79,9 @@ pub(crate) struct Group {
 pub(crate) struct Refused {
     /// After what time there would be, if PD grants none.
     pub(crate) wait: Duration,
-    /// When PD was last asked, and when it is to be asked again.
+    /// When the last request to PD began that has ended. One that is under way may still bring tokens.
     pub(crate) asked_at: Instant,
+    /// When PD is to be asked again.
     pub(crate) ask_from: Instant,
 }
 
@@ -91,6 +94,7 @@ impl Group {
             wanted: 0.0,
             per_second: 0.0,
             asked_at: now,
+            ended_asked_at: now,
             has_reserve: false,
             answered: Consumption::default(),
             known_to: BTreeMap::new(),
@@ -108,7 +112,7 @@ impl Group {
         let taken = self.bucket.take(now, tokens, limit);
         taken.map_err(|wait| Refused {
             wait,
-            asked_at: self.asked_at,
+            asked_at: self.ended_asked_at,
             ask_from: self.bucket.ask_from(now).unwrap_or(now),
         })
     }
@@ -188,6 +192,7 @@ impl Group {
 
     /// PD has answered. It says nothing of groups that it does not have.
     pub(crate) fn on_answer(&mut self, now: Instant, answer: Option<&TokenBucketResponse>) {
+        self.ended_asked_at = self.asked_at;
         let granted = answer.and_then(|answer| answer.granted_r_u_tokens.first());
         let Some(granted) = granted else {
             self.has_reserve = false;
@@ -207,6 +212,7 @@ impl Group {
 
     /// PD has not answered: the next request reports the same consumption again.
     pub(crate) fn on_silence(&mut self, now: Instant, asked: &TokenBucketRequest) {
+        self.ended_asked_at = self.asked_at;
         self.has_reserve = false;
         self.report(&asked.consumption_since_last_request.unwrap_or_default());
         self.bucket.refill_without_pd(now, self.settings.fill_rate);
@@ -324,6 +330,23 @@ mod tests {
         let before = group.bucket.available(at(20_000));
         let (value, _) = asked(&group.ask(at(20_000))).unwrap();
         assert!(value >= 1000.0 - before, "{value}");
+    }
+
+    /// A request that is refused after PD was asked for it fails, so PD must have answered.
+    #[test]
+    fn a_request_for_tokens_counts_only_once_it_has_ended() {
+        let mut group = group(100);
+        let refused = |group: &mut Group, ms| group.take(at(ms), 500.0, PERIOD).unwrap_err();
+        refused(&mut group, 10);
+        group.ask(at(10)).unwrap();
+        assert_eq!(refused(&mut group, 20).asked_at, at(0));
+        group.on_answer(at(30), Some(&granted(0.0, 0)));
+        assert_eq!(refused(&mut group, 30).asked_at, at(10));
+        let request = group.ask(at(30)).unwrap();
+        assert_eq!(refused(&mut group, 30).asked_at, at(10));
+        group.on_silence(at(40), &request);
+        let refused = group.take(at(40), 5000.0, PERIOD).unwrap_err();
+        assert_eq!(refused.asked_at, at(30));
     }
 
     #[test]
