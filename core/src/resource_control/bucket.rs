@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::group::PERIOD;
 use crate::time::Instant;
 
 /// More tokens are asked for once this part of the last grant is left.
@@ -84,7 +85,12 @@ impl Bucket {
         let came_in = self.rate * now.since(self.counted_at).as_secs_f64();
         match self.capacity {
             Capacity::Unlimited => self.tokens,
-            Capacity::Any => self.tokens + came_in,
+            Capacity::Any => {
+                // Tokens go on coming in until PD's next answer, but an idle group must not collect them.
+                let granted_time = self.granted_until.since(self.counted_at);
+                let granted = self.tokens + self.rate * granted_time.as_secs_f64();
+                (self.tokens + came_in).min(granted.max(self.rate * PERIOD.as_secs_f64()))
+            }
             Capacity::Limited(limit) => (self.tokens + came_in).min(limit),
         }
     }
@@ -218,6 +224,7 @@ mod tests {
     #[test]
     fn a_time_that_lags_behind_brings_no_tokens_twice() {
         let mut bucket = bucket(0.0, 100.0, Capacity::Any);
+        bucket.granted_until = at(11);
         bucket.charge(at(10), 10.0);
         bucket.charge(at(9), 0.0);
         assert_eq!(bucket.available(at(11)), 1090.0);
@@ -276,6 +283,18 @@ mod tests {
         bucket.charge(at(4), 200.0);
         bucket.refill(at(4), grant(400.0, 5, 1000), 0.0);
         assert_eq!(bucket.available(at(9)), 500.0);
+    }
+
+    #[test]
+    fn an_idle_group_does_not_collect_tokens_after_the_end_of_a_grant() {
+        for (over_s, expected) in [(1, 500.0), (5, 500.0), (10, 1000.0)] {
+            let mut bucket = bucket(0.0, 0.0, Capacity::Any);
+            bucket.refill(at(0), grant(100.0 * over_s as f64, over_s, 0), 0.0);
+            assert_eq!(bucket.available(at(3600)), expected, "{over_s} s");
+            // Requests do not have to wait for PD meanwhile.
+            bucket.charge(at(3600), expected);
+            assert_eq!(bucket.available(at(3601)), 100.0, "{over_s} s");
+        }
     }
 
     #[test]
