@@ -47,7 +47,8 @@ pub(super) struct Timestamps {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Allocator {
-    PdLeader,
+    /// PD itself, according to this member. Only the leader knows whether the microservice is in use.
+    PdLeader(Arc<str>),
     /// The primary of a keyspace group.
     Primary(Arc<str>, TsoGroup),
 }
@@ -84,7 +85,9 @@ impl Pd {
 
     async fn timestamp_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
         let (url, group) = match self.allocator(call).await? {
-            Allocator::PdLeader => (self.leader(call).await?, None),
+            // Another member may forward to the microservice.
+            Allocator::PdLeader(url) if self.codec().keyspace().is_some() => (url, None),
+            Allocator::PdLeader(_) => (self.leader(call).await?, None),
             Allocator::Primary(url, group) => (url, Some(group)),
         };
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
@@ -107,9 +110,13 @@ impl Pd {
         let known = self.timestamps.allocator.read(Clone::clone);
         if let Some((known, found_at)) = known {
             // By now, PD may forward to the microservice, whose default group does not have the keyspace.
-            let is_doubtful = known == Allocator::PdLeader
-                && self.codec().keyspace().is_some()
-                && call.now() >= found_at + 2 * ALLOCATOR_MAX_AGE;
+            let is_doubtful = match &known {
+                Allocator::PdLeader(url) if self.codec().keyspace().is_some() => {
+                    call.now() >= found_at + 2 * ALLOCATOR_MAX_AGE
+                        || self.members.read(|members| members.leader() != Some(url))
+                }
+                Allocator::PdLeader(_) | Allocator::Primary(..) => false,
+            };
             if !is_doubtful {
                 return Ok(known);
             }
@@ -151,11 +158,12 @@ impl Pd {
 
     async fn find_allocator(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Allocator> {
         let request = pdpb::GetClusterInfoRequest::default();
+        let asked = self.leader(call).await?;
         let info = self.call_once(call, request).await?;
         match info.service_modes().next() {
             Some(pdpb::ServiceMode::PdSvcMode) => {
                 self.timestamps.revision.store(0, Ordering::Relaxed);
-                Ok(Allocator::PdLeader)
+                Ok(Allocator::PdLeader(asked))
             }
             Some(pdpb::ServiceMode::ApiSvcMode) => self.find_primary(call, &info.tso_urls).await,
             Some(pdpb::ServiceMode::UnknownSvcMode) | None => Err(Error::Pd {

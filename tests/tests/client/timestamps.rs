@@ -3,10 +3,13 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use tikv_core::wire::Response;
 use tikv_core::{Error, Result, Timestamp, TransactionClient};
+use tikv_mock::Failure;
 use tikv_mock::cluster::pd::tso::service::TsoService;
+use tikv_proto::pdpb;
 
-use crate::{Requests, WAY, calm};
+use crate::{Requests, WAY, calm, fail_once};
 
 #[test]
 fn timestamps_rise_while_the_microservice_starts_fails_over_and_ends() {
@@ -57,6 +60,36 @@ fn timestamps_rise_while_the_microservice_starts_fails_over_and_ends() {
             Ok(())
         });
         results.await.into_iter().collect::<Result<()>>()?;
+        Ok(())
+    });
+}
+
+/// With `enable-tso-dynamic-switching`, only PD's leader knows that the microservice is in use. It would forward
+/// requests to the default group, whose timestamps are not ordered with those of the keyspace's group.
+#[test]
+fn the_service_mode_of_a_pd_follower_is_not_applied_to_the_leader() {
+    let requests = Requests::default();
+    let seen = requests.clone();
+    let run = calm(&[]).configure(|config| config.pd_members = 3);
+    let run = run.keyspace("shop").event_log(requests);
+    run.run(async move |sim| {
+        let service = Some(TsoService { primary: Some(2) });
+        sim.with_cluster(|cluster, now_ms| cluster.pd_mut().set_tso_service(now_ms, service));
+        let client = sim.client().await?;
+        client.current_timestamp().await?;
+        sim.sleep(Duration::from_secs(4)).await;
+        sim.with_cluster(|cluster, now_ms| cluster.pd_mut().set_leader(now_ms, Some(1)));
+        let mode = Response::GetClusterInfo(pdpb::GetClusterInfoResponse {
+            service_modes: vec![pdpb::ServiceMode::PdSvcMode.into()],
+            ..Default::default()
+        });
+        fail_once(&sim, "GetClusterInfo", Failure::Reply(Box::new(mode)));
+        // The first call asks the former leader for the mode, the second one finds the new leader.
+        client.current_timestamp().await?;
+        client.regions().stores().await?;
+        client.current_timestamp().await?;
+        assert_eq!(seen.count(&["pd1 Tso: "]), 0);
+        assert!(seen.count(&["pd2 Tso: "]) > 0);
         Ok(())
     });
 }
