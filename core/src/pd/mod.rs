@@ -335,8 +335,9 @@ impl Pd {
                 }
                 Some(error) => {
                     // Region look-ups are answered by every member. One that does not lead fails with this error
-                    // while it lacks regions; the leader answers that it found none.
-                    let is_follower = error.r#type == pdpb::ErrorType::RegionNotFound as i32;
+                    // while it lacks regions; the leader answers that it found none, except for operators.
+                    let is_follower = error.r#type == pdpb::ErrorType::RegionNotFound as i32
+                        && !matches!(response, Response::GetOperator(_));
                     if is_follower || means_leader_changed(&error.message) {
                         self.refresh_for(call).await?;
                     }

@@ -258,3 +258,14 @@ fn a_presplit_that_does_not_end_leaves_time_for_the_commit() {
         Ok(())
     });
 }
+
+#[test]
+fn a_region_without_an_operator_is_no_sign_of_another_pd_leader() {
+    calm(&[]).run(async |sim| {
+        let regions = sim.client().await?.regions();
+        let (region, began) = (regions.locate("a").await?, sim.now());
+        assert!(!regions.is_scattering(region.id).await?);
+        assert_eq!(sim.now() - began, WAY * 2, "one request");
+        Ok(())
+    });
+}
