@@ -255,7 +255,7 @@ pub enum ErrorKind {
     TooLarge,
     /// The caller asked for something that makes no sense.
     InvalidArgument,
-    /// The server rejected the request or sent an invalid response.
+    /// The server rejected the request, sent an invalid response, or is not the kind of server that was expected.
     Server,
     /// The client, the transaction or a spawned task has ended.
     Closed,
@@ -302,6 +302,8 @@ impl Error {
             | Error::TransactionTooOld { .. }
             | Error::SnapshotTooOld { .. } => ErrorKind::Restart,
             Error::Undetermined(_) => ErrorKind::Undetermined,
+            Error::Transport(failure) if failure.error.is_permanent() => ErrorKind::Server,
+            Error::Region(refusal) if refusal.error == ENTRY_TOO_LARGE => ErrorKind::TooLarge,
             Error::Unavailable(_)
             | Error::CommitTsLag { .. }
             | Error::Transport(_)
@@ -625,6 +627,11 @@ impl TransportError {
         matches!(self, TransportError::Status { code, .. } if *code == UNIMPLEMENTED)
     }
 
+    /// Whether the same request to the same address will always fail.
+    fn is_permanent(&self) -> bool {
+        self.is_unimplemented() || matches!(self, TransportError::Address { .. })
+    }
+
     /// The failure of a request to a store, or to PD for `None`.
     pub(crate) fn at(self, store: Option<u64>) -> Error {
         match self {
@@ -638,6 +645,9 @@ impl TransportError {
         }
     }
 }
+
+/// The name of the region error for a request that is too large.
+pub(crate) const ENTRY_TOO_LARGE: &str = "raft_entry_too_large";
 
 /// A store's refusal to serve a request for a region.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use super::Pd;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::time::Timestamp;
+use crate::why::BackoffKind;
 
 impl Pd {
     /// The timestamp that was last [set](Self::set_external_timestamp), zero if none was.
@@ -38,16 +39,19 @@ impl Pd {
 
     /// The least of the timestamps that the groups of keyspaces have come to.
     pub(crate) async fn min_timestamp(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
-        let reply = self.ask(call, pdpb::GetMinTsRequest::default()).await?;
-        let ts = reply.timestamp.unwrap_or_default();
-        let [physical, logical] = [ts.physical, ts.logical].map(i64::unsigned_abs);
-        if physical == 0 {
+        loop {
+            let reply = self.ask(call, pdpb::GetMinTsRequest::default()).await?;
+            let ts = reply.timestamp.unwrap_or_default();
+            let [physical, logical] = [ts.physical, ts.logical].map(i64::unsigned_abs);
+            if physical != 0 {
+                return Ok(Timestamp::new(physical, logical));
+            }
             // PD answers like this, without an error, if a keyspace group has not answered.
-            return Err(Error::Pd {
+            let cause = Error::Pd {
                 call: "GetMinTS",
-                message: "not all keyspace groups have a timestamp; try again".into(),
-            });
+                message: "not all keyspace groups have a timestamp".into(),
+            };
+            call.back_off(BackoffKind::PdRpc, cause).await?;
         }
-        Ok(Timestamp::new(physical, logical))
     }
 }

@@ -13,7 +13,6 @@ use super::{Pd, says};
 use crate::call::Call;
 use crate::error::Result;
 use crate::time::Timestamp;
-use crate::why::BackoffKind;
 
 /// The keyspace of data without one.
 pub(super) const NULL_KEYSPACE: u32 = u32::MAX;
@@ -25,6 +24,16 @@ pub(crate) struct GcState {
     pub(crate) txn_safe_point: Timestamp,
     /// TiKV may remove the versions that are not visible at it.
     pub(crate) gc_safe_point: Timestamp,
+}
+
+impl From<pdpb::GetGcStateResponse> for GcState {
+    fn from(reply: pdpb::GetGcStateResponse) -> Self {
+        let state = reply.gc_state.unwrap_or_default();
+        GcState {
+            txn_safe_point: state.txn_safe_point.into(),
+            gc_safe_point: state.gc_safe_point.into(),
+        }
+    }
 }
 
 /// The transactions' safe point, before and after a request to advance it.
@@ -39,29 +48,21 @@ pub(crate) struct Advanced {
 impl Pd {
     /// The safe points. Retries within the budget of the call.
     pub(crate) async fn gc_state(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GcState> {
-        loop {
-            match self.gc_state_once(call).await {
-                Err(error) if error.is_temporary() => {
-                    call.back_off(BackoffKind::PdRpc, error).await?;
-                }
-                other => return other,
-            }
-        }
+        let request = self.gc_state_request();
+        Ok(self.ask_unless_refused(call, request).await?.into())
     }
 
     /// One request, which is not repeated.
     pub(crate) async fn gc_state_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GcState> {
-        let request = pdpb::GetGcStateRequest {
+        Ok(self.call_once(call, self.gc_state_request()).await?.into())
+    }
+
+    fn gc_state_request(&self) -> pdpb::GetGcStateRequest {
+        pdpb::GetGcStateRequest {
             keyspace_scope: self.scope(),
             exclude_gc_barriers: true,
             ..Default::default()
-        };
-        let state = self.call_once(call, request).await?.gc_state;
-        let state = state.unwrap_or_default();
-        Ok(GcState {
-            txn_safe_point: state.txn_safe_point.into(),
-            gc_safe_point: state.gc_safe_point.into(),
-        })
+        }
     }
 
     /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower.

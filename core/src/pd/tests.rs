@@ -200,7 +200,21 @@ fn zero_is_no_minimal_timestamp() {
     let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
     let io = Io::new(&on, "test");
     let found = driver.block_on(pd.min_timestamp(&mut Call::new(&io, &pd.profile, 1)));
-    assert!(matches!(found, Err(Error::Pd { .. })), "{found:?}");
+    let Err(Error::Unavailable(gave_up)) = found else {
+        panic!("{found:?}");
+    };
+    assert!(matches!(gave_up.last, Error::Pd { .. }), "{gave_up}");
+}
+
+#[test]
+fn a_method_that_pd_does_not_have_is_no_temporary_failure() {
+    let driver = TestDriver::idle();
+    driver.leave_unimplemented("GetGcState");
+    let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
+    let io = Io::new(&on, "test");
+    let found = driver.block_on(pd.gc_state(&mut Call::new(&io, &pd.profile, 40_000)));
+    assert!(!found.unwrap_err().is_temporary());
+    assert!(driver.sleeps().is_empty());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 use tikv_proto::{errorpb, metapb};
 
-use crate::error::{Error, RegionRefusal, TransportError};
+use crate::error::{ENTRY_TOO_LARGE, Error, RegionRefusal, TransportError};
 use crate::key::{Key, KeyRange};
 use crate::planted_bug::{Bug, planted};
 use crate::region::{InvalidReason, RegionVerId};
@@ -248,7 +248,7 @@ impl RegionError {
             RegionError::ServerIsBusy { .. } => "server_is_busy",
             RegionError::StaleCommand => "stale_command",
             RegionError::StoreNotMatch { .. } => "store_not_match",
-            RegionError::RaftEntryTooLarge { .. } => "raft_entry_too_large",
+            RegionError::RaftEntryTooLarge { .. } => ENTRY_TOO_LARGE,
             RegionError::MaxTimestampNotSynced => "max_timestamp_not_synced",
             RegionError::RegionNotInitialized => "region_not_initialized",
             RegionError::ReadIndexNotReady => "read_index_not_ready",
@@ -266,13 +266,15 @@ impl RegionError {
             RegionError::UndeterminedResult { message }
             | RegionError::DiskFull { message }
             | RegionError::KeyNotInRegion { message }
-            | RegionError::RaftEntryTooLarge { message }
             | RegionError::DeadlineExceeded { message }
             | RegionError::InvalidMaxTsUpdate { message }
             | RegionError::Unknown { message }
             | RegionError::ServerIsBusy {
                 reason: message, ..
             } => message.clone(),
+            RegionError::RaftEntryTooLarge { message } => {
+                format!("{message}; the limit is TiKV's raftstore.raft-entry-max-size").into()
+            }
             RegionError::NotLeader { leader: Some(peer) } => {
                 format!("the leader is peer {} on store {}", peer.id, peer.store_id).into()
             }
