@@ -49,6 +49,7 @@ mod request;
 mod slab;
 mod stats;
 
+use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,6 +87,8 @@ pub struct Mux<T> {
     /// Why the last attempt to connect, or the last stream, failed.
     last_failure: Arc<str>,
     last_used: Instant,
+    /// The newest slow score of the store, until an answer takes it along.
+    slow_score: Option<NonZeroU8>,
     stats: MuxStats,
     closed: bool,
 }
@@ -121,6 +124,7 @@ impl<T> Mux<T> {
             turn: 0,
             last_failure: Arc::from(""),
             last_used: Instant::ZERO,
+            slow_score: None,
             stats: MuxStats::default(),
             closed: false,
         }
@@ -338,7 +342,7 @@ impl<T> Mux<T> {
     }
 
     /// Hands out the answers of a frame that was received, and empties it but for the rest of what
-    /// it says. The store's health goes with the first answer.
+    /// it says. The store's health goes with the next answer that is waited for, in this frame or a later one.
     pub fn handle_frame(
         &mut self,
         now: Instant,
@@ -354,8 +358,9 @@ impl<T> Mux<T> {
         connection.has_received = true;
         connection.failures = 0;
         self.last_used = now;
-        let feedback = frame.health_feedback;
-        let mut slow_score = feedback.and_then(|feedback| feedback.valid_score());
+        if let Some(feedback) = frame.health_feedback {
+            self.slow_score = feedback.valid_score();
+        }
         for item in frame.items.drain(..) {
             match self.retire(link.connection, item.id) {
                 None => self.stats.outdated += 1,
@@ -373,7 +378,7 @@ impl<T> Mux<T> {
                             arm,
                             body: item.body,
                             sent_at,
-                            slow_score: slow_score.take(),
+                            slow_score: self.slow_score.take(),
                         }),
                     };
                     done.push(Done { completion, result });

@@ -445,6 +445,28 @@ fn batch_client_receive_health_feedback() {
     assert_eq!(scores, [NonZeroU8::new(80), None]);
 }
 
+#[test]
+fn a_slow_score_beside_answers_to_cancelled_requests_goes_with_the_next_answer() {
+    let mut mux = mux(one_connection());
+    let tickets = [1, 2].map(|tag| mux.push(NOW, entry(tag, 0)).unwrap());
+    let link = connect(&mut mux, NOW)[0];
+    tags(&mut mux, NOW, link);
+    mux.cancel(NOW, tickets[0]).unwrap();
+    let feedback = HealthFeedback {
+        store_id: 1,
+        seq: 2,
+        slow_score: 100,
+    };
+    let mut done = Vec::new();
+    for (id, feedback) in [(1, Some(feedback)), (2, None)] {
+        let mut frame = split_response(build_response(&[(id, 1, Bytes::new())])).unwrap();
+        frame.health_feedback = feedback;
+        mux.handle_frame(NOW, link, &mut frame, &mut done);
+    }
+    let answer = done[0].result.as_ref().unwrap();
+    assert_eq!(answer.slow_score, NonZeroU8::new(100));
+}
+
 // client-go: TestInspectPendingBatchRequests
 #[test]
 fn inspect_pending_batch_requests() {
