@@ -52,5 +52,6 @@ impl Exchange {
 }
 
 fn ended() -> Status {
-    Status::unavailable("the server ended the stream")
+    // With a source, it is not mistaken for a status of the server.
+    Status::from_error("the server ended the stream".into())
 }

@@ -1,7 +1,7 @@
 //! What a gRPC status, or a connection that fails, means to the core.
 //!
-//! A status says by its source whether the server spoke it or the transport made it up: an answer
-//! is [`TransportError::Status`], everything else a broken connection.
+//! A status that the server has sent is a [`TransportError::Status`]. One that was made in this process
+//! is a broken connection.
 
 use std::error::Error as _;
 use std::fmt::Write as _;
@@ -109,9 +109,24 @@ pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> Arc<str> {
     line.into()
 }
 
-/// Statuses made up on this side carry what they were made of; a server's have no source.
+/// How the messages of the statuses begin that tonic makes, without a source, for a response that is cut off or has
+/// no status.
+const NO_STATUS: [&str; 3] = [
+    "protocol error: missing grpc-status",
+    "grpc-status header missing",
+    "Unexpected EOF decoding stream",
+];
+
+/// Whether the status was made in this process. A server's has no source.
 fn is_local_error(status: &Status) -> bool {
-    status.source().is_some() || matches!(status.code(), Code::Cancelled)
+    let is_missing = |start: &&str| status.message().starts_with(start);
+    match status.code() {
+        _ if status.source().is_some() => true,
+        Code::Cancelled => true,
+        // Also for HTTP status 404, which means the same.
+        Code::Unimplemented => false,
+        _ => NO_STATUS.iter().any(is_missing),
+    }
 }
 
 /// The connection was gone and could not be made again, so that nothing was sent.

@@ -12,6 +12,7 @@ mod failures;
 mod forwarding;
 mod impaired;
 mod life_cycle;
+mod malformed_responses;
 mod requests;
 mod store_calls;
 mod timestamps;

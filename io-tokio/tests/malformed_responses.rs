@@ -1,0 +1,90 @@
+//! Responses that are valid HTTP/2 but not valid gRPC, as from a proxy, and servers that close connections.
+
+use crate::common::*;
+use tikv_core::driver::TransportError;
+use tikv_core::wire::Command;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+/// The type of an HTTP/2 frame, its flags and its payload.
+type Frame = (u8, u8, &'static [u8]);
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+// The payloads are indexes into the static table of HPACK.
+const HTTP_200: Frame = (HEADERS, END_HEADERS, &[0x88]);
+const HTTP_404: Frame = (HEADERS, END_HEADERS, &[0x8d]);
+const HTTP_500: Frame = (HEADERS, END_HEADERS, &[0x8e]);
+const END: Frame = (DATA, END_STREAM, b"");
+const GRPC_OK: Frame = (HEADERS, END_HEADERS | END_STREAM, b"\0\x0bgrpc-status\x010");
+
+async fn write(stream: &mut TcpStream, id: u8, (kind, flags, payload): Frame) {
+    let head = [0, 0, payload.len() as u8, kind, flags, 0, 0, 0, id];
+    stream.write_all(&[&head, payload].concat()).await.unwrap();
+}
+
+/// The error of a request to a server that responds with these frames.
+async fn error_after(command: Command, frames: &'static [Frame]) -> TransportError {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut preface = [0; 24];
+        stream.read_exact(&mut preface).await.unwrap();
+        write(&mut stream, 0, (SETTINGS, 0, b"")).await;
+        let mut head = [0; 9];
+        while stream.read_exact(&mut head).await.is_ok() {
+            let mut payload = vec![0; u16::from_be_bytes([head[1], head[2]]).into()];
+            stream.read_exact(&mut payload).await.unwrap();
+            for frame in frames.iter().filter(|_| head[3] == HEADERS) {
+                write(&mut stream, head[8], *frame).await;
+            }
+        }
+    });
+    let driver = driver();
+    let request = to_pd(&address, command, within(&driver, 10_000));
+    send(&driver, request).await.unwrap_err()
+}
+
+/// A status would count as PD's refusal of the request, which may have been executed.
+#[tokio::test]
+async fn a_response_without_a_grpc_status_is_a_broken_connection() {
+    const CUT: Frame = (DATA, END_STREAM, b"\0\0\0\0\x09\x01");
+    let cases: [(_, &[Frame], _); 5] = [
+        (get_members(), &[HTTP_200, END], "missing grpc-status"),
+        (get_members(), &[HTTP_500, END], "HTTP status code 500"),
+        (get_members(), &[HTTP_200, CUT], "Unexpected EOF"),
+        (query_region("k"), &[HTTP_200, END], "missing grpc-status"),
+        (query_region("k"), &[HTTP_200, GRPC_OK], "ended the stream"),
+    ];
+    for (command, frames, cause) in cases {
+        let error = error_after(command, frames).await;
+        let is_broken = matches!(error, TransportError::Broken { sent: true, .. });
+        assert!(is_broken, "{error:?}");
+        let text = error.to_string();
+        assert!(text.starts_with("the connection to 127.0.0.1:"), "{text}");
+        assert!(text.contains(" broke: ") && text.contains(cause), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn http_status_404_means_that_the_server_has_no_such_method() {
+    let error = error_after(get_members(), &[HTTP_404, END]).await;
+    let is_unimplemented = matches!(error, TransportError::Status { code: 12, .. });
+    assert!(is_unimplemented, "{error:?}");
+}
+
+#[tokio::test]
+async fn a_message_that_is_no_protobuf_can_not_be_decoded() {
+    const GARBAGE: Frame = (DATA, 0, b"\0\0\0\0\x01\xff");
+    let error = error_after(get_members(), &[HTTP_200, GARBAGE, GRPC_OK]).await;
+    assert!(matches!(error, TransportError::Decode { .. }), "{error:?}");
+    assert!(error.may_have_been_sent());
+    let text = error.to_string();
+    let start = "cannot decode the response from 127.0.0.1:";
+    assert!(text.starts_with(start), "{text}");
+}
