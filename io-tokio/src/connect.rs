@@ -67,7 +67,7 @@ impl Connector {
         })?;
         match tokio::time::timeout(timeout, endpoint.connect()).await {
             Ok(Ok(channel)) => Ok(channel),
-            Ok(Err(error)) => Err(status::connect_failed(address, &error)),
+            Ok(Err(error)) => Err(status::connect_failed(address, &error, self.tls.is_some())),
             Err(_) => Err(TransportError::Connect {
                 address: address.clone(),
                 message: format!("no connection within {timeout:?}").into(),

@@ -5,6 +5,7 @@
 
 use std::error::Error as _;
 use std::fmt::Write as _;
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use tikv_core::driver::TransportError;
@@ -59,12 +60,23 @@ pub(crate) fn reason(error: &TransportError) -> Arc<str> {
 pub(crate) fn connect_failed(
     address: &Arc<str>,
     error: &tonic::transport::Error,
+    is_tls: bool,
 ) -> TransportError {
     let address = address.clone();
     let message = cause(error);
     if message.contains("InvalidContentType") {
         let message = format!("the server does not speak TLS ({message})").into();
         return TransportError::Address { address, message };
+    }
+    let is_closed = matches!(
+        io_error(error).map(std::io::Error::kind),
+        Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)
+    );
+    if is_tls && is_closed {
+        // Or it is just stopping, so the attempt is worth repeating.
+        let hint = "the server closed the connection during the TLS handshake; it may not use TLS";
+        let message = format!("{hint} ({message})").into();
+        return TransportError::Connect { address, message };
     }
     // Also if the host is unknown: names of servers may appear with the servers.
     TransportError::Connect { address, message }

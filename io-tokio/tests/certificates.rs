@@ -84,6 +84,7 @@ async fn both_sides_need_a_valid_certificate_of_the_authority() {
         Some(issue(&ca, "app", 2000)),
         Some(issue(&other, "app", 4000)),
     ] {
-        assert!(write(&ca, valid(), client, short).await.is_err());
+        let error = write(&ca, valid(), client, short).await.unwrap_err();
+        assert!(error.to_string().contains("client certificate"), "{error}");
     }
 }

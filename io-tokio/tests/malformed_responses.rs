@@ -1,5 +1,7 @@
 //! Responses that are valid HTTP/2 but not valid gRPC, as from a proxy, and servers that close connections.
 
+use std::time::Duration;
+
 use crate::common::*;
 use tikv_core::driver::TransportError;
 use tikv_core::wire::Command;
@@ -87,4 +89,37 @@ async fn a_message_that_is_no_protobuf_can_not_be_decoded() {
     let text = error.to_string();
     let start = "cannot decode the response from 127.0.0.1:";
     assert!(text.starts_with(start), "{text}");
+}
+
+/// The error of a client of a server that closes each connection after it has read so many bytes at most. PD does that
+/// if only one side uses TLS, or if it requires a certificate.
+async fn error_of_connect(mut config: tikv::Config, reads: usize) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let _ = stream.read(&mut vec![0; reads]).await;
+        }
+    });
+    config.connect_timeout = Duration::from_secs(1);
+    config.connect(address).await.unwrap_err().to_string()
+}
+
+#[tokio::test]
+async fn a_client_without_tls_is_told_that_pd_may_require_it() {
+    for reads in [5, 65_536] {
+        let error = error_of_connect(tikv::Config::default(), reads).await;
+        assert!(error.contains("PD may require TLS"), "{error}");
+    }
+}
+
+#[cfg(feature = "tls")]
+#[tokio::test]
+async fn a_client_with_tls_is_told_that_pd_may_not_use_it() {
+    let made = rcgen::generate_simple_self_signed(["pd".to_owned()]).unwrap();
+    let config = tikv::Config::default().with_tls(tikv::Tls::ca_pem(made.cert.pem()));
+    for reads in [5, 65_536] {
+        let error = error_of_connect(config.clone(), reads).await;
+        assert!(error.contains("may not use TLS"), "{error}");
+    }
 }

@@ -15,7 +15,7 @@ use crate::call::{Call, Observers, Profile};
 use crate::cluster::Cluster;
 use crate::config::ProtocolConfig;
 use crate::driver::Driver;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, TransportError};
 use crate::flight::until;
 use crate::io::Io;
 use crate::keyspace::{KeyCodec, KeyMode};
@@ -44,7 +44,8 @@ pub(super) fn connect(
         let pd = Arc::new(Pd::new(urls, tls, mode, profile.clone())?);
         let io = Io::new(driver, "connect");
         let until = io.now() + profile.config.connect_timeout;
-        boxed(find_leader(&io, &pd, &profile, until)).await?;
+        let found = boxed(find_leader(&io, &pd, &profile, until)).await;
+        found.map_err(|error| with_tls_hint(error, tls))?;
         if let Some(keyspace) = &profile.config.keyspace {
             let mut call = Call::new(&io, &profile, 0).with_deadline(Some(until));
             let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
@@ -111,6 +112,22 @@ async fn find_leader(io: &Io<'_>, pd: &Arc<Pd>, profile: &Profile, until: Instan
             }
         }
     }
+}
+
+/// Says what to check if connecting has timed out on connections that broke. PD closes those that lack TLS or a
+/// client certificate, often without a message.
+fn with_tls_hint(mut error: Error, tls: bool) -> Error {
+    if let Error::DeadlineExceeded(exceeded) = &mut error
+        && let Some(Error::Transport(failure)) = &mut exceeded.last
+        && let TransportError::Broken { message, .. } = &mut failure.error
+    {
+        let hint = match tls {
+            true => "PD may require a valid client certificate (Tls::identity_files)",
+            false => "PD may require TLS (Config::with_tls)",
+        };
+        *message = format!("{message}; {hint}").into();
+    }
+    error
 }
 
 /// Waits until PD gives timestamps and every store that sends PD heartbeats answers.
