@@ -124,8 +124,12 @@ impl Tls {
     ) -> Result<tonic::transport::Endpoint, String> {
         use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-        let ca = Certificate::from_pem(self.ca.read()?);
-        let mut tls = ClientTlsConfig::new().ca_certificate(ca);
+        let ca = self.ca.read()?;
+        // Otherwise no authority would be trusted, and the error would blame the server's certificate.
+        if !String::from_utf8_lossy(&ca).contains("-----BEGIN CERTIFICATE-----") {
+            return Err(format!("the CA's PEM ({:?}) has no certificate", self.ca));
+        }
+        let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
         if let Some((certificate, key)) = &self.identity {
             tls = tls.identity(Identity::from_pem(certificate.read()?, key.read()?));
         }
@@ -199,6 +203,10 @@ mod tests {
     fn an_error_says_what_is_wrong() {
         for (tls, part) in [
             (Tls::ca_pem("/etc/ca.pem"), "`Tls::ca_file`"),
+            (
+                Tls::ca_pem("-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n"),
+                "has no certificate",
+            ),
             (
                 Tls::ca_file("/nowhere/ca.pem"),
                 "can't read /nowhere/ca.pem",
