@@ -141,7 +141,7 @@ macro_rules! bytes_newtype {
 
 /// Has keys and values printed as `?` in this process: in errors, logs and debug output. For applications whose keys
 /// are confidential. Default off. It is the one setting that all clients share, since an error does not know its client
-/// (client-go: `redact.NeedRedact`).
+/// (client-go: `redact.NeedRedact`). Values that calls return as plain `Bytes`, and wire messages, are not redacted.
 ///
 /// ```
 /// use tikv_core::{Key, redact_keys};

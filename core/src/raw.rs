@@ -4,6 +4,7 @@
 //! sees no versions and takes no locks. (client-go: `rawkv.Client`)
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::AddAssign;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,13 +39,23 @@ const PAGE_MAX: u32 = 10_240;
 const COMPARE_AND_DELETE_SINCE: u32 = 9;
 
 /// The result of a compare-and-swap or compare-and-delete.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Swap {
     /// Whether the key held what was expected, and has been written or deleted.
     pub swapped: bool,
     /// What the key held before, `None` if it was not there.
     pub previous: Option<Bytes>,
+}
+
+/// Prints the value as a [`Value`], which can be redacted.
+impl fmt::Debug for Swap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Swap")
+            .field("swapped", &self.swapped)
+            .field("previous", &self.previous.clone().map(Value::from))
+            .finish()
+    }
 }
 
 /// How long a raw value will live (client-go: `GetKeyTTL`).

@@ -13,6 +13,8 @@ mod forwarding;
 mod impaired;
 mod life_cycle;
 mod malformed_responses;
+#[cfg(unix)]
+mod own_process;
 mod requests;
 mod store_calls;
 mod timestamps;

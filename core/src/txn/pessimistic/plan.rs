@@ -1,12 +1,13 @@
 //! Which keys a lock call has to ask TiKV for, and what is known of the others. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::error::{Error, Result};
-use crate::key::Key;
+use crate::key::{Key, Value};
 use crate::time::Timestamp;
 use crate::txn::buffer::KeyFlags;
 use crate::txn::commit::no_upgrade;
@@ -34,7 +35,7 @@ pub(crate) struct LockOptions {
 }
 
 /// What a lock call found out about a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockedKey {
     /// The newest value, if values were asked for.
@@ -46,6 +47,18 @@ pub struct LockedKey {
     pub conflict_ts: Option<Timestamp>,
     /// Whether this transaction had locked the key before.
     pub already_locked: bool,
+}
+
+/// Prints the value as a [`Value`], which can be redacted.
+impl fmt::Debug for LockedKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LockedKey")
+            .field("value", &self.value.clone().map(Value::from))
+            .field("exists", &self.exists)
+            .field("conflict_ts", &self.conflict_ts)
+            .field("already_locked", &self.already_locked)
+            .finish()
+    }
 }
 
 /// What a call has to do.

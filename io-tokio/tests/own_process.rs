@@ -1,0 +1,45 @@
+//! Tests that change the state of the whole process. Each runs in a process of its own.
+
+use std::process::Command;
+
+use crate::common::serve;
+
+const IS_CHILD: &str = "TIKV_TEST_OWN_PROCESS";
+
+/// Whether this is the process of the test. If not, runs the test in a new one, which may open 256 files.
+fn is_own_process() -> bool {
+    if std::env::var_os(IS_CHILD).is_some() {
+        return true;
+    }
+    let thread = std::thread::current();
+    let ended = Command::new("sh")
+        .args(["-c", "ulimit -n 256 && exec \"$0\" --exact \"$1\""])
+        .arg(std::env::current_exe().unwrap())
+        .arg(thread.name().unwrap())
+        .env(IS_CHILD, "1")
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&ended.stdout);
+    assert!(printed.contains("ok. 1 passed"), "{printed}");
+    false
+}
+
+#[tokio::test]
+async fn redacted_values_are_not_in_debug_output() {
+    if !is_own_process() {
+        return;
+    }
+    let cluster = serve().await;
+    let raw = tikv::connect_raw(cluster.pd_endpoints()).await.unwrap();
+    let raw = raw.with_atomic();
+    raw.put("r", "secret").await.unwrap();
+    let swap = raw.compare_and_delete("r", "other").await.unwrap();
+    let client = tikv::connect(cluster.pd_endpoints()).await.unwrap();
+    cluster.cluster().put("t", "secret");
+    let txn = client.begin_pessimistic().await.unwrap();
+    let locked = txn.lock_keys(["t"]).return_values().await.unwrap();
+    let shown = || format!("{swap:?} {locked:?}").matches("secret").count();
+    assert_eq!(shown(), 2);
+    tikv::redact_keys(true);
+    assert_eq!(shown(), 0);
+}
