@@ -159,14 +159,17 @@ pub fn rows(scan: Scan) -> impl Iterator<Item = Result<KvPair>> {
 
 /// What sockets, timers and background work run on. It lives as long as the process.
 fn runtime() -> Result<&'static Runtime> {
-    static RUNTIME: OnceLock<Option<Runtime>> = OnceLock::new();
-    let start = || {
-        let mut builder = Builder::new_multi_thread();
-        builder.thread_name("tikv").worker_threads(2).enable_all();
-        builder.build().ok()
-    };
-    let no_threads = || Error::invalid_argument("the process can't start threads");
-    RUNTIME.get_or_init(start).as_ref().ok_or_else(no_threads)
+    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
+    if let Some(runtime) = RUNTIME.get() {
+        return Ok(runtime);
+    }
+    let mut builder = Builder::new_multi_thread();
+    builder.thread_name("tikv").worker_threads(2).enable_all();
+    // A failure is not kept: file descriptors may be free again at the next call.
+    let started = builder.build().map_err(|error| {
+        Error::invalid_argument(format!("`tikv::blocking` can't start its runtime: {error}"))
+    })?;
+    Ok(RUNTIME.get_or_init(|| started))
 }
 
 fn check_thread() -> Result<()> {

@@ -43,3 +43,18 @@ async fn redacted_values_are_not_in_debug_output() {
     tikv::redact_keys(true);
     assert_eq!(shown(), 0);
 }
+
+#[cfg(feature = "blocking")]
+#[test]
+fn a_blocking_client_can_connect_after_a_shortage_of_file_descriptors() {
+    if !is_own_process() {
+        return;
+    }
+    let connect = || tikv::blocking::connect("none").unwrap_err().to_string();
+    let files: Vec<_> = std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()).collect();
+    let during = connect();
+    drop(files);
+    let after = connect();
+    assert!(after.contains("is not host:port"), "{after}");
+    assert!(during.contains("open files"), "{during}");
+}
