@@ -25,17 +25,11 @@ pub(crate) struct Args {
     /// The certificates of the authorities to trust, in PEM. Without them, connections are not encrypted.
     #[arg(long, value_name = "FILE", global = true)]
     ca: Option<PathBuf>,
-    /// The client's certificate, in PEM.
-    #[arg(
-        long,
-        value_name = "FILE",
-        requires = "ca",
-        requires = "client_key",
-        global = true
-    )]
+    /// The client's certificate, in PEM. Needs --ca and --client-key.
+    #[arg(long, value_name = "FILE", global = true)]
     cert: Option<PathBuf>,
     /// The key of the client's certificate, in PEM.
-    #[arg(long, value_name = "FILE", requires = "cert", global = true)]
+    #[arg(long, value_name = "FILE", global = true)]
     client_key: Option<PathBuf>,
     /// How long connecting may take, and each call with its retries.
     #[arg(long, default_value = "30s", value_parser = humantime::parse_duration, global = true)]
@@ -67,7 +61,7 @@ pub(crate) enum Command {
         #[arg(value_parser = parse)]
         value: Key,
         /// After which time the value disappears. Needs --raw, and TTL enabled in TiKV.
-        #[arg(long, requires = "raw", value_parser = humantime::parse_duration)]
+        #[arg(long, value_parser = humantime::parse_duration)]
         ttl: Option<Duration>,
     },
     /// Delete keys.
@@ -165,6 +159,20 @@ pub(crate) struct BenchArgs {
 }
 
 impl Args {
+    /// Checks options that need others. Clap's `requires` does not see those on the other side of the command.
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
+        if matches!(self.command, Command::Put { ttl: Some(_), .. }) && !self.raw {
+            return Err("`--ttl` needs `--raw`");
+        }
+        if self.cert.is_some() != self.client_key.is_some() {
+            return Err("give both `--cert` and `--client-key`, or neither");
+        }
+        if self.cert.is_some() && self.ca.is_none() {
+            return Err("`--cert` needs `--ca`");
+        }
+        Ok(())
+    }
+
     /// Writes with a new client, and waits for its background work. Ending the process earlier would leave locks.
     pub(crate) async fn with_client(
         &self,

@@ -50,6 +50,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(args: Args) -> Result<(), Failure> {
+    args.check()?;
     let out = Output { json: args.json };
     match &args.command {
         Command::Get { keys } => data::get(&args, out, keys).await,

@@ -105,3 +105,22 @@ async fn a_closed_output_ends_the_command_without_an_error() {
         "{ended:?}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn options_that_need_each_other_may_be_on_either_side_of_the_command() {
+    let cluster = GrpcCluster::builder().start().await.unwrap();
+    for (line, part) in [
+        ("--pd none --raw put k v --ttl 1m", "is not host:port"),
+        (
+            "--ca /none get k --cert c --client-key k",
+            "can't read /none",
+        ),
+        ("put k v --ttl 1m", "`--ttl` needs `--raw`"),
+        ("get k --cert c --client-key k", "`--cert` needs `--ca`"),
+        ("get k --ca f --cert c", "`--cert` and `--client-key`"),
+        ("get k --ca f --client-key k", "`--cert` and `--client-key`"),
+    ] {
+        let error = String::from_utf8(tikv(&cluster, line).await.stderr).unwrap();
+        assert!(error.contains(part), "{line}: {error}");
+    }
+}
