@@ -2,7 +2,8 @@
 
 use tikv::Key;
 
-/// The bytes that a text stands for: `\xNN`, `\n`, `\r`, `\t`, `\\` and `\u{..}` are escapes, as in what is printed.
+/// The bytes that a text stands for: `\xNN`, `\n`, `\r`, `\t`, `\\`, `\"`, `\'` and `\u{..}` are escapes, as in what
+/// is printed.
 pub(crate) fn parse(text: &str) -> Result<Key, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -13,7 +14,7 @@ pub(crate) fn parse(text: &str) -> Result<Key, String> {
             Some('n') => bytes.push(b'\n'),
             Some('r') => bytes.push(b'\r'),
             Some('t') => bytes.push(b'\t'),
-            Some('\\') => bytes.push(b'\\'),
+            Some(same @ ('\\' | '"' | '\'')) => bytes.push(same as u8),
             Some('x') => {
                 let byte = escape
                     .get(1..3)
@@ -45,9 +46,11 @@ mod tests {
 
     #[test]
     fn what_is_printed_can_be_read() {
-        let odd = "a\\b\n\u{85}ü".as_bytes();
+        let odd = "a\\b\n\u{85}ü\"'".as_bytes();
         for bytes in [&b"plain"[..], b"\x00\xFF\x7F\t", odd, b"\xE2\x82", b""] {
             let key = Key::from(bytes);
+            let quoted = format!("{key:?}");
+            assert_eq!(parse(&quoted[1..quoted.len() - 1]).as_ref(), Ok(&key));
             assert_eq!(parse(&key.to_string()), Ok(key));
         }
         for wrong in ["\\", "\\x", "\\xg0", "\\xü", "\\u{110000}", "\\u41", "\\q"] {
