@@ -45,17 +45,16 @@ pub enum Error {
     /// A key is not what an assertion said it would be.
     #[error("{0}")]
     AssertionFailed(Box<AssertionFailed>),
-    /// TiKV says that the transaction can't go on but that a new one may succeed. The text is
-    /// TiKV's.
+    /// TiKV says that the transaction can't go on but that a new one may succeed.
     #[error("transaction aborted, retry in a new one: {message}")]
     Restart {
-        /// TiKV's own words.
+        /// The reason, with TiKV's name for it if there is one.
         message: Arc<str>,
     },
     /// TiKV rejected the request with an error that is not retryable.
     #[error("TiKV rejected the request: {message}")]
     Aborted {
-        /// TiKV's own words.
+        /// The reason, with TiKV's name for it if there is one.
         message: Arc<str>,
     },
     /// The outcome is unknown: the response to the commit was lost, and the transaction may be committed.
@@ -97,7 +96,9 @@ pub enum Error {
         /// When there would be enough; `None` if PD grants none.
         wait: Option<Duration>,
     },
-    /// The region can't serve this request, and repeating it will not help.
+    /// A store refused a request for a region, and the client does not retry it: the request is too large, the
+    /// region is in a flashback, or the request was for one version of the region, which has changed. As the cause of
+    /// another error, it can be any of TiKV's region errors.
     #[error("{0}")]
     Region(Box<RegionRefusal>),
     /// PD answered with an error, or with something that can't be used.
@@ -111,7 +112,7 @@ pub enum Error {
     /// PD belongs to another cluster than when the client connected. The client is
     /// of no more use.
     #[error(
-        "cluster id mismatch: PD at {from} belongs to cluster {got}, this client to {expected}; check the addresses and reconnect"
+        "cluster id mismatch: PD at {from} belongs to cluster {got}, this client to {expected}; check the addresses, and connect a new client"
     )]
     ClusterIdMismatch {
         /// The cluster of this client.
@@ -177,7 +178,11 @@ pub enum Error {
     },
     /// PD's clock is too far behind the timestamp after which the transaction was to be committed
     /// ([`set_commit_after`](crate::Transaction::set_commit_after)).
-    #[error("the timestamp must be above {wanted}, but PD's clock is at {commit_ts}; retry later")]
+    #[error(
+        "the transaction needs a timestamp above {wanted} (`set_commit_after`, or a version on a store), but PD's \
+         clock is {} ms behind that; retry later",
+        ms_between(.commit_ts, .wanted)
+    )]
     CommitTsLag {
         /// What PD granted.
         commit_ts: Timestamp,
@@ -188,8 +193,9 @@ pub enum Error {
     /// transaction that began there can't be committed, since conflicts with it may go unnoticed:
     /// begin again.
     #[error(
-        "the snapshot of {start_ts} is too old: the GC safe point is {safe_point}; use a new snapshot or \
-         transaction, or set a GC barrier before long reads"
+        "the snapshot of {start_ts} is too old: the GC safe point is {safe_point}, {} ms later; use a new snapshot \
+         or transaction, or set a GC barrier before long reads",
+        ms_between(.start_ts, .safe_point)
     )]
     SnapshotTooOld {
         /// The version that was read, or at which the transaction began.
@@ -218,12 +224,16 @@ pub enum Error {
         /// The name, or the id if that was given.
         name: Arc<str>,
     },
-    /// A response violates the protocol.
+    /// A response violates the protocol. This is a bug in the server or in this client; please report it.
     #[error("invalid response from TiKV or PD: {message}")]
     Protocol {
         /// What is wrong with it.
         message: Arc<str>,
     },
+}
+
+fn ms_between(earlier: &Timestamp, later: &Timestamp) -> u64 {
+    later.physical_ms().saturating_sub(earlier.physical_ms())
 }
 
 fn next_units(wait: &Option<Duration>) -> String {
@@ -373,7 +383,7 @@ impl Error {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Undetermined {
-    /// When the transaction began, zero for a raw operation.
+    /// When the transaction began, zero for a request that belongs to none.
     pub start_ts: Timestamp,
     /// The commit timestamp that was tried, zero if there was none.
     pub commit_ts: Timestamp,
@@ -397,7 +407,7 @@ impl fmt::Display for Undetermined {
         f.write_str("execution result undetermined: ")?;
         let (start_ts, commit_ts) = (self.start_ts, self.commit_ts);
         match start_ts.is_zero() {
-            true => f.write_str("the raw operation may have taken effect")?,
+            true => f.write_str("the request may have taken effect")?,
             false => {
                 let transaction = "the transaction with start timestamp";
                 write!(f, "{transaction} {start_ts} may be committed")?;
@@ -434,17 +444,21 @@ impl fmt::Display for Unavailable {
             BackoffKind::TxnLock | BackoffKind::TxnLockFast | BackoffKind::LockTaken => {
                 "resolve lock timeout"
             }
-            BackoffKind::PdRpc => "PD server timeout",
+            BackoffKind::PdRpc => "PD is unavailable",
             BackoffKind::RegionMiss | BackoffKind::RegionScheduling => "region is unavailable",
             BackoffKind::TikvServerBusy => "TiKV server is busy",
             BackoffKind::TiflashServerBusy => "TiFlash server is busy",
             BackoffKind::TikvDiskFull => "TiKV disk is full",
             BackoffKind::RegionRecoveryInProgress => "region is being recovered",
-            BackoffKind::StaleCommand => "stale command",
-            BackoffKind::MaxTsNotSynced => "TiKV max timestamp is not synced",
-            BackoffKind::CommitTsLag => "commit timestamp lags behind",
-            BackoffKind::RegionNotInitialized => "region is not initialized",
-            BackoffKind::IsWitness => "peer is a witness",
+            BackoffKind::StaleCommand => "region is unavailable (its leader has changed)",
+            BackoffKind::MaxTsNotSynced => {
+                "region is unavailable (its new leader has no timestamp from PD yet)"
+            }
+            BackoffKind::CommitTsLag => "PD's clock is behind",
+            BackoffKind::RegionNotInitialized => {
+                "region is unavailable (a replica has no data yet)"
+            }
+            BackoffKind::IsWitness => "region is unavailable (a witness replica has no data)",
         };
         write!(
             f,
@@ -687,7 +701,7 @@ impl fmt::Display for RegionRefusal {
             f,
             "store {store} refused the request for region {region}: {error}"
         )?;
-        match **message == **error {
+        match message.is_empty() || **message == **error {
             true => Ok(()),
             false => write!(f, " ({message})"),
         }

@@ -47,10 +47,23 @@ impl fmt::Display for WriteConflict {
                 f,
                 "transaction {start_ts} was rolled back, usually because its locks expired"
             ),
+            _ if self.reason == ConflictReason::ReadCommittedCheck => {
+                return write!(
+                    f,
+                    "it is locked, or was written after {start_ts}; read at a newer timestamp"
+                );
+            }
             Timestamp::ZERO => write!(
                 f,
                 "transaction {other} has locked it, and this one started at {start_ts}"
             ),
+            at if self.reason == ConflictReason::PessimisticRetry => {
+                return write!(
+                    f,
+                    "it was written at {at}, after the for_update_ts of the lock request; lock it with a newer \
+                     one, or retry in a new transaction"
+                );
+            }
             at if other.is_zero() => write!(
                 f,
                 "it was written at {at}, after this transaction started at {start_ts}"

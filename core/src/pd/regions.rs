@@ -243,6 +243,8 @@ fn too_old() -> Error {
 fn no_region() -> Error {
     Error::Pd {
         call: "QueryRegion",
-        message: "no such region".into(),
+        message:
+            "PD knows no region for the key; it may not have had heartbeats from the stores yet"
+                .into(),
     }
 }

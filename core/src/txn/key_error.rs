@@ -6,6 +6,7 @@
 use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 
 use super::lock::Lock;
+use crate::codec;
 use crate::error::{AssertionFailed, ConflictReason, Deadlock, Error, WaitFor, WriteConflict};
 use crate::key::Key;
 use crate::keyspace::API_VERSION_HINT;
@@ -106,11 +107,37 @@ fn names(text: &str) -> &str {
     }
 }
 
+/// As [`names`], with a sentence for the errors that applications can cause.
+fn explain(abort: &str) -> String {
+    match names(abort) {
+        "KeyTooLarge" => {
+            // Its fields are two numbers.
+            let fields = abort.split(['{', '}']).nth(1).unwrap_or_default().trim();
+            format!("a key exceeds storage.max-key-size (KeyTooLarge, {fields})")
+        }
+        "Committed" => "the transaction is committed already (Committed)".into(),
+        name => name.into(),
+    }
+}
+
+/// The caller's key in a stored one, which is encoded and ends with a timestamp. TiKV names such a key if a read finds a
+/// newer version.
+fn key_of_version(stored: &[u8]) -> Option<Key> {
+    let (encoded, _timestamp) = stored.split_last_chunk::<8>()?;
+    // The encoding has groups of 9 bytes. The first one is short if a keyspace prefix was removed from the response.
+    let removed = encoded.len().next_multiple_of(9) - encoded.len();
+    let decoded = codec::decode(&[&vec![0; removed], encoded].concat()).ok()?;
+    decoded.get(removed..).map(Key::from)
+}
+
 fn fatal(error: kvrpcpb::KeyError) -> Error {
     if let Some(conflict) = error.conflict {
         let reason = reason(conflict.reason());
+        let is_stored =
+            reason == ConflictReason::ReadCommittedCheck && conflict.conflict_commit_ts != 0;
+        let decoded = is_stored.then(|| key_of_version(&conflict.key)).flatten();
         return Error::WriteConflict(Box::new(WriteConflict {
-            key: conflict.key.into(),
+            key: decoded.unwrap_or(conflict.key.into()),
             primary: conflict.primary.into(),
             start_ts: conflict.start_ts.into(),
             conflict_start_ts: conflict.conflict_ts.into(),
@@ -137,9 +164,12 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
         )));
     }
     if !error.retryable.is_empty() {
-        return Error::Restart {
-            message: names(&error.retryable).into(),
+        let text = names(&error.retryable);
+        let message = match error.txn_lock_not_found {
+            Some(_) => format!("its locks expired or were lost ({text})").into(),
+            None => text.into(),
         };
+        return Error::Restart { message };
     }
     if let Some(failed) = error.assertion_failed {
         let asserted_exists = failed.assertion() == kvrpcpb::Assertion::Exist;
@@ -160,7 +190,7 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
             )
             .into(),
             false if is_lost => format!("its locks expired or were lost ({text})").into(),
-            false => text.into(),
+            false => explain(&error.abort).into(),
         };
         return match is_lost {
             true => Error::Restart { message },
@@ -223,7 +253,7 @@ mod tests {
         assert_eq!(
             KeyFailure::from(lost),
             KeyFailure::Fatal(Error::Restart {
-                message: "debug text".into()
+                message: "its locks expired or were lost (debug text)".into()
             })
         );
         let refused = KeyError {
@@ -302,6 +332,10 @@ mod tests {
             (
                 "PessimisticLockNotFound",
                 "its locks expired or were lost (PessimisticLockNotFound)",
+            ),
+            (
+                "Committed",
+                "the transaction is committed already (Committed)",
             ),
             (
                 "InvalidReqRange",

@@ -4,6 +4,7 @@
 mod closing;
 mod commits;
 mod deadlines;
+mod errors;
 mod gc;
 mod keyspaces;
 mod locking;
