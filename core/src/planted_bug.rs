@@ -4,9 +4,6 @@
 //! What is set holds for the current thread, so simulations that run side by side do not disturb each
 //! other.
 
-use std::fmt;
-use std::str::FromStr;
-
 /// Defines `Bug`, an enum of mistakes, and `set` and `planted`, which are about the current thread's.
 #[doc(hidden)]
 #[macro_export]
@@ -149,22 +146,4 @@ planted_bugs! {
     IgnoreSafePoint = "ignore-safe-point",
     /// Rolls back a transaction whose start a barrier protects.
     RollBackAtBarrier = "roll-back-at-barrier",
-}
-
-impl fmt::Display for Bug {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl FromStr for Bug {
-    type Err = String;
-
-    fn from_str(name: &str) -> Result<Self, String> {
-        Bug::ALL
-            .iter()
-            .copied()
-            .find(|mutation| mutation.name() == name)
-            .ok_or_else(|| format!("no mutation is called {name:?}"))
-    }
 }

@@ -72,11 +72,6 @@ impl RequestFrame {
         self.first_id..self.first_id.saturating_add(self.parts.len() as u64)
     }
 
-    /// The encoded items, in their order.
-    pub fn parts(&self) -> &[Bytes] {
-        &self.parts
-    }
-
     /// How many bytes [`RequestFrame::encode`] writes.
     pub fn encoded_len(&self, sent_unix_ns: u64) -> usize {
         self.parts_len + trailer_len(self.ids(), sent_unix_ns)

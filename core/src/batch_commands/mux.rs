@@ -166,7 +166,6 @@ impl<T> Mux<T> {
             } => {
                 self.queue.unlink(&mut self.requests, index, level);
                 self.requests.free(index);
-                self.stats.unsent += 1;
                 Some(Cancelled {
                     completion,
                     sent: false,
@@ -539,7 +538,6 @@ impl<T> Mux<T> {
             };
             if expired {
                 self.requests.free(index);
-                self.stats.unsent += 1;
                 done.push(Done {
                     completion,
                     result: Err(TransportError::Deadline {
@@ -626,7 +624,6 @@ impl<T> Mux<T> {
         {
             self.queue.unlink(&mut self.requests, index, level);
             self.requests.free(index);
-            self.stats.unsent += 1;
             done.push(Done {
                 completion,
                 result: Err(error.clone()),

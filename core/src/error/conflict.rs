@@ -95,19 +95,6 @@ pub enum ConflictReason {
     LazyUniquenessCheck,
 }
 
-impl fmt::Display for ConflictReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            ConflictReason::Unknown => "no reason given",
-            ConflictReason::Optimistic => "optimistic",
-            ConflictReason::PessimisticRetry => "pessimistic retry",
-            ConflictReason::SelfRolledBack => "rolled back already",
-            ConflictReason::ReadCommittedCheck => "read committed check",
-            ConflictReason::LazyUniquenessCheck => "lazy uniqueness check",
-        })
-    }
-}
-
 /// Transactions that wait for each other's locks in a cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -69,6 +69,7 @@ impl Work {
 }
 
 /// PD's defaults.
+#[cfg(test)]
 impl Default for Costs {
     fn default() -> Self {
         Costs::read(b"")

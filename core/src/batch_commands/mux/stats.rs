@@ -20,8 +20,6 @@ pub struct MuxStats {
     pub failed: u64,
     /// Cancelled requests whose answer was waited for long enough.
     pub abandoned: u64,
-    /// Requests that ended without being sent, for whatever reason.
-    pub unsent: u64,
 }
 
 /// The requests that have waited long for an answer. (client-go: `inspectPendingBatchRequests`)
