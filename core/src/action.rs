@@ -52,7 +52,7 @@ pub struct Rpc<'a> {
     /// The server that executes it.
     pub to: &'a Arc<Endpoint>,
     /// The server that forwards it, if this process can't reach `to`: another store, or another member
-    /// of PD. (client-go: `forwardedHost`)
+    /// of PD. PD does not forward `QueryRegion`: `via` answers it itself. (client-go: `forwardedHost`)
     pub via: Option<&'a Arc<Endpoint>>,
     /// The context of this attempt; requests to PD have none.
     pub context: Option<&'a RequestContext>,
@@ -170,7 +170,8 @@ impl Endpoint {
     }
 
     /// Keeps what a driver has for this server, such as its connections, so that it is looked up
-    /// once. `None` if another driver has been here first.
+    /// once. `None` if a value of another type is kept. Drivers of the same type get the same value, so it has to
+    /// say which driver it belongs to.
     pub fn connection<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Option<&T> {
         let kept = self.connection.get_or_init(|| Box::new(make()));
         kept.downcast_ref()

@@ -180,7 +180,8 @@ pub struct RegionConfig {
 )]
 pub struct StoreConfig {
     /// How many requests of this client to the regions of one store may wait for a response at once. More
-    /// fail with [`Error::TooManyRequests`]. Default none (client-go: `store-limit`).
+    /// fail with [`Error::TooManyRequests`]. Requests that take pessimistic locks, commit, roll back, or check or
+    /// extend locks are exempt. Default none (client-go: `store-limit`).
     pub max_in_flight: Option<NonZeroU32>,
     /// The timeout of a health check of a store that may be unreachable. Default 1 s
     /// (client-go: `store-liveness-timeout`).
@@ -244,7 +245,7 @@ pub struct RequestConfig {
     serde(default, deny_unknown_fields)
 )]
 pub struct TxnConfig {
-    /// How long a lock lives that is kept alive by heartbeats. Default 20 s
+    /// How long a lock lives that is kept alive by heartbeats. At most 24 h. Default 20 s
     /// (client-go: `ManagedLockTTL`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub lock_ttl: Duration,
@@ -270,7 +271,7 @@ pub struct TxnConfig {
     /// (client-go: `SetEnable1PC`, off).
     pub one_pc: bool,
     /// How far the timestamp of an async or one-phase commit may be ahead of PD's time. Beyond this, the commit falls
-    /// back to two phases. Default 2 s (client-go: `AsyncCommit.SafeWindow`).
+    /// back to two phases. At most 24 h. Default 2 s (client-go: `AsyncCommit.SafeWindow`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub safe_window: Duration,
     /// The age at which heartbeats end, and the locks of a transaction expire. Pipelined transactions have 24 h.

@@ -12,7 +12,7 @@ use crate::why::BackoffKind;
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A call takes longer than a second, or has failed ten times, and is being repeated. Reported
+    /// A call takes longer than a second, or has failed ten times. Reported
     /// once for each call. Level: warning.
     SlowCall {
         /// The name of the call.

@@ -135,7 +135,7 @@ pub enum Liveness {
     /// It did not answer the last health check, or said that it does not serve. It is checked again
     /// until it does.
     Unreachable,
-    /// It answers, but does not know whether it serves, or its address is in doubt.
+    /// It answers, but does not know whether it serves.
     Unknown,
 }
 
@@ -254,7 +254,7 @@ impl Store {
         }
         let before = record.loss.take();
         let since = before.as_ref().map_or(now, |loss| loss.since);
-        // What was seen of it before says more than that its address is in doubt now.
+        // A probe that has no cause keeps the earlier one.
         let cause = cause.or(before.map(|loss| loss.cause));
         let cause = cause.unwrap_or_else(|| self.silence(&record));
         record.loss = Some(Loss {

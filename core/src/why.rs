@@ -11,7 +11,7 @@ use std::fmt;
 pub enum BackoffKind {
     /// A request to TiKV failed on its way.
     TikvRpc,
-    /// A request to TiFlash failed on its way.
+    /// A request to TiFlash failed on its way. Only client-go uses this kind.
     TiflashRpc,
     /// A writer met the lock of a transaction that is alive.
     TxnLock,
@@ -27,13 +27,13 @@ pub enum BackoffKind {
     RegionScheduling,
     /// TiKV has too much to do. The only kind whose sleep is not charged to the budget.
     TikvServerBusy,
-    /// TiFlash has too much to do.
+    /// TiFlash has too much to do. Only client-go uses this kind.
     TiflashServerBusy,
     /// The store's disk is full.
     TikvDiskFull,
     /// The region is being recovered.
     RegionRecoveryInProgress,
-    /// The command arrived after its leader's term.
+    /// The command arrived after its leader's term. This client reports that as [`RegionMiss`](Self::RegionMiss).
     StaleCommand,
     /// A new leader has not fetched its timestamp yet.
     MaxTsNotSynced,

@@ -131,7 +131,7 @@ pub struct GrpcConfig {
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub connect_timeout: Duration,
     /// How long a connection in use may receive nothing before a keepalive ping is sent. Default 10 s
-    /// (client-go: `grpc-keepalive-time`).
+    /// (client-go: `grpc-keepalive-time`). Below 5 s, PD may close a quiet connection for too many pings.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub keepalive_interval: Duration,
     /// How long the answer to such a probe may take. Default 3 s

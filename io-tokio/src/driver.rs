@@ -206,6 +206,8 @@ impl TokioDriver {
     /// Stops all background tasks and closes every connection. Pending requests, open response streams and all later
     /// requests fail with [`TransportError::Closed`]. To let commits finish, close the clients first.
     ///
+    /// An open response stream keeps its connection, and its query at the server, until it is polled again or dropped.
+    ///
     /// # Dropping the future
     ///
     /// Once it was polled the driver is closed, but its tasks may not have ended yet.

@@ -21,6 +21,9 @@
 //! | [`error`] | what the variants of [`Error`] carry |
 //! | [`config`] | the sections of [`Config`] |
 //! | [`regions`] | the regions of a cluster |
+//! | [`gc`] | garbage collection |
+//! | [`request`] | any request to TiKV, TiFlash or PD |
+//! | [`interceptor`] | code that sees each request |
 //! | [`buffer`] | the writes of a transaction, for builders of databases |
 //! | [`codec`] | numbers and bytes in keys, so that they keep their order |
 //! | [`stats`] | what a driver holds and has done |
@@ -33,9 +36,9 @@
 //! |---|---|
 //! | `client` | [`connect`], [`connect_raw`], [`Config::connect`] |
 //! | `driver` | [`TokioDriver`](driver::TokioDriver): starts and cancels the actions of the core |
-//! | `shards` `pool` `stream` `writer` | the BatchCommands streams of one store |
+//! | `shards` `pool` `pool::stream` `writer` | the BatchCommands streams of one store |
 //! | `tso` | the timestamp stream of one PD member |
-//! | `unary` | unary calls |
+//! | `unary` `exchange` | unary calls, and the stream of region look-ups |
 //! | `connect` `tls` `raw_codec` `status` | everything that uses tonic's types |
 //! | `log` `metrics` | the core's events and figures, for `tracing` and `metrics` |
 //! | `timers` `deadlines` `tasks` `clock` `thread` `stats` | time, tasks, numbers |

@@ -1,7 +1,7 @@
 //! Connections to one store, and the requests on them.
 //!
 //! What goes where is decided by [`Mux`]; this file gives it a lock, a clock and tasks. Callers push
-//! and cancel, the tasks of the connections (see [`stream`](crate::stream)) pull frames and hand
+//! and cancel, the tasks of the connections (see [`stream`]) pull frames and hand
 //! responses in, and one task watches deadlines and idleness.
 
 mod stream;

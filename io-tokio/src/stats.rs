@@ -5,10 +5,13 @@ pub use tikv_core::stats::*;
 use crate::pool::PoolStats;
 
 /// What a [`TokioDriver`](crate::driver::TokioDriver) holds right now, and has done so far.
+///
+/// Requests and answers are those of BatchCommands streams. Unary calls (to PD and TiFlash, and compare-and-swap) count
+/// only as `tasks`. Closing the driver sets all counts to 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IoStats {
-    /// Stores with connections.
+    /// Stores to which streams are open or being opened. Each route through a forwarding store counts as one more.
     pub stores: usize,
     /// Requests that wait to be sent to a store.
     pub queued: usize,
@@ -18,7 +21,7 @@ pub struct IoStats {
     pub timestamps_pending: usize,
     /// Operations that run in the background.
     pub background: usize,
-    /// Tasks that own connections and streams.
+    /// Tasks that own connections, streams and unary calls.
     pub tasks: usize,
     /// Frames sent to stores.
     pub frames: u64,

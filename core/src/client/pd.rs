@@ -78,7 +78,7 @@ pub struct KeyspaceInfo {
 pub struct ResourceGroup {
     /// Its name, up to 32 bytes.
     pub name: String,
-    /// How many request units there are each second.
+    /// How many request units there are each second; at least 1.
     pub fill_rate: u64,
     /// Whether requests may use more. Default [`Burstable::Off`].
     pub burstable: Burstable,
@@ -276,7 +276,8 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// PD refused the settings, or did not answer in time.
+    /// [`Error::InvalidArgument`] if the name is empty or the fill rate is 0. PD refused the settings, or did not
+    /// answer in time.
     ///
     /// # Dropping the future
     ///
