@@ -170,8 +170,8 @@ impl Endpoint {
     }
 
     /// Keeps what a driver has for this server, such as its connections, so that it is looked up
-    /// once. `None` if a value of another type is kept. Drivers of the same type get the same value, so it has to
-    /// say which driver it belongs to.
+    /// once. `None` if a value of another type is kept. Drivers of the same type get the same value, so the value must
+    /// identify the driver that created it.
     pub fn connection<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Option<&T> {
         let kept = self.connection.get_or_init(|| Box::new(make()));
         kept.downcast_ref()

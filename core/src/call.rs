@@ -74,7 +74,7 @@ impl Profile {
         }
     }
 
-    /// A clone whose requests write to no reference count of this one.
+    /// A clone with its own copy of `context`, so that its requests do not contend on that reference count.
     pub(crate) fn unshared(&self) -> Self {
         Profile {
             context: Bytes::copy_from_slice(&self.context),

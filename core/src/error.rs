@@ -97,7 +97,7 @@ pub enum Error {
         wait: Option<Duration>,
     },
     /// A store refused a request for a region, and the client does not retry it: the request is too large, the
-    /// region is in a flashback, or the request was for one version of the region, which has changed. As the cause of
+    /// region is in a flashback, or the request named a region epoch that is outdated. As the cause of
     /// another error, it can be any of TiKV's region errors.
     #[error("{0}")]
     Region(Box<RegionRefusal>),
@@ -179,8 +179,8 @@ pub enum Error {
     /// PD's clock is too far behind the timestamp after which the transaction was to be committed
     /// ([`set_commit_after`](crate::Transaction::set_commit_after)).
     #[error(
-        "the transaction needs a timestamp above {wanted} (`set_commit_after`, or a version on a store), but PD's \
-         clock is {} ms behind that; retry later",
+        "PD's clock is {} ms behind timestamp {wanted}, after which this transaction must commit (because of \
+         `set_commit_after` or of TiKV); retry later",
         ms_between(.commit_ts, .wanted)
     )]
     CommitTsLag {
@@ -444,7 +444,7 @@ impl fmt::Display for Unavailable {
             BackoffKind::TxnLock | BackoffKind::TxnLockFast | BackoffKind::LockTaken => {
                 "resolve lock timeout"
             }
-            BackoffKind::PdRpc => "PD is unavailable",
+            BackoffKind::PdRpc => "PD could not serve the request",
             BackoffKind::RegionMiss | BackoffKind::RegionScheduling => "region is unavailable",
             BackoffKind::TikvServerBusy => "TiKV server is busy",
             BackoffKind::TiflashServerBusy => "TiFlash server is busy",

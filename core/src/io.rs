@@ -66,12 +66,13 @@ enum DriverRef<'d> {
 /// The driver of one background task.
 struct TaskDriver {
     weak: Weak<dyn Driver>,
-    /// Set while the task is polled. All cores write the driver's count, so it is raised once per poll, not per use.
+    /// Set while the task is polled. The driver's reference count is contended, so it is incremented once per poll, not
+    /// per use.
     polled: RwLock<Option<Arc<dyn Driver>>>,
 }
 
 impl TaskDriver {
-    /// Polls the task, unless the driver is gone: it would be answered nothing but errors.
+    /// Polls the task, unless the driver is dropped: all its actions would fail.
     fn poll(&self, poll: impl FnOnce() -> Poll<()>) -> Poll<()> {
         let Some(driver) = self.weak.upgrade() else {
             return Poll::Ready(());

@@ -357,11 +357,11 @@ impl KeyRange {
 
     /// Whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.starts_by(key) && self.end.as_ref().is_none_or(|end| key < &**end)
+        self.starts_at_or_before(key) && self.end.as_ref().is_none_or(|end| key < &**end)
     }
 
     /// Whether the range starts at or before `key`.
-    pub(crate) fn starts_by(&self, key: &[u8]) -> bool {
+    pub(crate) fn starts_at_or_before(&self, key: &[u8]) -> bool {
         // An empty slice may point to unmapped memory, which makes a vectorized `memcmp` many times slower.
         self.start.is_empty() || key >= &*self.start
     }

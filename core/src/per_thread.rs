@@ -30,7 +30,7 @@ impl<T> Default for PerThread<T> {
     }
 }
 
-/// A reference to a shared value with a count of its own. Clones leave the count of the value alone.
+/// Wraps a shared `Arc` in a second reference count. Clones do not change the shared count.
 pub(crate) struct LocalArc<T: ?Sized>(Arc<Padded<Arc<T>>>);
 
 impl<T: ?Sized> LocalArc<T> {
@@ -120,7 +120,7 @@ thread_local! {
     };
 }
 
-/// The copy of the calling thread, below [`SLOTS`].
+/// The index of the calling thread's copy, below [`SLOTS`].
 pub(crate) fn slot() -> usize {
     SLOT.get()
 }

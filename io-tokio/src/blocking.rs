@@ -167,7 +167,9 @@ fn runtime() -> Result<&'static Runtime> {
     builder.thread_name("tikv").worker_threads(2).enable_all();
     // A failure is not kept: file descriptors may be free again at the next call.
     let started = builder.build().map_err(|error| {
-        Error::invalid_argument(format!("`tikv::blocking` can't start its runtime: {error}"))
+        Error::invalid_argument(format!(
+            "`tikv::blocking` can't start its tokio runtime: {error}; check the limit on open files"
+        ))
     })?;
     Ok(RUNTIME.get_or_init(|| started))
 }

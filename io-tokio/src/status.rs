@@ -74,7 +74,7 @@ pub(crate) fn connect_failed(
     );
     if is_tls && is_closed {
         // Or it is just stopping, so the attempt is worth repeating.
-        let hint = "the server closed the connection during the TLS handshake; it may not use TLS";
+        let hint = "the server closed the connection during the TLS handshake; check that TLS is enabled on the server";
         let message = format!("{hint} ({message})").into();
         return TransportError::Connect { address, message };
     }

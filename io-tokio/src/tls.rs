@@ -127,7 +127,10 @@ impl Tls {
         let ca = self.ca.read()?;
         // Otherwise no authority would be trusted, and the error would blame the server's certificate.
         if !String::from_utf8_lossy(&ca).contains("-----BEGIN CERTIFICATE-----") {
-            return Err(format!("the CA's PEM ({:?}) has no certificate", self.ca));
+            return Err(format!(
+                "the CA file or data ({:?}) has no certificate; pass the CA certificate in PEM format, not a key",
+                self.ca
+            ));
         }
         let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
         if let Some((certificate, key)) = &self.identity {

@@ -120,6 +120,6 @@ async fn a_client_with_tls_is_told_that_pd_may_not_use_it() {
     let config = tikv::Config::default().with_tls(tikv::Tls::ca_pem(made.cert.pem()));
     for reads in [5, 65_536] {
         let error = error_of_connect(config.clone(), reads).await;
-        assert!(error.contains("may not use TLS"), "{error}");
+        assert!(error.contains("check that TLS is enabled"), "{error}");
     }
 }

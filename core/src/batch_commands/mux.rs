@@ -87,7 +87,7 @@ pub struct Mux<T> {
     /// Why the last attempt to connect, or the last stream, failed.
     last_failure: Arc<str>,
     last_used: Instant,
-    /// The newest slow score of the store, until an answer takes it along.
+    /// The newest slow score of the store, kept until it is delivered with a response.
     slow_score: Option<NonZeroU8>,
     stats: MuxStats,
     closed: bool,

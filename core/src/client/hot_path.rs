@@ -54,7 +54,8 @@ fn a_cached_point_get_stays_below_its_ceilings() {
     assert!(bytes <= FUTURE_BYTES_MAX, "{bytes}");
 }
 
-/// What stays: the reference count of the region. Timestamps come in order from one queue, so callers also share
+/// Still shared between threads: the reference count of the region. Timestamps come in order from one queue, so callers
+/// also share
 /// the newest one and the address of its server. A commit holds the driver while its task is polled.
 #[test]
 fn calls_write_little_memory_that_threads_share() {

@@ -181,7 +181,7 @@ impl Locks {
     /// commits it if all its keys are prewritten for async commit. (client-go: `GetTxnStatus`)
     ///
     /// An expired pessimistic lock on the primary is only removed. That leaves no record, so the status stays
-    /// [`Open`](TxnStatus::Open), also if the owner has crashed or rolled back.
+    /// [`Open`](TxnStatus::Open), even if the lock holder has crashed or rolled back.
     ///
     /// # Errors
     ///

@@ -40,8 +40,8 @@ impl Oracle {
     /// The newest timestamp that this client has got from PD, if that was less than two seconds ago
     /// ([`OracleConfig::low_resolution_interval`](crate::config::OracleConfig::low_resolution_interval)),
     /// else a new one. Use it where a slightly stale timestamp is acceptable; it usually needs no request
-    /// (client-go: `GetLowResolutionTimestamp`). Another transaction may have begun at it, so it must not be the
-    /// [`start_ts`](crate::TransactionOptions::start_ts) of one that writes.
+    /// (client-go: `GetLowResolutionTimestamp`). Do not use it as the [`start_ts`](crate::TransactionOptions::start_ts)
+    /// of a transaction that writes: another transaction may have the same start timestamp.
     ///
     /// # Errors
     ///

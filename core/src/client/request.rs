@@ -74,7 +74,7 @@ use crate::why::{BackoffKind, Why};
 ///
 /// - the region was not available within the budget, or refused;
 /// - the destination does not fit the message, or a timestamp in it is in the future: nothing was sent;
-/// - [`Error::SnapshotTooOld`]: garbage collection has passed the version that was read;
+/// - [`Error::SnapshotTooOld`]: the read timestamp is below the GC safe point;
 /// - [undetermined](Error::is_undetermined) if no response arrived for a commit, a prewrite with async or one-phase
 ///   commit, a compare-and-swap, a raw write with `for_cas`, or a raw coprocessor request. Other writes may be
 ///   applied despite any error.

@@ -89,8 +89,8 @@ impl TransactionClient {
     ///
     /// If nothing else says which error `body` returns, end it with `Ok::<_, tikv::Error>(())`.
     ///
-    /// Calls of one client that conflict on a key take turns, so that none of them fails for ever. A `body` that
-    /// has succeeded is therefore run again, without a conflict of its own, if other calls wait for one of its keys.
+    /// Calls of one client that conflict on a key take turns, so that none of them fails for ever. So `body` can run
+    /// again even after it returned `Ok` without a conflict, if other calls are waiting for one of its keys.
     ///
     /// ```
     /// # use tikv_core::TransactionClient;

@@ -206,8 +206,9 @@ impl TransactionOptions {
     /// Begins at this timestamp instead of a new one. It must come from PD, and not be older than
     /// what garbage collection has left.
     ///
-    /// TiKV identifies a transaction by this timestamp: if two that write share one, a commit can succeed without
-    /// writing its values. So a writer needs its own [`current_timestamp`](TransactionClient::current_timestamp).
+    /// TiKV identifies a transaction by this timestamp: if two writing transactions have the same one, a commit can
+    /// succeed without writing its values.
+    /// So a writer needs its own [`current_timestamp`](TransactionClient::current_timestamp).
     /// Timestamps of snapshots and of the [`oracle`](TransactionClient::oracle) are for reading only.
     pub fn start_ts(mut self, start_ts: Timestamp) -> Self {
         self.start_ts = Some(start_ts);

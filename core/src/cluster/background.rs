@@ -30,7 +30,8 @@ pub(crate) struct Running {
 }
 
 impl Background {
-    /// All at once: one by one, work could be missed that has begun other work and ended.
+    /// Locks all counters at once. Otherwise a task could start another on a counter that was already read and then
+    /// end, and both would be missed.
     fn lock_all(&self) -> [MutexGuard<'_, State>; SLOTS] {
         self.counters.each_ref().map(|counter| counter.lock())
     }

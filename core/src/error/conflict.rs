@@ -50,7 +50,7 @@ impl fmt::Display for WriteConflict {
             _ if self.reason == ConflictReason::ReadCommittedCheck => {
                 return write!(
                     f,
-                    "it is locked, or was written after {start_ts}; read at a newer timestamp"
+                    "it is locked, or was written after the read timestamp {start_ts}; read at a newer timestamp"
                 );
             }
             Timestamp::ZERO => write!(
@@ -60,8 +60,7 @@ impl fmt::Display for WriteConflict {
             at if self.reason == ConflictReason::PessimisticRetry => {
                 return write!(
                     f,
-                    "it was written at {at}, after the for_update_ts of the lock request; lock it with a newer \
-                     one, or retry in a new transaction"
+                    "it was written at {at}, after the for_update_ts of the lock request; lock the key again with a newer for_update_ts, or retry in a new transaction"
                 );
             }
             at if other.is_zero() => write!(

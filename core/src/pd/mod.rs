@@ -335,7 +335,8 @@ impl Pd {
                 }
                 Some(error) => {
                     // Region look-ups are answered by every member. One that does not lead fails with this error
-                    // while it lacks regions; the leader answers that it found none, except for operators.
+                    // while it lacks regions; the leader answers that it found none. For `GetOperator`, the leader
+                    // returns this error too.
                     let is_follower = error.r#type == pdpb::ErrorType::RegionNotFound as i32
                         && !matches!(response, Response::GetOperator(_));
                     if is_follower || means_leader_changed(&error.message) {

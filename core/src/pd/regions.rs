@@ -244,7 +244,7 @@ fn no_region() -> Error {
     Error::Pd {
         call: "QueryRegion",
         message:
-            "PD knows no region for the key; it may not have had heartbeats from the stores yet"
+            "PD returned no matching region; the cluster may be starting, or the region may be splitting or merging"
                 .into(),
     }
 }

@@ -47,7 +47,8 @@ pub(super) struct Timestamps {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Allocator {
-    /// PD itself, according to this member. Only the leader knows whether the microservice is in use.
+    /// PD allocates timestamps itself, as reported by the member at this URL. Only the leader knows whether the
+    /// microservice is in use.
     PdLeader(Arc<str>),
     /// The primary of a keyspace group.
     Primary(Arc<str>, TsoGroup),

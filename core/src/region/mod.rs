@@ -221,7 +221,7 @@ impl Region {
 
     /// Whether `key` is one of its keys.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.range.starts_by(key) && self.ends_after(key)
+        self.range.starts_at_or_before(key) && self.ends_after(key)
     }
 
     /// Whether `end` can be the end of a range in this region, `None` being the end of all keys.

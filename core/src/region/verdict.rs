@@ -273,7 +273,7 @@ impl RegionError {
                 reason: message, ..
             } => message.clone(),
             RegionError::RaftEntryTooLarge { message } => {
-                format!("{message}; the limit is TiKV's raftstore.raft-entry-max-size").into()
+                format!("{message}; the limit is TiKV's raftstore.raft-entry-max-size; write less in one request").into()
             }
             RegionError::NotLeader { leader: Some(peer) } => {
                 format!("the leader is peer {} on store {}", peer.id, peer.store_id).into()

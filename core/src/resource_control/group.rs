@@ -66,7 +66,7 @@ pub(crate) struct Group {
     per_second: f64,
     asked_at: Instant,
     /// `asked_at` of the last request to PD that has ended.
-    ended_asked_at: Instant,
+    completed_request_began: Instant,
     /// Whether PD's last grant could be used at once, which means that it has more.
     has_reserve: bool,
     /// What answered requests have used since the beginning, and how much of that each store knows.
@@ -79,7 +79,7 @@ pub(crate) struct Group {
 pub(crate) struct Refused {
     /// After what time there would be, if PD grants none.
     pub(crate) wait: Duration,
-    /// When the last request to PD began that has ended. One that is under way may still bring tokens.
+    /// Start time of the last completed request to PD. A request in flight may still bring tokens.
     pub(crate) asked_at: Instant,
     /// When PD is to be asked again.
     pub(crate) ask_from: Instant,
@@ -94,7 +94,7 @@ impl Group {
             wanted: 0.0,
             per_second: 0.0,
             asked_at: now,
-            ended_asked_at: now,
+            completed_request_began: now,
             has_reserve: false,
             answered: Consumption::default(),
             known_to: BTreeMap::new(),
@@ -112,7 +112,7 @@ impl Group {
         let taken = self.bucket.take(now, tokens, limit);
         taken.map_err(|wait| Refused {
             wait,
-            asked_at: self.ended_asked_at,
+            asked_at: self.completed_request_began,
             ask_from: self.bucket.ask_from(now).unwrap_or(now),
         })
     }
@@ -192,7 +192,7 @@ impl Group {
 
     /// PD has answered. It says nothing of groups that it does not have.
     pub(crate) fn on_answer(&mut self, now: Instant, answer: Option<&TokenBucketResponse>) {
-        self.ended_asked_at = self.asked_at;
+        self.completed_request_began = self.asked_at;
         let granted = answer.and_then(|answer| answer.granted_r_u_tokens.first());
         let Some(granted) = granted else {
             self.has_reserve = false;
@@ -212,7 +212,7 @@ impl Group {
 
     /// PD has not answered: the next request reports the same consumption again.
     pub(crate) fn on_silence(&mut self, now: Instant, asked: &TokenBucketRequest) {
-        self.ended_asked_at = self.asked_at;
+        self.completed_request_began = self.asked_at;
         self.has_reserve = false;
         self.report(&asked.consumption_since_last_request.unwrap_or_default());
         self.bucket.refill_without_pd(now, self.settings.fill_rate);
@@ -332,7 +332,7 @@ mod tests {
         assert!(value >= 1000.0 - before, "{value}");
     }
 
-    /// A request that is refused after PD was asked for it fails, so PD must have answered.
+    /// A waiter fails as throttled only after a token request has ended, not while it is in flight.
     #[test]
     fn a_request_for_tokens_counts_only_once_it_has_ended() {
         let mut group = group(100);

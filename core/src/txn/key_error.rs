@@ -113,16 +113,16 @@ fn explain(abort: &str) -> String {
         "KeyTooLarge" => {
             // Its fields are two numbers.
             let fields = abort.split(['{', '}']).nth(1).unwrap_or_default().trim();
-            format!("a key exceeds storage.max-key-size (KeyTooLarge, {fields})")
+            format!("a key exceeds TiKV's storage.max-key-size (KeyTooLarge, {fields})")
         }
         "Committed" => "the transaction is committed already (Committed)".into(),
         name => name.into(),
     }
 }
 
-/// The caller's key in a stored one, which is encoded and ends with a timestamp. TiKV names such a key if a read finds a
+/// Decodes the user key from an MVCC key (encoded key and timestamp). TiKV names such a key if a read finds a
 /// newer version.
-fn key_of_version(stored: &[u8]) -> Option<Key> {
+fn decode_mvcc_key(stored: &[u8]) -> Option<Key> {
     let (encoded, _timestamp) = stored.split_last_chunk::<8>()?;
     // The encoding has groups of 9 bytes. The first one is short if a keyspace prefix was removed from the response.
     let removed = encoded.len().next_multiple_of(9) - encoded.len();
@@ -135,7 +135,7 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
         let reason = reason(conflict.reason());
         let is_stored =
             reason == ConflictReason::ReadCommittedCheck && conflict.conflict_commit_ts != 0;
-        let decoded = is_stored.then(|| key_of_version(&conflict.key)).flatten();
+        let decoded = is_stored.then(|| decode_mvcc_key(&conflict.key)).flatten();
         return Error::WriteConflict(Box::new(WriteConflict {
             key: decoded.unwrap_or(conflict.key.into()),
             primary: conflict.primary.into(),

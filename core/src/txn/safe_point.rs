@@ -104,7 +104,7 @@ impl SafePoint {
         }
     }
 
-    /// Outlasts an election of PD, as a request for a timestamp does.
+    /// Loads the safe point, and retries long enough to cover a PD leader election.
     async fn load_with_retries(
         self: &Arc<Self>,
         call: &Call<'_>,

@@ -87,7 +87,7 @@ struct EncounteredLocks {
     /// Of the latest version: what this read has learned. A later one reads a later version, to
     /// which a transaction that was passed by may matter.
     latest: KnownLocks,
-    /// How many transactions the last request named as known.
+    /// The number of `resolved_locks` and `committed_locks` in the last request.
     sent: usize,
 }
 

@@ -76,7 +76,7 @@ fn a_conflict_of_a_lock_or_a_read_names_the_timestamp_that_is_too_old() {
         let text = conflict(locked.unwrap_err(), ConflictReason::PessimisticRetry);
         let expected = format!(
             "write conflict on key k: it was written at {at}, after the for_update_ts of the lock request; \
-             lock it with a newer one, or retry in a new transaction"
+             lock the key again with a newer for_update_ts, or retry in a new transaction"
         );
         assert_eq!(text, expected);
 
@@ -85,7 +85,7 @@ fn a_conflict_of_a_lock_or_a_read_names_the_timestamp_that_is_too_old() {
         let read = snapshot.get("k").await;
         let text = conflict(read.unwrap_err(), ConflictReason::ReadCommittedCheck);
         let expected = format!(
-            "write conflict on key k: it is locked, or was written after {before}; read at a newer timestamp"
+            "write conflict on key k: it is locked, or was written after the read timestamp {before}; read at a newer timestamp"
         );
         assert_eq!(text, expected);
         Ok(())
@@ -168,7 +168,7 @@ fn limits_of_tikv_are_named() {
         let txn = writing(&client, &[&"k".repeat(10_000)]).await?;
         let text = txn.commit().await.unwrap_err().to_string();
         let start =
-            "TiKV rejected the request: a key exceeds storage.max-key-size (KeyTooLarge, size: ";
+            "TiKV rejected the request: a key exceeds TiKV's storage.max-key-size (KeyTooLarge, size: ";
         assert!(text.starts_with(start), "{text}");
         assert!(text.ends_with(", limit: 8192)"), "{text}");
 
@@ -252,7 +252,10 @@ fn a_call_that_gives_up_on_pd_says_so() {
         let error = client.current_timestamp().await.unwrap_err();
         let text = error.to_string();
         assert!(matches!(error, Error::Unavailable(it) if it.reason == BackoffKind::PdRpc));
-        assert!(text.starts_with("PD is unavailable: gave up"), "{text}");
+        assert!(
+            text.starts_with("PD could not serve the request: gave up"),
+            "{text}"
+        );
         Ok(())
     });
 }
@@ -300,8 +303,8 @@ fn a_commit_that_would_wait_too_long_for_pds_clock_says_how_long() {
         };
         let lag = after.physical_ms() - commit_ts.physical_ms();
         let expected = format!(
-            "the transaction needs a timestamp above {after} (`set_commit_after`, or a version on a store), \
-             but PD's clock is {lag} ms behind that; retry later"
+            "PD's clock is {lag} ms behind timestamp {after}, after which this transaction must commit (because of \
+             `set_commit_after` or of TiKV); retry later"
         );
         assert_eq!(error.to_string(), expected);
         Ok(())

@@ -444,7 +444,7 @@ impl Committer {
         })?;
         self.point.decide_by_primary();
         let after = self.input.commit_after;
-        // The locks demand one above `for_update_ts`, which may be ahead of PD.
+        // The locks require a commit timestamp above `for_update_ts`, which may be ahead of PD.
         let above = above.max(after.commit_ts).max(self.input.for_update_ts);
         loop {
             let ts = self.input.cluster().oracle.timestamp(&mut call).await?;
@@ -550,7 +550,7 @@ impl Committer {
     fn primary_batch(&self, region: &Region, items: &[usize], limit: usize) -> Vec<usize> {
         let primary = self.input.mutations.primary();
         let key = |item: usize| &self.input.mutations.items()[item].key;
-        let from = items.partition_point(|item| !region.range().starts_by(key(*item)));
+        let from = items.partition_point(|item| !region.range().starts_at_or_before(key(*item)));
         let held = &items[from..];
         let held = &held[..held.partition_point(|item| region.contains(key(*item)))];
         let mut batches = cut(held, limit, |item| key(item).len());

@@ -546,14 +546,14 @@ impl Pipeline {
                 let Some(Flushed { primary, locks }) = flushed else {
                     return;
                 };
-                let forbidden = async {
+                let primary_rolled_back = async {
                     if has_failed {
                         pipeline.roll_back_primary(&io, &profile, primary.key).await;
                     }
                 };
                 let ending = TxnOutcome::RolledBack;
                 let removed = locks.end(&io, &pipeline.cluster, &profile, ending);
-                join(forbidden, removed).await;
+                join(primary_rolled_back, removed).await;
             })
         })
     }
@@ -568,7 +568,7 @@ impl Pipeline {
             ..Default::default()
         };
         let (key, options) = (Key::from(primary.clone()), Options::new(Kind::Write));
-        // After a failure, a late lock expires by its TTL.
+        // If this rollback fails, a late lock expires by its TTL.
         let _ = send_to(&self.cluster, &mut call, Place::At(&key), &options, request).await;
     }
 }

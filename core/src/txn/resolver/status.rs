@@ -231,10 +231,10 @@ impl LockResolver {
 fn status_error(failure: KeyFailure, txn: Timestamp, primary: &Key) -> Error {
     match failure {
         KeyFailure::PrimaryMismatch { .. } => Error::protocol(format!(
-            "key {primary} is not the primary of transaction {txn}, according to its lock"
+            "cannot check the status of transaction {txn}: the lock on its supposed primary key {primary} names another one"
         )),
         KeyFailure::TxnNotFound => Error::protocol(format!(
-            "transaction {txn} has neither a lock nor a record on its primary {primary}"
+            "cannot check the status of transaction {txn}: its primary key {primary} has no lock, commit or rollback of it"
         )),
         failure => failure.into_error(),
     }
