@@ -400,10 +400,6 @@ impl Pd {
         call: &mut Call<'_>,
         message: M,
     ) -> Result<M::Response> {
-        let is_refused = |error: &Error| match error {
-            Error::Pd { message, .. } => !means_leader_changed(message),
-            error => is_final(error),
-        };
         self.ask_until(call, message, is_refused).await
     }
 
@@ -499,8 +495,16 @@ fn refusal(error: &Error) -> Option<&Arc<str>> {
     }
 }
 
+/// Whether PD's leader has refused a request, or trying again can't help for another reason.
+pub(crate) fn is_refused(error: &Error) -> bool {
+    match error {
+        Error::Pd { message, .. } => !means_leader_changed(message),
+        error => is_final(error),
+    }
+}
+
 /// Whether trying again can't help.
-pub(crate) fn is_final(error: &Error) -> bool {
+fn is_final(error: &Error) -> bool {
     is_unimplemented(error)
         || matches!(
             error,

@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::flight::{Flights, until};
 use crate::io::Io;
-use crate::pd::is_final;
+use crate::pd::is_refused;
 use crate::planted_bug::{Bug, planted};
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::{Instant, Timestamp};
@@ -113,7 +113,9 @@ impl SafePoint {
         let mut call = call.step(budget::TSO_MS);
         loop {
             match self.load(call.io(), cluster, call.deadline()).await {
-                Err(error) if !is_final(&error) => call.back_off(BackoffKind::PdRpc, error).await?,
+                Err(error) if !is_refused(&error) => {
+                    call.back_off(BackoffKind::PdRpc, error).await?
+                }
                 loaded => return loaded,
             }
         }

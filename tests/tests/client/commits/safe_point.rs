@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use tikv_core::wire::Response;
 use tikv_core::{Error, KeyRange, Timestamp};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
+use tikv_proto::pdpb;
 
 use crate::{calm, keep_busy, two_phase, writing};
 
@@ -97,6 +99,33 @@ fn the_first_load_of_the_safe_point_waits_for_an_election_of_pd() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_safe_point_that_pd_refuses_fails_the_commit_at_once() {
+    calm(&[]).run(async |sim| {
+        let txn = writing(&sim.client().await?, &["k"]).await?;
+        sim.sleep(Duration::from_secs(2)).await;
+        sim.cluster().on_request(|request| {
+            let header = pdpb::ResponseHeader {
+                error: Some(pdpb::Error {
+                    r#type: pdpb::ErrorType::Unknown.into(),
+                    message: "keyspace does not exist".into(),
+                }),
+                ..Default::default()
+            };
+            let refusal = Response::GetGcState(pdpb::GetGcStateResponse {
+                header: Some(header),
+                ..Default::default()
+            });
+            (request.command == "GetGcState").then(|| Failure::Reply(Box::new(refusal)))
+        });
+        let began = sim.now();
+        let error = txn.commit().await.unwrap_err();
+        assert!(matches!(error, Error::Pd { .. }), "{error}");
+        assert!(sim.now() - began < Duration::from_secs(1));
+        Ok(())
+    });
 }
 
 /// Without the record of the deletion, no store can tell that there is a conflict.
