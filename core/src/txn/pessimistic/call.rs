@@ -407,6 +407,7 @@ impl LockCall {
                 primary: self.primary.clone(),
                 sent_at: self.sent.lock().1,
                 is_permanent: false,
+                is_rewritten: false,
             };
             self.locks.state.lock().add(key, held);
         } else if self.is_first {

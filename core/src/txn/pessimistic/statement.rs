@@ -28,8 +28,6 @@ pub(super) struct Statement {
     current: BTreeMap<Key, Held>,
     /// Locks of the attempt before that this one has not asked for.
     previous: BTreeMap<Key, Held>,
-    /// Those of them that a request may have given another `for_update_ts` and primary.
-    rewritten: BTreeSet<Key>,
 }
 
 /// A lock of a statement.
@@ -42,6 +40,8 @@ pub(super) struct Held {
     pub(super) sent_at: Instant,
     /// Whether it stays until the transaction ends.
     pub(super) is_permanent: bool,
+    /// Whether a later attempt may have given it another `for_update_ts` and primary.
+    pub(super) is_rewritten: bool,
 }
 
 /// How an attempt ends.
@@ -114,8 +114,8 @@ impl Statement {
     /// Notes a request with `only_if_exists`. If the attempt before has locked the key, TiKV rewrites the lock
     /// even if it reports the key as absent.
     pub(super) fn note_rewritten(&mut self, key: &Key) {
-        if self.was_locked(key) {
-            self.rewritten.insert(key.clone());
+        if let Some(held) = self.previous.get_mut(key) {
+            held.is_rewritten = true;
         }
     }
 
@@ -144,7 +144,7 @@ impl Statement {
             false => !options.only_if_exists,
         };
         let will_do = held.primary == *primary
-            && !self.rewritten.contains(key)
+            && !held.is_rewritten
             && !expired(held.sent_at)
             && (is_value_known || !options.return_values)
             && is_wanted;
@@ -168,7 +168,6 @@ impl Statement {
     /// Ends the attempt.
     pub(super) fn end(&mut self, ending: Ending) -> Settled {
         self.conflict_ts = Timestamp::ZERO;
-        self.rewritten.clear();
         let previous = std::mem::take(&mut self.previous);
         let mut settled = Settled {
             released: previous.into_keys().collect(),
@@ -203,6 +202,7 @@ mod tests {
             },
             primary: primary.into(),
             sent_at: Instant::from_millis(sent_ms),
+            is_rewritten: false,
             is_permanent: false,
         }
     }
