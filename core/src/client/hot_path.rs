@@ -54,9 +54,9 @@ fn a_cached_point_get_stays_below_its_ceilings() {
     assert!(bytes <= FUTURE_BYTES_MAX, "{bytes}");
 }
 
-/// Still shared between threads: the reference count of the region. Timestamps come in order from one queue, so callers
-/// also share
-/// the newest one and the address of its server. A commit holds the driver while its task is polled.
+/// Counts in the core, with default options. Threads still share the reference count of the region. Timestamps come
+/// in order from one queue, so callers also share the newest one and the address of its server. A commit holds the
+/// driver while its task is polled.
 #[test]
 fn calls_write_little_memory_that_threads_share() {
     type Act = fn(&TransactionClient, Timestamp) -> BoxFuture<'_, Result<()>>;

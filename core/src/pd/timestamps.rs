@@ -47,9 +47,11 @@ pub(super) struct Timestamps {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Allocator {
-    /// PD allocates timestamps itself, as reported by the member at this URL. Only the leader knows whether the
-    /// microservice is in use.
-    PdLeader(Arc<str>),
+    /// Whichever member leads PD, for a client without a keyspace.
+    PdLeader,
+    /// The member that has said that it allocates timestamps itself, for a client in a keyspace. Another member may
+    /// forward to the microservice.
+    Member(Arc<str>),
     /// The primary of a keyspace group.
     Primary(Arc<str>, TsoGroup),
 }
@@ -86,9 +88,8 @@ impl Pd {
 
     async fn timestamp_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
         let (url, group) = match self.allocator(call).await? {
-            // Another member may forward to the microservice.
-            Allocator::PdLeader(url) if self.codec().keyspace().is_some() => (url, None),
-            Allocator::PdLeader(_) => (self.leader(call).await?, None),
+            Allocator::PdLeader => (self.leader(call).await?, None),
+            Allocator::Member(url) => (url, None),
             Allocator::Primary(url, group) => (url, Some(group)),
         };
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
@@ -112,11 +113,11 @@ impl Pd {
         if let Some((known, found_at)) = known {
             // By now, PD may forward to the microservice, whose default group does not have the keyspace.
             let is_doubtful = match &known {
-                Allocator::PdLeader(url) if self.codec().keyspace().is_some() => {
+                Allocator::Member(url) => {
                     call.now() >= found_at + 2 * ALLOCATOR_MAX_AGE
                         || self.members.read(|members| members.leader() != Some(url))
                 }
-                Allocator::PdLeader(_) | Allocator::Primary(..) => false,
+                Allocator::PdLeader | Allocator::Primary(..) => false,
             };
             if !is_doubtful {
                 return Ok(known);
@@ -164,7 +165,10 @@ impl Pd {
         match info.service_modes().next() {
             Some(pdpb::ServiceMode::PdSvcMode) => {
                 self.timestamps.revision.store(0, Ordering::Relaxed);
-                Ok(Allocator::PdLeader(asked))
+                Ok(match self.codec().keyspace() {
+                    Some(_) => Allocator::Member(asked),
+                    None => Allocator::PdLeader,
+                })
             }
             Some(pdpb::ServiceMode::ApiSvcMode) => self.find_primary(call, &info.tso_urls).await,
             Some(pdpb::ServiceMode::UnknownSvcMode) | None => Err(Error::Pd {
