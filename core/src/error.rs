@@ -213,9 +213,13 @@ pub enum Error {
     /// start their own runtime must each connect their own client.
     #[error("the client is closed, or the runtime on which it was connected has ended")]
     Closed,
-    /// A task that the application has [spawned](crate::Runtime::spawn) has panicked.
-    #[error("the spawned task has panicked")]
-    TaskPanicked,
+    /// A [spawned task](crate::Runtime::spawn) or a [`commit_check`](crate::TransactionOptions::commit_check) has
+    /// panicked.
+    #[error("a task or callback of the application has panicked: {message}")]
+    Panicked {
+        /// The message of the panic.
+        message: Arc<str>,
+    },
     /// PD knows no keyspace of this name or id.
     #[error(
         "keyspace {name} does not exist; `pd-ctl keyspace create` makes one, if TiKV has storage.api-version = 2"
@@ -332,7 +336,7 @@ impl Error {
             | Error::Pd { .. }
             | Error::ClusterIdMismatch { .. }
             | Error::Protocol { .. } => ErrorKind::Server,
-            Error::TransactionEnded | Error::Closed | Error::TaskPanicked => ErrorKind::Closed,
+            Error::TransactionEnded | Error::Closed | Error::Panicked { .. } => ErrorKind::Closed,
         }
     }
 
@@ -354,6 +358,15 @@ impl Error {
             exceeded.last = Some(cause());
         }
         self
+    }
+
+    /// The error for the payload of a caught panic.
+    pub(crate) fn panicked(payload: &(dyn std::any::Any + Send)) -> Self {
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or(payload.downcast_ref::<&str>().copied());
+        Error::Panicked {
+            message: message.unwrap_or("no message").into(),
+        }
     }
 
     /// Says in a [`Error::Locked`] how long the call waited. Returns other errors unchanged.

@@ -134,6 +134,9 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
 pub(super) async fn ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant) -> Result<()> {
     let mut call = Call::new(io, &cluster.profile, 0).with_deadline(Some(deadline));
     loop {
+        if cluster.background.is_closed() {
+            return Err(Error::Closed);
+        }
         cluster.oracle.timestamp(&mut call).await?;
         let listed = cluster.stores.list(&mut call).await?;
         let stores: Vec<_> = with_heartbeat(&listed)

@@ -74,7 +74,7 @@ impl Runtime {
             match AssertUnwindSafe(task).catch_unwind().await {
                 Ok(result) => end.set(Slot::Ended(result)),
                 Err(payload) => {
-                    end.set(Slot::Panicked);
+                    end.set(Slot::Panicked(Error::panicked(&*payload)));
                     resume_unwind(payload);
                 }
             }
@@ -93,7 +93,7 @@ enum Slot<T> {
     /// With the task that waits.
     Running(Option<Waker>),
     Ended(T),
-    Panicked,
+    Panicked(Error),
     /// The task was stopped, or its result has been taken.
     Gone,
 }
@@ -137,7 +137,7 @@ impl<T> Drop for End<T> {
 ///
 /// # Errors
 ///
-/// [`Error::TaskPanicked`], or [`Error::Closed`] if the driver was closed before the task ended.
+/// [`Error::Panicked`], or [`Error::Closed`] if the driver was closed before the task ended.
 pub struct JoinHandle<T> {
     place: Arc<Mutex<Slot<T>>>,
 }
@@ -153,7 +153,7 @@ impl<T> Future for JoinHandle<T> {
         }
         match std::mem::replace(&mut *place, Slot::Gone) {
             Slot::Ended(result) => Poll::Ready(Ok(result)),
-            Slot::Panicked => Poll::Ready(Err(Error::TaskPanicked)),
+            Slot::Panicked(error) => Poll::Ready(Err(error)),
             Slot::Running(_) | Slot::Gone => Poll::Ready(Err(Error::Closed)),
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tikv_core::driver::Driver;
 use tikv_core::{Error, ProtocolConfig, TransactionClient, TransactionOptions};
 
-use crate::{Requests, calm, two_phase};
+use crate::{Requests, calm, lock_on, two_phase};
 
 #[test]
 fn a_commit_that_is_cut_off_is_reported_as_failed_only_if_it_is() {
@@ -88,6 +88,37 @@ fn nothing_is_read_through_a_closed_client() {
         assert_eq!(snapshot.get("k").await, Err(Error::Closed));
         assert_eq!(txn.batch_get(["k"]).await, Err(Error::Closed));
         assert_eq!(snapshot.scan(..).into_vec().await, Err(Error::Closed));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_closed_client_is_not_ready() {
+    calm(&[]).run(async |sim| {
+        let (client, second) = (sim.client().await?, Duration::from_secs(1));
+        client.ready(second).await?;
+        client.clone().close(second).await;
+        assert_eq!(client.ready(second).await, Err(Error::Closed));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_panic_in_the_commit_check_is_named_and_releases_the_locks() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        // Without the panic hook, which would print it.
+        let check = |_| std::panic::resume_unwind(Box::new("no lease"));
+        let options = TransactionOptions::pessimistic().commit_check(check);
+        let txn = client.begin_with(options).await?;
+        txn.put("a", "1").await?;
+        let error = txn.commit().await.unwrap_err().to_string();
+        assert_eq!(
+            error,
+            "a task or callback of the application has panicked: no lease"
+        );
+        assert_eq!(client.close(Duration::from_secs(1)).await.left, 0);
+        assert!(lock_on(&sim, "a").is_none());
         Ok(())
     });
 }

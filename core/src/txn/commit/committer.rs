@@ -7,6 +7,7 @@
 mod prewriting;
 
 use std::future::pending;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -421,7 +422,11 @@ impl Committer {
     /// Asks the application whether the transaction may be committed up to this timestamp.
     fn check(&self, commit_ts: Timestamp) -> Result<()> {
         let check = self.input.check.as_ref();
-        check.map_or(Ok(()), |check| check(commit_ts))
+        // A panic would end this task, and leave the locks until they expire.
+        let checked = catch_unwind(AssertUnwindSafe(|| {
+            check.map_or(Ok(()), |check| check(commit_ts))
+        }));
+        checked.unwrap_or_else(|payload| Err(Error::panicked(&*payload)))
     }
 
     /// A new timestamp above `above`, if the transaction is not too old for one.
