@@ -23,7 +23,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use tikv_core::Result;
 use tikv_core::batch_commands::frame;
 use tikv_core::wire::{Command, Response, encode_request};
@@ -78,6 +77,8 @@ use crate::unary::{Request, UnaryChannel};
 /// # }
 /// ```
 #[derive(Clone, Debug)]
+// Commits write the reference count in front of it, and all calls read the field.
+#[repr(align(64))]
 pub struct TokioDriver {
     handle: Arc<DriverHandle>,
 }
@@ -214,7 +215,10 @@ impl TokioDriver {
     pub async fn close(&self) {
         let inner = &self.handle.inner;
         inner.close();
-        join_all(inner.background.iter().map(Tasks::wait)).await;
+        // In its last poll, a task may spawn into a set that was already awaited.
+        while let Some(tasks) = inner.background.iter().find(|tasks| tasks.len() > 0) {
+            tasks.wait().await;
+        }
         inner.io.wait().await;
     }
 
