@@ -152,6 +152,8 @@ impl fmt::Display for Why {
             Why::Backoff(BackoffKind::RegionMiss | BackoffKind::RegionScheduling) => {
                 "a region to become available"
             }
+            Why::Backoff(BackoffKind::TikvDiskFull) => "disk space on a store",
+            Why::Backoff(BackoffKind::TikvServerBusy) => "a busy store",
             Why::Backoff(kind) => return write!(f, "a retry after {kind}"),
             Why::Heartbeat => "heartbeat",
             Why::Flush => "earlier writes to be flushed",
@@ -169,7 +171,7 @@ impl fmt::Display for Why {
             Why::CloseGrace => "close",
             Why::Connect => "PD",
             Why::Readiness => "every store to answer",
-            Why::Application => "the application",
+            Why::Application => "the application's own code",
         })
     }
 }

@@ -21,7 +21,8 @@ const ROWS_PER_CALL: usize = 32;
 /// returns the rows as of its start, and its commit fails if another transaction has written one of them since.
 /// Gaps between rows are not locked: other transactions may add rows to the range.
 ///
-/// A job queue takes the first jobs that nobody else is working on:
+/// A job queue takes the first jobs that nobody else is working on. Each worker tries the rows that the others hold,
+/// so many workers should take several jobs at once, or use separate prefixes.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

@@ -89,8 +89,9 @@ impl TransactionClient {
     ///
     /// If nothing else says which error `body` returns, end it with `Ok::<_, tikv::Error>(())`.
     ///
-    /// Calls of one client that conflict on a key take turns, so that none of them fails for ever. So `body` can run
-    /// again even after it returned `Ok` without a conflict, if other calls are waiting for one of its keys.
+    /// Optimistic calls of one client that conflict on a key take turns, so that they do not starve each other. So
+    /// `body` can run again even after it returned `Ok` without a conflict, if other calls are waiting for one of its
+    /// keys. Pessimistic transactions do not wait for these turns and can starve them: use one mode for a busy key.
     ///
     /// ```
     /// # use tikv_core::TransactionClient;

@@ -40,8 +40,8 @@ use crate::txn::pipelined::PipelineOptions;
 
 /// A client of TiKV's transactions (client-go: `txnkv.Client`, `KVStore`).
 ///
-/// Cheap to clone; clones share everything but their `with_*` options. Dropping the last one stops
-/// whatever it started, as soon as the driver is dropped too; [`close`](Self::close) first waits.
+/// Cheap to clone; clones share everything but their `with_*` options. Background work stops when the last clone,
+/// snapshot, scan and transaction, and the driver, are dropped; [`close`](Self::close) first waits for it.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -686,7 +686,7 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// PD or a store did not respond within `timeout`; the error names the last failure.
+    /// PD or a store did not respond within `timeout`; the error names the last failure. Or the client is closed.
     ///
     /// # Dropping the future
     ///
@@ -696,9 +696,12 @@ impl TransactionClient {
     }
 
     /// Closes this client and all its clones: later reads and commits fail with [`Error::Closed`],
-    /// also those of open transactions and snapshots. Waits up to `grace` for the commits and
+    /// also those of open transactions and snapshots. Waits up to `grace` for the commits, lock calls and
     /// rollbacks that are still running, and returns how many had not finished. A call of
     /// [`transact`](Self::transact) that is still running fails: let those end before.
+    ///
+    /// Open transactions are neither rolled back nor counted; [`Transaction::rollback`] still works. Calls in progress
+    /// are not interrupted: during an outage they retry until their timeout or budget ends, unless they are dropped.
     ///
     /// # Dropping the future
     ///
