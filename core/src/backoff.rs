@@ -153,6 +153,11 @@ impl Backoffer {
         }
     }
 
+    /// Records a failure that no pause of this backoffer follows.
+    pub(crate) fn remember(&mut self, cause: Error, now: Instant) {
+        self.history.get_or_insert_default().remember(cause, now);
+    }
+
     /// A pause that [`next`](Backoffer::next) granted ran to its end.
     pub(crate) fn slept(&mut self, kind: BackoffKind, pause: Duration) {
         let completed = &mut self.completed[kind as usize];

@@ -18,7 +18,7 @@ use crate::batch_commands::mux::PRIORITY_HIGH;
 use crate::boxed::boxed;
 use crate::command::{Details, Response};
 use crate::config::{Priority, ProtocolConfig};
-use crate::error::{Error, Result, TransportError};
+use crate::error::{Error, Result, TransportError, Unavailable};
 use crate::flight::until;
 use crate::io::Io;
 use crate::random::Random;
@@ -150,8 +150,7 @@ pub(crate) struct Call<'a> {
     is_patient: bool,
     /// Whether nobody waits for it.
     is_background: bool,
-    /// Whether it is polled only now and then, so that the duration of its requests says nothing about the stores.
-    pub(crate) is_prefetch: bool,
+    is_prefetch: bool,
     details: Details,
     /// When the last request ended, or the call began.
     ended_at: Instant,
@@ -193,6 +192,16 @@ impl<'a> Call<'a> {
         self.is_background
     }
 
+    /// A prefetch is polled only now and then, so the duration of its requests says nothing about the stores.
+    pub(crate) fn with_prefetch(mut self, is_prefetch: bool) -> Self {
+        self.is_prefetch = is_prefetch;
+        self
+    }
+
+    pub(crate) fn is_prefetch(&self) -> bool {
+        self.is_prefetch
+    }
+
     pub(crate) fn with_deadline(mut self, deadline: Option<Instant>) -> Self {
         self.backoff = self.backoff.with_deadline(deadline);
         self
@@ -203,6 +212,7 @@ impl<'a> Call<'a> {
         let step = Call::new(self.io, self.profile, budget_ms).with_deadline(self.deadline());
         Call {
             is_background: self.is_background,
+            is_prefetch: self.is_prefetch,
             ..step
         }
     }
@@ -459,12 +469,13 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Counts the time since `began` as backoff, after a wait for shared work that has given up. Returns whether
-    /// some of the budget is left.
-    pub(crate) fn charge(&mut self, kind: BackoffKind, began: Instant) -> bool {
-        let waited = self.now().since(began);
-        self.backoff.slept(kind, waited);
-        !self.backoff.is_exhausted(kind)
+    /// Counts the time since `began` as backoff, after a shared load ran out of retries. Returns whether
+    /// some of the budget is left. The next load is then awaited whole, so it may overshoot the budget.
+    pub(crate) fn charge(&mut self, gave_up: &Unavailable, began: Instant) -> bool {
+        let now = self.now();
+        self.backoff.remember(gave_up.last.clone(), now);
+        self.backoff.slept(gave_up.reason, now.since(began));
+        !self.backoff.is_exhausted(gave_up.reason)
     }
 
     /// Waits for something that others may wait for too, but no longer than to the call's deadline.

@@ -87,8 +87,8 @@ struct Page {
     fetch: Fetch,
 }
 
-/// Where the scan stands after a page, and its rows.
-type Fetch = BoxFuture<'static, (ScanCursor, Result<Vec<KvPair>>)>;
+/// Where the scan stands after a page, its rows, and how many more the transaction's deletions have hidden.
+type Fetch = BoxFuture<'static, (ScanCursor, Result<(Vec<KvPair>, usize)>)>;
 
 /// Where rows come from.
 #[derive(Clone)]
@@ -284,28 +284,24 @@ impl Scan {
     }
 
     /// Begins to fetch the next page.
-    fn fetch(&self) -> Fetch {
+    fn fetch(&self, is_ahead: bool) -> Page {
         let began = self.began.unwrap_or_else(|| self.driver.now());
         let deadline = self.profile.deadline(began);
         let left = self.left.saturating_sub(self.rows.len());
-        let mut limit = self.page_size.limit(left, self.is_one_call);
-        if self.page_size.had_page() && self.source.has_deletions() {
-            // Deletions may have hidden rows of the last page, and may hide any number of the next ones.
-            limit = limit.max(self.page_size.rows());
-        }
+        let limit = self.page_size.limit(left, self.is_one_call);
         let (driver, profile) = (self.driver.clone(), self.profile.clone());
         let (source, before) = (self.source.clone(), self.cursor.clone());
-        let is_ahead = !self.rows.is_empty();
-        boxed(async move {
+        let fetch = boxed(async move {
             let io = Io::new(&driver, source.call());
-            let mut call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
-            call.is_prefetch = is_ahead;
+            let call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
+            let mut call = call.with_prefetch(is_ahead);
             let mut cursor = before.clone();
             match source.page(&mut call, &mut cursor, limit, left).await {
                 Ok(rows) => (cursor, Ok(rows)),
                 Err(error) => (before, Err(error)),
             }
-        })
+        });
+        Page { is_ahead, fetch }
     }
 
     /// Whether more rows are to be fetched although there are some.
@@ -321,10 +317,7 @@ impl Scan {
     fn poll_page(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let mut page = match self.page.take() {
             Some(page) => page,
-            None => Page {
-                is_ahead: !self.rows.is_empty(),
-                fetch: self.fetch(),
-            },
+            None => self.fetch(!self.rows.is_empty()),
         };
         let Poll::Ready((cursor, rows)) = page.fetch.as_mut().poll(cx) else {
             self.page = Some(page);
@@ -332,14 +325,15 @@ impl Scan {
         };
         self.cursor = cursor;
         match &rows {
-            Ok(rows) => {
+            Ok((rows, hidden)) => {
                 let bytes = rows.iter().map(|row| row.key().len() + row.value().len());
                 self.page_size.on_page(rows.len(), bytes.sum());
+                self.page_size.on_hidden(*hidden);
             }
             Err(_) => self.page_size.on_error(),
         }
         self.ahead_failed = rows.is_err();
-        match rows {
+        match rows.map(|(rows, _)| rows) {
             Err(error) if !page.is_ahead => {
                 self.began = None;
                 return Poll::Ready(Err(error));
@@ -363,19 +357,16 @@ impl Source {
         }
     }
 
-    /// Whether rows that TiKV returns may be hidden.
-    fn has_deletions(&self) -> bool {
-        matches!(self, Source::Transaction { buffer, .. } if buffer.lock().has_deletions())
-    }
-
-    /// The next rows: at most `limit` from TiKV, and `wanted` in all. Moves the cursor past them.
+    /// The next rows: at most `limit` from TiKV, and `wanted` in all. Moves the cursor past them. Also returns
+    /// how many rows from TiKV are left out.
     async fn page(
         &self,
         call: &mut Call<'_>,
         cursor: &mut ScanCursor,
         limit: u32,
         wanted: usize,
-    ) -> Result<Vec<KvPair>> {
+    ) -> Result<(Vec<KvPair>, usize)> {
+        let mut hidden = 0;
         let mut rows = match self {
             Source::Pipelined => {
                 return Err(Error::invalid_argument(
@@ -400,7 +391,10 @@ impl Source {
             } => {
                 let before = cursor.clone();
                 let rows = conflict.note(reads.scan_page(call, cursor, limit).await)?;
-                overlay(buffer, &before, cursor, rows, wanted)
+                let fetched = rows.len();
+                let visible = overlay(buffer, &before, cursor, rows, wanted);
+                hidden = fetched.saturating_sub(visible.len());
+                visible
             }
         };
         if cursor.keys_only {
@@ -408,7 +402,7 @@ impl Source {
                 *row = KvPair::new(row.key().clone(), Bytes::new());
             }
         }
-        Ok(rows)
+        Ok((rows, hidden))
     }
 }
 

@@ -221,7 +221,7 @@ impl Regions {
         loop {
             let began = call.now();
             match self.join_load(call, of.clone(), wanted.clone()).await {
-                Err(Error::Unavailable(gave_up)) if call.charge(gave_up.reason, began) => {}
+                Err(Error::Unavailable(gave_up)) if call.charge(&gave_up, began) => {}
                 loaded => return loaded,
             }
         }

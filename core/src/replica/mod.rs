@@ -291,10 +291,16 @@ impl<'a> Selector<'a> {
                 let spent = &mut self.replicas[place].time_ms;
                 *spent = spent.saturating_add(ms);
             }
-            if self.options.read_type != ReplicaRead::Leader {
-                let store = &self.region.peers()[target.place].store;
-                store.health().on_read(time);
-            }
+        }
+    }
+
+    /// Counts the duration of the attempt for the health of its store, if another store could have served it.
+    pub(crate) fn record_latency(&self, time: Duration) {
+        if let Some(target) = self.target
+            && self.options.read_type != ReplicaRead::Leader
+        {
+            let store = &self.region.peers()[target.place].store;
+            store.health().on_read(time);
         }
     }
 

@@ -304,8 +304,10 @@ impl<'a> Attempts<'a> {
                 sent
             };
             drop(in_flight);
-            if !call.is_prefetch {
-                self.selector.spent(call.ended_at().since(now));
+            let time = call.ended_at().since(now);
+            self.selector.spent(time);
+            if !call.is_prefetch() {
+                self.selector.record_latency(time);
             }
             let failure = match sent {
                 Ok(mut response) => match self.accept(&target, command, &mut response) {

@@ -18,7 +18,8 @@ pub(super) struct PageSize {
     doublings: u32,
     /// Whether any page so far exceeded [`GROWING_PAGE_BYTES`].
     had_large_page: bool,
-    had_page: bool,
+    /// How many rows the transaction's deletions have hidden so far.
+    hidden: usize,
 }
 
 impl PageSize {
@@ -28,7 +29,7 @@ impl PageSize {
             fixed: None,
             doublings: 0,
             had_large_page: false,
-            had_page: false,
+            hidden: 0,
         }
     }
 
@@ -47,25 +48,31 @@ impl PageSize {
         let left = u32::try_from(left).unwrap_or(u32::MAX);
         // A caller that collects a few pages keeps all their rows anyway, and saves round trips.
         let few = self.first.saturating_mul(PAGES_AT_ONCE).min(PAGE_ROWS_MAX);
-        match is_collected && self.fixed.is_none() && !self.had_large_page && left <= few {
+        match is_collected
+            && self.hidden == 0
+            && self.fixed.is_none()
+            && !self.had_large_page
+            && left <= few
+        {
             true => left,
-            false => left.min(self.rows()),
+            // As many more as were hidden, so that requests double while deleted rows are skipped.
+            false => left
+                .saturating_add(u32::try_from(self.hidden).unwrap_or(u32::MAX))
+                .min(self.rows()),
         }
     }
 
-    /// Whether a page has been read.
-    pub(super) fn had_page(&self) -> bool {
-        self.had_page
-    }
-
     pub(super) fn on_page(&mut self, rows: usize, bytes: usize) {
-        self.had_page = true;
         self.had_large_page |= bytes > GROWING_PAGE_BYTES;
         if bytes > LARGE_PAGE_BYTES {
             self.doublings = 0;
         } else if bytes <= GROWING_PAGE_BYTES && rows >= self.rows() as usize {
             self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
         }
+    }
+
+    pub(super) fn on_hidden(&mut self, rows: usize) {
+        self.hidden = self.hidden.saturating_add(rows);
     }
 
     /// The rows may have become too large for one response.
@@ -97,6 +104,17 @@ mod tests {
         }
         size.on_error();
         assert_eq!(size.rows(), 10);
+    }
+
+    #[test]
+    fn requests_double_up_to_a_page_while_their_rows_are_hidden() {
+        for is_collected in [false, true] {
+            let mut size = PageSize::new(10);
+            for limit in [1, 2, 4, 8, 10, 10] {
+                assert_eq!(size.limit(1, is_collected), limit);
+                size.on_hidden(limit as usize);
+            }
+        }
     }
 
     #[test]

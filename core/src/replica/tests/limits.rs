@@ -300,7 +300,7 @@ fn latency_counts_for_reads_that_have_a_choice() {
         let world = World::new(&[request]);
         let mut selector = Selector::new(&world.region, options(&[request]), &RANDOM);
         let store = selector.next(world.now).unwrap().store;
-        (0..100).for_each(|_| selector.spent(Duration::from_secs(60)));
+        (0..100).for_each(|_| selector.record_latency(Duration::from_secs(60)));
         world.stores.compare_health(world.now);
         assert_eq!(store.health().is_slow(world.now), is_slow, "{request}");
     }

@@ -254,7 +254,7 @@ fn a_few_pages_are_collected_by_one_request() {
 }
 
 #[test]
-fn deleted_rows_are_skipped_by_whole_pages() {
+fn deleted_rows_are_skipped_by_growing_requests() {
     let requests = Requests::default();
     let seen = requests.clone();
     calm(&[]).event_log(requests).run(async move |sim| {
@@ -265,9 +265,27 @@ fn deleted_rows_are_skipped_by_whole_pages() {
         let mut scan = txn.scan(KeyRange::all()).limit(1);
         assert_eq!(scan.try_next().await?, Some(KvPair::new(key(550), "1")));
         assert_eq!(scan.try_next().await?, None);
-        assert_eq!(seen.count(&[" Scan "]), 1 + 3);
+        // For 1, 2, 4, ... 256 rows, and one more page.
+        assert_eq!(seen.count(&[" Scan "]), 9 + 1);
         let next = txn.scan(scan.remaining()).limit(1).into_vec().await?;
         assert_eq!(next, [KvPair::new(key(551), "1")]);
+        Ok(())
+    });
+}
+
+/// A row beyond the limit could be locked, and the scan would wait for it.
+#[test]
+fn a_deletion_elsewhere_does_not_make_a_scan_read_beyond_its_limit() {
+    calm(&["k"]).run(async |sim| {
+        (0..9).for_each(|n| sim.cluster().put(format!("k{n}"), "1"));
+        let txn = sim.client().await?.begin().await?;
+        txn.delete("z").await?;
+        sim.cluster().on_request(|request| {
+            assert!(!matches!(request.message, Command::Scan(scan) if scan.limit > 1));
+            None
+        });
+        let rows = txn.scan(KeyRange::all()).limit(1).into_vec().await?;
+        assert_eq!(rows, [KvPair::new("k0", "1")]);
         Ok(())
     });
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tikv_core::{ReplicaRead, Result, Timestamp, TransactionClient};
+use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
@@ -74,6 +75,27 @@ fn a_slow_consumer_of_a_scan_does_not_make_a_store_slow() {
         while scan.try_next().await?.is_some() {
             sim.sleep(WAY * 15).await;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_prefetched_page_leaves_a_hanging_store_after_one_timeout() {
+    calm(&[]).run(async |sim| {
+        (0..4).for_each(|n| sim.cluster().put(format!("k{n}"), "1"));
+        let snapshot = sim.client().await?.snapshot().await?;
+        let mut scan = snapshot.scan("k"..).page_size(2).prefetch(1);
+        scan.try_next().await?;
+        let old_leader = sim.with_cluster(|cluster, _| leader_of(cluster, "k").0);
+        assert!(sim.cluster().move_leader_of("k"));
+        sim.cluster().on_request(move |request| {
+            let hangs = request.command == "Scan" && request.store == Some(old_leader);
+            hangs.then_some(Failure::Delay(Duration::from_secs(61)))
+        });
+        let began = sim.now();
+        assert_eq!(scan.count().await?, 3);
+        let took = sim.now() - began;
+        assert!((60..70).contains(&took.as_secs()), "{took:?}");
         Ok(())
     });
 }

@@ -251,6 +251,30 @@ fn look_ups_are_held_back_while_pd_is_overloaded() {
 }
 
 #[test]
+fn a_deadline_during_the_second_look_up_names_the_failure_of_the_first() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        sim.cluster().on_request(|request| {
+            let nothing = Response::QueryRegion(pdpb::QueryRegionResponse {
+                header: Some(Default::default()),
+                key_id_map: vec![0],
+                ..Default::default()
+            });
+            (request.command == "QueryRegion").then(|| Failure::Reply(Box::new(nothing)))
+        });
+        let regions = client.regions();
+        let first = sim.spawn(async move { regions.locate("a").await });
+        sim.sleep(Duration::from_secs(39)).await;
+        let late = client.with_timeout(Duration::from_secs(20)).regions();
+        let error = late.locate("a").await.unwrap_err();
+        assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
+        assert!(error.to_string().contains("no matching region"), "{error}");
+        assert!(first.await.is_err());
+        Ok(())
+    });
+}
+
+#[test]
 fn a_call_that_joins_a_look_up_late_has_its_own_budget() {
     calm(&[]).run(async |sim| {
         let regions = sim.client().await?.regions();
