@@ -28,6 +28,8 @@ const FRESH: Duration = Duration::from_secs(1);
 /// While PD does not answer, one fetched so long ago will do: garbage is collected later than that
 /// (client-go: `gcSafePointCacheInterval`, less a margin for clocks).
 const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
+/// For how long refusals are retried: PD reports a brief failure of etcd in the same way.
+const REFUSALS_RETRIED: Duration = Duration::from_secs(2);
 
 /// The safe point of one client's cluster.
 #[derive(Default)]
@@ -111,13 +113,16 @@ impl SafePoint {
         cluster: &Arc<Cluster>,
     ) -> Result<()> {
         let mut call = call.step(budget::TSO_MS);
+        let refused_from = call.now() + REFUSALS_RETRIED;
         loop {
-            match self.load(call.io(), cluster, call.deadline()).await {
-                Err(error) if !is_refused(&error) => {
-                    call.back_off(BackoffKind::PdRpc, error).await?
-                }
-                loaded => return loaded,
+            let Err(error) = self.load(call.io(), cluster, call.deadline()).await else {
+                return Ok(());
+            };
+            let may_be_brief = matches!(error, Error::Pd { .. }) && call.now() < refused_from;
+            if is_refused(&error) && !may_be_brief {
+                return Err(error);
             }
+            call.back_off(BackoffKind::PdRpc, error).await?;
         }
     }
 

@@ -1,5 +1,6 @@
 //! Snapshots that are older than what garbage collection has left.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tikv_core::wire::Response;
@@ -101,31 +102,40 @@ fn the_first_load_of_the_safe_point_waits_for_an_election_of_pd() {
     }
 }
 
+/// PD reports a failure of etcd in the same way as a lasting refusal.
 #[test]
-fn a_safe_point_that_pd_refuses_fails_the_commit_at_once() {
-    calm(&[]).run(async |sim| {
-        let txn = writing(&sim.client().await?, &["k"]).await?;
-        sim.sleep(Duration::from_secs(2)).await;
-        sim.cluster().on_request(|request| {
-            let header = pdpb::ResponseHeader {
-                error: Some(pdpb::Error {
-                    r#type: pdpb::ErrorType::Unknown.into(),
-                    message: "keyspace does not exist".into(),
-                }),
-                ..Default::default()
-            };
-            let refusal = Response::GetGcState(pdpb::GetGcStateResponse {
-                header: Some(header),
-                ..Default::default()
+fn a_safe_point_that_pd_refuses_is_asked_for_again_only_briefly() {
+    for refusals in [3, u32::MAX] {
+        calm(&[]).run(async |sim| {
+            let txn = writing(&sim.client().await?, &["k"]).await?;
+            sim.sleep(Duration::from_secs(2)).await;
+            let asked = AtomicU32::new(0);
+            sim.cluster().on_request(move |request| {
+                let header = pdpb::ResponseHeader {
+                    error: Some(pdpb::Error {
+                        r#type: pdpb::ErrorType::Unknown.into(),
+                        message: "refused".into(),
+                    }),
+                    ..Default::default()
+                };
+                let refusal = Response::GetGcState(pdpb::GetGcStateResponse {
+                    header: Some(header),
+                    ..Default::default()
+                });
+                let refuses = request.command == "GetGcState"
+                    && asked.fetch_add(1, Ordering::Relaxed) < refusals;
+                refuses.then(|| Failure::Reply(Box::new(refusal)))
             });
-            (request.command == "GetGcState").then(|| Failure::Reply(Box::new(refusal)))
+            let began = sim.now();
+            let ended = txn.commit().await;
+            match refusals {
+                u32::MAX => assert!(matches!(ended, Err(Error::Pd { .. })), "{ended:?}"),
+                _ => _ = ended?,
+            }
+            assert!(sim.now() - began < Duration::from_secs(5));
+            Ok(())
         });
-        let began = sim.now();
-        let error = txn.commit().await.unwrap_err();
-        assert!(matches!(error, Error::Pd { .. }), "{error}");
-        assert!(sim.now() - began < Duration::from_secs(1));
-        Ok(())
-    });
+    }
 }
 
 /// Without the record of the deletion, no store can tell that there is a conflict.
