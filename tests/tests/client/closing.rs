@@ -1,6 +1,7 @@
 //! Clients that are closed, or dropped, while they work.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tikv_core::driver::Driver;
@@ -107,8 +108,12 @@ fn a_closed_client_is_not_ready() {
 fn a_panic_in_the_commit_check_is_named_and_releases_the_locks() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
-        // Without the panic hook, which would print it.
-        let check = |_| std::panic::resume_unwind(Box::new("no lease"));
+        // Only once, and without the panic hook, which would print it.
+        let has_panicked = AtomicBool::new(false);
+        let check = move |_| match has_panicked.swap(true, Ordering::Relaxed) {
+            false => std::panic::resume_unwind(Box::new("no lease")),
+            true => Ok(()),
+        };
         let options = TransactionOptions::pessimistic().commit_check(check);
         let txn = client.begin_with(options).await?;
         txn.put("a", "1").await?;

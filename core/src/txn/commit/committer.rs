@@ -215,10 +215,8 @@ impl Committer {
         let mut min_commit_ts = self.start_ts.max(self.input.for_update_ts).next();
         if modes.by_prewrites() {
             let least = self.before_commit_by_prewrites(&call).await;
-            if least.is_err() && self.is_pessimistic() {
-                self.roll_back(io);
-            }
-            min_commit_ts = min_commit_ts.max(least?);
+            let least = least.map_err(|error| self.fail_before_prewrites(io, error))?;
+            min_commit_ts = min_commit_ts.max(least);
         }
         let (oracle, began) = (&self.input.cluster().oracle, self.input.began);
         let elapsed = oracle.txn_age(self.start_ts, began, io.now());
@@ -235,7 +233,11 @@ impl Committer {
             let now_ms = now_ms.max(min_commit_ts.physical_ms());
             let max_ms = now_ms.saturating_add(millis(config.safe_window));
             let max_commit_ts = Timestamp::new(max_ms, 0);
-            if self.check(max_commit_ts).is_ok() {
+            let checked = self.check(max_commit_ts);
+            if let Err(panicked @ Error::Panicked { .. }) = checked {
+                return Err(self.fail_before_prewrites(io, panicked));
+            }
+            if checked.is_ok() {
                 params.max_commit_ts = max_commit_ts;
                 // A lock expires only once a late prewrite can no longer commit the transaction.
                 let safe_ttl_ms = max_ms.saturating_sub(self.start_ts.physical_ms()) + 1;
@@ -275,6 +277,14 @@ impl Committer {
         match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {
             Either::Left((ended, _)) | Either::Right((ended, _)) => ended,
         }
+    }
+
+    /// Removes the pessimistic locks, which are the only ones so far.
+    fn fail_before_prewrites(self: &Arc<Self>, io: &Io<'_>, error: Error) -> Error {
+        if self.is_pessimistic() {
+            self.roll_back(io);
+        }
+        error
     }
 
     /// Checks what could not be checked any more once the prewrites have committed the transaction. Returns
