@@ -185,13 +185,13 @@ impl Sim {
 
     /// When faults end, resets the connections with messages that are lost or still delayed. Otherwise these
     /// faults last until the requests time out.
-    #[cfg(feature = "workloads")]
+    #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn reset_stalled_links_after_faults(&self) {
         self.shared.lock().faults.resets_stalled_links = true;
     }
 
     /// Whether a leader has served a stale read at this timestamp above its safe timestamp.
-    #[cfg(feature = "workloads")]
+    #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn was_read_stale_on_leader(&self, ts: u64) -> bool {
         self.shared
             .lock()
