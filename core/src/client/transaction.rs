@@ -90,7 +90,8 @@ use crate::txn::snapshot::{SnapshotReader, Wanted};
 /// Clones share one transaction. If it is open when the last of them is dropped, it is rolled back, and its locks
 /// are removed in the background. A [`LockKeys`] or a [`ScanForUpdate`](crate::ScanForUpdate) holds a clone.
 /// If the transaction outlives its client and the driver ends with it, the locks stay until they expire; await
-/// [`rollback`](Self::rollback) then. After the end of a transaction, its clones can still read, but not write.
+/// [`rollback`](Self::rollback) then. Clones of an ended transaction cannot write; they can read
+/// unless it is pipelined.
 #[must_use = "a transaction that is not committed writes nothing"]
 #[derive(Clone)]
 pub struct Transaction {

@@ -700,8 +700,9 @@ impl TransactionClient {
     /// rollbacks that are still running, and returns how many had not finished. A call of
     /// [`transact`](Self::transact) that is still running fails: let those end before.
     ///
-    /// Open transactions are neither rolled back nor counted; [`Transaction::rollback`] still works. Calls in progress
-    /// are not interrupted: during an outage they retry until their timeout or budget ends, unless they are dropped.
+    /// Open transactions are neither rolled back nor counted; [`Transaction::rollback`] still works. Requests in
+    /// progress are not interrupted: during an outage they retry until their timeout or budget ends, unless they are
+    /// dropped. Lock waits, scans and `ready` fail at their next step.
     ///
     /// # Dropping the future
     ///
