@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use super::group::PERIOD;
 use crate::time::Instant;
 
+/// For how long PD is asked to grant tokens, and how often it learns what was used.
+pub(crate) const PERIOD: Duration = Duration::from_secs(5);
 /// More tokens are asked for once this part of the last grant is left.
 const RESERVE: f64 = 0.1;
 /// How long before the end of a grant over time the next one is asked for.

@@ -9,12 +9,10 @@ use tikv_proto::resource_manager::{
     token_bucket_request,
 };
 
-use super::bucket::{Bucket, Capacity, Grant};
+use super::bucket::{Bucket, Capacity, Grant, PERIOD};
 use super::cost::{Costs, combine, sum, units};
 use crate::time::Instant;
 
-/// For how long PD is asked to grant tokens, and how often it learns what was used.
-pub(crate) const PERIOD: Duration = Duration::from_secs(5);
 /// A group that uses all that it gets asks for somewhat more, so that it notices when PD has more.
 const AMPLIFICATION: f64 = 1.1;
 

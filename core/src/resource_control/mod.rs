@@ -23,8 +23,9 @@ use crate::command::Response;
 use crate::sync::Mutex;
 use crate::time::Instant;
 
+pub(crate) use self::bucket::PERIOD;
 pub(crate) use self::cost::{Costs, Work};
-pub(crate) use self::group::{Group, PERIOD, Refused, Settings};
+pub(crate) use self::group::{Group, Refused, Settings};
 
 /// The request units of one request. If it is dropped before it is sent, its group gets them back.
 pub(crate) struct Units {
