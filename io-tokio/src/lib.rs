@@ -36,10 +36,10 @@
 //! |---|---|
 //! | `client` | [`connect`], [`connect_raw`], [`Config::connect`] |
 //! | `driver` | [`TokioDriver`](driver::TokioDriver): starts and cancels the actions of the core |
-//! | `shards` `pool` `pool::stream` `writer` | the BatchCommands streams of one store |
+//! | `shards` `pool` `pool::stream` `pool::messages` `writer` | the BatchCommands streams of one store |
 //! | `tso` | the timestamp stream of one PD member |
 //! | `unary` `exchange` | unary calls, and the stream of region look-ups |
-//! | `connect` `tls` `raw_codec` `status` | everything that uses tonic's types |
+//! | `connect` `tls` `raw_codec` `status` | connections, and adapters to tonic's types |
 //! | `log` `metrics` | the core's events and figures, for `tracing` and `metrics` |
 //! | `timers` `deadlines` `tasks` `clock` `thread` `stats` | time, tasks, numbers |
 

@@ -4,6 +4,7 @@
 //! and cancel, the tasks of the connections (see [`stream`]) pull frames and hand
 //! responses in, and one task watches deadlines and idleness.
 
+mod messages;
 mod stream;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

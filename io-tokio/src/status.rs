@@ -32,17 +32,12 @@ pub(crate) fn call_failed(address: &Arc<str>, status: &Status) -> TransportError
     }
 }
 
-/// The end of a stream, for everything that was in flight on it.
-pub(crate) fn stream_failed(address: &Arc<str>, status: &Status) -> TransportError {
-    let message = if is_local_error(status) {
-        text(status)
-    } else {
-        format!("gRPC status {}: {}", status.code() as i32, status.message()).into()
-    };
-    TransportError::Broken {
-        address: address.clone(),
-        message,
-        sent: true,
+/// Why a stream has ended, for everything that was in flight on it.
+pub(crate) fn end_reason(status: &Status) -> Arc<str> {
+    match status.code() {
+        _ if is_local_error(status) => text(status),
+        Code::Ok => "the server ended the stream".into(),
+        code => format!("gRPC status {}: {}", code as i32, status.message()).into(),
     }
 }
 

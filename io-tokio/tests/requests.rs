@@ -280,8 +280,8 @@ fn any_executor_may_poll_what_a_driver_runs() {
     assert_eq!(value(futures_executor::block_on(all)), None);
 }
 
-/// Another address of a server, and how many bytes were sent to it there.
-async fn counting(server: String) -> (String, Arc<AtomicUsize>) {
+/// Another address of a server, and how many bytes were sent to it there. Those after the first `limit` are lost.
+async fn counting(server: String, limit: usize) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, sent) = (
         listener.local_addr().unwrap(),
@@ -298,8 +298,9 @@ async fn counting(server: String) -> (String, Arc<AtomicUsize>) {
             tokio::spawn(async move {
                 let mut buffer = vec![0; 1 << 16];
                 while let Ok(len @ 1..) = from_client.read(&mut buffer).await {
-                    counter.fetch_add(len, Ordering::Relaxed);
-                    to_server.write_all(&buffer[..len]).await.unwrap();
+                    if counter.fetch_add(len, Ordering::Relaxed) + len <= limit {
+                        to_server.write_all(&buffer[..len]).await.unwrap();
+                    }
                 }
             });
         }
@@ -319,7 +320,7 @@ async fn requests_are_compressed_if_the_client_is_told_so() {
         let mut config = Config::default();
         config.grpc.compression = compression;
         let driver = TokioDriver::new(&config).unwrap();
-        let (near, sent) = counting(address(&cluster, 1).to_string()).await;
+        let (near, sent) = counting(address(&cluster, 1).to_string(), usize::MAX).await;
         let deadline = within(&driver, 10_000);
         let swap = kvrpcpb::RawCasRequest {
             key: "k".into(),
@@ -337,6 +338,26 @@ async fn requests_are_compressed_if_the_client_is_told_so() {
         let sent = sent.load(Ordering::Relaxed);
         assert!(expected.contains(&sent), "{compression:?}: {sent} bytes");
     }
+}
+
+#[tokio::test]
+async fn keepalive_pings_end_a_stream_whose_packets_are_lost() {
+    let cluster = serve().await;
+    let mut config = Config::default();
+    config.grpc.connections = 1;
+    config.grpc.keepalive_interval = Duration::from_millis(100);
+    let driver = TokioDriver::new(&config).unwrap();
+    let (near, _) = counting(address(&cluster, 1).to_string(), 1 << 16).await;
+    let put = |value: &str| {
+        let request = to_leader(&cluster, raw_put("k", value), within(&driver, 30_000));
+        send(&driver, through(&near, request))
+    };
+    put("short").await.unwrap();
+    let error = put(&"v".repeat(1 << 16)).await.unwrap_err();
+    assert!(
+        matches!(error, TransportError::Broken { sent: true, .. }),
+        "{error:?}"
+    );
 }
 
 #[tokio::test]

@@ -3,21 +3,23 @@
 //! The task only moves bytes: frames are put together from parts and taken apart into slices, and
 //! no message is encoded or decoded here.
 
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_core::Stream;
-use http::uri::PathAndQuery;
 use tikv_core::batch_commands::frame::{RequestFrame, SplitFrame};
 use tikv_core::batch_commands::mux::Link;
 use tikv_core::driver::TransportError;
+use tonic::Request;
 use tonic::codec::EncodeBuf;
 use tonic::transport::Channel;
 
 use super::Pool;
-use crate::raw_codec::{RawCodec, RawMessage};
+use super::messages::Messages;
+use crate::raw_codec::RawMessage;
 use crate::status;
 use crate::unary::forwarded;
 use crate::writer::{Outgoing, StreamGuard};
@@ -47,15 +49,6 @@ async fn run_stream(
     channel: Channel,
     life: &StreamGuard,
 ) -> TransportError {
-    let broken = |message| TransportError::Broken {
-        address: pool.address().clone(),
-        message,
-        sent: true,
-    };
-    let mut grpc = pool.connector().store_client(channel);
-    if let Err(error) = grpc.ready().await {
-        return broken(status::chain(&error));
-    }
     let frames = Frames {
         pool: pool.clone(),
         link,
@@ -65,29 +58,30 @@ async fn run_stream(
         Ok(request) => request,
         Err(error) => return error,
     };
-    let path = PathAndQuery::from_static(PATH);
+    let Err(message) = receive(pool, link, channel, request).await;
+    TransportError::Broken {
+        address: pool.address().clone(),
+        message,
+        sent: true,
+    }
+}
+
+async fn receive(
+    pool: &Arc<Pool>,
+    link: Link,
+    mut channel: Channel,
+    request: Request<Frames>,
+) -> Result<Infallible, Arc<str>> {
+    let compression = pool.connector().config().compression;
     // The headers of a server's answer come with its first frame of answers. Requests do not wait
-    // for them: the connection pulls them out of `frames` meanwhile.
-    let mut answers = match grpc
-        .streaming(request, path, RawCodec::<Frame>::new())
-        .await
-    {
-        Ok(response) => response.into_inner(),
-        Err(status) => return status::stream_failed(pool.address(), &status),
-    };
+    // for them: the connection pulls them out of `request` meanwhile.
+    let mut answers = Messages::open(&mut channel, PATH, request, compression).await?;
     let mut frame = SplitFrame::default();
     let mut ended = Vec::new();
     loop {
-        match answers.message().await {
-            Ok(Some(bytes)) => {
-                if let Err(error) = frame.read(bytes) {
-                    return broken(error.to_string().into());
-                }
-                pool.receive(link, &mut frame, &mut ended);
-            }
-            Ok(None) => return broken("the server ended the stream".into()),
-            Err(status) => return status::stream_failed(pool.address(), &status),
-        }
+        let bytes = answers.next().await?;
+        frame.read(bytes).map_err(|error| error.to_string())?;
+        pool.receive(link, &mut frame, &mut ended);
     }
 }
 
