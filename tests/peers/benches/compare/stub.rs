@@ -4,11 +4,12 @@
 use std::error::Error;
 use std::sync::LazyLock;
 
-use bytes::buf::Chain;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes_utils::SegmentedBuf;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, uint64};
 use tikv_core::batch_commands::frame::{build_response, split_request};
 use tikv_mock::server::GrpcCluster;
 use tikv_proto::kvrpcpb;
@@ -32,6 +33,8 @@ const SCAN: u32 = 2;
 const PREWRITE: u32 = 3;
 const COMMIT: u32 = 4;
 const BATCH_GET: u32 = 7;
+const FRAME_RESPONSES: u32 = 1;
+const FRAME_IDS: u32 = 2;
 /// The flag and the length before each gRPC message.
 const HEADER: usize = 5;
 
@@ -89,7 +92,10 @@ async fn serve(socket: TcpStream) -> Result {
     Ok(())
 }
 
-async fn call(request: http::Request<RecvStream>, mut respond: SendResponse<Chain<Bytes, Bytes>>) -> Result {
+async fn call(
+    request: http::Request<RecvStream>,
+    mut respond: SendResponse<SegmentedBuf<Bytes>>,
+) -> Result {
     let (head, mut body) = request.into_parts();
     let method = head.uri.path().rsplit('/').next().unwrap_or_default();
     let arm = METHODS.iter().find(|(_, name)| *name == method);
@@ -106,14 +112,14 @@ async fn call(request: http::Request<RecvStream>, mut respond: SendResponse<Chai
         {
             received.advance(HEADER);
             let request = received.split_to(len).freeze();
-            let response = match arm {
-                Some((arm, _)) => answer(*arm, request)?,
+            let mut response = match arm {
+                Some((arm, _)) => vec![answer(*arm, request)?],
                 None if method == "BatchCommands" => answer_batch(request)?,
-                None => Bytes::new(),
+                None => Vec::new(),
             };
-            let len = (response.len() as u32).to_be_bytes();
-            let header = Bytes::from([&[0][..], &len].concat());
-            responses.send_data(header.chain(response), false)?;
+            let len = response.iter().map(Bytes::len).sum::<usize>() as u32;
+            response.insert(0, [&[0][..], &len.to_be_bytes()].concat().into());
+            responses.send_data(response.into(), false)?;
         }
     }
     let mut trailers = http::HeaderMap::new();
@@ -121,10 +127,30 @@ async fn call(request: http::Request<RecvStream>, mut respond: SendResponse<Chai
     Ok(responses.send_trailers(trailers)?)
 }
 
-fn answer_batch(frame: Bytes) -> Result<Bytes> {
+/// A frame of responses, in pieces, so that pages of scans are not copied.
+fn answer_batch(frame: Bytes) -> Result<Vec<Bytes>> {
     let items = split_request(frame)?.items.into_iter();
     let answers = items.map(|item| Ok((item.id, item.arm, answer(item.arm, item.body)?)));
-    Ok(build_response(&answers.collect::<Result<Vec<_>>>()?))
+    let mut answers = answers.collect::<Result<Vec<_>>>()?;
+    let mut pieces = Vec::new();
+    // Protobuf merges concatenated messages, so these pieces decode as one frame.
+    for (id, _, page) in answers.extract_if(.., |(_, arm, _)| *arm == SCAN) {
+        let inner = tag_and_length(SCAN, page.len());
+        let mut head = Vec::new();
+        uint64::encode(FRAME_IDS, &id, &mut head);
+        head.extend(tag_and_length(FRAME_RESPONSES, inner.len() + page.len()));
+        head.extend(inner);
+        pieces.extend([head.into(), page]);
+    }
+    pieces.push(build_response(&answers));
+    Ok(pieces)
+}
+
+fn tag_and_length(field: u32, len: usize) -> Vec<u8> {
+    let mut head = Vec::new();
+    encode_key(field, WireType::LengthDelimited, &mut head);
+    encode_varint(len as u64, &mut head);
+    head
 }
 
 fn answer(arm: u32, request: Bytes) -> Result<Bytes> {
