@@ -23,6 +23,14 @@ pub(crate) fn is_end_of_all(bound: &[u8]) -> bool {
     bound.len() >= LAST.len() && bound.iter().all(|byte| *byte == 0xFF)
 }
 
+pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
+    // Compares 16 bytes at a time: keys of one table can share a prefix of hundreds of bytes.
+    let blocks = a.chunks_exact(16).zip(b.chunks_exact(16));
+    let at = 16 * blocks.take_while(|(a, b)| a == b).count();
+    let rest = a[at..].iter().zip(&b[at..]);
+    at + rest.take_while(|(a, b)| a == b).count()
+}
+
 /// Writes the conversions that keys and values share.
 macro_rules! bytes_newtype {
     ($name:ident, $copy:path) => {
@@ -226,6 +234,8 @@ pub struct Value(Bytes);
 bytes_newtype!(Value, Bytes::copy_from_slice);
 
 /// One row of a read.
+///
+/// Its key and value are slices of the response, and keep all of that in memory. Copy those that you keep for long.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct KvPair {
     key: Key,
@@ -536,6 +546,19 @@ mod tests {
         fn intersection_is_conjunction(a: Vec<u8>, b: Vec<u8>, c: Vec<u8>, d: Vec<u8>, k: Vec<u8>) -> bool {
             let (x, y) = (KeyRange::from(a..b), KeyRange::from(c..d));
             x.intersect(&y).contains(&k) == (x.contains(&k) && y.contains(&k))
+        }
+    }
+
+    #[test]
+    fn a_common_prefix_is_counted_to_the_byte() {
+        for len in 0..40 {
+            let key = vec![7; len];
+            for differs in 0..len {
+                let mut other = key.clone();
+                other[differs] = 8;
+                assert_eq!(common_prefix_len(&key, &other), differs);
+                assert_eq!(common_prefix_len(&key, &key[..differs]), differs);
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ mod endpoints;
 mod gc;
 #[cfg(test)]
 mod hot_path;
+mod key_list;
 mod life_cycle;
 mod lock_keys;
 mod locks;

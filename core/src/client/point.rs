@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
+use super::key_list::KeyList;
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
@@ -34,22 +35,12 @@ pub(super) fn batch_get<'a>(
     io: Io<'a>,
     reads: &'a SnapshotReader,
     profile: &'a Profile,
-    keys: Vec<Key>,
+    keys: KeyList,
     wanted: Wanted,
 ) -> BoxFuture<'a, Result<Vec<Option<Found>>>> {
     boxed(async move {
         let mut call = Call::new(&io, profile, budget::READ_MS);
-        let mut asked: Vec<(Key, usize)> = keys.into_iter().zip(0..).collect();
-        asked.sort_unstable();
-        // For each key that was asked for, its index among the distinct ones.
-        let mut indexes = vec![0; asked.len()];
-        let mut distinct: Vec<Key> = Vec::with_capacity(asked.len());
-        for (key, position) in asked {
-            if distinct.last() != Some(&key) {
-                distinct.push(key);
-            }
-            indexes[position] = distinct.len() - 1;
-        }
+        let (distinct, indexes) = keys.into_distinct();
         let mut found = reads.batch_get(&mut call, &distinct, wanted).await?;
         let has_duplicates = distinct.len() < indexes.len();
         let value = |index: usize| match has_duplicates {

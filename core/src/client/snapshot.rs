@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use super::key_list::KeyList;
 use super::point::{batch_get, get};
 use super::scan::{Scan, Source};
 use crate::call::Profile;
@@ -248,7 +249,7 @@ impl Snapshot {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Bytes>>> {
-        let keys = keys.into_iter().map(Into::into).collect();
+        let keys = keys.into_iter().map(K::into).collect();
         let found = self.get_keys(keys, Wanted::Value).await?;
         let value = |found: Found| found.value;
         Ok(found.into_iter().map(|found| found.map(value)).collect())
@@ -275,17 +276,13 @@ impl Snapshot {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<(Bytes, Timestamp)>>> {
-        let keys = keys.into_iter().map(Into::into).collect();
+        let keys = keys.into_iter().map(K::into).collect();
         let found = self.get_keys(keys, Wanted::CommitTs).await?;
         let both = |found: Found| (found.value, found.commit_ts);
         Ok(found.into_iter().map(|found| found.map(both)).collect())
     }
 
-    fn get_keys(
-        &self,
-        keys: Vec<Key>,
-        wanted: Wanted,
-    ) -> BoxFuture<'_, Result<Vec<Option<Found>>>> {
+    fn get_keys(&self, keys: KeyList, wanted: Wanted) -> BoxFuture<'_, Result<Vec<Option<Found>>>> {
         let io = Io::new(&self.driver, "batch_get");
         batch_get(io, &self.reads, &self.profile, keys, wanted)
     }

@@ -685,7 +685,7 @@ impl Transaction {
         }
         let (reads, profile) = (self.inner.shared.reads(at), self.profile());
         let io = Io::unmeasured(&self.inner.driver, "lock_keys");
-        let found = batch_get(io, &reads, &profile, keys.clone(), Wanted::Value).await?;
+        let found = batch_get(io, &reads, &profile, keys.iter().collect(), Wanted::Value).await?;
         for (key, found) in keys.iter().zip(found) {
             if let Some(locked) = locked.get_mut(key) {
                 locked.value = found.map(|found| found.value);

@@ -14,7 +14,7 @@
 use smallvec::SmallVec;
 
 use super::table::{EntryId, Table};
-use crate::key::KeyRange;
+use crate::key::{KeyRange, common_prefix_len};
 
 /// The entries of a [`Table`] in the order of their keys.
 #[derive(Debug, Default)]
@@ -400,7 +400,7 @@ impl Slots {
         let (len, key) = (self.len(), table.key(id));
         let shared = match len {
             0 => key.len(),
-            _ => shared_len(&table.key(self.ids[0])[..usize::from(self.shared)], key),
+            _ => common_prefix_len(&table.key(self.ids[0])[..usize::from(self.shared)], key),
         };
         if shared != usize::from(self.shared) {
             self.share(table, shared);
@@ -435,7 +435,7 @@ impl Slots {
     /// Finds out how much the keys share, after some have gone.
     fn tighten(&mut self, table: &Table) {
         let (first, last) = (self.ids[0], self.ids[self.len() - 1]);
-        self.share(table, shared_len(table.key(first), table.key(last)));
+        self.share(table, common_prefix_len(table.key(first), table.key(last)));
     }
 
     fn share(&mut self, table: &Table, shared: usize) {
@@ -466,14 +466,6 @@ fn head_of(key: &[u8]) -> u32 {
             .rev()
             .fold(0, |head, byte| (head >> 8) | u32::from(*byte) << 24),
     }
-}
-
-fn shared_len(a: &[u8], b: &[u8]) -> usize {
-    // Sixteen at once, because long keys of one table share hundreds.
-    let blocks = a.chunks_exact(16).zip(b.chunks_exact(16));
-    let at = 16 * blocks.take_while(|(a, b)| a == b).count();
-    let rest = a[at..].iter().zip(&b[at..]);
-    at + rest.take_while(|(a, b)| a == b).count()
 }
 
 #[cfg(test)]

@@ -106,19 +106,6 @@ fn descending_keys_after_a_full_leaf_share_leaves() {
 }
 
 #[test]
-fn what_keys_share_is_counted_to_the_byte() {
-    for len in 0..40 {
-        let key = vec![7; len];
-        for differs in 0..len {
-            let mut other = key.clone();
-            other[differs] = 8;
-            assert_eq!(shared_len(&key, &other), differs);
-            assert_eq!(shared_len(&key, &key[..differs]), differs);
-        }
-    }
-}
-
-#[test]
 fn heads_keep_the_order() {
     let keys: [&[u8]; 7] = [
         b"",
