@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use futures_util::future::{Either, select};
+use smallvec::SmallVec;
 
 use crate::error::{DeadlineExceeded, Error, Result};
 use crate::io::Io;
@@ -146,14 +147,14 @@ pub(crate) struct Flight<V> {
 }
 
 enum FlightState<V> {
-    Running(Vec<Waker>),
+    Running(SmallVec<[Waker; 1]>),
     Ended(Result<V, Dropped>),
 }
 
 impl<V> Default for Flight<V> {
     fn default() -> Self {
         Flight {
-            state: Mutex::new(FlightState::Running(Vec::new())),
+            state: Mutex::new(FlightState::Running(SmallVec::new())),
         }
     }
 }

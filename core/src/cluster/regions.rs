@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use smallvec::SmallVec;
 use tikv_proto::metapb;
 
 use super::stores::Stores;
@@ -462,8 +463,8 @@ impl Regions {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         keys: &[K],
-    ) -> Result<Vec<(Arc<Region>, Range<usize>)>> {
-        let mut groups: Vec<(Arc<Region>, Range<usize>)> = Vec::new();
+    ) -> Result<SmallVec<[(Arc<Region>, Range<usize>); 1]>> {
+        let mut groups = SmallVec::new();
         // Before the second place, no region was missing.
         let (mut done, mut looked) = (0, 0);
         loop {

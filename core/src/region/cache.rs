@@ -7,6 +7,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use tikv_proto::metapb;
 
 use crate::key::{Key, KeyRange};
@@ -77,7 +78,7 @@ pub(crate) struct Group {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Grouped {
     /// In the order of the keys.
-    pub(crate) groups: Vec<Group>,
+    pub(crate) groups: SmallVec<[Group; 1]>,
     /// The first key whose region must be loaded; nothing from it on is grouped.
     pub(crate) missing: Option<usize>,
 }

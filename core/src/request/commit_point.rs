@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use smallvec::{SmallVec, smallvec};
 
 use crate::call::Call;
 use crate::error::{Error, Result};
@@ -36,7 +37,7 @@ impl fmt::Debug for CommitPoint {
 #[derive(Debug)]
 struct State {
     /// First the commit of the primary, then the prewrite of each mutation, if that counts.
-    parts: Vec<Part>,
+    parts: SmallVec<[Part; 16]>,
     forbidden: bool,
     /// The commit timestamp that was tried last.
     commit_ts: Timestamp,
@@ -64,7 +65,7 @@ impl Default for CommitPoint {
     fn default() -> Self {
         CommitPoint {
             state: Mutex::new(State {
-                parts: vec![Part::Missing],
+                parts: smallvec![Part::Missing],
                 forbidden: false,
                 commit_ts: Timestamp::ZERO,
                 asked: None,
@@ -84,7 +85,7 @@ impl CommitPoint {
 
     /// The prewrites of all mutations commit the transaction.
     pub(crate) fn decide_by_prewrites(&self, mutations: usize) {
-        let mut parts = vec![Part::Missing; mutations + 1];
+        let mut parts = smallvec![Part::Missing; mutations + 1];
         parts[PRIMARY] = Part::NotNeeded;
         self.state.lock().parts = parts;
     }
@@ -110,7 +111,7 @@ impl CommitPoint {
     pub(crate) fn primary(self: &Arc<Self>, commit_ts: Timestamp) -> CommitParts {
         CommitParts {
             point: self.clone(),
-            parts: vec![PRIMARY],
+            parts: smallvec![PRIMARY],
             commit_ts,
         }
     }
@@ -159,14 +160,14 @@ impl CommitPoint {
 #[derive(Clone, Debug)]
 pub(crate) struct CommitParts {
     point: Arc<CommitPoint>,
-    parts: Vec<usize>,
+    parts: SmallVec<[usize; 2]>,
     commit_ts: Timestamp,
 }
 
 impl CommitParts {
     /// The check that the next attempt has to pass, if it repeats a prewrite that may have been executed.
     pub(super) fn resend_check(&self) -> Option<&dyn ResendCheck> {
-        let is_due = self.parts != [PRIMARY] && self.may_be_applied();
+        let is_due = *self.parts != [PRIMARY] && self.may_be_applied();
         self.point.resend_check.as_deref().filter(|_| is_due)
     }
 

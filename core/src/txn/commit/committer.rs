@@ -350,7 +350,7 @@ impl Committer {
                 }
             };
         }
-        let mut committed = Vec::new();
+        let mut committed = &[][..];
         // All rounds of a commit whose timestamp readers push on and on.
         let mut rounds = call.step(budget::COMMIT_PRIMARY_MS);
         loop {
@@ -373,9 +373,10 @@ impl Committer {
                 }
                 Step::Finish(commit_ts) => {
                     // If a lock remains, others learn from the primary that it is committed.
-                    let mut others = to_commit;
-                    others.retain(|item| committed.binary_search(item).is_err());
                     if mode != CommitMode::OnePhase {
+                        let others = to_commit.iter().copied();
+                        let others = others.filter(|item| committed.binary_search(item).is_err());
+                        let others = others.collect();
                         let ending = TxnOutcome::Committed(commit_ts);
                         self.end_later(call.io(), "commit_secondaries", others, ending);
                     }
@@ -490,12 +491,12 @@ impl Committer {
 
     /// Commits the batch that holds the primary, which decides the transaction. Returns which
     /// mutations were in it.
-    async fn commit_primary(
-        &self,
+    async fn commit_primary<'a>(
+        &'a self,
         call: &Call<'_>,
-        items: &[usize],
+        items: &'a [usize],
         commit_ts: Timestamp,
-    ) -> (Event, Vec<usize>) {
+    ) -> (Event, &'a [usize]) {
         // The caller's deadline ends this only as long as nothing may be committed.
         let mut call = call.step(budget::COMMIT_PRIMARY_MS).with_deadline(None);
         let commits = self.point.primary(commit_ts);
@@ -511,7 +512,7 @@ impl Committer {
                 let items = batch
                     .iter()
                     .map(|item| &self.input.mutations.items()[*item]);
-                self.commit_request(items.collect(), commit_ts)
+                self.commit_request(items, commit_ts)
             };
             let (cluster, place) = (self.input.cluster(), Place::At(&primary));
             let mut sending = pin!(send_to(cluster, &mut call, place, &options, request));
@@ -528,7 +529,7 @@ impl Committer {
                 error,
                 may_be_applied,
             };
-            (event, Vec::new())
+            (event, &[][..])
         };
         let (region, reply) = match sent {
             Ok(Ok(answered)) => answered,
@@ -551,7 +552,7 @@ impl Committer {
             return unanswered(refusal.into_error(), true);
         }
         commits.prove_missing();
-        (Event::PrimaryRefused(refusal), Vec::new())
+        (Event::PrimaryRefused(refusal), &[])
     }
 
     /// Whether the record of a commit at `commit_ts`, or later, may have been collected as garbage.
@@ -562,7 +563,12 @@ impl Committer {
     }
 
     /// Which of the items are committed with the primary: those that its region holds and that fit.
-    fn primary_batch(&self, region: &Region, items: &[usize], limit: usize) -> Vec<usize> {
+    fn primary_batch<'a>(
+        &'a self,
+        region: &Region,
+        items: &'a [usize],
+        limit: usize,
+    ) -> &'a [usize] {
         let primary = self.input.mutations.primary();
         let key = |item: usize| &self.input.mutations.items()[item].key;
         let from = items.partition_point(|item| !region.range().starts_at_or_before(key(*item)));
@@ -570,22 +576,23 @@ impl Committer {
         let held = &held[..held.partition_point(|item| region.contains(key(*item)))];
         let mut batches = cut(held, limit, |item| key(item).len());
         let batch = batches.find(|batch| batch.binary_search(&primary).is_ok());
-        batch.map_or_else(|| vec![primary], <[usize]>::to_vec)
+        batch.unwrap_or(self.input.mutations.primary_alone())
     }
 
-    fn commit_request(
+    fn commit_request<'a>(
         &self,
-        mutations: Vec<&kvrpcpb::Mutation>,
+        mutations: impl IntoIterator<Item = &'a kvrpcpb::Mutation>,
         commit_ts: Timestamp,
     ) -> kvrpcpb::CommitRequest {
         let primary = self.input.mutations.primary_key();
-        let role = match mutations.iter().any(|item| *item.key == *primary) {
+        let keys: Vec<_> = mutations.into_iter().map(|item| item.key.clone()).collect();
+        let role = match keys.contains(primary.as_bytes()) {
             true => kvrpcpb::CommitRole::Primary,
             false => kvrpcpb::CommitRole::Secondary,
         };
         kvrpcpb::CommitRequest {
             start_version: self.start_ts.as_u64(),
-            keys: mutations.into_iter().map(|item| item.key.clone()).collect(),
+            keys,
             commit_version: commit_ts.as_u64(),
             commit_role: role.into(),
             primary_key: primary.into_bytes(),

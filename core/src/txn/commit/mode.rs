@@ -9,6 +9,8 @@
 //! TiKV may answer that it locked the keys as for a two-phase commit: then that goes on.
 //! (client-go: `checkAsyncCommit`, `checkOnePC`)
 
+use tikv_proto::kvrpcpb::{Mutation, Op};
+
 use super::mutation::Mutations;
 use crate::committed::CommitMode;
 use crate::config::TxnConfig;
@@ -34,7 +36,9 @@ impl AllowedModes {
     pub(crate) fn of(mutations: &Mutations, allowed: AllowedModes, config: &TxnConfig) -> Self {
         // A key whose absence is only checked gets no record that could prove the commit. TiKV accepts shared locks in
         // two-phase commits only.
-        if mutations.to_commit().len() < mutations.len() || mutations.has_shared_locks() {
+        let is_excluded =
+            |item: &Mutation| matches!(item.op(), Op::CheckNotExists | Op::SharedLock);
+        if mutations.items().iter().any(is_excluded) {
             return AllowedModes::NONE;
         }
         // The primary's lock names all other keys.

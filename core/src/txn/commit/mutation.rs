@@ -191,6 +191,11 @@ impl Mutations {
         self.primary
     }
 
+    /// A batch with only the primary.
+    pub(crate) fn primary_alone(&self) -> &[usize] {
+        std::slice::from_ref(&self.primary)
+    }
+
     pub(crate) fn primary_key(&self) -> Key {
         self.items[self.primary].key.clone().into()
     }
@@ -202,11 +207,6 @@ impl Mutations {
 
     pub(crate) fn len(&self) -> usize {
         self.items.len()
-    }
-
-    /// Whether any key is locked in share mode.
-    pub(crate) fn has_shared_locks(&self) -> bool {
-        self.items.iter().any(|item| item.op() == Op::SharedLock)
     }
 
     /// Whether something is asserted of any key.
