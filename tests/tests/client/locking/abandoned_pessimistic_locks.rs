@@ -555,3 +555,26 @@ fn removing_a_lock_of_a_failed_call_keeps_later_locks() {
         Ok(())
     });
 }
+
+#[test]
+fn removing_a_lock_of_a_dropped_statement_keeps_later_locks() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        for is_in_statement in [false, true] {
+            let txn = client.begin_pessimistic().await?;
+            let statement = txn.fair_locking()?;
+            txn.lock_keys(["a"]).await?;
+            txn.lock_keys(["b"]).await?;
+            drop(statement);
+            let _next = is_in_statement.then(|| txn.fair_locking()).transpose()?;
+            txn.lock_keys(["c"]).await?;
+            txn.lock_keys(["a"]).await?;
+            // As if the removal of this lock had failed.
+            lock(&client, txn.start_timestamp(), "a", &["b"], 100).await?;
+            sim.sleep(Duration::from_secs(3)).await;
+            assert!(is_free(&client, "b").await?);
+            assert!(lock_on(&sim, "c").is_some() && lock_on(&sim, "a").is_some());
+        }
+        Ok(())
+    });
+}

@@ -833,3 +833,17 @@ fn a_deadlock_with_the_attempt_before_is_found() {
         Ok(())
     });
 }
+
+#[test]
+fn dropped_statements_do_not_raise_for_update_ts_above_the_next_timestamp() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_pessimistic().await?;
+        let statement = txn.fair_locking()?;
+        lock_each(&txn, &["a", "b"]).await?;
+        drop(statement);
+        drop(txn.fair_locking()?);
+        assert_eq!(txn.for_update_timestamp(), txn.start_timestamp().next());
+        Ok(())
+    });
+}

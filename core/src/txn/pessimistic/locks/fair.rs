@@ -92,12 +92,17 @@ impl TxnLocks {
             let mut state = self.state.lock();
             // The call that ends the transaction removes its locks.
             let is_open = !state.has_ended;
-            match &mut state.statement {
-                Some(statement) if is_open => {
-                    statement.is_dropped = true;
-                    statement.cancellations += 1;
-                }
-                _ => return,
+            let Some(statement) = state.statement.as_mut().filter(|_| is_open) else {
+                return;
+            };
+            statement.is_dropped = true;
+            statement.cancellations += 1;
+            // A lock that remains may name an abandoned primary. A client that finds it removes all of this
+            // transaction's locks in the region, up to that lock's `for_update_ts`. So later locks get a higher
+            // `for_update_ts`, unless that could be above PD's next timestamp: the next statement reads at it.
+            let has_locks = statement.keys().next().is_some();
+            if has_locks && self.cluster.oracle.has_reached(state.for_update_ts) {
+                state.for_update_ts = state.for_update_ts.next();
             }
         }
         let (locks, running) = (self.clone(), self.cluster.background.enter());
