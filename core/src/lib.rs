@@ -104,7 +104,6 @@ pub mod interceptor {
 /// The wire: requests and responses as TiKV and PD know them. For drivers and for callers that
 /// send a request of their own.
 pub mod wire {
-    pub use crate::codec::{DecodeError, decode, decode_prefix, encode, encoded_len};
     pub use crate::command::{
         Command, FromRegionError, HealthCheckRequest, HealthCheckResponse, PdRequest,
         RegionResponse, Response, ServingStatus, TikvRequest, encode_request,

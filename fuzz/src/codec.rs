@@ -1,7 +1,8 @@
 //! Laws of the memcomparable encoding, of ranges of keys, and of the catalogue of requests.
 
 use bytes::Bytes;
-use tikv_core::wire::{Command, decode, decode_prefix, encode, encode_request, encoded_len};
+use tikv_core::codec::{decode, decode_prefix, encode, encoded_len};
+use tikv_core::wire::{Command, encode_request};
 use tikv_core::{Key, KeyRange};
 
 use crate::script::Script;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::stream;
 use prost::Message;
-use tikv_core::wire;
+use tikv_core::codec;
 use tikv_mock::server::GrpcCluster;
 use tikv_proto::pdpb;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -48,7 +48,7 @@ async fn main() {
 }
 
 fn key(n: u64) -> Bytes {
-    wire::encode(&(n % REGIONS).to_be_bytes())
+    codec::encode(&(n % REGIONS).to_be_bytes())
 }
 
 async fn report<F, Fut>(name: &str, callers: u64, look_up: F)

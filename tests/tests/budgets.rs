@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{KeyRange, RawClient, Result, TransactionClient, wire};
+use tikv_core::{KeyRange, RawClient, Result, TransactionClient, codec};
 use tikv_mock::cluster::ClusterState;
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::sim::{Sim, Simulation};
@@ -344,7 +344,7 @@ fn raw_calls_end_when_nothing_ever_answers() {
 fn transactional_calls_end_when_nothing_ever_answers() {
     each(
         &TRANSACTIONAL_CALLS,
-        wire::encode(b"m"),
+        codec::encode(b"m"),
         async |sim| sim.client().await,
         async |client| client.regions().warm_up(KeyRange::all()).await.map(drop),
     );

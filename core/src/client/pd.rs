@@ -219,7 +219,7 @@ impl Pd {
     /// ```
     ///
     /// Keys of data in a message are as PD has them: behind the prefix of the keyspace, and, except for raw keys
-    /// without a keyspace, [encoded](crate::wire::encode).
+    /// without a keyspace, [encoded](crate::codec::encode).
     ///
     /// # Errors
     ///

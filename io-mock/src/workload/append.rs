@@ -2,7 +2,7 @@
 //! others came before it, so the dependencies between transactions follow from the history alone.
 
 use bytes::Bytes;
-use tikv_core::{Key, KeyRange, Result, wire};
+use tikv_core::{Key, KeyRange, Result, codec};
 
 use super::recorded_client::{RecordedClient, RecordedTransaction};
 use super::{resolve_for_good, under_faults, write_first};
@@ -22,7 +22,7 @@ fn lists() -> KeyRange {
 /// Keys at which regions may start.
 pub(super) fn split_keys() -> Vec<Bytes> {
     (0..LISTS_MAX)
-        .map(|number| wire::encode(&list(number)))
+        .map(|number| codec::encode(&list(number)))
         .collect()
 }
 

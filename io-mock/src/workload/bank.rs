@@ -1,7 +1,7 @@
 //! Clients that move money between accounts and count the total, which must never change.
 
 use bytes::Bytes;
-use tikv_core::{Error, Key, KeyRange, Mode, Result, wire};
+use tikv_core::{Error, Key, KeyRange, Mode, Result, codec};
 
 use super::recorded_client::RecordedClient;
 use super::{resolve_for_good, under_faults, write_first};
@@ -22,7 +22,7 @@ fn accounts() -> KeyRange {
 /// Keys at which regions may start.
 pub(super) fn split_keys() -> Vec<Bytes> {
     (0..ACCOUNTS_MAX)
-        .map(|number| wire::encode(&account(number)))
+        .map(|number| codec::encode(&account(number)))
         .collect()
 }
 

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Barrier, Error, Key, KeyRange, Result, wire};
+use tikv_core::{Barrier, Error, Key, KeyRange, Result, codec};
 
 use super::recorded_client::{RecordedClient, RecordedTransaction};
 use super::{resolve_for_good, under_faults, write_first};
@@ -45,7 +45,9 @@ fn own_keys(client: u32) -> impl Iterator<Item = Key> {
 
 /// Keys at which regions may start.
 pub(super) fn split_keys() -> Vec<Bytes> {
-    (0..KEYS).map(|number| wire::encode(&key(number))).collect()
+    (0..KEYS)
+        .map(|number| codec::encode(&key(number)))
+        .collect()
 }
 
 /// Makes time for several rounds.

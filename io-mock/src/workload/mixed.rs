@@ -4,7 +4,7 @@
 //! since TiKV stores them in different places.
 
 use bytes::Bytes;
-use tikv_core::{Key, KeyRange, Mode, Result, Value, wire};
+use tikv_core::{Key, KeyRange, Mode, Result, Value, codec};
 
 use super::recorded_client::{RecordedClient, RecordedTransaction};
 use super::{resolve_for_good, under_faults, write_first};
@@ -19,7 +19,9 @@ fn key(number: u64) -> Key {
 
 /// Keys at which regions may start.
 pub(super) fn split_keys() -> Vec<Bytes> {
-    (0..KEYS).map(|number| wire::encode(&key(number))).collect()
+    (0..KEYS)
+        .map(|number| codec::encode(&key(number)))
+        .collect()
 }
 
 /// The size of the workload.

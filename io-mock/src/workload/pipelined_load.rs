@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Key, KeyRange, Result, wire as encoding};
+use tikv_core::{Key, KeyRange, Result, codec};
 
 use super::recorded_client::RecordedClient;
 use super::{resolve_for_good, under_faults, write_first};
@@ -30,7 +30,7 @@ fn everything() -> KeyRange {
 pub(super) fn split_keys() -> Vec<Bytes> {
     (0..KEYS_MAX)
         .step_by(3)
-        .map(|number| encoding::encode(&key(number)))
+        .map(|number| codec::encode(&key(number)))
         .collect()
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Error, Key, KeyRange, Result, Value, wire as encoding};
+use tikv_core::{Error, Key, KeyRange, Result, Value, codec};
 
 use super::recorded_client::{RecordedClient, RecordedTransaction};
 use super::{resolve_for_good, under_faults, write_first};
@@ -46,7 +46,7 @@ pub(super) fn split_keys() -> Vec<Bytes> {
             let items = (0..ITEMS_SPLIT).map(move |number| item(queue, number));
             items.chain([head(queue), tail(queue)])
         })
-        .map(|key| encoding::encode(&key))
+        .map(|key| codec::encode(&key))
         .collect()
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::{
-    Isolation, Key, KeyRange, KvPair, ReplicaRead, Result, Snapshot, Timestamp, Value, wire,
+    Isolation, Key, KeyRange, KvPair, ReplicaRead, Result, Snapshot, Timestamp, Value, codec,
 };
 
 use super::recorded_client::RecordedClient;
@@ -50,7 +50,9 @@ fn everything() -> KeyRange {
 
 /// Keys at which regions may start.
 pub(super) fn split_keys() -> Vec<Bytes> {
-    (0..KEYS).map(|number| wire::encode(&key(number))).collect()
+    (0..KEYS)
+        .map(|number| codec::encode(&key(number)))
+        .collect()
 }
 
 /// Runs the workload and all its checks.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Key, KeyRange, Result, wire};
+use tikv_core::{Key, KeyRange, Result, codec};
 
 use super::recorded_client::RecordedClient;
 use super::{resolve_for_good, under_faults, write_first};
@@ -21,7 +21,9 @@ fn key(number: u64) -> Key {
 
 /// Keys at which regions may start.
 pub(super) fn split_keys() -> Vec<Bytes> {
-    (0..KEYS).map(|number| wire::encode(&key(number))).collect()
+    (0..KEYS)
+        .map(|number| codec::encode(&key(number)))
+        .collect()
 }
 
 /// Runs the workload and all its checks.

@@ -3,7 +3,7 @@
 //! allows. It must not happen to pairs whose clients also lock the other lamp.
 
 use bytes::Bytes;
-use tikv_core::{Key, KeyRange, Result, wire};
+use tikv_core::{Key, KeyRange, Result, codec};
 
 use super::recorded_client::RecordedClient;
 use super::{resolve_for_good, under_faults, write_first};
@@ -37,7 +37,7 @@ fn lamps() -> KeyRange {
 pub(super) fn split_keys() -> Vec<Bytes> {
     (0..PAIRS_MAX)
         .flat_map(|number| Pair(number).lamps())
-        .map(|key| wire::encode(&key))
+        .map(|key| codec::encode(&key))
         .collect()
 }
 

@@ -24,7 +24,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{ProtocolConfig, Result, Transaction, TransactionClient, TransactionOptions, wire};
+use tikv_core::{
+    ProtocolConfig, Result, Transaction, TransactionClient, TransactionOptions, codec,
+};
 use tikv_mock::Failure;
 use tikv_mock::cluster::ClusterState;
 use tikv_mock::cluster::inject::InjectedError;
@@ -38,7 +40,7 @@ const WAY: Duration = Duration::from_millis(10);
 
 /// A cluster without faults, where each message takes [`WAY`].
 fn calm(regions: &[&'static str]) -> SeededRun {
-    let split_keys = regions.iter().map(|key| wire::encode(key.as_bytes()));
+    let split_keys = regions.iter().map(|key| codec::encode(key.as_bytes()));
     let split_keys: Vec<Bytes> = split_keys.collect();
     let count = split_keys.len() as u64 + 1;
     Simulation::seed(1)
@@ -131,7 +133,7 @@ async fn writing(client: &TransactionClient, keys: &[&str]) -> Result<Transactio
 fn split_at(sim: &Sim, keys: &[&str]) -> Vec<RegionId> {
     sim.with_cluster(|cluster, now_ms| {
         let region = region_of(cluster, keys[0]);
-        let keys = keys.iter().map(|key| wire::encode(key.as_bytes()));
+        let keys = keys.iter().map(|key| codec::encode(key.as_bytes()));
         let keys: Vec<Bytes> = keys.collect();
         cluster.split(now_ms, region, &keys)
     })
@@ -141,7 +143,7 @@ fn split_at(sim: &Sim, keys: &[&str]) -> Vec<RegionId> {
 fn cut_into_buckets(sim: &Sim, keys: &[&str]) -> RegionId {
     sim.with_cluster(|cluster, _| {
         let region = region_of(cluster, keys[0]);
-        let keys = keys.iter().map(|key| wire::encode(key.as_bytes()));
+        let keys = keys.iter().map(|key| codec::encode(key.as_bytes()));
         cluster.set_buckets(region, &keys.collect::<Vec<Bytes>>());
         region
     })
@@ -158,7 +160,7 @@ fn report(sim: &Sim, regions: &[RegionId]) {
 
 /// The region that holds a key.
 fn region_of(cluster: &ClusterState, key: &str) -> RegionId {
-    let region = cluster.regions().find(&wire::encode(key.as_bytes()));
+    let region = cluster.regions().find(&codec::encode(key.as_bytes()));
     region.expect("regions leave no gap").meta.id
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{ReplicaRead, Result, Snapshot, Timestamp, TransactionClient, wire};
+use tikv_core::{ReplicaRead, Result, Snapshot, Timestamp, TransactionClient, codec};
 use tikv_mock::sim::{Fault, Faults, Sim, SimRng, Simulation};
 
 const SEEDS: u64 = 60;
@@ -21,7 +21,7 @@ fn all_reads_of_a_version_agree_whatever_fails_and_whoever_answers() {
     let reads = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
     for seed in 0..SEEDS {
         let count = reads.clone();
-        let split_keys = KEYS.map(|key| wire::encode(key.as_bytes()));
+        let split_keys = KEYS.map(|key| codec::encode(key.as_bytes()));
         let run = Simulation::seed(seed).start_without_faults().faults(faults);
         run.split_keys(split_keys).run(async move |sim| {
             let client = sim.client().await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Error, KeyRange, wire};
+use tikv_core::{Error, KeyRange, codec};
 
 use crate::calm;
 
@@ -12,7 +12,7 @@ fn transactions_work_where_raw_data_has_split_regions() {
     let bounds: [Bytes; 5] = [
         Bytes::from_static(b"raw"),
         Bytes::from_static(b"raw/1"),
-        wire::encode(b"b"),
+        codec::encode(b"b"),
         Bytes::from_static(b"c\0\0\0\0\0\0\0\xf0"),
         Bytes::from_static(b"zzzzzzzzzzzz"),
     ];

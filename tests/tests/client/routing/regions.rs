@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tikv_core::{KeyRange, Region, Result, wire};
+use tikv_core::{KeyRange, Region, Result, codec};
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::sim::Sim;
 use tikv_proto::{errorpb, metapb};
@@ -279,7 +279,7 @@ fn region_epoch_ahead_of_tikv() {
                     conf_ver: found.epoch.conf_version - conf_ver,
                     version: found.epoch.version - version,
                 }),
-                end_key: wire::encode(b"m"),
+                end_key: codec::encode(b"m"),
                 ..Default::default()
             };
             let current_regions = vec![old];
