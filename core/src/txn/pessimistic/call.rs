@@ -253,9 +253,7 @@ impl LockCall {
                 false => self.locks.for_update_ts(),
             };
             if self.is_first && self.keys.len() > 1 {
-                // Locks that remain name an abandoned primary. A client that meets one removes all locks of this
-                // transaction from the region, up to the same `for_update_ts`.
-                self.locks.raise_for_update_ts(up_to.next());
+                self.locks.protect_later_locks(&mut self.locks.state.lock());
             }
             self.roll_back(io, turn, up_to);
         }

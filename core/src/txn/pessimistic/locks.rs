@@ -229,6 +229,15 @@ impl TxnLocks {
         state.for_update_ts = state.for_update_ts.max(to);
     }
 
+    /// Called when locks may remain that name an abandoned primary. A client that finds such a lock removes all of this
+    /// transaction's locks in the region, up to that lock's `for_update_ts`. So later locks get a higher
+    /// `for_update_ts`, unless that could be above PD's next timestamp, where reads are refused.
+    pub(super) fn protect_later_locks(&self, state: &mut State) {
+        if self.cluster.oracle.has_reached(state.for_update_ts) {
+            state.for_update_ts = state.for_update_ts.next();
+        }
+    }
+
     /// Raises the `for_update_ts` to a timestamp of PD, if it is one that a store has calculated and that is ahead of
     /// PD. With such a one, requests would push later commits ahead of PD too, where a transaction that begins next
     /// does not see them.

@@ -3,6 +3,7 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
+use futures_util::future::select;
 use tikv_core::txn::buffer::FlagOp;
 use tikv_core::{Error, Key, LockedKeys, Result, Timestamp, Transaction, TransactionClient};
 use tikv_mock::sim::Sim;
@@ -844,6 +845,26 @@ fn dropped_statements_do_not_raise_for_update_ts_above_the_next_timestamp() {
         drop(statement);
         drop(txn.fair_locking()?);
         assert_eq!(txn.for_update_timestamp(), txn.start_timestamp().next());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_call_that_fails_after_its_statement_was_dropped_does_not_raise_for_update_ts_again() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["b"]).await?;
+        let txn = client.begin_pessimistic().await?;
+        let statement = txn.fair_locking()?;
+        txn.lock_keys(["a"]).await?;
+        statement.retry().await?;
+        let latest = txn.for_update_timestamp();
+        let call = Box::pin(txn.lock_keys(["b", "c"]).no_wait().into_future());
+        drop(select(call, Box::pin(sim.sleep(MS))).await);
+        drop(statement);
+        sim.sleep(WAY * 6).await;
+        assert_eq!(txn.for_update_timestamp(), latest.next());
         Ok(())
     });
 }

@@ -97,12 +97,8 @@ impl TxnLocks {
             };
             statement.is_dropped = true;
             statement.cancellations += 1;
-            // A lock that remains may name an abandoned primary. A client that finds it removes all of this
-            // transaction's locks in the region, up to that lock's `for_update_ts`. So later locks get a higher
-            // `for_update_ts`, unless that could be above PD's next timestamp: the next statement reads at it.
-            let has_locks = statement.keys().next().is_some();
-            if has_locks && self.cluster.oracle.has_reached(state.for_update_ts) {
-                state.for_update_ts = state.for_update_ts.next();
+            if statement.keys().next().is_some() {
+                self.protect_later_locks(&mut state);
             }
         }
         let (locks, running) = (self.clone(), self.cluster.background.enter());
