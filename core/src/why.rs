@@ -140,6 +140,8 @@ pub enum Why {
     Readiness,
     /// The application sleeps.
     Application,
+    /// For an earlier lock call of the same transaction, which goes on after its future is dropped.
+    EarlierLockCall,
 }
 
 impl fmt::Display for Why {
@@ -167,6 +169,7 @@ impl fmt::Display for Why {
             Why::RequestUnits => "request units",
             Why::ResourceGroups => "PD to list the resource groups",
             Why::CallerDeadline => "the caller's deadline",
+            Why::EarlierLockCall => "an earlier lock call of the same transaction",
             Why::Turn => "other transactions on the same key",
             Why::CloseGrace => "close",
             Why::Connect => "PD",

@@ -108,7 +108,7 @@ impl TxnLocks {
     /// The deadline has passed, or the transaction has ended meanwhile.
     pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
         let turn = self.turns.enter(Key::EMPTY);
-        until(io, deadline, Why::Turn, turn.wait()).await?;
+        until(io, deadline, Why::EarlierLockCall, turn.wait()).await?;
         match self.has_ended() {
             true => Err(Error::TransactionEnded),
             false => Ok(turn),

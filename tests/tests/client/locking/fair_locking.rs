@@ -868,3 +868,22 @@ fn a_call_that_fails_after_its_statement_was_dropped_does_not_raise_for_update_t
         Ok(())
     });
 }
+
+#[test]
+fn a_timeout_behind_a_dropped_lock_call_names_that_call() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["held"]).await?;
+        let txn = client.with_timeout(MS * 300).begin_pessimistic().await?;
+        let call = Box::pin(txn.lock_keys(["held"]).into_future());
+        drop(select(call, Box::pin(sim.sleep(MS))).await);
+        txn.set_timeout(MS * 100);
+        let error = txn.lock_keys(["free"]).await.unwrap_err();
+        assert!(
+            error.to_string().contains("an earlier lock call"),
+            "{error}"
+        );
+        Ok(())
+    });
+}
