@@ -154,6 +154,8 @@ impl Scan {
 
     /// Sets the number of rows per page, up to 65,536. Default: the configured number for the first page
     /// ([`page_size`](crate::config::RequestConfig::page_size)), and twice as many after each full page, up to 16 times as many, unless the rows are large.
+    ///
+    /// TiKV does not limit the bytes of a page. Set a small number if rows have hundreds of KiB or more.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.page_size.set(rows);
         self
@@ -161,7 +163,8 @@ impl Scan {
 
     /// Reads up to so many pages ahead, so that taking rows and fetching more of them overlap. Default 0:
     /// a page is fetched when the last row of the one before has been taken. Pages are fetched one
-    /// after the other, and only while rows are being taken.
+    /// after the other, and only while rows are being taken. A page that fails ahead of time is fetched again when its
+    /// rows are wanted, so an outage can take twice as long to be reported.
     pub fn prefetch(mut self, pages: usize) -> Self {
         self.pages_ahead = pages;
         self

@@ -6,7 +6,7 @@
 //! the data gets its response in a separate batch.
 //!
 //! A test can stop, pause and delay the servers, drop their responses, and change regions.
-//! Deliberately absent: faults of the network. The [simulator](crate::sim) has them.
+//! Deliberately absent: compressed responses, and faults of the network. The [simulator](crate::sim) has such faults.
 //!
 //! | module | holds |
 //! |---|---|

@@ -28,8 +28,12 @@ use crate::txn::pessimistic::TxnLocks;
 ///     }
 ///     statement.retry().await?;
 /// };
-/// if let Some(row) = row {
-///     txn.buffer().put(b"row/7", &row.repeat(2))?;
+/// let before = txn.savepoint();
+/// let written = row.map_or(Ok(()), |row| txn.buffer().put(b"row/7", &row.repeat(2)));
+/// if let Err(error) = written {
+///     // The statement releases its locks, so its writes must not be committed.
+///     txn.rollback_to(before)?;
+///     return Err(error);
 /// }
 /// statement.finish().await?;
 /// # Ok(())
@@ -44,7 +48,8 @@ use crate::txn::pessimistic::TxnLocks;
 ///
 /// A statement that is dropped has failed: its locks are released in the background. First undo what it has written
 /// through [`buffer`](Transaction::buffer), such as by [`rollback_to`](Transaction::rollback_to): without their locks, the
-/// commit does not check these keys for conflicts.
+/// commit does not check these keys for conflicts. If a lock call of the statement is still waiting at TiKV, the next lock
+/// call and the commit wait for it to end, which takes up to about a second.
 #[must_use = "dropped, it releases its locks"]
 pub struct FairLocking {
     txn: Transaction,
@@ -53,8 +58,9 @@ pub struct FairLocking {
 }
 
 impl Transaction {
-    /// Begins a statement that keeps its locks when it is run again. One at a time; the transaction can't be committed
-    /// before the statement is [finished](FairLocking::finish) or dropped. (client-go: `StartAggressiveLocking`)
+    /// Begins a statement that keeps its locks when it is run again. One at a time. [Finish](FairLocking::finish) or
+    /// drop it before the commit: while it holds locks, the commit fails and the transaction is rolled back.
+    /// (client-go: `StartAggressiveLocking`)
     ///
     /// # Errors
     ///
