@@ -61,10 +61,11 @@ struct KnownEpoch {
     since: Instant,
     /// How many rejected requests with an older version were sent since.
     ignored: u32,
+    /// How many requests got `RegionNotFound` since. Each may go to the leader once more, with the old version.
+    not_found: u32,
 }
 
-/// A call may have prepared so many requests before it learned of the new epoch: one for each key
-/// of the largest transaction.
+/// A call may have prepared so many requests before it learned of the new epoch.
 const TOLERATED: u32 = 24;
 
 /// More requests than any call of the workloads needs.
@@ -136,6 +137,11 @@ impl ProtocolChecks {
         let (Some(named), Some(error)) = (named, region_error(response)) else {
             return;
         };
+        if error.region_not_found.is_some()
+            && let Some(known) = self.known_epochs.get_mut(&(client, named.region, op))
+        {
+            known.not_found += 1;
+        }
         let Some(stale) = &error.epoch_not_match else {
             return;
         };
@@ -154,7 +160,7 @@ impl ProtocolChecks {
             .or_default();
         if named.version < known.version && sent > known.since {
             known.ignored += 1;
-            if known.ignored > TOLERATED && self.violation.is_none() {
+            if known.ignored > TOLERATED + known.not_found && self.violation.is_none() {
                 let detail = format!(
                     "a call of {client} has sent {} requests to region {} with version {}, although it \
                      received version {} at {} ms",
@@ -172,6 +178,7 @@ impl ProtocolChecks {
                 version,
                 since: now,
                 ignored: 0,
+                not_found: 0,
             };
         }
     }
