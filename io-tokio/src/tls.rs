@@ -1,5 +1,6 @@
 //! TLS: whom a client trusts, and how it shows who it is.
 
+#[cfg(feature = "tls")]
 use std::borrow::Cow;
 use std::fmt;
 use std::path::PathBuf;
@@ -33,6 +34,7 @@ enum Pem {
     File(PathBuf),
 }
 
+#[cfg(feature = "tls")]
 impl Pem {
     fn read(&self) -> Result<Cow<'_, [u8]>, String> {
         let pem: Cow<'_, [u8]> = match self {
@@ -54,6 +56,7 @@ impl Pem {
     }
 }
 
+#[cfg(feature = "tls")]
 const PEM_BEGIN: &[u8] = b"-----BEGIN ";
 
 impl Tls {
