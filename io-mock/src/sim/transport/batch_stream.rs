@@ -626,11 +626,10 @@ impl SimState {
                 continue;
             };
             let (client, address) = (open.client, open.address.clone());
-            // What the store reports of its health goes with the encoded answer.
-            let report = result.as_ref().ok().filter(|it| it.slow_score.is_some());
-            let report = report.cloned();
-            let result = result.and_then(|answer| answer.decode(&taken.command, &address));
-            if let Ok(response) = &result {
+            // The checks get a decoded copy. The client decodes the answer itself, as with a real driver.
+            if let Ok(answer) = &result
+                && let Ok(response) = &answer.clone().decode(&taken.command, &address)
+            {
                 self.protocol_checks
                     .on_response(now, client, taken.asked, response);
                 let times = (taken.asked.sent, now);
@@ -642,14 +641,8 @@ impl SimState {
                     response,
                 );
             }
-            let reply = match report {
-                Some(answer) if result.is_ok() => {
-                    let received = Received::new(Payload::Encoded(answer), Duration::ZERO);
-                    Reply::Response(Ok(received))
-                }
-                _ => Reply::response(result),
-            };
-            self.hand_over(&taken, reply);
+            let received = |answer| Received::new(Payload::Encoded(answer), Duration::ZERO);
+            self.hand_over(&taken, Reply::Response(result.map(received)));
         }
         while let Some(open) = self.streams.stream(stream)
             && let Some(link) = open.mux.poll_connect(now)
