@@ -16,7 +16,7 @@ use crate::action::{Action, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::backoff::Backoffer;
 use crate::batch_commands::mux::PRIORITY_HIGH;
 use crate::boxed::boxed;
-use crate::command::{Details, Response};
+use crate::command::{Decoding, Response};
 use crate::config::{Priority, ProtocolConfig};
 use crate::error::{Error, Result, TransportError, Unavailable};
 use crate::flight::until;
@@ -151,7 +151,7 @@ pub(crate) struct Call<'a> {
     /// Whether nobody waits for it.
     is_background: bool,
     is_prefetch: bool,
-    details: Details,
+    decoding: Decoding,
     /// When the last request ended, or the call began.
     ended_at: Instant,
     /// The store that got the last request, 0 for PD.
@@ -172,9 +172,9 @@ impl<'a> Call<'a> {
             is_patient: false,
             is_background: false,
             is_prefetch: false,
-            details: match (&profile.observers, &profile.resource_group) {
-                (None, None) => Details::Skip,
-                _ => Details::Keep,
+            decoding: match (&profile.observers, &profile.resource_group) {
+                (None, None) => Decoding::WithoutDetails,
+                _ => Decoding::Full,
             },
             ended_at: io.began(),
             last_store: 0,
@@ -350,12 +350,12 @@ impl<'a> Call<'a> {
             };
             self.report_slow((region, store), queued(reply.as_ref()), cause);
         }
-        self.io.response(rpc, reply, self.details)
+        self.io.response(rpc, reply, self.decoding)
     }
 
-    /// The application gets the responses of this call as they are, execution details included.
-    pub(crate) fn keep_details(&mut self) {
-        self.details = Details::Keep;
+    /// Sets how the responses of this call are decoded.
+    pub(crate) fn set_decoding(&mut self, decoding: Decoding) {
+        self.decoding = decoding;
     }
 
     /// Sends a request that is answered by a stream, once. The server has to accept it before its deadline.

@@ -6,7 +6,7 @@
 //! of it when the request is encoded: a body is built once and shared by all attempts.
 //! (client-go: `tikvrpc.CmdType` and `tikvrpc.Request`)
 
-mod details;
+mod decoding;
 mod keys;
 mod pd;
 mod rows;
@@ -19,9 +19,10 @@ use tikv_proto::{
     resource_manager, tsopb,
 };
 
-pub(crate) use self::details::Details;
+pub(crate) use self::decoding::Decoding;
 pub use self::pd::PdRequest;
 use self::pd::{RequestHeader, header_error};
+pub(crate) use self::rows::EncodedRows;
 use crate::context::RequestContext;
 
 /// Asks whether a server lives (the gRPC health checking protocol, of which an empty name means
@@ -131,6 +132,11 @@ macro_rules! catalogue {
             $( $variant($response), )*
             $( $pd_variant($pd_response), )*
             $( $other_variant($other_response), )*
+            // Only the client's own scans get these: see `Decoding::Pages`.
+            #[doc(hidden)]
+            ScanPage(EncodedRows),
+            #[doc(hidden)]
+            RawScanPage(EncodedRows),
         }
 
         impl Command {
@@ -251,6 +257,8 @@ macro_rules! catalogue {
                     $( Response::$variant(_) => stringify!($variant), )*
                     $( Response::$pd_variant(_) => stringify!($pd_variant), )*
                     $( Response::$other_variant(_) => stringify!($other_variant), )*
+                    Response::ScanPage(_) => kvrpcpb::ScanRequest::LABEL,
+                    Response::RawScanPage(_) => kvrpcpb::RawScanRequest::LABEL,
                 }
             }
 
@@ -260,6 +268,7 @@ macro_rules! catalogue {
                     $( Response::$variant(response) => response.encode_to_vec().into(), )*
                     $( Response::$pd_variant(response) => response.encode_to_vec().into(), )*
                     $( Response::$other_variant(response) => response.encode_to_vec().into(), )*
+                    Response::ScanPage(rows) | Response::RawScanPage(rows) => rows.message().clone(),
                 }
             }
 
@@ -269,6 +278,7 @@ macro_rules! catalogue {
                     $( Response::$variant(response) => response.encoded_len(), )*
                     $( Response::$pd_variant(response) => response.encoded_len(), )*
                     $( Response::$other_variant(response) => response.encoded_len(), )*
+                    Response::ScanPage(rows) | Response::RawScanPage(rows) => rows.message().len(),
                 }
             }
 
@@ -276,8 +286,7 @@ macro_rules! catalogue {
             pub const fn batch_arm(&self) -> Option<u32> {
                 match self {
                     $( Response::$variant(_) => $arm, )*
-                    $( Response::$pd_variant(_) => None, )*
-                    $( Response::$other_variant(_) => None, )*
+                    _ => None,
                 }
             }
         }
@@ -286,24 +295,21 @@ macro_rules! catalogue {
             fn take_region_error(&mut self) -> Option<errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.take_region_error(), )*
-                    $( Response::$pd_variant(_) => None, )*
-                    $( Response::$other_variant(_) => None, )*
+                    _ => None,
                 }
             }
 
             fn region_error(&self) -> Option<&errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.region_error(), )*
-                    $( Response::$pd_variant(_) => None, )*
-                    $( Response::$other_variant(_) => None, )*
+                    _ => None,
                 }
             }
 
             fn region_error_mut(&mut self) -> Option<&mut errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.region_error_mut(), )*
-                    $( Response::$pd_variant(_) => None, )*
-                    $( Response::$other_variant(_) => None, )*
+                    _ => None,
                 }
             }
         }

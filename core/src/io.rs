@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::boxed::boxed;
-use crate::command::{Details, Response};
+use crate::command::{Decoding, Response};
 use crate::error::{Error, TransportError};
 use crate::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::interface::{Driver, Span, Ticket};
@@ -159,7 +159,7 @@ impl<'d> Io<'d> {
     /// No response came, or none that can be read.
     pub async fn send(&self, rpc: Rpc<'_>) -> Result<Response, TransportError> {
         let reply = self.perform(Action::Send(rpc)).await;
-        self.response(&rpc, reply, Details::Keep)
+        self.response(&rpc, reply, Decoding::Full)
     }
 
     /// The response in the driver's reply to a request.
@@ -167,7 +167,7 @@ impl<'d> Io<'d> {
         &self,
         rpc: &Rpc<'_>,
         reply: Option<Reply>,
-        details: Details,
+        decoding: Decoding,
     ) -> Result<Response, TransportError> {
         let address = rpc.to.address();
         let Some(Reply::Response(received)) = reply else {
@@ -179,7 +179,7 @@ impl<'d> Io<'d> {
                 if let Some(score) = answer.slow_score {
                     rpc.to.health().on_slow_score(score.get(), self.now());
                 }
-                answer.decode_with(rpc.command, address, details)
+                answer.decode_with(rpc.command, address, decoding)
             }
         }
     }

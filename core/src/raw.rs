@@ -15,6 +15,7 @@ use tikv_proto::kvrpcpb;
 
 use crate::call::Call;
 use crate::cluster::{Cluster, Place};
+use crate::command::{Command, Response};
 use crate::config::ProtocolConfig;
 use crate::error::{Error, Result, Undetermined};
 use crate::key::{Key, KvPair, Value};
@@ -22,8 +23,8 @@ use crate::keyspace::API_VERSION_HINT;
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::request::{
-    Failed, KeyWork, Kind, Options, Policy, ScanCursor, Work, check_page, fan_out, key_of, send_to,
-    to_bytes,
+    Failed, KeyWork, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, key_of, response_to,
+    send_to, to_bytes,
 };
 use crate::sync::Mutex;
 use crate::time::Timestamp;
@@ -431,18 +432,18 @@ impl Raw<'_> {
         call: &mut Call<'_>,
         cursor: &mut ScanCursor,
         limit: u32,
-    ) -> Result<Vec<KvPair>> {
+    ) -> Result<Page> {
         if self.cluster.background.is_closed() {
             return Err(Error::Closed);
         }
         let Some(place) = cursor.place() else {
-            return Ok(Vec::new());
+            return Ok(Page::owned(Vec::new()));
         };
         let limit = limit.min(PAGE_MAX);
         let request = |region: &Region| {
             let part = cursor.part(region.range());
             let (start_key, end_key) = part.wire_bounds(cursor.reverse);
-            kvrpcpb::RawScanRequest {
+            Command::RawScan(kvrpcpb::RawScanRequest {
                 start_key,
                 end_key,
                 limit,
@@ -450,22 +451,25 @@ impl Raw<'_> {
                 key_only: cursor.keys_only,
                 cf: self.cf(),
                 ..Default::default()
-            }
+            })
         };
         let options = Options::new(Kind::Get);
         let (region, reply) = send_to(self.cluster, call, place, &options, request).await?;
-        let part = cursor.part(region.range());
-        let full = reply.kvs.len() >= limit as usize;
-        let mut rows: Vec<KvPair> = Vec::with_capacity(reply.kvs.len());
-        for pair in reply.kvs {
-            if let Some(error) = pair.error {
-                return Err(KeyFailure::from(*error).into_error());
+        let page = match reply {
+            Response::RawScanPage(rows) => Page::encoded(rows),
+            reply => {
+                let pairs = response_to::<kvrpcpb::RawScanRequest>(reply)?.kvs;
+                let row = |pair: kvrpcpb::KvPair| match pair.error {
+                    Some(error) => Err(KeyFailure::from(*error).into_error()),
+                    None => Ok(KvPair::new(pair.key, pair.value)),
+                };
+                Page::owned(pairs.into_iter().map(row).collect::<Result<_>>()?)
             }
-            rows.push(KvPair::new(pair.key, pair.value));
-        }
-        check_page(&rows, &part, cursor.reverse, limit)?;
-        cursor.advance(&part, rows.last().map(|row| row.key().clone()), full);
-        Ok(rows)
+        };
+        let part = cursor.part(region.range());
+        page.check(&part, cursor.reverse, limit)?;
+        cursor.advance(&part, page.last_key(), page.len() >= limit as usize);
+        Ok(page)
     }
 }
 

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-use crate::command::{Command, Details, RequestEncoder, Response};
+use crate::command::{Command, Decoding, RequestEncoder, Response};
 use crate::context::RequestContext;
 use crate::error::TransportError;
 use crate::time::Instant;
@@ -247,14 +247,14 @@ impl Answer {
     ///
     /// The answer is to another command, or can't be read.
     pub fn decode(self, command: &Command, address: &Arc<str>) -> Result<Response, TransportError> {
-        self.decode_with(command, address, Details::Keep)
+        self.decode_with(command, address, Decoding::Full)
     }
 
     pub(crate) fn decode_with(
         self,
         command: &Command,
         address: &Arc<str>,
-        details: Details,
+        decoding: Decoding,
     ) -> Result<Response, TransportError> {
         let unreadable = |message: String| TransportError::Decode {
             address: address.clone(),
@@ -267,7 +267,7 @@ impl Answer {
                 self.arm
             )));
         }
-        details
+        decoding
             .decode(command, self.body)
             .map_err(|error| unreadable(error.to_string()))
     }

@@ -10,7 +10,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
 
@@ -20,13 +19,14 @@ use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::Cluster;
+use crate::command::Decoding;
 use crate::driver::Driver;
 use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::key::{Key, KeyRange, KvPair};
 use crate::per_thread::LocalArc;
 use crate::raw::{Raw, RawOptions};
-use crate::request::ScanCursor;
+use crate::request::{Page, ScanCursor};
 use crate::sync::Mutex;
 use crate::time::Instant;
 use crate::txn::buffer::merge::merge;
@@ -35,7 +35,7 @@ use crate::txn::snapshot::SnapshotReader;
 
 /// The rows of a range.
 ///
-/// A [`Stream`] of rows; without a use for streams, call [`try_next`](Scan::try_next) or
+/// A [`Stream`] of rows; without a use for streams, call [`try_next`](Scan::try_next), [`next_page`](Scan::next_page) or
 /// [`into_vec`](Scan::into_vec). What is to be read is set before the first row is taken.
 /// The stream ends after an error that is not [temporary](Error::is_temporary).
 ///
@@ -72,8 +72,11 @@ pub struct Scan {
     began: Option<Instant>,
     /// Whether all rows are fetched by one call.
     is_one_call: bool,
-    rows: VecDeque<KvPair>,
-    page: Option<Page>,
+    /// The rows that are fetched and not yet taken. No page is empty.
+    pages: VecDeque<Page>,
+    /// How many rows those are.
+    buffered: usize,
+    fetch: Option<Fetch>,
     /// Whether reading ahead has failed. It is not tried again before the rows are wanted.
     ahead_failed: bool,
     /// Whether the stream has returned an error that would only be repeated.
@@ -81,14 +84,12 @@ pub struct Scan {
 }
 
 /// A page on its way.
-struct Page {
-    /// Whether there were rows when it was begun.
+struct Fetch {
+    /// Whether it was begun before its rows were wanted.
     is_ahead: bool,
-    fetch: Fetch,
+    /// Where the scan stands after the page, its rows, and how many more the transaction's deletions have hidden.
+    result: BoxFuture<'static, (ScanCursor, Result<(Page, usize)>)>,
 }
-
-/// Where the scan stands after a page, its rows, and how many more the transaction's deletions have hidden.
-type Fetch = BoxFuture<'static, (ScanCursor, Result<(Vec<KvPair>, usize)>)>;
 
 /// Where rows come from.
 #[derive(Clone)]
@@ -127,8 +128,9 @@ impl Scan {
             profile,
             began: None,
             is_one_call: false,
-            rows: VecDeque::new(),
-            page: None,
+            pages: VecDeque::new(),
+            buffered: 0,
+            fetch: None,
             ahead_failed: false,
             has_failed: false,
         }
@@ -194,7 +196,7 @@ impl Scan {
     /// ```
     pub fn remaining(&self) -> KeyRange {
         let rest = &self.cursor.rest;
-        let next = self.rows.front().map(|row| row.key());
+        let next = self.pages.front().and_then(|page| page.key(0));
         match (next, self.cursor.reverse) {
             (Some(next), false) => KeyRange::new(next, rest.end().cloned()),
             (Some(next), true) => KeyRange::new(rest.start(), Some(next.next())),
@@ -215,7 +217,23 @@ impl Scan {
     ///
     /// Loses no row.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
-        poll_fn(|cx| self.poll_row(cx)).await.transpose()
+        poll_fn(|cx| self.poll_take(cx, Scan::take_row)).await
+    }
+
+    /// The next rows, `None` after the last. This is the fastest way to read many rows: see [`Page`].
+    ///
+    /// The page has the rows of one response, except those that [`try_next`](Self::try_next) has already returned.
+    /// It may have fewer rows than [`page_size`](Self::page_size) although more follow.
+    ///
+    /// # Errors
+    ///
+    /// As [`try_next`](Self::try_next).
+    ///
+    /// # Dropping the future
+    ///
+    /// Loses no row.
+    pub async fn next_page(&mut self) -> Result<Option<Page>> {
+        poll_fn(|cx| self.poll_take(cx, Scan::take_page)).await
     }
 
     /// All rows. This is one call: a timeout covers all pages. A [`limit`](Self::limit) of up to four default
@@ -231,15 +249,10 @@ impl Scan {
     pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
         self.is_one_call = true;
         let mut rows = Vec::new();
-        while let Some(row) = self.try_next().await? {
-            // The rest of the page at once.
-            let mut page = std::mem::take(&mut self.rows);
-            page.truncate(self.left);
-            self.left -= page.len();
-            page.push_front(row);
+        while let Some(page) = self.next_page().await? {
             match rows.is_empty() {
-                true => rows = page.into(),
-                false => rows.extend(page),
+                true => rows = page.into_vec(),
+                false => rows.append(&mut page.into_vec()),
             }
         }
         Ok(rows)
@@ -258,53 +271,78 @@ impl Scan {
         self.is_one_call = true;
         self.cursor.keys_only = true;
         let mut rows = 0;
-        while self.try_next().await?.is_some() {
-            rows += 1;
+        while let Some(page) = self.next_page().await? {
+            rows += page.len() as u64;
         }
         Ok(rows)
     }
 
-    fn poll_row(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<KvPair>>> {
-        loop {
-            if self.left == 0 {
-                return Poll::Ready(None);
-            }
-            if self.rows.is_empty() {
-                if self.page.is_none() && self.cursor.done {
-                    return Poll::Ready(None);
-                }
-                self.began.get_or_insert_with(|| self.driver.now());
-                ready!(self.poll_page(cx))?;
-            } else if self.reads_ahead() {
-                // There are rows to return, whatever comes of it.
-                let _ = self.poll_page(cx);
-            }
-            if let Some(row) = self.rows.pop_front() {
-                self.left -= 1;
-                return Poll::Ready(Some(Ok(row)));
-            }
+    /// Waits until there are rows or the scan has ended, and takes some.
+    #[inline]
+    fn poll_take<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        take: impl FnOnce(&mut Self) -> Option<T>,
+    ) -> Poll<Result<Option<T>>> {
+        if self.left == 0 {
+            return Poll::Ready(Ok(None));
         }
+        while self.buffered == 0 && !self.cursor.done {
+            self.began.get_or_insert_with(|| self.driver.now());
+            ready!(self.poll_fetch(cx, false))?;
+        }
+        let taken = take(self);
+        if self.reads_ahead() {
+            // There are rows to return, whatever comes of it.
+            let _ = self.poll_fetch(cx, true);
+        }
+        Poll::Ready(Ok(taken))
+    }
+
+    #[inline]
+    fn take_row(&mut self) -> Option<KvPair> {
+        let page = self.pages.front_mut()?;
+        let row = page.pop_front();
+        if page.is_empty() {
+            self.pages.pop_front();
+        }
+        self.buffered -= 1;
+        self.left -= 1;
+        row
+    }
+
+    fn take_page(&mut self) -> Option<Page> {
+        if self.pages.front()?.len() > self.left {
+            // The limit was lowered after the page was fetched.
+            let rows = (0..self.left).map_while(|_| self.take_row());
+            return Some(Page::owned(rows.collect()));
+        }
+        let page = self.pages.pop_front()?;
+        self.buffered -= page.len();
+        self.left -= page.len();
+        Some(page)
     }
 
     /// Begins to fetch the next page.
-    fn fetch(&self, is_ahead: bool) -> Page {
+    fn begin_fetch(&self, is_ahead: bool) -> Fetch {
         let began = self.began.unwrap_or_else(|| self.driver.now());
         let deadline = self.profile.deadline(began);
-        let left = self.left.saturating_sub(self.rows.len());
+        let left = self.left.saturating_sub(self.buffered);
         let limit = self.page_size.limit(left, self.is_one_call);
         let (driver, profile) = (self.driver.clone(), self.profile.clone());
         let (source, before) = (self.source.clone(), self.cursor.clone());
-        let fetch = boxed(async move {
+        let result = boxed(async move {
             let io = Io::new(&driver, source.call());
             let call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
             let mut call = call.with_prefetch(is_ahead);
+            call.set_decoding(Decoding::Pages);
             let mut cursor = before.clone();
             match source.page(&mut call, &mut cursor, limit, left).await {
-                Ok(rows) => (cursor, Ok(rows)),
+                Ok(page) => (cursor, Ok(page)),
                 Err(error) => (before, Err(error)),
             }
         });
-        Page { is_ahead, fetch }
+        Fetch { is_ahead, result }
     }
 
     /// Whether more rows are to be fetched although there are some.
@@ -312,39 +350,38 @@ impl Scan {
         let rows = self
             .pages_ahead
             .saturating_mul(self.page_size.rows() as usize);
-        self.rows.len() < rows.min(self.left) && !self.cursor.done && !self.ahead_failed
+        self.buffered < rows.min(self.left) && !self.cursor.done && !self.ahead_failed
     }
 
     /// Fetches a page. One that was begun ahead and fails is begun again when its rows are wanted: its
     /// time may have been over before.
-    fn poll_page(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        let mut page = match self.page.take() {
-            Some(page) => page,
-            None => self.fetch(!self.rows.is_empty()),
+    fn poll_fetch(&mut self, cx: &mut Context<'_>, is_ahead: bool) -> Poll<Result<()>> {
+        let mut fetch = match self.fetch.take() {
+            Some(fetch) => fetch,
+            None => self.begin_fetch(is_ahead),
         };
-        let Poll::Ready((cursor, rows)) = page.fetch.as_mut().poll(cx) else {
-            self.page = Some(page);
+        let Poll::Ready((cursor, fetched)) = fetch.result.as_mut().poll(cx) else {
+            self.fetch = Some(fetch);
             return Poll::Pending;
         };
         self.cursor = cursor;
-        match &rows {
-            Ok((rows, hidden)) => {
-                let bytes = rows.iter().map(|row| row.key().len() + row.value().len());
-                self.page_size.on_page(rows.len(), bytes.sum());
-                self.page_size.on_hidden(*hidden);
+        self.ahead_failed = fetched.is_err();
+        match fetched {
+            Ok((page, hidden)) => {
+                self.page_size.on_page(page.len(), page.size());
+                self.page_size.on_hidden(hidden);
+                self.buffered += page.len();
+                self.pages.extend((!page.is_empty()).then_some(page));
             }
-            Err(_) => self.page_size.on_error(),
-        }
-        self.ahead_failed = rows.is_err();
-        match rows.map(|(rows, _)| rows) {
-            Err(error) if !page.is_ahead => {
-                self.began = None;
-                return Poll::Ready(Err(error));
+            Err(error) => {
+                self.page_size.on_error();
+                if !fetch.is_ahead {
+                    self.began = None;
+                    return Poll::Ready(Err(error));
+                }
             }
-            Ok(rows) if self.rows.is_empty() => self.rows = rows.into(),
-            rows => self.rows.extend(rows.unwrap_or_default()),
         }
-        if !self.rows.is_empty() && !self.is_one_call {
+        if self.buffered > 0 && !self.is_one_call {
             self.began = None;
         }
         Poll::Ready(Ok(()))
@@ -368,9 +405,9 @@ impl Source {
         cursor: &mut ScanCursor,
         limit: u32,
         wanted: usize,
-    ) -> Result<(Vec<KvPair>, usize)> {
+    ) -> Result<(Page, usize)> {
         let mut hidden = 0;
-        let mut rows = match self {
+        let mut page = match self {
             Source::Pipelined => {
                 return Err(Error::invalid_argument(
                     "a pipelined transaction cannot scan its own writes; `snapshot()` scans the data without them",
@@ -393,19 +430,17 @@ impl Source {
                 conflict,
             } => {
                 let before = cursor.clone();
-                let rows = conflict.note(reads.scan_page(call, cursor, limit).await)?;
-                let fetched = rows.len();
-                let visible = overlay(buffer, &before, cursor, rows, wanted);
+                let page = conflict.note(reads.scan_page(call, cursor, limit).await)?;
+                let fetched = page.len();
+                let visible = overlay(buffer, &before, cursor, page, wanted);
                 hidden = fetched.saturating_sub(visible.len());
                 visible
             }
         };
         if cursor.keys_only {
-            for row in &mut rows {
-                *row = KvPair::new(row.key().clone(), Bytes::new());
-            }
+            page.clear_values();
         }
-        Ok((rows, hidden))
+        Ok((page, hidden))
     }
 }
 
@@ -414,9 +449,9 @@ fn overlay(
     buffer: &Mutex<MemBuffer>,
     before: &ScanCursor,
     after: &mut ScanCursor,
-    rows: Vec<KvPair>,
+    mut page: Page,
     wanted: usize,
-) -> Vec<KvPair> {
+) -> Page {
     let (buffer, covered) = (buffer.lock(), covered(before, after));
     let written = buffer.iter(covered.clone()).filter_map(|entry| {
         Some(Buffered {
@@ -424,20 +459,23 @@ fn overlay(
             value: entry.to_value()?,
         })
     });
-    let rows: Vec<KvPair> = match before.reverse {
-        true => merge(written.rev(), rows, Direction::Reverse)
-            .take(wanted)
-            .collect(),
-        false => merge(written, rows, Direction::Forward)
-            .take(wanted)
-            .collect(),
-    };
-    if let Some(last) = rows.last().filter(|_| rows.len() == wanted) {
-        // Rows may have been left out.
-        *after = before.clone();
-        after.advance(&covered, Some(last.key().clone()), true);
+    if buffer.iter(covered.clone()).next().is_some() {
+        page = Page::owned(match before.reverse {
+            true => merge(written.rev(), page.into_vec(), Direction::Reverse)
+                .take(wanted)
+                .collect(),
+            false => merge(written, page.into_vec(), Direction::Forward)
+                .take(wanted)
+                .collect(),
+        });
     }
-    rows
+    if page.len() >= wanted {
+        // Rows may have been left out.
+        page.truncate(wanted);
+        *after = before.clone();
+        after.advance(&covered, page.last_key(), true);
+    }
+    page
 }
 
 /// What a page took off what was left.
@@ -460,7 +498,7 @@ impl Stream for Scan {
         if self.has_failed {
             return Poll::Ready(None);
         }
-        let row = ready!(self.poll_row(cx));
+        let row = ready!(self.poll_take(cx, Scan::take_row)).transpose();
         self.has_failed = matches!(&row, Some(Err(error)) if !error.is_temporary());
         Poll::Ready(row)
     }

@@ -1,29 +1,32 @@
-//! Skips the execution details of the most frequent responses. TiKV always sends them, and decoding them takes longer
-//! than decoding a value.
+//! Decodes no more of the most frequent responses than their caller reads.
 
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{DecodeError, Message};
 use tikv_proto::kvrpcpb;
 
-use super::rows::take_plain_rows;
+use super::rows::{EncodedRows, take_plain_rows};
 use super::{Command, Response};
 
-/// Whether the caller reads `exec_details_v2` of a response.
+/// How much of a response is decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Details {
-    Keep,
-    Skip,
+pub(crate) enum Decoding {
+    Full,
+    /// Skips `exec_details_v2`. TiKV always sends it, and decoding it takes longer than decoding a value.
+    WithoutDetails,
+    /// As `Full`, but a response to a scan with nothing but keys and values becomes [`EncodedRows`].
+    Pages,
 }
 
-impl Details {
+impl Decoding {
     /// Decodes the response to `command`.
     pub(crate) fn decode(
         self,
         command: &Command,
         mut bytes: Bytes,
     ) -> Result<Response, DecodeError> {
-        let details = |field| (self == Details::Skip).then_some(field);
+        let details = |field| (self == Decoding::WithoutDetails).then_some(field);
+        let page = |bytes: &Bytes| (self == Decoding::Pages).then(|| EncodedRows::parse(bytes))?;
         match command {
             Command::Get(_) => merge(Default::default(), details(6), bytes).map(Response::Get),
             Command::Prewrite(_) => {
@@ -43,6 +46,9 @@ impl Details {
                 merge(rows, details(4), bytes).map(Response::BatchGet)
             }
             Command::Scan(_) => {
+                if let Some(rows) = page(&bytes) {
+                    return Ok(Response::ScanPage(rows));
+                }
                 let rows = kvrpcpb::ScanResponse {
                     pairs: take_plain_rows(&mut bytes),
                     ..Default::default()
@@ -57,6 +63,9 @@ impl Details {
                 merge(rows, None, bytes).map(Response::RawBatchGet)
             }
             Command::RawScan(_) => {
+                if let Some(rows) = page(&bytes) {
+                    return Ok(Response::RawScanPage(rows));
+                }
                 let rows = kvrpcpb::RawScanResponse {
                     kvs: take_plain_rows(&mut bytes),
                     ..Default::default()
@@ -116,10 +125,13 @@ mod tests {
         for (whole, without) in responses(true).into_iter().zip(responses(false)) {
             let command = Command::decode_batched(whole.batch_arm().unwrap(), Bytes::new());
             let (command, bytes) = (command.unwrap().unwrap(), whole.encode());
-            assert_eq!(Details::Keep.decode(&command, bytes.clone()), Ok(whole));
-            assert_eq!(Details::Skip.decode(&command, bytes.clone()), Ok(without));
+            assert_eq!(Decoding::Full.decode(&command, bytes.clone()), Ok(whole));
+            assert_eq!(
+                Decoding::WithoutDetails.decode(&command, bytes.clone()),
+                Ok(without)
+            );
             assert!(
-                Details::Skip
+                Decoding::WithoutDetails
                     .decode(&command, bytes.slice(..bytes.len() - 1))
                     .is_err()
             );

@@ -11,7 +11,7 @@ mod tests;
 use bytes::Bytes;
 use tikv_proto::{coprocessor, errorpb, kvrpcpb, metapb, mpp};
 
-use super::{Command, RegionResponse, Response, pd_command, pd_response};
+use super::{Command, EncodedRows, RegionResponse, Response, pd_command, pd_response};
 
 /// What is done with the keys of a message.
 trait Visitor {
@@ -30,6 +30,9 @@ trait Visitor {
     fn is_own(&self, _: &Bytes) -> bool {
         true
     }
+
+    /// The rows of a page, which only responses have.
+    fn rows(&mut self, _: &mut EncodedRows) {}
 
     /// The description of a task for TiFlash.
     fn task(&mut self, _: &mut mpp::TaskMeta) {}
@@ -177,6 +180,7 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
             key_error(&mut response.error, v);
             pairs(&mut response.pairs, v);
         }
+        Response::ScanPage(rows) | Response::RawScanPage(rows) => v.rows(rows),
         Response::Prewrite(response) => key_errors(&mut response.errors, v),
         Response::Commit(response) => key_error(&mut response.error, v),
         Response::Cleanup(response) => key_error(&mut response.error, v),

@@ -8,7 +8,7 @@
 //! | `commit_point` | whether a caller who leaves can still forbid a commit |
 //! | `batch` | which keys travel in one request |
 //! | `cursor` | how far a range has been gone through |
-//! | `page` | what a page of a scan must look like |
+//! | `page` | the rows of one response to a scan |
 //! | `split` | splits regions |
 
 mod batch;
@@ -24,7 +24,7 @@ pub(crate) use batch::cut;
 pub(crate) use commit_point::{CommitParts, CommitPoint, ResendCheck};
 pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{Answer, Batch, KeyWork, Policy, Work, fan_out, key_of, to_bytes};
-pub(crate) use page::check_page;
+pub use page::Page;
 pub(crate) use place::{Failed, send_to};
-pub(crate) use region::{Kind, Options, Outcome, send};
+pub(crate) use region::{Kind, Options, Outcome, response_to, send};
 pub(crate) use split::{presplit, split, until_scattered};

@@ -1,43 +1,172 @@
-//! What a page of a scan must look like: no more rows than were asked for, each in the part of the
-//! range that was asked, each beyond the one before it. A server that breaks this would have a scan
-//! repeat rows, leave some out, or go on for ever.
+//! The rows of one response to a scan.
 
 use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::fmt;
 
+use bytes::Bytes;
+
+use crate::command::EncodedRows;
 use crate::error::{Error, Result};
-use crate::key::{KeyRange, KvPair};
+use crate::key::{Key, KeyRange, KvPair};
 
-/// Checks the answer to a request for at most `limit` rows of `part`.
-pub(crate) fn check_page(
-    rows: &[KvPair],
-    part: &KeyRange,
-    reverse: bool,
-    limit: u32,
-) -> Result<()> {
-    let reject = |row: Option<&KvPair>, what: &str| match row.map(KvPair::key) {
-        Some(key) => Err(Error::protocol(format!(
-            "a scan of {part:?} answered with {key}, which {what}"
-        ))),
-        None => Ok(()),
-    };
-    reject(
-        rows.get(limit as usize),
-        "is beyond the requested row limit",
-    )?;
-    let order = if reverse {
-        Ordering::Greater
-    } else {
-        Ordering::Less
-    };
-    let unordered = rows
-        .windows(2)
-        .find(|pair| pair[0].key()[..].cmp(pair[1].key()) != order);
-    reject(unordered.map(|pair| &pair[1]), "is out of order")?;
-    let mut ends = rows.first().into_iter().chain(rows.last());
-    reject(
-        ends.find(|row| !part.contains(row.key())),
-        "lies outside the requested range",
-    )
+/// Consecutive rows of a scan, from [`Scan::next_page`](crate::Scan::next_page).
+///
+/// [`iter`](Self::iter) borrows keys and values from TiKV's response, which takes less CPU time than making a [`KvPair`]
+/// of each row (client-go: `Iterator.Key`, `Iterator.Value`).
+///
+/// ```
+/// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
+/// let mut scan = snapshot.scan(tikv_core::KeyRange::prefix("order/"));
+/// let mut paid = 0;
+/// while let Some(page) = scan.next_page().await? {
+///     paid += page.iter().filter(|(_key, value)| *value == b"paid").count();
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Page(Rows);
+
+#[derive(Clone)]
+enum Rows {
+    Encoded(EncodedRows),
+    /// Some rows were locked or come from the transaction's writes, or the driver has decoded the response.
+    Owned(VecDeque<KvPair>),
+}
+
+impl Page {
+    pub(crate) fn encoded(rows: EncodedRows) -> Self {
+        Page(Rows::Encoded(rows))
+    }
+
+    pub(crate) fn owned(rows: Vec<KvPair>) -> Self {
+        Page(Rows::Owned(rows.into()))
+    }
+
+    /// The number of rows.
+    #[inline]
+    pub fn len(&self) -> usize {
+        match &self.0 {
+            Rows::Encoded(rows) => rows.len(),
+            Rows::Owned(rows) => rows.len(),
+        }
+    }
+
+    /// Whether it has no rows. [`Scan::next_page`](crate::Scan::next_page) never returns such a page.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The key and the value of each row, in the order of the scan.
+    #[inline]
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> + ExactSizeIterator {
+        (0..self.len()).map(
+            #[inline(always)]
+            |index| self.row(index),
+        )
+    }
+
+    /// The rows, to be kept. Nothing is copied: each row keeps the response in memory.
+    pub fn into_vec(self) -> Vec<KvPair> {
+        match self.0 {
+            Rows::Encoded(rows) => {
+                let pairs = rows.to_pairs();
+                pairs.map(|(key, value)| KvPair::new(key, value)).collect()
+            }
+            Rows::Owned(rows) => rows.into(),
+        }
+    }
+
+    /// About how many bytes its rows have.
+    pub(crate) fn size(&self) -> usize {
+        match &self.0 {
+            Rows::Encoded(rows) => rows.message().len(),
+            Rows::Owned(_) => self
+                .iter()
+                .map(|(key, value)| key.len() + value.len())
+                .sum(),
+        }
+    }
+
+    #[inline(always)]
+    fn row(&self, index: usize) -> (&[u8], &[u8]) {
+        match &self.0 {
+            Rows::Encoded(rows) => rows.row(index),
+            Rows::Owned(rows) => (rows[index].key(), rows[index].value()),
+        }
+    }
+
+    /// The key of a row, if there are so many.
+    pub(crate) fn key(&self, index: usize) -> Option<Key> {
+        (index < self.len()).then(|| match &self.0 {
+            Rows::Encoded(rows) => rows.key(index).into(),
+            Rows::Owned(rows) => rows[index].key().clone(),
+        })
+    }
+
+    pub(crate) fn last_key(&self) -> Option<Key> {
+        self.key(self.len().checked_sub(1)?)
+    }
+
+    #[inline]
+    pub(crate) fn pop_front(&mut self) -> Option<KvPair> {
+        match &mut self.0 {
+            Rows::Encoded(rows) => rows.pop_front().map(|(key, value)| KvPair::new(key, value)),
+            Rows::Owned(rows) => rows.pop_front(),
+        }
+    }
+
+    pub(crate) fn truncate(&mut self, len: usize) {
+        match &mut self.0 {
+            Rows::Encoded(rows) => rows.truncate(len),
+            Rows::Owned(rows) => rows.truncate(len),
+        }
+    }
+
+    pub(crate) fn clear_values(&mut self) {
+        match &mut self.0 {
+            Rows::Encoded(rows) => rows.clear_values(),
+            Rows::Owned(rows) => {
+                for row in rows {
+                    *row = KvPair::new(row.key().clone(), Bytes::new());
+                }
+            }
+        }
+    }
+
+    /// Checks the answer to a request for at most `limit` rows of `part`. Too many rows, rows outside of the part or
+    /// rows out of order would make a scan repeat rows, leave some out, or go on for ever.
+    pub(crate) fn check(&self, part: &KeyRange, reverse: bool, limit: u32) -> Result<()> {
+        let reject = |key: Option<Key>, what: &str| match key {
+            Some(key) => Err(Error::protocol(format!(
+                "a scan of {part:?} answered with {key}, which {what}"
+            ))),
+            None => Ok(()),
+        };
+        let beyond = self.key(limit as usize);
+        reject(beyond, "is beyond the requested row limit")?;
+        let order = match reverse {
+            true => Ordering::Greater,
+            false => Ordering::Less,
+        };
+        let mut previous = None;
+        let unordered = self.iter().position(|(key, _)| {
+            let previous = previous.replace(key);
+            previous.is_some_and(|previous| previous.cmp(key) != order)
+        });
+        let unordered = unordered.and_then(|index| self.key(index));
+        reject(unordered, "is out of order")?;
+        let mut ends = self.key(0).into_iter().chain(self.last_key());
+        let outside = ends.find(|key| !part.contains(key));
+        reject(outside, "lies outside the requested range")
+    }
+}
+
+impl fmt::Debug for Page {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.clone().into_vec()).finish()
+    }
 }
 
 #[cfg(test)]
@@ -47,7 +176,7 @@ mod tests {
     fn admitted(reverse: bool, keys: &[&'static str]) -> bool {
         let part = KeyRange::from("b".."y");
         let rows: Vec<_> = keys.iter().map(|key| KvPair::new(*key, "")).collect();
-        check_page(&rows, &part, reverse, 3).is_ok()
+        Page::owned(rows).check(&part, reverse, 3).is_ok()
     }
 
     #[test]

@@ -122,13 +122,15 @@ impl Outcome<Response> {
     /// The same outcome, with the type of the response to `C`.
     fn of<C: TikvRequest>(self) -> Result<Outcome<C::Response>> {
         match self {
-            Outcome::Answer(response) => match C::response(response) {
-                Some(response) => Ok(Outcome::Answer(response)),
-                None => Err(Error::protocol("a response does not fit its request")),
-            },
+            Outcome::Answer(response) => response_to::<C>(response).map(Outcome::Answer),
             Outcome::Relocate(relocate) => Ok(Outcome::Relocate(relocate)),
         }
     }
+}
+
+/// The message in a response to `C`.
+pub(crate) fn response_to<C: TikvRequest>(response: Response) -> Result<C::Response> {
+    C::response(response).ok_or_else(|| Error::protocol("a response does not fit its request"))
 }
 
 /// Why a region must be located again.

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use prost::Message;
 use serde_json::Value;
 use tikv_proto::kvrpcpb;
 use tikv_proto::resource_manager::Consumption;
@@ -139,7 +138,9 @@ fn read(response: &Response, all_versions: bool) -> (u64, Duration) {
     match response {
         Response::Get(response) => executed(&response.exec_details_v2, 0),
         Response::BatchGet(response) => executed(&response.exec_details_v2, 0),
-        Response::Scan(response) => (response.encoded_len() as u64, Duration::ZERO),
+        Response::Scan(_) | Response::ScanPage(_) => {
+            (response.encoded_len() as u64, Duration::ZERO)
+        }
         Response::Coprocessor(response) => {
             let own = executed(&response.exec_details_v2, response.data.len());
             // The details of the whole do not include those of the regions that were asked along.

@@ -22,13 +22,14 @@ pub(crate) use self::values::{Found, Wanted};
 use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::{Cluster, Place};
+use crate::command::{Command, Response};
 use crate::error::{Error, Result};
 use crate::key::{Key, KvPair};
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::replica::Isolation;
 use crate::request::{
-    Answer, Batch, Kind, Options, Policy, ScanCursor, Work, check_page, fan_out, send_to,
+    Answer, Batch, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, response_to, send_to,
 };
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::{Instant, Timestamp};
@@ -363,7 +364,7 @@ impl SnapshotReader {
         call: &mut Call<'_>,
         cursor: &mut ScanCursor,
         limit: u32,
-    ) -> Result<Vec<KvPair>> {
+    ) -> Result<Page> {
         self.check(call)?;
         self.check_reached(call).await?;
         let mut met = EncounteredLocks::default();
@@ -381,7 +382,7 @@ impl SnapshotReader {
                 if omits_end && part.end() == region.range().end() {
                     end_key = Bytes::new();
                 }
-                kvrpcpb::ScanRequest {
+                Command::Scan(kvrpcpb::ScanRequest {
                     start_key,
                     end_key,
                     limit,
@@ -390,42 +391,47 @@ impl SnapshotReader {
                     reverse: cursor.reverse,
                     sample_step: cursor.sample_step,
                     ..Default::default()
-                }
+                })
             };
             let options = self.options(&mut met, Kind::Scan, limit);
             let sent = send_to(&self.shared.cluster, call, place, &options, request).await;
             let (region, reply) = sent?;
-            if let Some(error) = reply.error {
-                if may_omit_end && !omits_end && !error.abort.is_empty() {
-                    omits_end = true;
-                    continue;
+            let (mut page, locked) = match reply {
+                Response::ScanPage(rows) => (Page::encoded(rows), Vec::new()),
+                reply => {
+                    let reply = response_to::<kvrpcpb::ScanRequest>(reply)?;
+                    if let Some(error) = reply.error {
+                        if may_omit_end && !omits_end && !error.abort.is_empty() {
+                            omits_end = true;
+                            continue;
+                        }
+                        let locks = locks_of(KeyFailure::from(*error))?;
+                        self.pass(call, &mut met, locks, false).await?;
+                        continue;
+                    }
+                    rows_of(reply.pairs)?
                 }
-                let locks = locks_of(KeyFailure::from(*error))?;
-                self.pass(call, &mut met, locks, false).await?;
-                continue;
-            }
+            };
             self.check_safe_point(call, call.ended_at()).await?;
             let part = cursor.part(region.range());
-            let full = reply.pairs.len() >= limit as usize;
-            let (mut rows, locked) = rows_of(reply.pairs)?;
-            check_page(&rows, &part, cursor.reverse, limit)?;
-            let last = rows.last().map(|row| row.key().clone());
+            page.check(&part, cursor.reverse, limit)?;
+            let (last, full) = (page.last_key(), page.len() >= limit as usize);
             if !locked.is_empty() {
-                rows = boxed(self.read_locked(call, rows, locked)).await?;
+                page = boxed(self.read_locked(call, page, locked)).await?;
             }
             cursor.advance(&part, last, full);
-            return Ok(rows);
+            return Ok(page);
         }
-        Ok(Vec::new())
+        Ok(Page::owned(Vec::new()))
     }
 
     /// Reads the values of the locked rows of a page, and removes those that have none.
     async fn read_locked(
         &self,
         call: &mut Call<'_>,
-        rows: Vec<KvPair>,
+        page: Page,
         mut locked: Vec<Key>,
-    ) -> Result<Vec<KvPair>> {
+    ) -> Result<Page> {
         locked.sort();
         // `batch_get` meets the same locks and resolves them together.
         let mut found = self.batch_get(call, &locked, Wanted::Value).await?;
@@ -433,12 +439,13 @@ impl SnapshotReader {
             Ok(place) => Some(KvPair::new(row.into_parts().0, found[place].take()?.value)),
             Err(_) => Some(row),
         };
-        Ok(rows.into_iter().filter_map(read).collect())
+        let rows = page.into_vec().into_iter().filter_map(read);
+        Ok(Page::owned(rows.collect()))
     }
 }
 
 /// The rows of a page, and the keys of those that are locked.
-fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Vec<KvPair>, Vec<Key>)> {
+fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Page, Vec<Key>)> {
     let mut locked = Vec::new();
     for pair in &mut pairs {
         if let Some(error) = pair.error.take() {
@@ -453,7 +460,7 @@ fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Vec<KvPair>, Vec<Key>)> {
     let rows = pairs
         .into_iter()
         .map(|pair| KvPair::new(pair.key, pair.value));
-    Ok((rows.collect(), locked))
+    Ok((Page::owned(rows.collect()), locked))
 }
 
 /// Reads keys of one version.

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tikv_proto::{kvrpcpb, mpp};
 
 use super::{Visitor, visit_request, visit_response};
-use crate::command::{Command, Response};
+use crate::command::{Command, EncodedRows, Response};
 use crate::error::TransportError;
 use crate::key::{KeyRange, LAST, is_end_of_all};
 use crate::keyspace::{KeyCodec, PREFIX_LEN};
@@ -186,6 +186,10 @@ impl Visitor for Remove {
 
     fn bound(&mut self, bound: &mut Bytes) -> bool {
         DecodeBounds(self.codec).bound(bound)
+    }
+
+    fn rows(&mut self, rows: &mut EncodedRows) {
+        self.found_foreign |= !rows.strip_prefix(&self.prefix);
     }
 
     fn is_own(&self, key: &Bytes) -> bool {

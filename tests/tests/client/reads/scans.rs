@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 use tikv_core::wire::Command;
-use tikv_core::{Error, KeyRange, KvPair, Result, TransactionClient};
+use tikv_core::{Error, KeyRange, KvPair, Result, Scan, TransactionClient};
 use tikv_mock::sim::Sim;
 
 use crate::{Requests, WAY, calm, client_with, keep_busy};
@@ -121,6 +121,69 @@ fn pages_are_fetched_while_rows_are_used() {
         // Five full pages, and one with the last row.
         assert_eq!(took(0).await?, rows + WAY * 2 * 6);
         assert_eq!(took(1).await?, rows + WAY * 2);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_next_page_is_fetched_while_a_page_is_used() {
+    calm(&[]).run(async |sim| {
+        let snapshot = alphabet(&sim).await?.snapshot().await?;
+        let took = async |pages| {
+            let mut scan = snapshot.scan(..).page_size(5).prefetch(pages);
+            let began = sim.now();
+            while scan.next_page().await?.is_some() {
+                sim.sleep(WAY * 3).await;
+            }
+            Ok::<_, Error>(sim.now() - began)
+        };
+        assert_eq!(took(0).await?, WAY * (3 + 2) * 6);
+        assert_eq!(took(1).await?, WAY * (3 * 6 + 2));
+        Ok(())
+    });
+}
+
+/// The rest of a scan: each key with its value, and a space after each page.
+async fn pages(scan: &mut Scan) -> Result<String> {
+    let mut text = Vec::new();
+    while let Some(page) = scan.next_page().await? {
+        let rows = page.iter().map(|(key, value)| KvPair::new(key, value));
+        assert_eq!(rows.collect::<Vec<_>>(), page.clone().into_vec());
+        text.extend(page.iter().flat_map(|(key, value)| [key, value].concat()));
+        text.push(b' ');
+    }
+    Ok(String::from_utf8(text).unwrap())
+}
+
+#[test]
+fn pages_continue_after_single_rows_and_end_at_the_limit() {
+    calm(&["d", "e0", "e1"]).run(async |sim| {
+        let snapshot = alphabet(&sim).await?.snapshot().await?;
+        let scan = || snapshot.scan("a".."j").page_size(3);
+        // The region between "e0" and "e1" has no rows, and gives no page.
+        assert_eq!(pages(&mut scan()).await?, "aabbcc ddee ffgghh ii ");
+        let mut reversed = scan().reverse().keys_only().limit(5);
+        assert_eq!(pages(&mut reversed).await?, "ihg f e ");
+
+        let mut scan = scan();
+        scan.try_next().await?;
+        let mut scan = scan.limit(1);
+        assert_eq!(pages(&mut scan).await?, "bb ");
+        assert_eq!(scan.remaining(), KeyRange::from("c".."j"));
+        assert_eq!(pages(&mut scan.limit(2)).await?, "cc dd ");
+        Ok(())
+    });
+}
+
+#[test]
+fn pages_of_a_transaction_have_its_writes() {
+    calm(&[]).run(async |sim| {
+        let txn = alphabet(&sim).await?.begin().await?;
+        txn.put("c0", "1").await?;
+        txn.batch_delete(["e", "f"]).await?;
+        let scan = || txn.scan("a".."i").page_size(2);
+        assert_eq!(pages(&mut scan()).await?, "aabb ccc01dd gghh ");
+        assert_eq!(pages(&mut scan().keys_only()).await?, "ab cc0d gh ");
         Ok(())
     });
 }
