@@ -1,5 +1,6 @@
 //! One measurement of a Rust client. `go/load` takes the same arguments and makes the same calls with client-go.
 
+use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ pub const KEYS: usize = 10_000;
 pub const VALUE: &[u8] = &[b'v'; 64];
 const BATCH_KEYS: usize = 100;
 const SCAN_ROWS: usize = 1000;
-const WRITES: usize = 10;
+const WRITES: u8 = 10;
 
 #[derive(Parser)]
 pub struct Load {
@@ -33,9 +34,14 @@ pub enum Client {
 pub enum Operation {
     Get,
     BatchGet,
+    /// Each client with its default page size.
     Scan,
+    /// Each client with one request. Rows are borrowed if the client can do that.
+    ScanPage,
     TwoPhase,
     OnePhase,
+    /// The four round trips of two phases with the least possible work: a limit for `TwoPhase`.
+    RoundTrips,
     Timestamp,
 }
 
@@ -122,12 +128,27 @@ impl Operate for Own {
                 let rows = scan.limit(SCAN_ROWS).into_vec().await.unwrap();
                 assert_eq!(rows.len(), SCAN_ROWS);
             }
+            Operation::ScanPage => {
+                let scan = snapshot().scan(key(n % (KEYS - SCAN_ROWS))..);
+                let mut scan = scan.limit(SCAN_ROWS).page_size(SCAN_ROWS as u32);
+                let mut rows = 0;
+                while let Some(page) = scan.next_page().await.unwrap() {
+                    rows += page.iter().inspect(|row| _ = black_box(row)).count();
+                }
+                assert_eq!(rows, SCAN_ROWS);
+            }
+            Operation::RoundTrips => {
+                for _ in 0..2 {
+                    let snapshot = self.client.snapshot().await.unwrap();
+                    assert!(snapshot.get(key(n)).await.unwrap().is_some());
+                }
+            }
             Operation::TwoPhase | Operation::OnePhase => {
                 let options = tikv::TransactionOptions::optimistic().async_commit(false);
                 let options = options.one_pc(operation == Operation::OnePhase);
                 let txn = self.client.begin_with(options).await.unwrap();
                 for key in written(n) {
-                    txn.put(key, VALUE).await.unwrap();
+                    txn.put(key, tikv::Value::from_static(VALUE)).await.unwrap();
                 }
                 txn.commit().await.unwrap();
             }
@@ -153,7 +174,14 @@ impl Operate for Other {
                     BATCH_KEYS
                 );
             }
-            Operation::Scan => {
+            Operation::RoundTrips => {
+                for _ in 0..2 {
+                    let version = self.client.current_timestamp().await.unwrap();
+                    let mut snapshot = self.client.snapshot(version, options());
+                    assert!(snapshot.get(key(n)).await.unwrap().is_some());
+                }
+            }
+            Operation::Scan | Operation::ScanPage => {
                 let range = key(n % (KEYS - SCAN_ROWS))..;
                 let rows = snapshot().scan(range, SCAN_ROWS as u32).await.unwrap();
                 assert_eq!(rows.count(), SCAN_ROWS);
@@ -194,6 +222,8 @@ fn batch(n: usize) -> Vec<String> {
 }
 
 /// No two transactions write the same key at the same time.
-fn written(n: usize) -> impl Iterator<Item = String> {
-    (0..WRITES).map(move |i| format!("write/{n:08}/{i}"))
+fn written(n: usize) -> impl Iterator<Item = Vec<u8>> {
+    // Formatting each key would take a tenth of the time of the fastest client.
+    let prefix = format!("write/{n:08}/");
+    (0..WRITES).map(move |i| [prefix.as_bytes(), &[b'0' + i]].concat())
 }

@@ -23,13 +23,15 @@ use clap::Parser;
 use load::{Client, Load, Operation};
 
 /// The rows of the table: name, operation, callers.
-const CASES: [(&str, Operation, usize); 9] = [
+const CASES: [(&str, Operation, usize); 11] = [
     ("point get", Operation::Get, 1),
     ("point get", Operation::Get, 256),
     ("batch get of 100 keys", Operation::BatchGet, 32),
     ("scan of 1,000 rows", Operation::Scan, 16),
+    ("the same in one page", Operation::ScanPage, 16),
     ("ten writes, two phases", Operation::TwoPhase, 64),
     ("ten writes, one phase", Operation::OnePhase, 64),
+    ("two timestamps and two gets", Operation::RoundTrips, 64),
     ("timestamp", Operation::Timestamp, 1),
     ("timestamp", Operation::Timestamp, 64),
     ("timestamp", Operation::Timestamp, 256),

@@ -61,9 +61,13 @@ func operation(client *txnkv.Client, name string) func(n int) {
 				panic("keys are missing")
 			}
 		}
-	case "scan":
+	case "scan", "scan-page":
 		return func(n int) {
-			rows := must(client.GetSnapshot(version).Iter(key(n%(keys-scanRows)), nil))
+			snapshot := client.GetSnapshot(version)
+			if name == "scan-page" {
+				snapshot.SetScanBatchSize(scanRows)
+			}
+			rows := must(snapshot.Iter(key(n%(keys-scanRows)), nil))
 			defer rows.Close()
 			for range scanRows - 1 {
 				check(rows.Next())
@@ -76,10 +80,17 @@ func operation(client *txnkv.Client, name string) func(n int) {
 		return func(n int) {
 			txn := must(client.Begin())
 			txn.SetEnable1PC(name == "one-phase")
-			for i := range writes {
-				check(txn.Set(fmt.Appendf(nil, "write/%08d/%d", n, i), value))
+			prefix := fmt.Appendf(nil, "write/%08d/", n)
+			for i := range byte(writes) {
+				check(txn.Set(slices.Concat(prefix, []byte{'0' + i}), value))
 			}
 			check(txn.Commit(ctx))
+		}
+	case "round-trips":
+		return func(n int) {
+			for range 2 {
+				must(client.GetSnapshot(must(client.GetTimestamp(ctx))).Get(ctx, key(n)))
+			}
 		}
 	case "timestamp":
 		return func(int) { must(client.GetTimestamp(ctx)) }
