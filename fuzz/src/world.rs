@@ -10,8 +10,13 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
-use tikv_core::driver::{Action, Driver, Instant, Reply, Responder, Task, Ticket};
+use tikv_core::batch_commands::frame::Answer;
+use tikv_core::driver::{
+    Action, Driver, Instant, Payload, Received, Reply, Responder, Task, Ticket,
+};
+use tikv_core::wire::Response;
 
 use crate::faulty_server::Server;
 use crate::script::Script;
@@ -140,6 +145,20 @@ impl Driver for World {
     }
 }
 
+/// Encodes what a BatchCommands stream would carry, so that the client's own decoders run.
+fn received(response: Response, sent_at: Instant) -> Received {
+    let Some(arm) = response.batch_arm() else {
+        return response.into();
+    };
+    let answer = Answer {
+        arm,
+        body: response.encode(),
+        sent_at,
+        slow_score: None,
+    };
+    Received::new(Payload::Encoded(answer), Duration::ZERO)
+}
+
 impl State {
     /// Answers an action when its time has come.
     fn start(&mut self, action: Action<'_>, responder: Responder) -> Ticket {
@@ -153,7 +172,10 @@ impl State {
             Action::Send(rpc) => {
                 let reply = self.server.answer(self.now, rpc);
                 let at = self.server.arrival(self.now).min(rpc.deadline);
-                (at, Reply::response(reply))
+                (
+                    at,
+                    Reply::Response(reply.map(|response| received(response, self.now))),
+                )
             }
             Action::Timestamp(request) => {
                 let reply = self.server.timestamp(self.now, request);
