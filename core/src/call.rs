@@ -150,7 +150,6 @@ pub(crate) struct Call<'a> {
     is_patient: bool,
     /// Whether nobody waits for it.
     is_background: bool,
-    is_prefetch: bool,
     decoding: Decoding,
     /// When the last request ended, or the call began.
     ended_at: Instant,
@@ -171,10 +170,9 @@ impl<'a> Call<'a> {
             backoff: backoff.with_deadline(profile.deadline(io.began())),
             is_patient: false,
             is_background: false,
-            is_prefetch: false,
-            decoding: match (&profile.observers, &profile.resource_group) {
-                (None, None) => Decoding::WithoutDetails,
-                _ => Decoding::Full,
+            decoding: Decoding {
+                details: profile.observers.is_some() || profile.resource_group.is_some(),
+                pages: false,
             },
             ended_at: io.began(),
             last_store: 0,
@@ -192,16 +190,6 @@ impl<'a> Call<'a> {
         self.is_background
     }
 
-    /// A prefetch is polled only now and then, so the duration of its requests says nothing about the stores.
-    pub(crate) fn with_prefetch(mut self, is_prefetch: bool) -> Self {
-        self.is_prefetch = is_prefetch;
-        self
-    }
-
-    pub(crate) fn is_prefetch(&self) -> bool {
-        self.is_prefetch
-    }
-
     pub(crate) fn with_deadline(mut self, deadline: Option<Instant>) -> Self {
         self.backoff = self.backoff.with_deadline(deadline);
         self
@@ -212,7 +200,6 @@ impl<'a> Call<'a> {
         let step = Call::new(self.io, self.profile, budget_ms).with_deadline(self.deadline());
         Call {
             is_background: self.is_background,
-            is_prefetch: self.is_prefetch,
             ..step
         }
     }
@@ -353,9 +340,14 @@ impl<'a> Call<'a> {
         self.io.response(rpc, reply, self.decoding)
     }
 
-    /// Sets how the responses of this call are decoded.
-    pub(crate) fn set_decoding(&mut self, decoding: Decoding) {
-        self.decoding = decoding;
+    /// The application gets the responses of this call as they are, execution details included.
+    pub(crate) fn keep_details(&mut self) {
+        self.decoding.details = true;
+    }
+
+    /// Scans of this call may get [`Response::ScanPage`] and [`Response::RawScanPage`].
+    pub(crate) fn keep_rows_encoded(&mut self) {
+        self.decoding.pages = true;
     }
 
     /// Sends a request that is answered by a stream, once. The server has to accept it before its deadline.

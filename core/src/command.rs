@@ -132,7 +132,8 @@ macro_rules! catalogue {
             $( $variant($response), )*
             $( $pd_variant($pd_response), )*
             $( $other_variant($other_response), )*
-            // Only the client's own scans get these: see `Decoding::Pages`.
+            // Only the client's own scans get these (see `Decoding`). They are never sent: they have no batch arm, and
+            // `encode` returns them as received, with keyspace prefixes.
             #[doc(hidden)]
             ScanPage(EncodedRows),
             #[doc(hidden)]
@@ -286,7 +287,9 @@ macro_rules! catalogue {
             pub const fn batch_arm(&self) -> Option<u32> {
                 match self {
                     $( Response::$variant(_) => $arm, )*
-                    _ => None,
+                    $( Response::$pd_variant(_) => None, )*
+                    $( Response::$other_variant(_) => None, )*
+                    Response::ScanPage(_) | Response::RawScanPage(_) => None,
                 }
             }
         }
@@ -295,21 +298,27 @@ macro_rules! catalogue {
             fn take_region_error(&mut self) -> Option<errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.take_region_error(), )*
-                    _ => None,
+                    $( Response::$pd_variant(_) => None, )*
+                    $( Response::$other_variant(_) => None, )*
+                    Response::ScanPage(_) | Response::RawScanPage(_) => None,
                 }
             }
 
             fn region_error(&self) -> Option<&errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.region_error(), )*
-                    _ => None,
+                    $( Response::$pd_variant(_) => None, )*
+                    $( Response::$other_variant(_) => None, )*
+                    Response::ScanPage(_) | Response::RawScanPage(_) => None,
                 }
             }
 
             fn region_error_mut(&mut self) -> Option<&mut errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.region_error_mut(), )*
-                    _ => None,
+                    $( Response::$pd_variant(_) => None, )*
+                    $( Response::$other_variant(_) => None, )*
+                    Response::ScanPage(_) | Response::RawScanPage(_) => None,
                 }
             }
         }

@@ -159,7 +159,7 @@ impl<'d> Io<'d> {
     /// No response came, or none that can be read.
     pub async fn send(&self, rpc: Rpc<'_>) -> Result<Response, TransportError> {
         let reply = self.perform(Action::Send(rpc)).await;
-        self.response(&rpc, reply, Decoding::Full)
+        self.response(&rpc, reply, Decoding::FULL)
     }
 
     /// The response in the driver's reply to a request.

@@ -91,7 +91,7 @@ pub use key::{Key, KeyRange, KvPair, Value, redact_keys};
 pub use keyspace::{KeyMode, Keyspace};
 pub use raw::{Checksum, ColumnFamily, Swap, Ttl};
 pub use replica::{Isolation, ReplicaRead};
-pub use request::Page;
+pub use request::{Page, PageIter};
 pub use store::{Engine, Liveness};
 pub use time::Timestamp;
 pub use txn::pessimistic::LockedKey;

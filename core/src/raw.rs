@@ -440,6 +440,7 @@ impl Raw<'_> {
             return Ok(Page::owned(Vec::new()));
         };
         let limit = limit.min(PAGE_MAX);
+        call.keep_rows_encoded();
         let request = |region: &Region| {
             let part = cursor.part(region.range());
             let (start_key, end_key) = part.wire_bounds(cursor.reverse);
@@ -466,9 +467,7 @@ impl Raw<'_> {
                 Page::owned(pairs.into_iter().map(row).collect::<Result<_>>()?)
             }
         };
-        let part = cursor.part(region.range());
-        page.check(&part, cursor.reverse, limit)?;
-        cursor.advance(&part, page.last_key(), page.len() >= limit as usize);
+        cursor.accept(&page, region.range(), limit)?;
         Ok(page)
     }
 }

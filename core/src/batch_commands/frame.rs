@@ -247,7 +247,7 @@ impl Answer {
     ///
     /// The answer is to another command, or can't be read.
     pub fn decode(self, command: &Command, address: &Arc<str>) -> Result<Response, TransportError> {
-        self.decode_with(command, address, Decoding::Full)
+        self.decode_with(command, address, Decoding::FULL)
     }
 
     pub(crate) fn decode_with(

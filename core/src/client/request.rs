@@ -31,7 +31,7 @@ use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Place;
-use crate::command::{Command, Decoding, Response, TikvRequest};
+use crate::command::{Command, Response, TikvRequest};
 use crate::error::{Error, Result, Undetermined};
 use crate::flight::until;
 use crate::io::Io;
@@ -497,7 +497,7 @@ impl Sender {
         let mut options = Options::new(kind_of(&self.command));
         options.is_batched =
             matches!(&self.command, Command::Coprocessor(request) if !request.tasks.is_empty());
-        call.set_decoding(Decoding::Full);
+        call.keep_details();
         self.check_reached(call).await?;
         loop {
             let answered = match to {
@@ -620,7 +620,7 @@ impl Sender {
     /// Sends the request to a store, once.
     async fn ask_store(&self, call: &mut Call<'_>, id: u64) -> Result<Reply<Response>> {
         self.check_reached(call).await?;
-        call.set_decoding(Decoding::Full);
+        call.keep_details();
         let stores = &self.regions.cluster.stores;
         let to = stores.endpoint(call, id).await?;
         let timeout = call.config().requests.range_timeout;

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::{AbortHandle, abortable};
 
 use crate::error::{Error, Result};
 use crate::interface::Driver;
@@ -80,6 +81,28 @@ impl Runtime {
             }
         }));
         JoinHandle { place }
+    }
+
+    /// Runs a task until it ends or the returned future is dropped.
+    pub(super) fn spawn_scoped<T, F>(&self, task: F) -> impl Future<Output = Result<T>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let (task, handle) = abortable(task);
+        let (task, guard) = (self.spawn(task), AbortOnDrop(handle));
+        async move {
+            let _guard = guard;
+            task.await?.unwrap_or(Err(Error::Closed))
+        }
+    }
+}
+
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }
 

@@ -15,11 +15,11 @@ use futures_util::future::BoxFuture;
 
 use self::page_size::PageSize;
 use super::conflict::Conflict;
+use super::runtime::Runtime;
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::Cluster;
-use crate::command::Decoding;
 use crate::driver::Driver;
 use crate::error::{Error, Result};
 use crate::io::Io;
@@ -35,8 +35,8 @@ use crate::txn::snapshot::SnapshotReader;
 
 /// The rows of a range.
 ///
-/// A [`Stream`] of rows; without a use for streams, call [`try_next`](Scan::try_next), [`next_page`](Scan::next_page) or
-/// [`into_vec`](Scan::into_vec). What is to be read is set before the first row is taken.
+/// A [`Stream`] of rows; alternatively, call [`try_next`](Scan::try_next), [`next_page`](Scan::next_page) or
+/// [`into_vec`](Scan::into_vec). Set options before reading the first row.
 /// The stream ends after an error that is not [temporary](Error::is_temporary).
 ///
 /// ```
@@ -57,7 +57,7 @@ use crate::txn::snapshot::SnapshotReader;
 ///
 /// # Dropping
 ///
-/// Ends the scan; a page on its way is dropped with it.
+/// Ends the scan; a page request in flight is cancelled.
 #[must_use = "a scan reads nothing before rows are taken from it"]
 pub struct Scan {
     driver: LocalArc<dyn Driver>,
@@ -68,7 +68,7 @@ pub struct Scan {
     /// How many pages may be read ahead.
     pages_ahead: usize,
     profile: Arc<Profile>,
-    /// When the call began that waits for a row now.
+    /// The start time of the current call, for its deadline.
     began: Option<Instant>,
     /// Whether all rows are fetched by one call.
     is_one_call: bool,
@@ -77,18 +77,25 @@ pub struct Scan {
     /// How many rows those are.
     buffered: usize,
     fetch: Option<Fetch>,
-    /// Whether reading ahead has failed. It is not tried again before the rows are wanted.
-    ahead_failed: bool,
+    /// Whether a prefetch has failed. It is not tried again before the rows are wanted.
+    prefetch_failed: bool,
     /// Whether the stream has returned an error that would only be repeated.
     has_failed: bool,
 }
 
-/// A page on its way.
+/// A page request in flight.
 struct Fetch {
-    /// Whether it was begun before its rows were wanted.
-    is_ahead: bool,
-    /// Where the scan stands after the page, its rows, and how many more the transaction's deletions have hidden.
-    result: BoxFuture<'static, (ScanCursor, Result<(Page, usize)>)>,
+    /// Whether the caller has not waited for it yet.
+    is_prefetch: bool,
+    result: BoxFuture<'static, Result<Fetched>>,
+}
+
+struct Fetched {
+    page: Page,
+    /// Where the scan stands after the page.
+    cursor: ScanCursor,
+    /// How many more rows the transaction's deletions have hidden.
+    hidden: usize,
 }
 
 /// Where rows come from.
@@ -102,7 +109,7 @@ pub(super) enum Source {
         buffer: Arc<Mutex<MemBuffer>>,
         conflict: Conflict,
     },
-    /// A pipelined transaction, which does not know what it has written.
+    /// A pipelined transaction, which cannot scan its own writes.
     Pipelined,
     /// Raw data.
     Raw {
@@ -131,12 +138,12 @@ impl Scan {
             pages: VecDeque::new(),
             buffered: 0,
             fetch: None,
-            ahead_failed: false,
+            prefetch_failed: false,
             has_failed: false,
         }
     }
 
-    /// Ends after so many rows.
+    /// Returns at most `rows` rows.
     pub fn limit(mut self, rows: usize) -> Self {
         self.left = rows;
         self
@@ -163,16 +170,18 @@ impl Scan {
         self
     }
 
-    /// Reads up to so many pages ahead, so that taking rows and fetching more of them overlap. Default 0:
-    /// a page is fetched when the last row of the one before has been taken. Pages are fetched one
-    /// after the other, and only while rows are being taken. A page that fails ahead of time is fetched again when its
-    /// rows are wanted, so an outage can take twice as long to be reported.
+    /// Reads up to `pages` pages ahead in the background, while the caller processes rows. Default 0: a page is fetched
+    /// when the last row of the one before has been taken.
+    ///
+    /// Pages are requested one at a time, when rows are taken. A timeout counts from the request. A page whose prefetch
+    /// failed before the caller waited for it is fetched again. A transaction's writes during the scan may be missing
+    /// from prefetched pages. [`into_vec`](Self::into_vec) and [`count`](Self::count) do not prefetch.
     pub fn prefetch(mut self, pages: usize) -> Self {
         self.pages_ahead = pages;
         self
     }
 
-    /// Only about every `step`-th row, for statistics. TiKV counts from the beginning of each page, and
+    /// Returns approximately every `step`-th row, for statistics. TiKV restarts the count for each page, and
     /// returns locked rows regardless of the step. Only for scans of snapshots
     /// (client-go: `SetSampleStep`).
     pub fn sample(mut self, step: u32) -> Self {
@@ -292,8 +301,8 @@ impl Scan {
             ready!(self.poll_fetch(cx, false))?;
         }
         let taken = take(self);
-        if self.reads_ahead() {
-            // There are rows to return, whatever comes of it.
+        if self.wants_prefetch() {
+            // A prefetch returns no error, so the rows just taken are not lost.
             let _ = self.poll_fetch(cx, true);
         }
         Poll::Ready(Ok(taken))
@@ -323,51 +332,55 @@ impl Scan {
         Some(page)
     }
 
-    /// Begins to fetch the next page.
-    fn begin_fetch(&self, is_ahead: bool) -> Fetch {
+    /// The request for the next page. It works on a copy of the cursor, so an error leaves the scan where it was.
+    fn next_fetch(&self) -> BoxFuture<'static, Result<Fetched>> {
         let began = self.began.unwrap_or_else(|| self.driver.now());
         let deadline = self.profile.deadline(began);
         let left = self.left.saturating_sub(self.buffered);
         let limit = self.page_size.limit(left, self.is_one_call);
         let (driver, profile) = (self.driver.clone(), self.profile.clone());
-        let (source, before) = (self.source.clone(), self.cursor.clone());
-        let result = boxed(async move {
+        let (source, cursor) = (self.source.clone(), self.cursor.clone());
+        boxed(async move {
             let io = Io::new(&driver, source.call());
-            let call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
-            let mut call = call.with_prefetch(is_ahead);
-            call.set_decoding(Decoding::Pages);
-            let mut cursor = before.clone();
-            match source.page(&mut call, &mut cursor, limit, left).await {
-                Ok(page) => (cursor, Ok(page)),
-                Err(error) => (before, Err(error)),
-            }
+            let mut call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
+            source.page(&mut call, cursor, limit, left).await
+        })
+    }
+
+    /// Whether to fetch the next page before it is needed. A call for all rows has no work to overlap with that.
+    fn wants_prefetch(&self) -> bool {
+        let rows = self.page_size.rows() as usize;
+        self.pages_ahead > 0
+            && self.buffered < self.pages_ahead.saturating_mul(rows).min(self.left)
+            && !(self.cursor.done || self.prefetch_failed || self.is_one_call)
+    }
+
+    /// Fetches a page. The error of a prefetch that the caller has not waited for is dropped, because it may be
+    /// outdated when the rows are needed.
+    fn poll_fetch(&mut self, cx: &mut Context<'_>, is_prefetch: bool) -> Poll<Result<()>> {
+        let is_new = self.fetch.is_none();
+        let mut fetch = self.fetch.take().unwrap_or_else(|| Fetch {
+            is_prefetch,
+            result: self.next_fetch(),
         });
-        Fetch { is_ahead, result }
-    }
-
-    /// Whether more rows are to be fetched although there are some.
-    fn reads_ahead(&self) -> bool {
-        let rows = self
-            .pages_ahead
-            .saturating_mul(self.page_size.rows() as usize);
-        self.buffered < rows.min(self.left) && !self.cursor.done && !self.ahead_failed
-    }
-
-    /// Fetches a page. One that was begun ahead and fails is begun again when its rows are wanted: its
-    /// time may have been over before.
-    fn poll_fetch(&mut self, cx: &mut Context<'_>, is_ahead: bool) -> Poll<Result<()>> {
-        let mut fetch = match self.fetch.take() {
-            Some(fetch) => fetch,
-            None => self.begin_fetch(is_ahead),
-        };
-        let Poll::Ready((cursor, fetched)) = fetch.result.as_mut().poll(cx) else {
+        let Poll::Ready(fetched) = fetch.result.as_mut().poll(cx) else {
+            if is_new && is_prefetch {
+                // Without a task it would keep its slot at the store, and count the caller's time as the store's.
+                let runtime = Runtime::new(Arc::clone(&self.driver));
+                fetch.result = boxed(runtime.spawn_scoped(fetch.result));
+            }
+            fetch.is_prefetch &= is_prefetch;
             self.fetch = Some(fetch);
             return Poll::Pending;
         };
-        self.cursor = cursor;
-        self.ahead_failed = fetched.is_err();
+        self.prefetch_failed = fetched.is_err();
         match fetched {
-            Ok((page, hidden)) => {
+            Ok(Fetched {
+                page,
+                cursor,
+                hidden,
+            }) => {
+                self.cursor = cursor;
                 self.page_size.on_page(page.len(), page.size());
                 self.page_size.on_hidden(hidden);
                 self.buffered += page.len();
@@ -375,7 +388,7 @@ impl Scan {
             }
             Err(error) => {
                 self.page_size.on_error();
-                if !fetch.is_ahead {
+                if !fetch.is_prefetch {
                     self.began = None;
                     return Poll::Ready(Err(error));
                 }
@@ -397,15 +410,14 @@ impl Source {
         }
     }
 
-    /// The next rows: at most `limit` from TiKV, and `wanted` in all. Moves the cursor past them. Also returns
-    /// how many rows from TiKV are left out.
+    /// The next rows: at most `limit` from TiKV, and `wanted` in all.
     async fn page(
         &self,
         call: &mut Call<'_>,
-        cursor: &mut ScanCursor,
+        mut cursor: ScanCursor,
         limit: u32,
         wanted: usize,
-    ) -> Result<(Page, usize)> {
+    ) -> Result<Fetched> {
         let mut hidden = 0;
         let mut page = match self {
             Source::Pipelined => {
@@ -418,10 +430,10 @@ impl Source {
                     "only scans of snapshots can be sampled",
                 ));
             }
-            Source::Snapshot(reads) => reads.scan_page(call, cursor, limit).await?,
+            Source::Snapshot(reads) => reads.scan_page(call, &mut cursor, limit).await?,
             Source::Raw { cluster, options } => {
                 Raw { cluster, options }
-                    .scan_page(call, cursor, limit)
+                    .scan_page(call, &mut cursor, limit)
                     .await?
             }
             Source::Transaction {
@@ -430,9 +442,9 @@ impl Source {
                 conflict,
             } => {
                 let before = cursor.clone();
-                let page = conflict.note(reads.scan_page(call, cursor, limit).await)?;
+                let page = conflict.note(reads.scan_page(call, &mut cursor, limit).await)?;
                 let fetched = page.len();
-                let visible = overlay(buffer, &before, cursor, page, wanted);
+                let visible = overlay(buffer, &before, &mut cursor, page, wanted);
                 hidden = fetched.saturating_sub(visible.len());
                 visible
             }
@@ -440,11 +452,15 @@ impl Source {
         if cursor.keys_only {
             page.clear_values();
         }
-        Ok((page, hidden))
+        Ok(Fetched {
+            page,
+            cursor,
+            hidden,
+        })
     }
 }
 
-/// What is visible of a page under a transaction's own writes in the part it covers.
+/// Merges the transaction's buffered writes into a page.
 fn overlay(
     buffer: &Mutex<MemBuffer>,
     before: &ScanCursor,
@@ -461,10 +477,10 @@ fn overlay(
     });
     if buffer.iter(covered.clone()).next().is_some() {
         page = Page::owned(match before.reverse {
-            true => merge(written.rev(), page.into_vec(), Direction::Reverse)
+            true => merge(written.rev(), page, Direction::Reverse)
                 .take(wanted)
                 .collect(),
-            false => merge(written, page.into_vec(), Direction::Forward)
+            false => merge(written, page, Direction::Forward)
                 .take(wanted)
                 .collect(),
         });
@@ -478,7 +494,7 @@ fn overlay(
     page
 }
 
-/// What a page took off what was left.
+/// The key range that a page covered.
 fn covered(before: &ScanCursor, after: &ScanCursor) -> KeyRange {
     let (start, end) = (before.rest.start().clone(), before.rest.end().cloned());
     match (after.done, before.reverse) {

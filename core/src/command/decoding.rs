@@ -1,4 +1,4 @@
-//! Decodes no more of the most frequent responses than their caller reads.
+//! Decodes frequent responses, skipping the parts that the caller does not read.
 
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
@@ -10,23 +10,27 @@ use super::{Command, Response};
 
 /// How much of a response is decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decoding {
-    Full,
-    /// Skips `exec_details_v2`. TiKV always sends it, and decoding it takes longer than decoding a value.
-    WithoutDetails,
-    /// As `Full`, but a response to a scan with nothing but keys and values becomes [`EncodedRows`].
-    Pages,
+pub(crate) struct Decoding {
+    /// Whether to decode `exec_details_v2`. TiKV always sends it, and decoding it takes longer than decoding a value.
+    pub(crate) details: bool,
+    /// Whether a scan response that contains only keys and values becomes [`EncodedRows`].
+    pub(crate) pages: bool,
 }
 
 impl Decoding {
+    /// The generated message, with all fields.
+    pub(crate) const FULL: Decoding = Decoding {
+        details: true,
+        pages: false,
+    };
+
     /// Decodes the response to `command`.
     pub(crate) fn decode(
         self,
         command: &Command,
         mut bytes: Bytes,
     ) -> Result<Response, DecodeError> {
-        let details = |field| (self == Decoding::WithoutDetails).then_some(field);
-        let page = |bytes: &Bytes| (self == Decoding::Pages).then(|| EncodedRows::parse(bytes))?;
+        let details = |field| (!self.details).then_some(field);
         match command {
             Command::Get(_) => merge(Default::default(), details(6), bytes).map(Response::Get),
             Command::Prewrite(_) => {
@@ -45,16 +49,10 @@ impl Decoding {
                 };
                 merge(rows, details(4), bytes).map(Response::BatchGet)
             }
-            Command::Scan(_) => {
-                if let Some(rows) = page(&bytes) {
-                    return Ok(Response::ScanPage(rows));
-                }
-                let rows = kvrpcpb::ScanResponse {
-                    pairs: take_plain_rows(&mut bytes),
-                    ..Default::default()
-                };
-                merge(rows, None, bytes).map(Response::Scan)
-            }
+            Command::Scan(_) if self.pages => match EncodedRows::parse(&bytes) {
+                Some(rows) => Ok(Response::ScanPage(rows)),
+                None => command.decode_response(bytes),
+            },
             Command::RawBatchGet(_) => {
                 let rows = kvrpcpb::RawBatchGetResponse {
                     pairs: take_plain_rows(&mut bytes),
@@ -62,16 +60,10 @@ impl Decoding {
                 };
                 merge(rows, None, bytes).map(Response::RawBatchGet)
             }
-            Command::RawScan(_) => {
-                if let Some(rows) = page(&bytes) {
-                    return Ok(Response::RawScanPage(rows));
-                }
-                let rows = kvrpcpb::RawScanResponse {
-                    kvs: take_plain_rows(&mut bytes),
-                    ..Default::default()
-                };
-                merge(rows, None, bytes).map(Response::RawScan)
-            }
+            Command::RawScan(_) if self.pages => match EncodedRows::parse(&bytes) {
+                Some(rows) => Ok(Response::RawScanPage(rows)),
+                None => command.decode_response(bytes),
+            },
             _ => command.decode_response(bytes),
         }
     }
@@ -122,16 +114,17 @@ mod tests {
                 }),
             ]
         };
+        let skipping = Decoding {
+            details: false,
+            pages: false,
+        };
         for (whole, without) in responses(true).into_iter().zip(responses(false)) {
             let command = Command::decode_batched(whole.batch_arm().unwrap(), Bytes::new());
             let (command, bytes) = (command.unwrap().unwrap(), whole.encode());
-            assert_eq!(Decoding::Full.decode(&command, bytes.clone()), Ok(whole));
-            assert_eq!(
-                Decoding::WithoutDetails.decode(&command, bytes.clone()),
-                Ok(without)
-            );
+            assert_eq!(Decoding::FULL.decode(&command, bytes.clone()), Ok(whole));
+            assert_eq!(skipping.decode(&command, bytes.clone()), Ok(without));
             assert!(
-                Decoding::WithoutDetails
+                skipping
                     .decode(&command, bytes.slice(..bytes.len() - 1))
                     .is_err()
             );

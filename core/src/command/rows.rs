@@ -13,9 +13,10 @@ const ROW: u8 = 2 << 3 | 2;
 const KEY: u8 = ROW;
 const VALUE: u8 = 3 << 3 | 2;
 
-/// Decodes and removes the leading plain rows. The rest is for the generated code, which also reports what is malformed.
+/// Decodes and removes the leading plain rows (only a key and a value). The rest is left to prost's decoder, which also
+/// reports what is malformed.
 pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
-    *bytes = with_own_count(std::mem::take(bytes));
+    *bytes = with_own_refcount(std::mem::take(bytes));
     let (mut rows, mut at) = (Vec::new(), 0);
     while let Some((key, value)) = plain_row(bytes, at) {
         at = value.end;
@@ -65,7 +66,7 @@ impl EncodedRows {
             });
         }
         Some(EncodedRows {
-            message: with_own_count(message.clone()),
+            message: with_own_refcount(message.clone()),
             rows: rows.into(),
         })
     }
@@ -130,12 +131,12 @@ fn widen(range: &Range<u32>) -> Range<usize> {
     range.start as usize..range.end as usize
 }
 
-/// Gives a response its own reference count, because cores contend for that of the frame.
-fn with_own_count(response: Bytes) -> Bytes {
+/// Gives a response its own reference count, because CPU cores contend for the count that a frame shares.
+fn with_own_refcount(response: Bytes) -> Bytes {
     Bytes::from_owner(response)
 }
 
-/// Rows are mostly of a similar size. The limit is for when they are not.
+/// Estimates the row count from the first row's size, capped in case that row is unusually small.
 fn expected_rows(bytes: &[u8], first_row_len: usize) -> usize {
     (bytes.len() / first_row_len).min(4096)
 }
@@ -275,9 +276,9 @@ mod tests {
                 Command::RawScan(Default::default()),
                 Command::RawBatchGet(Default::default()),
             ] {
-                let decoded = Decoding::Full.decode(&command, bytes.clone());
+                let decoded = Decoding::FULL.decode(&command, bytes.clone());
                 prop_assert_eq!(&decoded, &command.decode_response(bytes.clone()));
-                let paged = Decoding::Pages.decode(&command, bytes.clone());
+                let paged = Decoding { details: true, pages: true }.decode(&command, bytes.clone());
                 prop_assert_eq!(paged.map(without_pages), decoded);
             }
         }

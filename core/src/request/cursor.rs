@@ -1,6 +1,8 @@
 //! Goes through a range region by region, page by page.
 
+use super::page::Page;
 use crate::cluster::Place;
+use crate::error::Result;
 use crate::key::{Key, KeyRange};
 use crate::planted_bug::{Bug, planted};
 
@@ -41,6 +43,14 @@ impl ScanCursor {
     /// The part of what is left that `region` holds.
     pub(crate) fn part(&self, region: &KeyRange) -> KeyRange {
         self.rest.intersect(region)
+    }
+
+    /// Checks the response of `region` to a request for `limit` rows, and moves past its rows.
+    pub(crate) fn accept(&mut self, page: &Page, region: &KeyRange, limit: u32) -> Result<()> {
+        let part = self.part(region);
+        page.check(&part, self.reverse, limit)?;
+        self.advance(&part, page.last_key(), page.len() >= limit as usize);
+        Ok(())
     }
 
     /// Moves on past a page of `part`: to its last key if it was full, else to the part's end.

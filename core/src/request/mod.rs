@@ -24,7 +24,7 @@ pub(crate) use batch::cut;
 pub(crate) use commit_point::{CommitParts, CommitPoint, ResendCheck};
 pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{Answer, Batch, KeyWork, Policy, Work, fan_out, key_of, to_bytes};
-pub use page::Page;
+pub use page::{Page, PageIter};
 pub(crate) use place::{Failed, send_to};
 pub(crate) use region::{Kind, Options, Outcome, response_to, send};
 pub(crate) use split::{presplit, split, until_scattered};

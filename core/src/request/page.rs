@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -18,9 +19,11 @@ use crate::key::{Key, KeyRange, KvPair};
 /// ```
 /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
 /// let mut scan = snapshot.scan(tikv_core::KeyRange::prefix("order/"));
-/// let mut paid = 0;
+/// let mut bytes = 0;
 /// while let Some(page) = scan.next_page().await? {
-///     paid += page.iter().filter(|(_key, value)| *value == b"paid").count();
+///     for (key, value) in &page {
+///         bytes += key.len() + value.len();
+///     }
 /// }
 /// # Ok(())
 /// # }
@@ -60,14 +63,14 @@ impl Page {
 
     /// The key and the value of each row, in the order of the scan.
     #[inline]
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> + ExactSizeIterator {
-        (0..self.len()).map(
-            #[inline(always)]
-            |index| self.row(index),
-        )
+    pub fn iter(&self) -> PageIter<'_> {
+        PageIter {
+            page: self,
+            indexes: 0..self.len(),
+        }
     }
 
-    /// The rows, to be kept. Nothing is copied: each row keeps the response in memory.
+    /// Converts the page into owned rows. Nothing is copied: each row keeps the response in memory.
     pub fn into_vec(self) -> Vec<KvPair> {
         match self.0 {
             Rows::Encoded(rows) => {
@@ -97,7 +100,7 @@ impl Page {
         }
     }
 
-    /// The key of a row, if there are so many.
+    /// The key of a row, or `None` if `index` is out of bounds.
     pub(crate) fn key(&self, index: usize) -> Option<Key> {
         (index < self.len()).then(|| match &self.0 {
             Rows::Encoded(rows) => rows.key(index).into(),
@@ -140,7 +143,7 @@ impl Page {
     pub(crate) fn check(&self, part: &KeyRange, reverse: bool, limit: u32) -> Result<()> {
         let reject = |key: Option<Key>, what: &str| match key {
             Some(key) => Err(Error::protocol(format!(
-                "a scan of {part:?} answered with {key}, which {what}"
+                "a scan of {part:?} returned {key}, which {what}"
             ))),
             None => Ok(()),
         };
@@ -163,9 +166,56 @@ impl Page {
     }
 }
 
+impl IntoIterator for Page {
+    type Item = KvPair;
+    type IntoIter = std::vec::IntoIter<KvPair>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.into_vec().into_iter()
+    }
+}
+
+impl<'a> IntoIterator for &'a Page {
+    type Item = (&'a [u8], &'a [u8]);
+    type IntoIter = PageIter<'a>;
+
+    fn into_iter(self) -> PageIter<'a> {
+        self.iter()
+    }
+}
+
+/// The keys and values of a page, from [`Page::iter`].
+#[derive(Clone, Debug)]
+pub struct PageIter<'a> {
+    page: &'a Page,
+    indexes: Range<usize>,
+}
+
+impl<'a> Iterator for PageIter<'a> {
+    type Item = (&'a [u8], &'a [u8]);
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(self.page.row(self.indexes.next()?))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.indexes.size_hint()
+    }
+}
+
+impl DoubleEndedIterator for PageIter<'_> {
+    #[inline]
+    fn next_back(&mut self) -> Option<Self::Item> {
+        Some(self.page.row(self.indexes.next_back()?))
+    }
+}
+
+impl ExactSizeIterator for PageIter<'_> {}
+
 impl fmt::Debug for Page {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.clone().into_vec()).finish()
+        f.debug_list().entries(self.clone()).finish()
     }
 }
 

@@ -130,7 +130,8 @@ impl Outcome<Response> {
 
 /// The message in a response to `C`.
 pub(crate) fn response_to<C: TikvRequest>(response: Response) -> Result<C::Response> {
-    C::response(response).ok_or_else(|| Error::protocol("a response does not fit its request"))
+    C::response(response)
+        .ok_or_else(|| Error::protocol("the response type does not match the request"))
 }
 
 /// Why a region must be located again.
@@ -308,9 +309,7 @@ impl<'a> Attempts<'a> {
             drop(in_flight);
             let time = call.ended_at().since(now);
             self.selector.spent(time);
-            if !call.is_prefetch() {
-                self.selector.record_latency(time);
-            }
+            self.selector.record_latency(time);
             let failure = match sent {
                 Ok(mut response) => match self.accept(&target, command, &mut response) {
                     Ok(()) => return Ok(Outcome::Answer(response)),

@@ -359,6 +359,8 @@ impl SnapshotReader {
 
     /// The next rows of a scan, `limit` at most; moves the cursor past them. A page may be empty
     /// although the scan is not done.
+    ///
+    /// After an error, the cursor may have moved past rows that were not returned.
     pub(crate) async fn scan_page(
         &self,
         call: &mut Call<'_>,
@@ -373,6 +375,7 @@ impl SnapshotReader {
         let may_omit_end =
             !cursor.reverse && self.shared.cluster.regions.codec().keyspace().is_none();
         let mut omits_end = false;
+        call.keep_rows_encoded();
         while limit > 0
             && let Some(place) = cursor.place()
         {
@@ -413,13 +416,10 @@ impl SnapshotReader {
                 }
             };
             self.check_safe_point(call, call.ended_at()).await?;
-            let part = cursor.part(region.range());
-            page.check(&part, cursor.reverse, limit)?;
-            let (last, full) = (page.last_key(), page.len() >= limit as usize);
+            cursor.accept(&page, region.range(), limit)?;
             if !locked.is_empty() {
                 page = boxed(self.read_locked(call, page, locked)).await?;
             }
-            cursor.advance(&part, last, full);
             return Ok(page);
         }
         Ok(Page::owned(Vec::new()))
@@ -439,7 +439,7 @@ impl SnapshotReader {
             Ok(place) => Some(KvPair::new(row.into_parts().0, found[place].take()?.value)),
             Err(_) => Some(row),
         };
-        let rows = page.into_vec().into_iter().filter_map(read);
+        let rows = page.into_iter().filter_map(read);
         Ok(Page::owned(rows.collect()))
     }
 }

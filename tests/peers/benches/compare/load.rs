@@ -40,7 +40,7 @@ pub enum Operation {
     ScanPage,
     TwoPhase,
     OnePhase,
-    /// The four round trips of two phases with the least possible work: a limit for `TwoPhase`.
+    /// Four minimal round trips, as many as `TwoPhase` makes: an upper bound on its throughput.
     RoundTrips,
     Timestamp,
 }

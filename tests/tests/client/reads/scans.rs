@@ -1,8 +1,12 @@
 //! Scans: over regions, in pages, to be gone on with, and over rows that are locked.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
 use tikv_core::wire::Command;
 use tikv_core::{Error, KeyRange, KvPair, Result, Scan, TransactionClient};
+use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
 use crate::{Requests, WAY, calm, client_with, keep_busy};
@@ -139,6 +143,67 @@ fn the_next_page_is_fetched_while_a_page_is_used() {
         };
         assert_eq!(took(0).await?, WAY * (3 + 2) * 6);
         assert_eq!(took(1).await?, WAY * (3 * 6 + 2));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_prefetch_ends_while_the_application_works() {
+    calm(&[]).run(async |sim| {
+        alphabet(&sim).await?;
+        let limit = 1.try_into().ok();
+        let client = client_with(&sim, |config| config.stores.max_in_flight = limit).await?;
+        let snapshot = client.snapshot().await?;
+        let mut scan = snapshot.scan(..).page_size(5).prefetch(1);
+        scan.next_page().await?;
+        sim.sleep(WAY * 3).await;
+        // The only slot at the store is free again.
+        assert!(snapshot.get("z").await?.is_some());
+        Ok(())
+    });
+}
+
+#[test]
+fn dropping_a_scan_cancels_its_prefetch() {
+    calm(&[]).run(async |sim| {
+        let snapshot = alphabet(&sim).await?.snapshot().await?;
+        let mut scan = snapshot.scan(..).page_size(5).prefetch(1);
+        scan.next_page().await?;
+        keep_busy(&sim, "a", "Scan", 100);
+        drop(scan);
+        let before = sim.cluster().requests();
+        sim.sleep(Duration::from_secs(30)).await;
+        assert!(sim.cluster().requests() - before <= 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_prefetch_fails_only_a_caller_who_waits_for_it() {
+    calm(&[]).run(async |sim| {
+        let timeout = Duration::from_secs(1);
+        let snapshot = alphabet(&sim).await?.snapshot().await?;
+        let scan = snapshot.with_timeout(timeout).scan(..);
+        let mut scan = scan.page_size(5).prefetch(1);
+        let is_down = Arc::new(AtomicBool::new(false));
+        let hangs = is_down.clone();
+        sim.cluster().on_request(move |request| {
+            let hangs = request.command == "Scan" && hangs.load(Ordering::Relaxed);
+            hangs.then_some(Failure::Delay(timeout * 2))
+        });
+
+        scan.next_page().await?;
+        is_down.store(true, Ordering::Relaxed);
+        sim.sleep(timeout * 3).await;
+        is_down.store(false, Ordering::Relaxed);
+        let page = scan.next_page().await?.unwrap();
+        assert_eq!(letters(&page.into_vec()), "fghij");
+
+        is_down.store(true, Ordering::Relaxed);
+        let began = sim.now();
+        let error = scan.next_page().await.unwrap_err();
+        assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
+        assert_eq!(sim.now() - began, timeout);
         Ok(())
     });
 }

@@ -56,7 +56,6 @@ fn one_slow_store_of_three_does_not_slow_down_reads() {
     }
 }
 
-/// A prefetched page is only polled when the application takes a row.
 #[test]
 fn a_slow_consumer_of_a_scan_does_not_make_a_store_slow() {
     calm(&[]).run(async |sim| {
