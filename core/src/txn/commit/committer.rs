@@ -20,7 +20,7 @@ use super::mode::AllowedModes;
 use super::mutation::Mutations;
 use super::phase::{self, Event, Phase, Proof, Step};
 use super::prewrite::PrewriteParams;
-use super::ttl::{lock_ttl_ms, millis};
+use super::ttl::lock_ttl_ms;
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
@@ -193,6 +193,51 @@ impl Committer {
             let (cluster, items) = (self.input.cluster(), mutations.items());
             presplit(cluster, &call, items, |item| &item.key, Mutations::weight).await;
         }
+        let mut modes = self.choose_modes(&call).await;
+        let mut min_commit_ts = self.start_ts.max(self.input.for_update_ts).next();
+        if modes.by_prewrites() {
+            let least = self.before_commit_by_prewrites(&call).await;
+            let least = least.map_err(|error| self.fail_before_prewrites(io, error))?;
+            min_commit_ts = min_commit_ts.max(least);
+        }
+        let (oracle, began) = (&self.input.cluster().oracle, self.input.began);
+        let elapsed = oracle.txn_age(self.start_ts, began, io.now());
+        let mut params = PrewriteParams {
+            start_ts: self.start_ts,
+            for_update_ts: self.input.for_update_ts,
+            lock_ttl_ms: lock_ttl_ms(mutations.size(), elapsed, config.lock_ttl),
+            min_commit_ts,
+            max_commit_ts: Timestamp::ZERO,
+            assertion_level: self.input.assertion_level,
+        };
+        if modes.by_prewrites() {
+            let limited = params.with_safe_window(elapsed, config.safe_window);
+            match self.check(limited.max_commit_ts) {
+                Ok(()) => {
+                    params = limited;
+                    self.point.decide_by_prewrites(mutations.len());
+                }
+                Err(panicked @ Error::Panicked { .. }) => {
+                    return Err(self.fail_before_prewrites(io, panicked));
+                }
+                Err(_) => modes = AllowedModes::NONE,
+            }
+        }
+        let ttl_left = Duration::from_millis(params.lock_ttl_ms).saturating_sub(elapsed);
+        let (primary, due) = self.first_heartbeat(&call, ttl_left);
+        drop(self.input.heartbeats.lock().take());
+        let alive = async {
+            keep_alive(&call, self.input.cluster(), primary, due).await;
+            pending().await
+        };
+        match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {
+            Either::Left((ended, _)) | Either::Right((ended, _)) => ended,
+        }
+    }
+
+    /// The ways in which the prewrites may commit the transaction.
+    async fn choose_modes(&self, call: &Call<'_>) -> AllowedModes {
+        let (mutations, config) = (&self.input.mutations, &call.config().txn);
         let mut modes = match self.input.flushed {
             Some(_) => AllowedModes::NONE,
             // Prewrites must not commit what fails once they are done.
@@ -212,71 +257,26 @@ impl Committer {
                 .locate(&mut step, Place::At(&first));
             modes.one_phase = region.await.is_ok_and(|region| region.contains(&last.key));
         }
-        let mut min_commit_ts = self.start_ts.max(self.input.for_update_ts).next();
-        if modes.by_prewrites() {
-            let least = self.before_commit_by_prewrites(&call).await;
-            let least = least.map_err(|error| self.fail_before_prewrites(io, error))?;
-            min_commit_ts = min_commit_ts.max(least);
-        }
-        let (oracle, began) = (&self.input.cluster().oracle, self.input.began);
-        let elapsed = oracle.txn_age(self.start_ts, began, io.now());
-        let mut params = PrewriteParams {
-            start_ts: self.start_ts,
-            for_update_ts: self.input.for_update_ts,
-            lock_ttl_ms: lock_ttl_ms(mutations.size(), elapsed, config.lock_ttl),
-            min_commit_ts,
-            max_commit_ts: Timestamp::ZERO,
-            assertion_level: self.input.assertion_level,
-        };
-        if modes.by_prewrites() {
-            let now_ms = self.start_ts.physical_ms().saturating_add(millis(elapsed));
-            let now_ms = now_ms.max(min_commit_ts.physical_ms());
-            let max_ms = now_ms.saturating_add(millis(config.safe_window));
-            let max_commit_ts = Timestamp::new(max_ms, 0);
-            let checked = self.check(max_commit_ts);
-            if let Err(panicked @ Error::Panicked { .. }) = checked {
-                return Err(self.fail_before_prewrites(io, panicked));
-            }
-            if checked.is_ok() {
-                params.max_commit_ts = max_commit_ts;
-                // A lock expires only once a late prewrite can no longer commit the transaction.
-                let safe_ttl_ms = max_ms.saturating_sub(self.start_ts.physical_ms()) + 1;
-                params.lock_ttl_ms = params.lock_ttl_ms.max(safe_ttl_ms);
-                self.point.decide_by_prewrites(mutations.len());
-            } else {
-                modes = AllowedModes::NONE;
-            }
-        }
-        let is_flushed = self.input.flushed.is_some();
-        let due = match is_flushed {
-            true => io.now(),
-            false => {
-                let ttl = Duration::from_millis(params.lock_ttl_ms).saturating_sub(elapsed);
-                match self.is_pessimistic() {
-                    // Until the primary is prewritten, its pessimistic lock may have only half of its TTL left.
-                    true => io.now() + ttl.min(config.lock_ttl / 2) / 2,
-                    false => io.now() + ttl / 2,
-                }
-            }
+        modes
+    }
+
+    /// The lock to keep alive, and when its first heartbeat is due. Its prewrite lets it live for `ttl_left`.
+    fn first_heartbeat(&self, call: &Call<'_>, ttl_left: Duration) -> (PrimaryLock, Instant) {
+        let (config, is_flushed) = (&call.config().txn, self.input.flushed.is_some());
+        let (pause, max_life) = match (is_flushed, self.is_pessimistic()) {
+            (true, _) => (Duration::ZERO, MAX_LIFE_PIPELINED),
+            // Until the primary is prewritten, its pessimistic lock may have only half of its TTL left.
+            (false, true) => (ttl_left.min(config.lock_ttl / 2) / 2, config.max_lock_ttl),
+            (false, false) => (ttl_left / 2, config.max_lock_ttl),
         };
         let primary = PrimaryLock {
-            key: mutations.primary_key(),
+            key: self.input.mutations.primary_key(),
             start_ts: self.start_ts,
             is_locked: is_flushed,
             raises_min_commit_ts: false,
-            max_life: match is_flushed {
-                true => MAX_LIFE_PIPELINED,
-                false => config.max_lock_ttl,
-            },
+            max_life,
         };
-        drop(self.input.heartbeats.lock().take());
-        let alive = async {
-            keep_alive(&call, self.input.cluster(), primary, due).await;
-            pending().await
-        };
-        match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {
-            Either::Left((ended, _)) | Either::Right((ended, _)) => ended,
-        }
+        (primary, call.now() + pause)
     }
 
     /// Removes the pessimistic locks, which are the only ones so far.

@@ -1,10 +1,13 @@
 //! The first phase: a lock on every key. What its errors mean is decided here without I/O; the
 //! sending stands in `committer`. (client-go: `actionPrewrite`)
 
+use std::time::Duration;
+
 use tikv_proto::kvrpcpb::{self, prewrite_request::ForUpdateTsConstraint};
 
 use super::mode::AllowedModes;
 use super::mutation::Mutations;
+use super::ttl::millis;
 use crate::error::{Error, Result, WriteConflict};
 use crate::key::Key;
 use crate::planted_bug::{Bug, planted};
@@ -109,6 +112,22 @@ pub(crate) struct PrewriteParams {
     pub(crate) assertion_level: kvrpcpb::AssertionLevel,
 }
 
+impl PrewriteParams {
+    /// Lets the prewrites of a transaction of this `age` commit it during the next `window`.
+    pub(crate) fn with_safe_window(self, age: Duration, window: Duration) -> Self {
+        let start_ms = self.start_ts.physical_ms();
+        let now_ms = start_ms.saturating_add(millis(age));
+        let now_ms = now_ms.max(self.min_commit_ts.physical_ms());
+        let max_ms = now_ms.saturating_add(millis(window));
+        PrewriteParams {
+            max_commit_ts: Timestamp::new(max_ms, 0),
+            // A lock expires only once a late prewrite can no longer commit the transaction.
+            lock_ttl_ms: self.lock_ttl_ms.max(max_ms.saturating_sub(start_ms) + 1),
+            ..self
+        }
+    }
+}
+
 /// The request that locks these mutations, and may commit them in these modes. `txn_size` is how many of the
 /// transaction's keys its region holds; more than the truth is safe, less lets others clean up a part.
 pub(crate) fn request(
@@ -174,6 +193,29 @@ mod tests {
                 ..Default::default()
             })),
             ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_lock_outlives_the_safe_window() {
+        // All in ms. The transaction began at 1,000, and the window is 2,000.
+        for (age, min_commit, ttl, expected_max, expected_ttl) in [
+            (0, 1_000, 3_000, 3_000, 3_000),
+            (1_500, 1_000, 3_000, 4_500, 3_501),
+            (100, 5_000, 3_000, 7_000, 6_001),
+        ] {
+            let params = PrewriteParams {
+                start_ts: Timestamp::new(1_000, 7),
+                for_update_ts: Timestamp::ZERO,
+                lock_ttl_ms: ttl,
+                min_commit_ts: Timestamp::new(min_commit, 8),
+                max_commit_ts: Timestamp::ZERO,
+                assertion_level: kvrpcpb::AssertionLevel::Off,
+            };
+            let limited =
+                params.with_safe_window(Duration::from_millis(age), Duration::from_secs(2));
+            assert_eq!(limited.max_commit_ts, Timestamp::new(expected_max, 0));
+            assert_eq!(limited.lock_ttl_ms, expected_ttl);
         }
     }
 
