@@ -51,6 +51,8 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long after they were asked the members are asked again, although nothing failed (PD Go client:
 /// `MemberUpdateInterval`).
 const MEMBERS_MAX_AGE: Duration = Duration::from_secs(60);
+/// For how long refusals are retried: PD reports a brief failure of etcd in the same way.
+const REFUSALS_RETRIED: Duration = Duration::from_secs(2);
 
 /// A region as PD describes it, with bounds as PD has them.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -496,11 +498,17 @@ fn refusal(error: &Error) -> Option<&Arc<str>> {
 }
 
 /// Whether PD's leader has refused a request, or trying again can't help for another reason.
-pub(crate) fn is_refused(error: &Error) -> bool {
+fn is_refused(error: &Error) -> bool {
     match error {
         Error::Pd { message, .. } => !means_leader_changed(message),
         error => is_final(error),
     }
+}
+
+/// Whether to give up a request that has been tried for this long, and that reads and commits depend on.
+pub(crate) fn is_lasting_refusal(error: &Error, tried_for: Duration) -> bool {
+    let may_be_brief = matches!(error, Error::Pd { .. }) && tried_for < REFUSALS_RETRIED;
+    is_refused(error) && !may_be_brief
 }
 
 /// Whether trying again can't help.

@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::flight::{Flights, until};
 use crate::io::Io;
-use crate::pd::is_refused;
+use crate::pd::is_lasting_refusal;
 use crate::planted_bug::{Bug, planted};
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::{Instant, Timestamp};
@@ -28,8 +28,6 @@ const FRESH: Duration = Duration::from_secs(1);
 /// While PD does not answer, one fetched so long ago will do: garbage is collected later than that
 /// (client-go: `gcSafePointCacheInterval`, less a margin for clocks).
 const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
-/// For how long refusals are retried: PD reports a brief failure of etcd in the same way.
-const REFUSALS_RETRIED: Duration = Duration::from_secs(2);
 
 /// The safe point of one client's cluster.
 #[derive(Default)]
@@ -113,13 +111,12 @@ impl SafePoint {
         cluster: &Arc<Cluster>,
     ) -> Result<()> {
         let mut call = call.step(budget::TSO_MS);
-        let refused_from = call.now() + REFUSALS_RETRIED;
+        let began = call.now();
         loop {
             let Err(error) = self.load(call.io(), cluster, call.deadline()).await else {
                 return Ok(());
             };
-            let may_be_brief = matches!(error, Error::Pd { .. }) && call.now() < refused_from;
-            if is_refused(&error) && !may_be_brief {
+            if is_lasting_refusal(&error, call.now().since(began)) {
                 return Err(error);
             }
             call.back_off(BackoffKind::PdRpc, error).await?;
