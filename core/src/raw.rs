@@ -23,8 +23,8 @@ use crate::keyspace::API_VERSION_HINT;
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::request::{
-    Failed, KeyWork, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, key_of, response_to,
-    send_to, to_bytes,
+    Failed, KeyWork, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, index_of, key_of,
+    response_to, send_to, to_bytes,
 };
 use crate::sync::Mutex;
 use crate::time::Timestamp;
@@ -323,18 +323,15 @@ impl Raw<'_> {
         Ok(())
     }
 
-    /// The values of those of `keys` that have one, by key.
+    /// The value of each of the `keys`, which are sorted and distinct.
     pub(crate) async fn batch_get(
         &self,
         call: &mut Call<'_>,
         keys: &[Key],
-    ) -> Result<BTreeMap<Key, Bytes>> {
-        let mut wanted = keys.to_vec();
-        wanted.sort();
-        wanted.dedup();
-        let found = Mutex::new(BTreeMap::new());
+    ) -> Result<Vec<Option<Bytes>>> {
+        let found = Mutex::new(vec![None; keys.len()]);
         let work = KeyWork {
-            items: &wanted,
+            items: keys,
             key: key_of,
             weight: |_: &Key| 1,
             options: Options::new(Kind::Get),
@@ -344,18 +341,19 @@ impl Raw<'_> {
                 ..Default::default()
             },
             on_answer: |_, reply: kvrpcpb::RawBatchGetResponse| {
-                let mut found = found.lock();
+                let (mut found, mut next) = (found.lock(), 0);
                 for pair in reply.pairs {
                     if let Some(error) = pair.error {
                         return Err(KeyFailure::from(*error).into_error());
                     }
-                    found.insert(pair.key.into(), pair.value);
+                    let item = index_of(keys, &pair.key, next)?;
+                    found[item] = Some(pair.value);
+                    next = item + 1;
                 }
                 Ok(())
             },
         };
-        self.in_batches(call, &work, wanted.len(), BATCH_KEYS)
-            .await?;
+        self.in_batches(call, &work, keys.len(), BATCH_KEYS).await?;
         Ok(found.into_inner())
     }
 

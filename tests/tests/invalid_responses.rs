@@ -223,6 +223,22 @@ fn a_scan_takes_no_row_that_was_not_asked_for() {
     });
 }
 
+#[test]
+fn a_raw_batch_get_takes_no_key_that_was_not_asked_for() {
+    let lie = |command: &Command| {
+        let response = kvrpcpb::RawBatchGetResponse {
+            pairs: pairs(&["a", "b"]),
+            ..Default::default()
+        };
+        matches!(command, Command::RawBatchGet(_)).then_some(Response::RawBatchGet(response))
+    };
+    run(lie, async |sim| {
+        let client = sim.raw_client().await.expect("nothing lies about that");
+        let error = client.batch_get(["a", "c"]).await.unwrap_err();
+        assert!(matches!(error, Error::Protocol { .. }), "{error}");
+    });
+}
+
 fn region(start: &'static [u8], end: &'static [u8], peers: bool) -> Option<Box<metapb::Region>> {
     let peer = metapb::Peer {
         id: 1,

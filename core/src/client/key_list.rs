@@ -70,6 +70,19 @@ impl KeyList {
     }
 }
 
+/// Turns the values of the distinct keys into one for each input key. See [`KeyList::into_distinct`].
+pub(super) fn in_caller_order<T: Clone>(
+    mut values: Vec<Option<T>>,
+    indexes: Vec<usize>,
+) -> Vec<Option<T>> {
+    let has_duplicates = values.len() < indexes.len();
+    let value = |index: usize| match has_duplicates {
+        true => values[index].clone(),
+        false => values[index].take(),
+    };
+    indexes.into_iter().map(value).collect()
+}
+
 /// The first eight bytes, padded with zeros.
 fn head_of(bytes: &[u8]) -> u64 {
     match bytes.first_chunk() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::key_list::KeyList;
+use super::key_list::{KeyList, in_caller_order};
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
@@ -41,12 +41,7 @@ pub(super) fn batch_get<'a>(
     boxed(async move {
         let mut call = Call::new(&io, profile, budget::READ_MS);
         let (distinct, indexes) = keys.into_distinct();
-        let mut found = reads.batch_get(&mut call, &distinct, wanted).await?;
-        let has_duplicates = distinct.len() < indexes.len();
-        let value = |index: usize| match has_duplicates {
-            true => found[index].clone(),
-            false => found[index].take(),
-        };
-        Ok(indexes.into_iter().map(value).collect())
+        let found = reads.batch_get(&mut call, &distinct, wanted).await?;
+        Ok(in_caller_order(found, indexes))
     })
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
+use super::key_list::{KeyList, in_caller_order};
 use super::life_cycle::{close, connect, ready};
 use super::pd::Pd;
 use super::regions::Regions;
@@ -166,7 +167,7 @@ impl RawClient {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Bytes>>> {
-        let keys = keys.into_iter().map(Into::into).collect();
+        let keys = keys.into_iter().map(K::into).collect();
         self.get_keys(keys).await
     }
 
@@ -553,11 +554,12 @@ impl RawClient {
         })
     }
 
-    fn get_keys(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
+    fn get_keys(&self, keys: KeyList) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_batch_get")?;
-            let found = raw.batch_get(&mut self.call(&io), &keys).await?;
-            Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
+            let (distinct, indexes) = keys.into_distinct();
+            let found = raw.batch_get(&mut self.call(&io), &distinct).await?;
+            Ok(in_caller_order(found, indexes))
         })
     }
 

@@ -19,7 +19,7 @@ use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::command::{RegionResponse, TikvRequest};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::key::Key;
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
@@ -335,6 +335,15 @@ pub(crate) fn key_of(key: &Key) -> &[u8] {
     key
 }
 
+/// The index of a response's key among the sorted `keys`. Stores answer in order, so mostly it is `likely`.
+pub(crate) fn index_of(keys: &[Key], key: &[u8], likely: usize) -> Result<usize> {
+    if keys.get(likely).is_some_and(|known| **known == *key) {
+        return Ok(likely);
+    }
+    let found = keys.binary_search_by(|known| (**known).cmp(key));
+    found.map_err(|_| Error::protocol("a store returned a key that was not requested"))
+}
+
 /// Keys as requests carry them.
 pub(crate) fn to_bytes(keys: Vec<&Key>) -> Vec<Bytes> {
     keys.into_iter().map(|key| key.as_bytes().clone()).collect()
@@ -349,7 +358,6 @@ mod tests {
     use crate::command::{Command, Response};
     use crate::config::ProtocolConfig;
     use crate::driver::Driver;
-    use crate::error::Error;
     use crate::io::Io;
     use crate::keyspace::KeyMode;
     use crate::pd::Pd;

@@ -23,7 +23,9 @@ mod split;
 pub(crate) use batch::cut;
 pub(crate) use commit_point::{CommitParts, CommitPoint, ResendCheck};
 pub(crate) use cursor::ScanCursor;
-pub(crate) use fan_out::{Answer, Batch, KeyWork, Policy, Work, fan_out, key_of, to_bytes};
+pub(crate) use fan_out::{
+    Answer, Batch, KeyWork, Policy, Work, fan_out, index_of, key_of, to_bytes,
+};
 pub use page::{Page, PageIter};
 pub(crate) use place::{Failed, send_to};
 pub(crate) use region::{Kind, Options, Outcome, response_to, send};

@@ -29,7 +29,8 @@ use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::replica::Isolation;
 use crate::request::{
-    Answer, Batch, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, response_to, send_to,
+    Answer, Batch, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, index_of, response_to,
+    send_to,
 };
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::{Instant, Timestamp};
@@ -472,17 +473,6 @@ struct BatchGet<'a> {
     found: Mutex<Vec<Option<Found>>>,
 }
 
-impl BatchGet<'_> {
-    /// The index of a key in a response. Stores answer in order, so mostly it is `likely`.
-    fn item_of(&self, key: &[u8], likely: usize) -> Result<usize> {
-        if self.keys.get(likely).is_some_and(|known| **known == *key) {
-            return Ok(likely);
-        }
-        let found = self.keys.binary_search_by(|known| (**known).cmp(key));
-        found.map_err(|_| Error::protocol("a store returned a key that was not requested"))
-    }
-}
-
 impl Work for BatchGet<'_> {
     type Request = kvrpcpb::BatchGetRequest;
     type Blocker = Vec<Lock>;
@@ -526,7 +516,7 @@ impl Work for BatchGet<'_> {
         for pair in answer.pairs {
             match pair.error {
                 None => {
-                    let item = self.item_of(&pair.key, next)?;
+                    let item = index_of(self.keys, &pair.key, next)?;
                     found[item] = self.wanted.check(pair.value, pair.commit_ts)?;
                     next = item + 1;
                 }
