@@ -86,7 +86,7 @@ impl Connector {
 
         use crate::config::Compression;
 
-        // Whether responses are compressed is up to the store.
+        // Whether responses are compressed is up to the store. `pool::messages` accepts the same encodings.
         let client = client.accept_compressed(CompressionEncoding::Gzip);
         match self.config.compression {
             Compression::None => client,
