@@ -151,6 +151,7 @@ impl fmt::Display for Why {
                 BackoffKind::TxnLock | BackoffKind::TxnLockFast | BackoffKind::LockTaken,
             ) => "another transaction's lock",
             Why::Backoff(BackoffKind::PdRpc) => "PD",
+            Why::Backoff(BackoffKind::TikvRpc) => "a store to respond",
             Why::Backoff(BackoffKind::RegionMiss | BackoffKind::RegionScheduling) => {
                 "a region to become available"
             }

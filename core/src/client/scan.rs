@@ -192,6 +192,9 @@ impl Scan {
     /// The range that has not been returned yet. To resume, even in another process, scan it at the same version.
     /// A [`limit`](Self::limit) does not count here.
     ///
+    /// To store it, save [`start`](KeyRange::start) and [`end`](KeyRange::end). Do not save
+    /// [`wire_end`](KeyRange::wire_end): the empty range of a finished scan would become the range of all keys.
+    ///
     /// ```
     /// # use tikv_core::{Result, Snapshot};
     /// # async fn example(snapshot: Snapshot) -> Result<()> {
@@ -232,7 +235,8 @@ impl Scan {
     /// The next rows, `None` after the last. This is the fastest way to read many rows: see [`Page`].
     ///
     /// The page has the rows of one response, except those that [`try_next`](Self::try_next) has already returned.
-    /// It may have fewer rows than [`page_size`](Self::page_size) although more follow.
+    /// It may have fewer rows than [`page_size`](Self::page_size) although more follow, or more if the transaction has
+    /// written keys in its range. A timeout applies to each page.
     ///
     /// # Errors
     ///

@@ -74,7 +74,7 @@ impl Gc {
         GcWorker::start(self.clone(), keep)
     }
 
-    /// Collects garbage once. See [`GcRun`].
+    /// Collects garbage once, which takes at least 100 s. See [`GcRun`].
     ///
     /// ```
     /// # use std::time::Duration;
