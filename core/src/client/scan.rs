@@ -77,15 +77,15 @@ pub struct Scan {
     /// How many rows those are.
     buffered: usize,
     fetch: Option<Fetch>,
-    /// Whether a prefetch has failed. It is not tried again before the rows are wanted.
-    prefetch_failed: bool,
+    /// Why the last prefetch failed. It is not tried again before the rows are needed.
+    prefetch_error: Option<Box<Error>>,
     /// Whether the stream has returned an error that would only be repeated.
     has_failed: bool,
 }
 
 /// A page request in flight.
 struct Fetch {
-    /// Whether the caller has not waited for it yet.
+    /// Whether it was begun before its rows were needed.
     is_prefetch: bool,
     result: BoxFuture<'static, Result<Fetched>>,
 }
@@ -138,7 +138,7 @@ impl Scan {
             pages: VecDeque::new(),
             buffered: 0,
             fetch: None,
-            prefetch_failed: false,
+            prefetch_error: None,
             has_failed: false,
         }
     }
@@ -173,9 +173,10 @@ impl Scan {
     /// Reads up to `pages` pages ahead in the background, while the caller processes rows. Default 0: a page is fetched
     /// when the last row of the one before has been taken.
     ///
-    /// Pages are requested one at a time, when rows are taken. A timeout counts from the request. A page whose prefetch
-    /// failed before the caller waited for it is fetched again. A transaction's writes during the scan may be missing
-    /// from prefetched pages. [`into_vec`](Self::into_vec) and [`count`](Self::count) do not prefetch.
+    /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is at most one page ahead.
+    /// A page whose prefetch fails is fetched again when its rows are needed: without a timeout, an outage can take twice
+    /// as long to be reported. A transaction's writes during the scan may be missing from prefetched pages.
+    /// [`into_vec`](Self::into_vec) and [`count`](Self::count) do not prefetch.
     pub fn prefetch(mut self, pages: usize) -> Self {
         self.pages_ahead = pages;
         self
@@ -351,16 +352,16 @@ impl Scan {
         })
     }
 
-    /// Whether to fetch the next page before it is needed. A call for all rows has no work to overlap with that.
+    /// Whether to fetch the next page before it is needed. `into_vec` and `count` gain nothing from that.
     fn wants_prefetch(&self) -> bool {
         let rows = self.page_size.rows() as usize;
         self.pages_ahead > 0
             && self.buffered < self.pages_ahead.saturating_mul(rows).min(self.left)
-            && !(self.cursor.done || self.prefetch_failed || self.is_one_call)
+            && !(self.cursor.done || self.prefetch_error.is_some() || self.is_one_call)
     }
 
-    /// Fetches a page. The error of a prefetch that the caller has not waited for is dropped, because it may be
-    /// outdated when the rows are needed.
+    /// Fetches a page. A failed prefetch is repeated: its error may be outdated, and its deadline is earlier than the
+    /// caller's.
     fn poll_fetch(&mut self, cx: &mut Context<'_>, is_prefetch: bool) -> Poll<Result<()>> {
         let is_new = self.fetch.is_none();
         let mut fetch = self.fetch.take().unwrap_or_else(|| Fetch {
@@ -369,15 +370,13 @@ impl Scan {
         });
         let Poll::Ready(fetched) = fetch.result.as_mut().poll(cx) else {
             if is_new && is_prefetch {
-                // Without a task it would keep its slot at the store, and count the caller's time as the store's.
+                // Without a task it would keep its `max_in_flight` slot, and count the caller's time as the store's.
                 let runtime = Runtime::new(Arc::clone(&self.driver));
                 fetch.result = boxed(runtime.spawn_scoped(fetch.result));
             }
-            fetch.is_prefetch &= is_prefetch;
             self.fetch = Some(fetch);
             return Poll::Pending;
         };
-        self.prefetch_failed = fetched.is_err();
         match fetched {
             Ok(Fetched {
                 page,
@@ -385,17 +384,26 @@ impl Scan {
                 hidden,
             }) => {
                 self.cursor = cursor;
+                self.prefetch_error = None;
                 self.page_size.on_page(page.len(), page.size());
                 self.page_size.on_hidden(hidden);
                 self.buffered += page.len();
                 self.pages.extend((!page.is_empty()).then_some(page));
             }
+            Err(error) if fetch.is_prefetch => {
+                self.page_size.on_error();
+                self.prefetch_error = Some(Box::new(error));
+            }
             Err(error) => {
                 self.page_size.on_error();
-                if !fetch.is_prefetch {
-                    self.began = None;
-                    return Poll::Ready(Err(error));
-                }
+                self.began = None;
+                // The prefetch knows the cause if it has left no time for another attempt.
+                let has_no_cause =
+                    matches!(&error, Error::DeadlineExceeded(it) if it.last.is_none());
+                let earlier = self.prefetch_error.take();
+                return Poll::Ready(Err(earlier
+                    .filter(|_| has_no_cause)
+                    .map_or(error, |it| *it)));
             }
         }
         if self.buffered > 0 && !self.is_one_call {

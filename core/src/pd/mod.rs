@@ -505,7 +505,7 @@ fn is_refused(error: &Error) -> bool {
     }
 }
 
-/// Whether to give up a request that has been tried for this long, and that reads and commits depend on.
+/// Whether to give up a request that has been tried for this long.
 pub(crate) fn is_lasting_refusal(error: &Error, tried_for: Duration) -> bool {
     let may_be_brief = matches!(error, Error::Pd { .. }) && tried_for < REFUSALS_RETRIED;
     is_refused(error) && !may_be_brief

@@ -335,7 +335,7 @@ pub(crate) fn key_of(key: &Key) -> &[u8] {
     key
 }
 
-/// The index of a response's key among the sorted `keys`. Stores answer in order, so mostly it is `likely`.
+/// The index of a response's key among the sorted `keys`. Stores answer in order, so `likely` is tried first.
 pub(crate) fn index_of(keys: &[Key], key: &[u8], likely: usize) -> Result<usize> {
     if keys.get(likely).is_some_and(|known| **known == *key) {
         return Ok(likely);

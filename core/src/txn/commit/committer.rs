@@ -260,7 +260,7 @@ impl Committer {
         modes
     }
 
-    /// The lock to keep alive, and when its first heartbeat is due. Its prewrite lets it live for `ttl_left`.
+    /// The lock to keep alive, and when its first heartbeat is due. `ttl_left` is the lock's remaining TTL.
     fn first_heartbeat(&self, call: &Call<'_>, ttl_left: Duration) -> (PrimaryLock, Instant) {
         let (config, is_flushed) = (&call.config().txn, self.input.flushed.is_some());
         let (pause, max_life) = match (is_flushed, self.is_pessimistic()) {

@@ -117,12 +117,7 @@ async fn read(client: &TransactionClient, rng: &mut SimRng) -> Result<Read> {
     let values = match rng.below(3) {
         0 => snapshot.batch_get(KEYS).await?,
         1 => {
-            let rows = snapshot
-                .scan(..)
-                .page_size(2)
-                .prefetch(1)
-                .into_vec()
-                .await?;
+            let rows = snapshot.scan(..).page_size(2).into_vec().await?;
             let value = |key: &str| {
                 let mut rows = rows.iter();
                 Some(

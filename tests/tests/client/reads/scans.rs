@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use tikv_core::wire::Command;
 use tikv_core::{Error, KeyRange, KvPair, Result, Scan, TransactionClient};
 use tikv_mock::Failure;
@@ -72,14 +73,14 @@ fn scan_multiple_regions() {
             (KeyRange::from("a".."i"), false, "abcdefgh"),
             (KeyRange::from("b".."t"), true, "srqponmlkjihgfedcb"),
         ] {
+            let scan = || {
+                let scan = snapshot.scan(range.clone()).page_size(5);
+                if reverse { scan.reverse() } else { scan }
+            };
+            assert_eq!(letters(&scan().into_vec().await?), expected);
+            assert_eq!(scan().count().await?, expected.len() as u64);
             for pages in [0, 1, 3] {
-                let scan = || {
-                    let scan = snapshot.scan(range.clone()).page_size(5).prefetch(pages);
-                    if reverse { scan.reverse() } else { scan }
-                };
-                assert_eq!(letters(&scan().into_vec().await?), expected);
-                assert_eq!(scan().count().await?, expected.len() as u64);
-                let some = scan().limit(7).into_vec().await?;
+                let some: Vec<_> = scan().prefetch(pages).limit(7).try_collect().await?;
                 assert_eq!(letters(&some), expected[..7]);
             }
         }
@@ -179,31 +180,47 @@ fn dropping_a_scan_cancels_its_prefetch() {
 }
 
 #[test]
-fn a_prefetch_fails_only_a_caller_who_waits_for_it() {
-    calm(&[]).run(async |sim| {
-        let timeout = Duration::from_secs(1);
-        let snapshot = alphabet(&sim).await?.snapshot().await?;
-        let scan = snapshot.with_timeout(timeout).scan(..);
-        let mut scan = scan.page_size(5).prefetch(1);
-        let is_down = Arc::new(AtomicBool::new(false));
-        let hangs = is_down.clone();
-        sim.cluster().on_request(move |request| {
-            let hangs = request.command == "Scan" && hangs.load(Ordering::Relaxed);
-            hangs.then_some(Failure::Delay(timeout * 2))
+fn a_failed_prefetch_leaves_the_caller_its_whole_timeout() {
+    let timeout = Duration::from_secs(1);
+    for pause in [Duration::ZERO, timeout / 2, timeout * 3] {
+        calm(&[]).run(async move |sim| {
+            let snapshot = alphabet(&sim).await?.snapshot().await?;
+            let scan = snapshot.with_timeout(timeout).scan(..);
+            let mut scan = scan.page_size(5).prefetch(1);
+            let is_down = Arc::new(AtomicBool::new(false));
+            let hangs = is_down.clone();
+            sim.cluster().on_request(move |request| {
+                let hangs = request.command == "Scan" && hangs.load(Ordering::Relaxed);
+                hangs.then_some(Failure::Delay(timeout * 2))
+            });
+            scan.next_page().await?;
+            is_down.store(true, Ordering::Relaxed);
+            sim.sleep(pause).await;
+
+            let began = sim.now();
+            let error = scan.next_page().await.unwrap_err();
+            assert_eq!(sim.now() - began, timeout);
+            let has_cause = matches!(&error, Error::DeadlineExceeded(it) if it.last.is_some());
+            assert!(has_cause, "{error}");
+
+            is_down.store(false, Ordering::Relaxed);
+            let page = scan.next_page().await?.unwrap();
+            assert_eq!(letters(&page.into_vec()), "fghij");
+            Ok(())
         });
+    }
+}
 
+#[test]
+fn a_prefetch_ends_when_its_client_is_closed() {
+    calm(&[]).run(async |sim| {
+        let client = sim.raw_client().await?;
+        client.batch_put(LETTERS.map(|it| ([it], [it]))).await?;
+        let mut scan = client.scan(..).page_size(5).prefetch(1);
         scan.next_page().await?;
-        is_down.store(true, Ordering::Relaxed);
-        sim.sleep(timeout * 3).await;
-        is_down.store(false, Ordering::Relaxed);
-        let page = scan.next_page().await?.unwrap();
-        assert_eq!(letters(&page.into_vec()), "fghij");
-
-        is_down.store(true, Ordering::Relaxed);
-        let began = sim.now();
-        let error = scan.next_page().await.unwrap_err();
-        assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
-        assert_eq!(sim.now() - began, timeout);
+        client.close(WAY).await;
+        // The page that was requested before may still arrive.
+        assert_eq!(pages(&mut scan).await, Err(Error::Closed));
         Ok(())
     });
 }
@@ -249,6 +266,7 @@ fn pages_of_a_transaction_have_its_writes() {
         let scan = || txn.scan("a".."i").page_size(2);
         assert_eq!(pages(&mut scan()).await?, "aabb ccc01dd gghh ");
         assert_eq!(pages(&mut scan().keys_only()).await?, "ab cc0d gh ");
+        assert_eq!(pages(&mut scan().prefetch(1)).await?, "aabb ccc01dd gghh ");
         Ok(())
     });
 }
