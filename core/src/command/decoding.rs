@@ -49,10 +49,16 @@ impl Decoding {
                 };
                 merge(rows, details(4), bytes).map(Response::BatchGet)
             }
-            Command::Scan(_) if self.pages => match EncodedRows::parse(&bytes) {
-                Some(rows) => Ok(Response::ScanPage(rows)),
-                None => command.decode_response(bytes),
-            },
+            Command::Scan(_) => {
+                if let Some(rows) = self.page(&bytes) {
+                    return Ok(Response::ScanPage(rows));
+                }
+                let rows = kvrpcpb::ScanResponse {
+                    pairs: take_plain_rows(&mut bytes),
+                    ..Default::default()
+                };
+                merge(rows, None, bytes).map(Response::Scan)
+            }
             Command::RawBatchGet(_) => {
                 let rows = kvrpcpb::RawBatchGetResponse {
                     pairs: take_plain_rows(&mut bytes),
@@ -60,12 +66,22 @@ impl Decoding {
                 };
                 merge(rows, None, bytes).map(Response::RawBatchGet)
             }
-            Command::RawScan(_) if self.pages => match EncodedRows::parse(&bytes) {
-                Some(rows) => Ok(Response::RawScanPage(rows)),
-                None => command.decode_response(bytes),
-            },
+            Command::RawScan(_) => {
+                if let Some(rows) = self.page(&bytes) {
+                    return Ok(Response::RawScanPage(rows));
+                }
+                let rows = kvrpcpb::RawScanResponse {
+                    kvs: take_plain_rows(&mut bytes),
+                    ..Default::default()
+                };
+                merge(rows, None, bytes).map(Response::RawScan)
+            }
             _ => command.decode_response(bytes),
         }
+    }
+
+    fn page(self, bytes: &Bytes) -> Option<EncodedRows> {
+        self.pages.then(|| EncodedRows::parse(bytes))?
     }
 }
 

@@ -34,7 +34,7 @@ pub enum Client {
 pub enum Operation {
     Get,
     BatchGet,
-    /// Each client with its default page size.
+    /// Each client with its default options: client-go sends four requests, the others one.
     Scan,
     /// Each client with one request. Rows are borrowed if the client can do that.
     ScanPage,
