@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::{
-    Isolation, Key, KeyRange, KvPair, ReplicaRead, Result, Snapshot, Timestamp, Value, codec,
+    Isolation, Key, KeyRange, KvPair, ReplicaRead, Result, Scan, Snapshot, Timestamp, Value, codec,
 };
 
 use super::recorded_client::RecordedClient;
@@ -200,8 +200,12 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
             id,
             snapshot: way.apply(&snapshot),
         };
+        let kind = rng.below(10);
+        // A timeout covers each page of a streamed scan, not all of them.
+        let is_streamed = kind == 9;
+        let timeout = timeout.filter(|_| !is_streamed);
         let call = async {
-            match rng.below(10) {
+            match kind {
                 0 if !is_stale => {
                     let latest = way.apply(&source.snapshot_at(Timestamp::MAX));
                     read_latest(&sim, number, &latest, &keys[0]).await
@@ -219,13 +223,33 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
                 2 => recorded.read_committed(keys).await,
                 3..=5 => recorded.get(&keys[0]).await,
                 6 | 7 => recorded.batch_get(keys).await,
-                _ => recorded.scan(rng).await,
+                _ => recorded.scan(rng, is_streamed).await,
             }
         };
         let call = sim.maybe_cancel(sim.within_timeout(timeout, call));
         call.await.transpose()?;
     }
     Ok(())
+}
+
+/// Reads all of a scan, by single rows and by pages at random, with pauses.
+async fn take_rows_and_pages(sim: &Sim, mut scan: Scan, rng: &mut SimRng) -> Result<Vec<KvPair>> {
+    let mut rows = Vec::new();
+    loop {
+        let taken = rows.len();
+        match rng.bool() {
+            true => rows.extend(scan.try_next().await?),
+            false => rows.extend(scan.next_page().await?.into_iter().flatten()),
+        }
+        if rows.len() == taken {
+            return Ok(rows);
+        }
+        // A prefetch goes on meanwhile.
+        if rng.below(8) == 0 {
+            sim.sleep(Duration::from_millis(rng.log_uniform(1..=500)))
+                .await;
+        }
+    }
 }
 
 /// Reads the latest version of a key.
@@ -321,7 +345,7 @@ impl RecordedSnapshot<'_> {
         Ok(())
     }
 
-    async fn scan(&self, rng: &mut SimRng) -> Result<()> {
+    async fn scan(&self, rng: &mut SimRng, is_streamed: bool) -> Result<()> {
         let (one, other) = (rng.below(KEYS), rng.below(KEYS));
         let range = match rng.bool() {
             true => everything(),
@@ -337,7 +361,11 @@ impl RecordedSnapshot<'_> {
             .page_size(rng.log_uniform(1..=KEYS) as u32)
             .prefetch(rng.index(3));
         let scan = if reverse { scan.reverse() } else { scan };
-        let rows = scan.into_vec().await?.into_iter().map(KvPair::into_parts);
+        let rows = match is_streamed {
+            true => take_rows_and_pages(self.sim, scan, rng).await?,
+            false => scan.into_vec().await?,
+        };
+        let rows = rows.into_iter().map(KvPair::into_parts);
         let rows = rows.map(|(key, value)| (key, value.into())).collect();
         let query = Query::Range {
             range,
