@@ -13,6 +13,7 @@ mod metrics;
 mod one_application;
 mod raw_cas;
 mod regions;
+mod released;
 mod runtimes;
 mod simulate_modes;
 mod stale_commit;

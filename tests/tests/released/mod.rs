@@ -1,0 +1,21 @@
+//! Format 1: the names, bytes and files that users of a release depend on.
+//!
+//! All expected values are literals, taken from commit `764d7d0`. If a test here fails, repair the code and keep the
+//! value. A new option or format gets a new test. The command lines have such modules in their own packages.
+
+mod barriers;
+mod codec;
+mod configuration;
+mod exports;
+mod keyspaces;
+
+use tikv_mock::Cluster;
+
+/// A cluster whose clients are in the keyspace 258 (`0x000102`), which shows byte order and number base.
+fn in_keyspace_258() -> Cluster {
+    let ids = 1..=258;
+    let cluster = ids.fold(Cluster::builder(), |builder, id| {
+        builder.keyspace(format!("tenant{id}"))
+    });
+    cluster.start().in_keyspace("tenant258")
+}
