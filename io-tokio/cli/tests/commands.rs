@@ -1,5 +1,7 @@
 //! Runs the program against a simulated cluster.
 
+mod released;
+
 use std::io::Write;
 use std::process::{Command, Output};
 

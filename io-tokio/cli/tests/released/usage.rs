@@ -1,0 +1,115 @@
+//! The flags for connecting, the defaults, and invalid command lines.
+
+use std::fs;
+use std::path::Path;
+
+use tikv_mock::server::GrpcCluster;
+
+use super::{command, run, start, tikv};
+
+#[tokio::test]
+async fn help_names_the_defaults() {
+    let cluster = start().await;
+    for (name, flag, default) in [
+        ("", "pd", "127.0.0.1:2379"),
+        ("", "timeout", "30s"),
+        ("scan", "limit", "100"),
+        ("locks", "older-than", "0s"),
+        ("gc", "keep", "10m"),
+        ("bench", "callers", "64"),
+        ("bench", "time", "10s"),
+        ("bench", "reads", "90"),
+        ("bench", "keys", "10000"),
+        ("bench", "value-bytes", "64"),
+    ] {
+        let help = tikv(&cluster, &format!("{name} --help")).await.ok();
+        let (_, after) = help.split_once(&format!(" --{flag} <")).expect(flag);
+        let entry = after.split("\n      --").next().unwrap();
+        let expected = format!("[default: {default}]");
+        assert!(entry.contains(&expected), "--{flag}: {entry}");
+    }
+    for line in ["-h", "help", "help get"] {
+        assert!(tikv(&cluster, line).await.ok().contains("Usage: tikv"));
+    }
+    for line in ["-V", "--version"] {
+        let expected = format!("tikv {}\n", env!("CARGO_PKG_VERSION"));
+        assert_eq!(tikv(&cluster, line).await.ok(), expected);
+    }
+}
+
+#[tokio::test]
+async fn the_flag_pd_wins_over_the_variable() {
+    let named = GrpcCluster::builder().pd_members(2).start().await.unwrap();
+    named.cluster().put("k", "v");
+    let line = format!("get k --pd {}", named.pd_endpoints().join(","));
+    assert_eq!(tikv(&start().await, &line).await.ok(), "k  v\n");
+}
+
+#[tokio::test]
+async fn a_timeout_is_a_failure() {
+    let cluster = start().await;
+    cluster.pause_pd(0, true);
+    tikv(&cluster, "get k --timeout 100ms").await.failure();
+}
+
+#[tokio::test]
+async fn certificates_are_read_from_files() {
+    let name = format!("released-tls-{}", std::process::id());
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let get = async |flags: &str| {
+        let builder = GrpcCluster::builder().tls(&directory);
+        let cluster = builder.start().await.unwrap();
+        cluster.cluster().put("k", "v");
+        let mut command = command(&cluster, &format!("get k {flags}"));
+        command.current_dir(&directory);
+        run(command).await
+    };
+    assert_eq!(get("--ca cert.pem").await.ok(), "k  v\n");
+    // With this file, the servers require a certificate of each client.
+    fs::copy(directory.join("cert.pem"), directory.join("client-ca.pem")).unwrap();
+    let flags = "--ca cert.pem --cert cert.pem --client-key key.pem";
+    assert_eq!(get(flags).await.ok(), "k  v\n");
+    fs::remove_dir_all(&directory).unwrap();
+}
+
+#[tokio::test]
+async fn a_syntax_error_has_status_2() {
+    let cluster = start().await;
+    for line in [
+        "",
+        "no-such-command",
+        "get k --no-such-flag",
+        "get",
+        r"get \q",
+        "put k",
+        "delete",
+        "scan --prefix a --from b",
+        "scan --prefix a --to b",
+        "scan --limit many",
+        "stores --timeout 5",
+        "bench --callers 0",
+        "bench --keys 0",
+        "bench --reads 101",
+    ] {
+        let ended = tikv(&cluster, line).await;
+        assert_eq!((ended.status, &*ended.out), (Some(2), ""), "{line}");
+        assert!(!ended.error.is_empty(), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn flags_that_do_not_fit_together_have_status_1() {
+    let cluster = start().await;
+    let both = "give both `--cert` and `--client-key`, or neither";
+    let raw = "raw data has neither locks nor old versions; leave out `--raw`";
+    for (line, message) in [
+        ("put k v --ttl 1m", "`--ttl` needs `--raw`"),
+        ("get k --cert c --client-key k", "`--cert` needs `--ca`"),
+        ("get k --ca a --cert c", both),
+        ("get k --ca a --client-key k", both),
+        ("locks --raw", raw),
+        ("gc --raw", raw),
+    ] {
+        assert_eq!(tikv(&cluster, line).await.failure(), message, "{line}");
+    }
+}
