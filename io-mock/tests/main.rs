@@ -2,6 +2,8 @@
 #![cfg(feature = "serve")]
 
 mod admin;
+#[cfg(unix)]
+mod released;
 mod served_lag;
 mod served_pd;
 mod served_store;
