@@ -13,6 +13,10 @@ ci:
 test *args:
     cargo test --workspace {{ args }}
 
+# Checks that the API does not break against a commit, by default the first release
+semver *commit:
+    .ci/semver {{ commit }}
+
 # The bank in the simulator, one run per seed
 sim seeds="0..200" *args:
     cargo run --release -p tikv-tests --bin sim -- --seeds {{ seeds }} {{ args }}
@@ -60,9 +64,9 @@ book:
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
-# A cluster of TiUP's on this machine; waits until PD answers. Ctrl-C ends it
-playground version="nightly":
-    .ci/playground {{ version }}
+# A TiUP cluster on this machine until Ctrl-C: the newest release, a version such as v8.5.0, or nightly
+playground version="latest" api="v1":
+    .ci/playground {{ version }} {{ api }}
 
 # The suite for a real cluster; PD_ADDRS says where, as host:port separated by commas
 integration $PD_ADDRS=env("PD_ADDRS", "127.0.0.1:2379"):
