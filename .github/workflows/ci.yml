@@ -25,11 +25,17 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - uses: dtolnay/rust-toolchain@stable
         with:
           components: rustfmt, clippy
           targets: wasm32-unknown-unknown
       - uses: Swatinem/rust-cache@v2
+      # The newest version, which reads the rustdoc output of the newest Rust.
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-semver-checks
       - run: .ci/run
 
   # The core needs nothing from its environment.
@@ -95,7 +101,7 @@ jobs:
       - run: cargo llvm-cov report -p tikv-core --fail-under-lines 80
       - run: cargo llvm-cov report -p tikv --fail-under-lines 80
 
-  # The packages can be published, and a change that breaks their API raises the version.
+  # The packages can be published, and their API does not break: every state of main counts as released.
   release:
     if: github.event_name == 'pull_request'
     runs-on: ubuntu-latest
@@ -108,10 +114,7 @@ jobs:
         with:
           tool: cargo-semver-checks
       - run: cargo publish --dry-run --locked --workspace --exclude tikv-tests
-      - run: |
-          if tag=$(git describe --tags --abbrev=0); then
-            cargo semver-checks --workspace --baseline-rev "$tag"
-          fi
+      - run: .ci/semver ${{ github.event.pull_request.base.sha }}
 
   deny:
     runs-on: ubuntu-latest
@@ -131,7 +134,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo test --locked --workspace
 
-  # What takes long runs at night: more seeds, and fuzzing that explores.
+  # What takes long runs at night: more seeds, tests in real time, and fuzzing that explores.
   night:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
@@ -141,6 +144,7 @@ jobs:
       - uses: dtolnay/rust-toolchain@stable
       - uses: Swatinem/rust-cache@v2
       - run: cargo run --locked --release -p tikv-tests --bin sim -- --seeds ${{ github.run_number }}0000..${{ github.run_number }}5000
+      - run: cargo test --locked -p tikv-cli --test commands -- --ignored
       - run: .ci/fuzz all 1200
       - uses: actions/upload-artifact@v4
         if: failure()
@@ -156,6 +160,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
+        # The oldest supported release, the newest of its line, and master.
+        version: [v8.5.0, v8.5.x, nightly]
+        api: [v1, v1ttl, v2]
         include:
           - { api: v1, disposable: 1 }
           # With TTL in API v1, TiKV serves raw data only.
@@ -168,11 +175,14 @@ jobs:
       - run: curl --proto '=https' --tlsv1.2 -sSf https://tiup-mirrors.pingcap.com/install.sh | sh
       - run: |
           export PATH="$HOME/.tiup/bin:$PATH"
-          .ci/playground nightly ${{ matrix.api }} > playground.log 2>&1 &
+          .ci/playground ${{ matrix.version }} ${{ matrix.api }} > playground.log 2>&1 &
           for _ in $(seq 180); do
             if grep -q 'PD answers' playground.log; then break; fi
             sleep 1
           done
+          # It names the version that TiUP has chosen, or the reason why no cluster has started.
+          cat playground.log
+          grep -q 'PD answers' playground.log
           cargo test --locked -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture ${{ matrix.tests }}
         env:
           PD_ADDRS: 127.0.0.1:2379
