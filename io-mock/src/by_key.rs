@@ -186,7 +186,7 @@ pub(crate) fn locked_keys(cluster: &ClusterState) -> Vec<Key> {
 }
 
 /// Reports all regions to PD, which learns of changes late in some clusters.
-fn report_regions(cluster: &mut ClusterState) {
+pub(crate) fn report_regions(cluster: &mut ClusterState) {
     let regions: Vec<RegionId> = cluster.regions().ids().collect();
     for region in regions {
         cluster.send_region_heartbeat(region);

@@ -18,6 +18,8 @@ use crate::by_key;
 use crate::cluster::ClusterState;
 use crate::cluster::request_hook::{Failure, RequestInfo, assert_outside_hook};
 use crate::cluster::types::StoreId;
+use crate::cluster::version::ServerVersion;
+use crate::start_versions::{no_member, no_store};
 
 /// A simulated TiKV cluster with PD. Cheap to clone; a clone is the same cluster.
 ///
@@ -235,6 +237,78 @@ impl Cluster {
             });
             tikv.host.set_reachable(store, true);
         })
+    }
+
+    /// Restarts all PD members and then all stores with another version: a [`ServerVersion`], or a text such as
+    /// `"master"`.
+    ///
+    /// ```
+    /// use tikv_mock::Cluster;
+    ///
+    /// let tikv = Cluster::builder().server_version("8.5.0").start();
+    /// tikv.upgrade_pd_member(0, "8.5.7");
+    /// tikv.upgrade_store(1, "8.5.7");
+    /// tikv.upgrade("master");
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// The text is not a version.
+    #[track_caller]
+    pub fn upgrade(&self, version: impl TryInto<ServerVersion, Error: fmt::Display>) {
+        let version = ServerVersion::of(version);
+        self.with(|cluster, now_ms| {
+            cluster.upgrade(now_ms, version);
+            by_key::report_regions(cluster);
+        });
+    }
+
+    /// Restarts a store with another version, which may be an older one. Other stores take over what it led.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a version, or there is no such store.
+    #[track_caller]
+    pub fn upgrade_store(
+        &self,
+        store: StoreId,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) {
+        let version = ServerVersion::of(version);
+        let exists = self.with(|cluster, now_ms| {
+            let exists = cluster.upgrade_store(now_ms, store, version);
+            by_key::report_regions(cluster);
+            exists
+        });
+        assert!(exists, "{}", no_store(store));
+    }
+
+    /// Restarts a PD member, counted from 0, with another version. If it led, the next member leads.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a version, or there is no such member.
+    #[track_caller]
+    pub fn upgrade_pd_member(
+        &self,
+        member: usize,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) {
+        let version = ServerVersion::of(version);
+        let exists =
+            self.with(|cluster, now_ms| cluster.pd_mut().upgrade_member(now_ms, member, version));
+        assert!(exists, "{}", no_member(member));
+    }
+
+    /// Makes PD list a store with any version text. The store behaves as before.
+    ///
+    /// # Panics
+    ///
+    /// There is no such store.
+    #[track_caller]
+    pub fn report_store_version(&self, store: StoreId, text: &str) {
+        let exists = self.with(|cluster, _| cluster.report_store_version(store, text));
+        assert!(exists, "{}", no_store(store));
     }
 
     /// Leaves PD without a leader until the result is dropped: it gives no timestamps and finds no regions.

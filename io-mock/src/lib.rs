@@ -34,10 +34,12 @@ pub mod server;
 pub mod sim;
 #[cfg(feature = "sim")]
 mod simulate;
+mod start_versions;
 #[cfg(any(feature = "workloads", all(test, feature = "sim")))]
 pub mod workload;
 
 pub use cluster::request_hook::{Failure, RequestInfo};
+pub use cluster::version::{ParseVersionError, ServerVersion};
 pub use handle::{Cluster, Outage};
 pub use in_process::ClusterBuilder;
 #[cfg(feature = "sim")]

@@ -44,6 +44,9 @@ pub fn handle_store_request(
     }
 }
 
+/// TiKV's text for a write that did not get its snapshot in time.
+const SNAPSHOT_TIMEOUT: &str = "Error(Txn(Error(Engine(Error(Timeout(20s))))))";
+
 /// Whether a request may wait for a lock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WaitPolicy {
@@ -58,11 +61,13 @@ fn execute_or_inject(
     cluster: &mut ClusterState,
     now_ms: u64,
     store: StoreId,
-    command: Command,
+    mut command: Command,
     wait_policy: WaitPolicy,
 ) -> StoreReply {
     let region = context(&command).map(|context| context.region_id);
-    if let Some(failure) = cluster.take_failure(Some(store), region, &command)
+    let failure = cluster.take_failure(Some(store), region, &command);
+    cluster.adapt_request(now_ms, store, &mut command);
+    if let Some(failure) = failure
         && cluster.is_up(store)
     {
         return fail(cluster, now_ms, store, command, wait_policy, failure);
@@ -101,6 +106,11 @@ fn fail(
             let id = cluster.delay_request(due_ms, store, command);
             return Ok(CommandReply::Waiting(id));
         }
+        Failure::SnapshotTimeout => {
+            if let Some(reply) = abort_reply(&command, SNAPSHOT_TIMEOUT) {
+                return Ok(CommandReply::Ready(reply));
+            }
+        }
         Failure::LoseReply => {
             execute(cluster, now_ms, store, command, WaitPolicy::Never)?;
         }
@@ -112,6 +122,46 @@ fn fail(
         _ => {}
     }
     Err(GrpcError::new(GrpcCode::Unavailable, "connection reset"))
+}
+
+/// The response to a transactional write that only has a `KeyError.abort`.
+fn abort_reply(command: &Command, text: &str) -> Option<Response> {
+    let error = kvrpcpb::KeyError {
+        abort: text.to_owned(),
+        ..Default::default()
+    };
+    macro_rules! with {
+        ($call:ident, $response:ident, $field:ident: $value:expr) => {
+            Response::$call(kvrpcpb::$response {
+                $field: $value,
+                ..Default::default()
+            })
+        };
+        ($call:ident, $response:ident, errors) => {
+            with!($call, $response, errors: vec![error])
+        };
+        ($call:ident, $response:ident, error) => {
+            with!($call, $response, error: Some(error.into()))
+        };
+    }
+    Some(match command {
+        Command::Prewrite(_) => with!(Prewrite, PrewriteResponse, errors),
+        Command::Flush(_) => with!(Flush, FlushResponse, errors),
+        Command::PessimisticLock(_) => with!(PessimisticLock, PessimisticLockResponse, errors),
+        Command::PessimisticRollback(_) => {
+            with!(PessimisticRollback, PessimisticRollbackResponse, errors)
+        }
+        Command::Commit(_) => with!(Commit, CommitResponse, error),
+        Command::Cleanup(_) => with!(Cleanup, CleanupResponse, error),
+        Command::BatchRollback(_) => with!(BatchRollback, BatchRollbackResponse, error),
+        Command::ResolveLock(_) => with!(ResolveLock, ResolveLockResponse, error),
+        Command::TxnHeartBeat(_) => with!(TxnHeartBeat, TxnHeartBeatResponse, error),
+        Command::CheckTxnStatus(_) => with!(CheckTxnStatus, CheckTxnStatusResponse, error),
+        Command::CheckSecondaryLocks(_) => {
+            with!(CheckSecondaryLocks, CheckSecondaryLocksResponse, error)
+        }
+        _ => return None,
+    })
 }
 
 /// Executes a request, which may be interrupted by a crash.
@@ -317,7 +367,9 @@ macro_rules! store_calls {
             match command {
                 $(Command::$call(request) => {
                     cluster.check_reachable(store, request.context.as_deref())?;
-                    Ok(Response::$call(cluster.$handler(now_ms, store, request)))
+                    let mut response = Response::$call(cluster.$handler(now_ms, store, request));
+                    cluster.adapt_response(store, &mut response);
+                    Ok(response)
                 })*
                 Command::HealthCheck(_) => {
                     cluster.check_reachable(store, None)?;
@@ -427,13 +479,20 @@ pub fn handle_pd_request(
     command: Command,
 ) -> Result<Response, GrpcError> {
     // Requests about members are not rate limited.
-    if !matches!(command, Command::GetMembers(_) | Command::GetClusterInfo(_)) {
-        cluster.pd_mut().check_rate()?;
+    if !matches!(command, Command::GetMembers(_) | Command::GetClusterInfo(_))
+        && let Some(refusal) = cluster.pd_mut().check_rate(member, command.path())?
+    {
+        let refusal = command.decode_response(refusal);
+        return refusal.map_err(|error| GrpcError::new(GrpcCode::Unknown, error.to_string()));
     }
     match cluster.take_failure(None, None, &command) {
         None => {}
         Some(Failure::Reply(reply)) => return Ok(*reply),
         Some(_) => return Err(GrpcError::new(GrpcCode::Unavailable, "connection reset")),
+    }
+    cluster.pd().check_method(member, command.path())?;
+    if matches!(command, Command::GetMetadata(_)) {
+        cluster.pd_mut().publish_safe_points();
     }
     call_pd(cluster, now_ms, member, command)
 }
@@ -465,6 +524,8 @@ pd_calls! {
     FindGroupByKeyspaceId => cluster.pd().find_group_by_keyspace_id(member, request);
     AllocId => cluster.pd_mut().alloc_ids(member, request);
     QueryRegion => cluster.pd().query_region(member, request);
+    GetRegion => cluster.pd().get_region(member, false, request);
+    GetPrevRegion => cluster.pd().get_prev_region(member, false, request);
     GetRegionById => cluster.pd().get_region_by_id(member, false, request);
     BatchScanRegions => cluster.pd().batch_scan_regions(member, false, request);
     GetStore => cluster.pd_get_store(now_ms, member, request);
@@ -476,7 +537,7 @@ pd_calls! {
     GetMinTs => cluster.pd_mut().get_min_ts(now_ms, member, request);
     GetExternalTimestamp => cluster.pd().get_external_timestamp(member, request);
     SetExternalTimestamp => cluster.pd_mut().set_external_timestamp(now_ms, member, request);
-    GetGcState => cluster.pd().get_gc_state(now_ms, member, request);
+    GetGcState => cluster.pd_mut().get_cached_gc_state(now_ms, member, request);
     GetAllKeyspacesGcStates => cluster.pd().get_all_keyspaces_gc_states(now_ms, member, request);
     AdvanceTxnSafePoint => cluster.pd_mut().advance_txn_safe_point(now_ms, member, request);
     AdvanceGcSafePoint => cluster.pd_mut().advance_gc_safe_point(member, request);

@@ -110,6 +110,7 @@ impl Simulation {
             run = run.html_timeline(page);
         }
         let run = run
+            .versions(self.versions.clone())
             .limits(limits)
             .start_without_faults()
             .replay_command(format!("TIKV_SIM_SEED={repeat} cargo test {}", self.name));

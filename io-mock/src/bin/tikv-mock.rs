@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
+use tikv_mock::ServerVersion;
 use tikv_mock::cluster::Config;
 use tikv_mock::server::{GrpcCluster, GrpcClusterBuilder};
 use tikv_proto::kvrpcpb::ApiVersion;
@@ -47,6 +48,9 @@ struct Args {
     /// like TiKV's `resolved-ts.advance-ts-interval`. 0 disables it.
     #[arg(long, value_name = "MS", default_value_t = 20_000)]
     resolved_ts_interval_ms: u64,
+    /// The version of TiKV and PD to simulate: a release such as 8.5.7, or master.
+    #[arg(long, value_name = "VERSION", default_value_t)]
+    server_version: ServerVersion,
 }
 
 /// The storage API version.
@@ -90,6 +94,7 @@ fn builder(args: &Args) -> io::Result<GrpcClusterBuilder> {
     };
     let mut builder = GrpcCluster::builder()
         .config(config)
+        .server_version(args.server_version)
         .even_regions(args.regions)
         .keyspaces(&args.keyspace)
         .pd_address(args.pd_addr)

@@ -13,6 +13,7 @@ use super::key::Key;
 use super::mvcc::engine::Modify;
 use super::mvcc::error::MvccError;
 use super::mvcc::lock::{KeyLock, Lock};
+use super::mvcc::max_ts::InvalidMaxTsAction;
 use super::mvcc::reader::Reader;
 use super::mvcc::write_batch::{TxnContext, WriteBatch};
 use super::mvcc::write_record::WriteRecord;
@@ -22,6 +23,7 @@ use super::region::errors;
 use super::region::in_memory_pessimistic_locks;
 use super::types::Access;
 use super::types::{RegionId, StoreId};
+use super::version::Feature;
 
 /// Total size of the pessimistic locks that a region's leader keeps in memory only.
 const MEMORY_LOCKS_MAX: usize = 512 * 1024;
@@ -53,10 +55,14 @@ impl ClusterState {
     pub(super) fn refresh_max_ts(&mut self, now_ms: u64, store: StoreId) {
         let tso = self.pd.tso_upper_bound(now_ms);
         let limit = tso.saturating_add(self.config.max_ts_drift_ms << 18);
+        let action = match self.store_has(store, Feature::MaxTsCheck) {
+            true => self.config.invalid_max_ts,
+            false => InvalidMaxTsAction::Allow,
+        };
         if let Some(store) = self.stores.get_mut(&store) {
-            store.max_ts.tso = tso;
+            store.max_ts.tso = self.pd.exact_max_ts_limit(now_ms);
             store.max_ts.limit = limit;
-            store.max_ts.action = self.config.invalid_max_ts;
+            store.max_ts.action = action;
         }
     }
 

@@ -4,6 +4,7 @@ use tikv_proto::kvrpcpb::ApiVersion;
 
 use super::commands::coprocessor_plugin::PluginHandle;
 use super::mvcc::max_ts::InvalidMaxTsAction;
+use super::version::MASTER_REPORTS;
 
 /// The configuration of a cluster.
 #[derive(Clone, Debug)]
@@ -16,7 +17,7 @@ pub struct Config {
     pub pd_members: u64,
     /// The storage API version.
     pub api_version: ApiVersion,
-    /// What to do with a timestamp that is ahead of PD.
+    /// What to do with a timestamp that is ahead of PD. Stores before 8.5.7 always accept it.
     pub invalid_max_ts: InvalidMaxTsAction,
     /// How far a read may be ahead of PD.
     pub max_ts_drift_ms: u64,
@@ -30,7 +31,8 @@ pub struct Config {
     pub operator_duration_ms: u64,
     /// Record all applied write records, for checkers.
     pub record_applied_writes: bool,
-    /// The version that the stores report.
+    /// The version text that the stores report. It does not change their behaviour. If it keeps its
+    /// default, they report the [`ServerVersion`](crate::ServerVersion) that they run.
     pub store_version: String,
     /// Fail reads below the version up to which GC has run. A real TiKV returns incomplete data.
     pub fail_reads_below_gc: bool,
@@ -54,7 +56,7 @@ impl Default for Config {
             immediate_region_heartbeat: true,
             operator_duration_ms: 0,
             record_applied_writes: false,
-            store_version: "9.0.0-beta.2".to_owned(),
+            store_version: MASTER_REPORTS.to_owned(),
             fail_reads_below_gc: false,
             record_protocol_violations: false,
             coprocessor_plugin: None,

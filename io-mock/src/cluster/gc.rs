@@ -19,11 +19,17 @@ impl ClusterState {
         self.collect(|_| safe_point);
     }
 
-    /// Runs GC up to PD's safe points. A keyspace with its own GC has its own safe point. Returns
-    /// the safe point of all others.
+    /// Sets whether the stores collect garbage as next-generation stores do: in a keyspace with
+    /// keyspace-level GC, by the safe point of that keyspace. Nothing else of them is simulated.
+    pub fn set_next_gen(&mut self, next_gen: bool) {
+        self.next_gen = next_gen;
+    }
+
+    /// Runs GC up to the cluster's GC safe point, and returns it. It also applies to keyspaces with
+    /// keyspace-level GC, unless the stores are of the [next generation](Self::set_next_gen).
     pub fn run_gc(&mut self) -> u64 {
         let shared = self.pd.gc().gc_safe_point;
-        if self.config.api_version != ApiVersion::V2 {
+        if !self.next_gen || self.config.api_version != ApiVersion::V2 {
             self.run_gc_to(shared);
             return shared;
         }
@@ -100,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn keyspace_level_gc_has_its_own_safe_point() {
+    fn keyspace_level_gc_has_its_own_safe_point_only_on_next_generation_stores() {
         let mut b = TestCluster::with(Config {
             api_version: ApiVersion::V2,
             ..Config::default()
@@ -116,9 +122,13 @@ mod tests {
             .pd_mut()
             .advance_safe_points(NOW, 10)
             .expect("nothing is in the way");
+        b.cluster.set_next_gen(true);
         b.cluster.run_gc();
         b.must_get_none(&gone, 7);
         b.must_get(&kept, 7, b"v");
+        b.cluster.set_next_gen(false);
+        b.cluster.run_gc();
+        b.must_get_none(&kept, 7);
     }
 
     #[test]

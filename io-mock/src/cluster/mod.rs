@@ -22,6 +22,7 @@
 //! | faults on demand | [`request_hook`], [`inject`], [`crash_point`], [`region::lagging_peers`] |
 //! | requests that a correct client never sends | [`protocol_violations`] |
 //! | PD | [`pd`] |
+//! | differences between releases and `master` | [`ServerVersion`](crate::ServerVersion) |
 //!
 //! Times are milliseconds since the Unix epoch, like the physical part of PD's timestamps.
 
@@ -45,6 +46,7 @@ pub mod request_hook;
 pub mod store;
 pub mod types;
 pub mod unapplied_writes;
+pub(crate) mod version;
 
 #[cfg(test)]
 mod tests;
@@ -65,6 +67,7 @@ use self::region::lagging_peers::PendingReplicaReads;
 use self::region::{Region, RegionMap};
 use self::request_hook::RequestHooks;
 use self::store::Store;
+use self::store::versions::StoreVersions;
 use self::types::{RegionId, StoreId};
 
 /// Stores, regions, data and PD.
@@ -72,6 +75,9 @@ use self::types::{RegionId, StoreId};
 pub struct ClusterState {
     config: Config,
     stores: BTreeMap<StoreId, Store>,
+    store_versions: StoreVersions,
+    /// Stores collect garbage by the safe points of keyspaces.
+    next_gen: bool,
     regions: RegionMap,
     engine: Engine,
     pd: Pd,
@@ -129,6 +135,8 @@ impl ClusterState {
         ClusterState {
             config,
             stores,
+            store_versions: StoreVersions::default(),
+            next_gen: false,
             regions,
             engine: Engine::default(),
             pd,

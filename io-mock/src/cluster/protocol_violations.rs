@@ -1,6 +1,9 @@
 //! Records requests that a correct client never sends. A real TiKV panics on them; here they get an
 //! error. With [`Config::record_protocol_violations`](super::Config::record_protocol_violations)
 //! they are also recorded, so that a test can fail even if the client ignores the error.
+//!
+//! A request that can damage an older store without a panic is recorded too, and then executed as
+//! that store executes it.
 
 use super::ClusterState;
 use super::types::StoreId;
@@ -37,9 +40,20 @@ impl ClusterState {
         command: &'static str,
         answer: &[u8],
     ) {
-        if self.protocol_violations.len() < KEPT_MAX
-            && let Some(text) = mistake_in(answer)
-        {
+        if let Some(text) = mistake_in(answer) {
+            self.add_protocol_violation(at_ms, store, command, text);
+        }
+    }
+
+    /// Records a violation.
+    pub(super) fn add_protocol_violation(
+        &mut self,
+        at_ms: u64,
+        store: StoreId,
+        command: &'static str,
+        text: String,
+    ) {
+        if self.protocol_violations.len() < KEPT_MAX {
             self.protocol_violations.push(ProtocolViolation {
                 at_ms,
                 store,

@@ -42,6 +42,9 @@ pub enum Failure {
     /// The request is not executed, and this is the response. For tests of what a client does with responses
     /// that no correct server sends.
     Reply(Box<Response>),
+    /// A transactional write is not executed, because the store did not get its snapshot in time. The response
+    /// has a `KeyError.abort` with the text `Timeout`. Any other request gets a broken connection.
+    SnapshotTimeout,
 }
 
 impl Failure {
@@ -57,7 +60,11 @@ impl Failure {
             Failure::RegionNotFound => region_not_found(region),
             Failure::StaleCommand => stale_command(),
             Failure::DiskFull => disk_full(Vec::new(), "disk full".into()),
-            Failure::LoseReply | Failure::Crash | Failure::Delay(_) | Failure::Reply(_) => {
+            Failure::LoseReply
+            | Failure::Crash
+            | Failure::Delay(_)
+            | Failure::Reply(_)
+            | Failure::SnapshotTimeout => {
                 return None;
             }
         })

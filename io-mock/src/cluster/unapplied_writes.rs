@@ -16,6 +16,7 @@ use super::mvcc::engine::RawChange;
 use super::mvcc::write_batch::WriteBatch;
 use super::region::UnappliedWrite;
 use super::types::{RegionId, StoreId};
+use super::version::Feature;
 
 impl ClusterState {
     /// Stops applying the transactional and atomic raw writes of a region, until
@@ -64,8 +65,12 @@ impl ClusterState {
             self.apply_and_wake(now_ms, store, id, changes);
             return;
         }
+        let marks_one_pc = self.store_has(store, Feature::LatestReadWaitsForOnePhase);
         if let Some(store) = self.stores.get_mut(&store) {
-            let published = changes.published.iter().cloned();
+            let published = changes.published.iter().cloned().map(|(key, mut lock)| {
+                lock.one_pc &= marks_one_pc;
+                (key, lock)
+            });
             store.memory_locks.extend(published);
         }
         if let Some(region) = self.regions.get_mut(id) {

@@ -1,6 +1,7 @@
 //! Configures and starts a [`Cluster`] in this process.
 
 use std::collections::hash_map::RandomState;
+use std::fmt;
 use std::hash::{BuildHasher, Hasher};
 
 use bytes::Bytes;
@@ -11,14 +12,18 @@ use super::Shared;
 use crate::cluster::commands::coprocessor_plugin::PluginHandle;
 use crate::cluster::key::encode;
 use crate::cluster::pd::keyspaces::DEFAULT_NAME;
+use crate::cluster::types::StoreId;
+use crate::cluster::version::ServerVersion;
 use crate::cluster::{self, ClusterState};
 use crate::handle::Cluster;
+use crate::start_versions::StartVersions;
 
 /// Configures a [`Cluster`].
 #[derive(Clone, Debug, Default)]
 #[must_use = "nothing starts before `start`"]
 pub struct ClusterBuilder {
     pub(crate) config: cluster::Config,
+    versions: StartVersions,
     keyspaces: Vec<String>,
     /// Where regions start, in the first keyspace if there is one.
     split_keys: Vec<(KeyMode, Key)>,
@@ -50,6 +55,68 @@ impl ClusterBuilder {
     /// The number of PD members. Default: 1.
     pub fn pd_members(mut self, members: u64) -> Self {
         self.config.pd_members = members.max(1);
+        self
+    }
+
+    /// Sets the version of all stores and PD members: a [`ServerVersion`], or a text such as
+    /// `"8.5.7"`. Default: `master`.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a [`ServerVersion`].
+    #[track_caller]
+    pub fn server_version(
+        mut self,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) -> Self {
+        self.versions.all = Some(ServerVersion::of(version));
+        self
+    }
+
+    /// Sets the version of one store. Store ids start at 1. It must exist at the start.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a [`ServerVersion`].
+    #[track_caller]
+    pub fn store_version(
+        mut self,
+        store: StoreId,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) -> Self {
+        self.versions
+            .stores
+            .push((store, ServerVersion::of(version)));
+        self
+    }
+
+    /// Sets the version of one PD member, counted from 0. It must exist at the start.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a [`ServerVersion`].
+    #[track_caller]
+    pub fn pd_member_version(
+        mut self,
+        member: usize,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) -> Self {
+        self.versions
+            .members
+            .push((member, ServerVersion::of(version)));
+        self
+    }
+
+    /// Makes PD list a store with any version text. The store behaves as its version does.
+    pub fn reported_store_version(mut self, store: StoreId, text: impl Into<String>) -> Self {
+        self.versions.reported.push((store, text.into()));
+        self
+    }
+
+    /// Makes the stores collect garbage as next-generation stores do; see
+    /// [`ClusterState::set_next_gen`].
+    pub fn next_gen(mut self) -> Self {
+        self.versions.next_gen = true;
         self
     }
 
@@ -122,7 +189,7 @@ impl ClusterBuilder {
     ///
     /// # Panics
     ///
-    /// The name of a keyspace is not valid.
+    /// The name of a keyspace is not valid, or a version is set for a server that does not exist.
     pub fn start(self) -> Cluster {
         let seed = self.seed;
         let seed = seed.unwrap_or_else(|| RandomState::new().build_hasher().finish());
@@ -132,6 +199,9 @@ impl ClusterBuilder {
                 Some(cluster) => *cluster,
                 None => ClusterState::new(self.config, now_ms),
             };
+            if let Err(message) = self.versions.apply(&mut cluster) {
+                panic!("{message}");
+            }
             // With API version 2 every key belongs to a keyspace.
             let default = (cluster.config().api_version == ApiVersion::V2).then_some(DEFAULT_NAME);
             let names = default

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -18,15 +19,18 @@ use super::state::SharedCluster;
 use super::store::StoreServer;
 use super::tls;
 use crate::cluster::types::StoreId;
+use crate::cluster::version::ServerVersion;
 use crate::cluster::{ClusterState, Config, key};
 use crate::handle::Cluster;
 use crate::in_process::ClusterBuilder;
+use crate::start_versions::StartVersions;
 
 /// Builds a [`GrpcCluster`].
 #[derive(Clone, Debug)]
 #[must_use = "nothing starts before `start`"]
 pub struct GrpcClusterBuilder {
     cluster: ClusterBuilder,
+    versions: StartVersions,
     even_regions: usize,
     keyspaces: Vec<String>,
     servers: Servers,
@@ -60,6 +64,68 @@ impl GrpcClusterBuilder {
     /// Sets the number of PD's members. Each has its own port. Default 1.
     pub fn pd_members(mut self, members: u64) -> Self {
         self.cluster = self.cluster.pd_members(members);
+        self
+    }
+
+    /// Sets the version of all stores and PD members: a [`ServerVersion`], or a text such as
+    /// `"8.5.7"`. Default: `master`.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a [`ServerVersion`].
+    #[track_caller]
+    pub fn server_version(
+        mut self,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) -> Self {
+        self.versions.all = Some(ServerVersion::of(version));
+        self
+    }
+
+    /// Sets the version of one store. Store ids start at 1. It must exist at the start.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a [`ServerVersion`].
+    #[track_caller]
+    pub fn store_version(
+        mut self,
+        store: StoreId,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) -> Self {
+        self.versions
+            .stores
+            .push((store, ServerVersion::of(version)));
+        self
+    }
+
+    /// Sets the version of one PD member, counted from 0. It must exist at the start.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a [`ServerVersion`].
+    #[track_caller]
+    pub fn pd_member_version(
+        mut self,
+        member: usize,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) -> Self {
+        self.versions
+            .members
+            .push((member, ServerVersion::of(version)));
+        self
+    }
+
+    /// Makes PD list a store with any version text. The store behaves as its version does.
+    pub fn reported_store_version(mut self, store: StoreId, text: impl Into<String>) -> Self {
+        self.versions.reported.push((store, text.into()));
+        self
+    }
+
+    /// Makes the stores collect garbage as next-generation stores do; see
+    /// [`ClusterState::set_next_gen`].
+    pub fn next_gen(mut self) -> Self {
+        self.versions.next_gen = true;
         self
     }
 
@@ -127,12 +193,13 @@ impl GrpcClusterBuilder {
     ///
     /// # Errors
     ///
-    /// A port can't be bound, the certificate can't be read, or the name of a keyspace is not
-    /// valid.
+    /// A port can't be bound, the certificate can't be read, the name of a keyspace is not valid,
+    /// or a version is set for a server that does not exist.
     pub async fn start(self) -> io::Result<GrpcCluster> {
         let mut keys = even_splits(self.even_regions);
         let cluster = self.cluster.split_encoded_at(&mut keys).start();
         let created = cluster.with(|cluster, now_ms| {
+            self.versions.apply(cluster)?;
             let mut names = self.keyspaces.iter();
             names.try_for_each(|name| cluster.ensure_keyspace(now_ms, name).map(|_| ()))
         });
@@ -228,6 +295,7 @@ impl GrpcCluster {
     pub fn builder() -> GrpcClusterBuilder {
         GrpcClusterBuilder {
             cluster: Cluster::builder(),
+            versions: StartVersions::default(),
             even_regions: 1,
             keyspaces: Vec::new(),
             servers: Servers::default(),

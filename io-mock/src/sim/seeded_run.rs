@@ -1,5 +1,6 @@
 //! One run: what its seed draws, what the test changes of that, and how it ends.
 
+use std::fmt;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -18,7 +19,10 @@ use super::trace::html_timeline::{Form, HtmlTimeline};
 use super::trace::recorder::TraceRecorder;
 use crate::check::Violation;
 use crate::cluster::commands::coprocessor_plugin::PluginHandle;
+use crate::cluster::types::StoreId;
+use crate::cluster::version::ServerVersion;
 use crate::cluster::{self, ClusterState};
+use crate::start_versions::StartVersions;
 
 /// A single run that is being configured.
 #[must_use = "nothing happens before `run`"]
@@ -28,6 +32,7 @@ pub struct SeededRun {
     allowed: Option<Faults>,
     split_keys: Vec<Bytes>,
     keyspaces: Vec<String>,
+    versions: StartVersions,
     calm: bool,
     event_log: Option<Box<dyn Write + Send>>,
     timeline: Option<(Form, Box<dyn Write + Send>)>,
@@ -43,6 +48,7 @@ impl SeededRun {
             allowed: None,
             split_keys: Vec::new(),
             keyspaces: Vec::new(),
+            versions: StartVersions::default(),
             calm: false,
             event_log: None,
             timeline: None,
@@ -94,6 +100,73 @@ impl SeededRun {
     /// the first one.
     pub fn keyspace(mut self, name: impl Into<String>) -> Self {
         self.keyspaces.push(name.into());
+        self
+    }
+
+    /// Sets the version of all stores and PD members: a [`ServerVersion`], or a text such as
+    /// `"8.5.7"`. Default: `master`.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a [`ServerVersion`].
+    #[track_caller]
+    pub fn server_version(
+        mut self,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) -> Self {
+        self.versions.all = Some(ServerVersion::of(version));
+        self
+    }
+
+    /// Sets the version of one store. Store ids start at 1. It is ignored if the seed draws fewer.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a [`ServerVersion`].
+    #[track_caller]
+    pub fn store_version(
+        mut self,
+        store: StoreId,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) -> Self {
+        self.versions
+            .stores
+            .push((store, ServerVersion::of(version)));
+        self
+    }
+
+    /// Sets the version of one PD member, counted from 0. It is ignored if the seed draws fewer.
+    ///
+    /// # Panics
+    ///
+    /// The text is not a [`ServerVersion`].
+    #[track_caller]
+    pub fn pd_member_version(
+        mut self,
+        member: usize,
+        version: impl TryInto<ServerVersion, Error: fmt::Display>,
+    ) -> Self {
+        self.versions
+            .members
+            .push((member, ServerVersion::of(version)));
+        self
+    }
+
+    /// Makes PD list a store with any version text. The store behaves as its version does.
+    pub fn reported_store_version(mut self, store: StoreId, text: impl Into<String>) -> Self {
+        self.versions.reported.push((store, text.into()));
+        self
+    }
+
+    /// Makes the stores collect garbage as next-generation stores do; see
+    /// [`ClusterState::set_next_gen`].
+    pub fn next_gen(mut self) -> Self {
+        self.versions.next_gen = true;
+        self
+    }
+
+    pub(crate) fn versions(mut self, versions: StartVersions) -> Self {
+        self.versions = versions;
         self
     }
 
@@ -184,6 +257,8 @@ impl SeededRun {
             },
             EPOCH_MS,
         );
+        // The seed may have drawn fewer servers than have a version.
+        let _ = self.versions.apply(&mut cluster);
         split(&mut cluster, &config, self.split_keys);
         for name in &self.keyspaces {
             let created = cluster.ensure_keyspace(EPOCH_MS, name);

@@ -321,7 +321,7 @@ struct RecordedSnapshot<'a> {
 impl RecordedSnapshot<'_> {
     fn saw(&self, ts: Timestamp, query: Query, rows: Vec<(Key, Value)>) {
         // Not recorded: a stale read on a leader does not raise `max_ts`, so it can miss an async commit. See
-        // "Stale reads go to leaders as ordinary reads" in the book.
+        // "Isolation" in `docs/src/guarantees.md`.
         if self.sim.was_read_stale_on_leader(ts.as_u64()) {
             return;
         }

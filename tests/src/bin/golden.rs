@@ -3,6 +3,7 @@
 //! ```text
 //! golden hand.jsonl.gz random.jsonl.gz    how many scenarios are equal, and what differs
 //! golden hand.jsonl.gz --name check       those whose names contain this
+//! golden --server-version 8.5.7 hand.jsonl.gz    recordings of a release
 //! ```
 //!
 //! Ends with 0 if everything is equal, with 1 if something differs, with 2 if the call makes no
@@ -12,6 +13,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
+use tikv_mock::ServerVersion;
 use tikv_mock::cluster::Config;
 use tikv_tests::golden::replay::Replayer;
 use tikv_tests::golden::scenario;
@@ -28,6 +30,9 @@ struct Options {
     /// Pessimistic locks go to the data at once, as if the leader had no memory for them.
     #[arg(long)]
     stored_pessimistic_locks: bool,
+    /// The version of TiKV to simulate: a release such as 8.5.7, or master.
+    #[arg(long, value_name = "VERSION", default_value_t)]
+    server_version: ServerVersion,
 }
 
 fn main() -> ExitCode {
@@ -47,7 +52,8 @@ fn run(options: &Options) -> Result<bool, String> {
     let replayer = Replayer::new(Config {
         in_memory_pessimistic_locks: !options.stored_pessimistic_locks,
         ..Config::default()
-    })?;
+    })?
+    .server_version(options.server_version);
     let (mut equal, mut all) = (0, 0);
     for path in &options.files {
         let (mut equal_here, mut all_here) = (0, 0);

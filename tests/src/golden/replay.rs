@@ -11,7 +11,7 @@ use tikv_mock::cluster::key::Key;
 use tikv_mock::cluster::lock_wait::CommandReply;
 use tikv_mock::cluster::mvcc::max_ts::InvalidMaxTsAction;
 use tikv_mock::cluster::{ClusterState, Config};
-use tikv_mock::request;
+use tikv_mock::{ServerVersion, request};
 use tikv_proto::kvrpcpb::ApiVersion;
 
 use super::normalize::Normal;
@@ -52,6 +52,7 @@ pub struct Replayer {
     normal: Normal,
     /// What the clusters are like; stores and the API version are set for each scenario.
     config: Config,
+    version: ServerVersion,
 }
 
 impl Replayer {
@@ -64,7 +65,14 @@ impl Replayer {
         Ok(Replayer {
             normal: Normal::new()?,
             config,
+            version: ServerVersion::MASTER,
         })
+    }
+
+    /// Sets the version of the server that was recorded. Default: `master`.
+    pub fn server_version(mut self, version: ServerVersion) -> Self {
+        self.version = version;
+        self
     }
 
     /// The first answer that differs from the recorded one, if any does.
@@ -80,12 +88,14 @@ impl Replayer {
             // The servers were told to go on when a read is ahead of PD.
             invalid_max_ts: InvalidMaxTsAction::Allow,
             in_memory_pessimistic_locks: self.config.in_memory_pessimistic_locks
-                && !server_config::had_full_memory(&scenario.name),
+                && !server_config::had_full_memory(self.version, &scenario.name),
             ..self.config.clone()
         };
+        let mut cluster = ClusterState::new(config, START_MS);
+        cluster.set_server_version(self.version);
         let mut run = Run {
             normal: &self.normal,
-            cluster: ClusterState::new(config, START_MS),
+            cluster,
             now_ms: START_MS,
             spawned: BTreeMap::new(),
         };

@@ -9,6 +9,7 @@ use crate::cluster::key::Key;
 use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::types::Access;
 use crate::cluster::types::StoreId;
+use crate::cluster::version::Feature;
 
 impl ClusterState {
     /// Lists the locks of a range with a start version up to `max_version`.
@@ -69,9 +70,23 @@ impl ClusterState {
                 .scan_locks(&start, &end, request.limit as usize, |lock| {
                     lock.start_ts <= request.max_version
                 });
-        Ok(locks
-            .into_iter()
-            .map(|(key, lock)| lock.info(key.decode()))
-            .collect())
+        // A leader stores its in-memory locks before the region changes, and has both copies then.
+        let is_changing = region.transferring || region.splitting || region.merging;
+        let may_repeat = !self.store_has(store, Feature::UniqueScannedLocks);
+        let mut listed = Vec::with_capacity(locks.len());
+        for (key, lock) in locks {
+            listed.push(lock.info(key.decode()));
+            if may_repeat
+                && let Some(copy) = region.memory_locks.get(&key)
+                && copy.start_ts <= request.max_version
+                && (is_changing || self.engine.lock(&key).is_some())
+            {
+                listed.push(copy.info(key.decode()));
+            }
+        }
+        if request.limit > 0 {
+            listed.truncate(request.limit as usize);
+        }
+        Ok(listed)
     }
 }

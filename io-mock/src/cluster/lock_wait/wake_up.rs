@@ -23,6 +23,7 @@ use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::mvcc::lock::{KeyLock, Lock};
 use crate::cluster::mvcc::write_batch::ReleasedLock;
 use crate::cluster::types::{RegionId, StoreId};
+use crate::cluster::version::Feature;
 use crate::planted_bug::{Bug, planted};
 
 /// The response to a request that has waited, or an error if its store was stopped.
@@ -120,6 +121,10 @@ impl ClusterState {
         }
         // A transaction without other locks cannot cause a deadlock.
         if waiter.request.is_first_lock {
+            return Ok(());
+        }
+        let is_shared = !waiter.lock.shared_lock_infos.is_empty();
+        if is_shared && !self.store_has(waiter.store, Feature::SharedLockDeadlocks) {
             return Ok(());
         }
         let seat = self.regions.find(&[]).and_then(DetectorLocation::at);

@@ -5,20 +5,14 @@
 //! answers, also one that does not lead. Deliberately absent: transactions, leases, compaction and
 //! reads of old revisions.
 
-use std::str;
-
 use bytes::Bytes;
 use prost::{Message, Oneof};
 use tikv_proto::meta_storagepb::{Event, KeyValue};
 
 use super::Pd;
-use super::gc::NULL_KEYSPACE;
 use super::meta_storage::Range;
 use crate::cluster::error::{GrpcCode, GrpcError};
 
-const TXN_SAFE_POINT: &str = "/tidb/store/gcworker/saved_safe_point";
-/// The prefix of the same key for a keyspace with its own GC. The keyspace's id follows it.
-const KEYSPACE: &str = "/keyspaces/tidb/";
 /// The term of etcd's leader; nothing here depends on it.
 const RAFT_TERM: u64 = 2;
 
@@ -178,7 +172,7 @@ impl Pd {
             let message = "etcdserver: requested lease not found";
             return Err(GrpcError::new(GrpcCode::NotFound, message));
         }
-        self.import_safe_point(&request.key, &request.value);
+        self.import_gc_key(&request.key, Some(&request.value));
         self.meta.put(request.key, request.value);
         self.watched += 1;
         Ok(PutResponse {
@@ -235,35 +229,6 @@ impl Pd {
             raft_term: RAFT_TERM,
         })
     }
-
-    /// Writes the transaction safe points that have moved to their keys. In PD the keys are the
-    /// state; here it is in [`gc`](super::gc).
-    pub(crate) fn publish_safe_points(&mut self) {
-        let own = self.gc.own.iter().map(|(id, state)| (*id, state));
-        let all = own.chain([(NULL_KEYSPACE, &self.gc.shared)]);
-        let moved: Vec<(String, String)> = all
-            .map(|(id, state)| (safe_point_key(id), state.txn_safe_point))
-            .filter(|(key, ts)| {
-                let published = self.meta.get(key.as_bytes());
-                let published = published.and_then(|kv| number(&kv.value));
-                published.unwrap_or(0) != *ts
-            })
-            .map(|(key, ts)| (key, ts.to_string()))
-            .collect();
-        for (key, ts) in moved {
-            self.meta.put(key.into(), ts.into());
-            self.watched += 1;
-        }
-    }
-
-    /// Moves a transaction safe point if a client writes its key.
-    fn import_safe_point(&mut self, key: &[u8], value: &[u8]) {
-        let keyspace = str::from_utf8(key).ok().and_then(keyspace_of_safe_point);
-        // PD fails at its next look at a value that is not a number; here nothing changes.
-        if let (Some(keyspace), Some(ts)) = (keyspace, number(value)) {
-            self.gc.of_mut(keyspace).txn_safe_point = ts;
-        }
-    }
 }
 
 fn check_key(key: &[u8]) -> Result<(), GrpcError> {
@@ -280,39 +245,11 @@ fn range(start: Bytes, end: Bytes) -> Range {
     Range { start, end }
 }
 
-fn safe_point_key(keyspace: u32) -> String {
-    match keyspace {
-        NULL_KEYSPACE => TXN_SAFE_POINT.to_owned(),
-        id => format!("{KEYSPACE}{id}{TXN_SAFE_POINT}"),
-    }
-}
-
-fn keyspace_of_safe_point(key: &str) -> Option<u32> {
-    match key.strip_suffix(TXN_SAFE_POINT)? {
-        "" => Some(NULL_KEYSPACE),
-        prefix => prefix.strip_prefix(KEYSPACE)?.parse().ok(),
-    }
-}
-
-fn number(value: &[u8]) -> Option<u64> {
-    str::from_utf8(value).ok()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::pd::gc::etcd_keys::TXN_SAFE_POINT;
     use crate::cluster::pd::test_util::pd;
-
-    #[test]
-    fn a_safe_point_key_names_its_keyspace() {
-        for keyspace in [NULL_KEYSPACE, 7] {
-            let key = safe_point_key(keyspace);
-            assert_eq!(keyspace_of_safe_point(&key), Some(keyspace));
-        }
-        for other in ["/tidb/server/info/n-1", "/keyspaces/tidb/x/y", "/"] {
-            assert_eq!(keyspace_of_safe_point(other), None);
-        }
-    }
 
     #[test]
     fn the_safe_point_can_be_written_and_read_through_etcd() {

@@ -19,6 +19,7 @@ use tikv_proto::pdpb::ErrorType;
 
 use super::Pd;
 use crate::cluster::error::GrpcError;
+use crate::cluster::version::Feature;
 use crate::cluster::{ClusterState, key};
 
 /// The highest id: three bytes.
@@ -29,6 +30,9 @@ const DEFAULT_ID: u32 = 0;
 /// Reserved for the system.
 const SYSTEM_ID: u32 = 0xff_fffe;
 const NAME_LEN_MAX: usize = 64;
+/// PD reads a list in one etcd transaction with a condition for each keyspace, and etcd limits their
+/// number.
+const LISTED_MAX: usize = 128;
 
 /// All keyspaces, and the order of their changes.
 #[derive(Clone, Debug)]
@@ -221,7 +225,18 @@ impl Pd {
         bounds(id).iter().all(|bound| self.regions.has_start(bound))
     }
 
-    /// Loads a keyspace by its name. Its regions must have been split.
+    /// A keyspace as a client decodes it from the response of a member.
+    fn on_the_wire(&self, member: usize, meta: &KeyspaceMeta) -> KeyspaceMeta {
+        let mut meta = meta.clone();
+        if !self.member_has(member, Feature::ExplicitKeyspaceId) {
+            // Outside a `oneof`, protobuf leaves out the value 0.
+            meta.keyspace
+                .take_if(|id| *id == keyspace_meta::Keyspace::Id(DEFAULT_ID));
+        }
+        meta
+    }
+
+    /// Loads a keyspace by its name. On `master`, its regions must have been split.
     pub fn load_keyspace(
         &self,
         member: usize,
@@ -229,10 +244,11 @@ impl Pd {
     ) -> Result<LoadKeyspaceResponse, GrpcError> {
         self.check(member, request.header.as_ref())?;
         let found = self.keyspaces().find(|(_, meta)| meta.name == request.name);
+        let hides = self.member_has(member, Feature::HiddenNewKeyspaces);
         Ok(match found {
-            Some((id, meta)) if self.is_split_out(id) => LoadKeyspaceResponse {
+            Some((id, meta)) if !hides || self.is_split_out(id) => LoadKeyspaceResponse {
                 header: self.header(),
-                keyspace: Some(meta.clone()),
+                keyspace: Some(self.on_the_wire(member, meta)),
             },
             // PD does not say that it knows the keyspace.
             Some(_) | None => self.no_keyspace(),
@@ -263,7 +279,7 @@ impl Pd {
         })
     }
 
-    /// The keyspaces with an id from `start` on.
+    /// The keyspaces with an id from `start` on. A response with more than 128 is an error.
     pub fn get_all_keyspaces(
         &self,
         member: usize,
@@ -281,9 +297,19 @@ impl Pd {
             limit => limit as usize,
         };
         let found = self.keyspaces().filter(|(id, _)| *id >= start).take(limit);
+        let keyspaces: Vec<_> = found
+            .map(|(_, meta)| self.on_the_wire(member, meta))
+            .collect();
+        if keyspaces.len() > LISTED_MAX {
+            let why = "etcdserver: too many operations in txn request";
+            return Ok(GetAllKeyspacesResponse {
+                header: self.error_header(ErrorType::Unknown, why),
+                keyspaces: Vec::new(),
+            });
+        }
         Ok(GetAllKeyspacesResponse {
             header: self.header(),
-            keyspaces: found.map(|(_, meta)| meta.clone()).collect(),
+            keyspaces,
         })
     }
 
@@ -404,7 +430,7 @@ impl Pd {
             header: self.header(),
             keyspaces: ids
                 .iter()
-                .filter_map(|id| self.keyspace(*id).cloned())
+                .filter_map(|id| Some(self.on_the_wire(member, self.keyspace(*id)?)))
                 .collect(),
         };
         Ok(Some((response, changes.len())))

@@ -12,6 +12,7 @@ use tikv_proto::pdpb::{
 
 use super::Pd;
 use crate::cluster::error::GrpcError;
+use crate::cluster::version::Feature;
 
 pub(super) fn new_member(index: u64) -> Member {
     Member {
@@ -39,6 +40,7 @@ impl Pd {
         let leader = leader.filter(|&index| index < self.members.len());
         if leader.is_some() && leader != self.leader {
             self.resume_tso(now_ms);
+            self.gc.copies.clear_cache();
         }
         self.leader = leader;
         self.watched += 1;
@@ -155,15 +157,18 @@ impl Pd {
         })
     }
 
-    /// Allocates ids. The response has the last one.
+    /// Allocates ids. The response has the last one. A release allocates one id, whatever the count.
     pub fn alloc_ids(
         &mut self,
         member: usize,
         request: AllocIdRequest,
     ) -> Result<AllocIdResponse, GrpcError> {
         self.check(member, request.header.as_ref())?;
-        let count = request.count.max(1);
-        self.last_id += u64::from(count);
+        let count = match self.member_has(member, Feature::IdRanges) {
+            true => request.count.max(1),
+            false => 0,
+        };
+        self.last_id += u64::from(count.max(1));
         Ok(AllocIdResponse {
             header: self.header(),
             id: self.last_id,

@@ -263,6 +263,7 @@ impl Pd {
                 prev_kv: None,
             });
         }
+        self.import_gc_key(&request.key, Some(&request.value));
         let before = self.meta.put(request.key, request.value);
         self.watched += 1;
         Ok(PutResponse {
@@ -282,6 +283,7 @@ impl Pd {
             start: request.key,
             end: Bytes::new(),
         };
+        self.import_gc_key(&range.start, None);
         let deleted = self.meta.delete(&range);
         self.watched += 1;
         Ok(DeleteResponse {

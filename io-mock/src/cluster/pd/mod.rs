@@ -16,6 +16,7 @@ mod global_config;
 pub mod keyspaces;
 mod members;
 mod meta_storage;
+mod rate_limit;
 mod region_heartbeat;
 mod region_map;
 mod region_queries;
@@ -26,6 +27,7 @@ mod stores;
 #[cfg(test)]
 pub(super) mod test_util;
 pub mod tso;
+mod versions;
 
 use tikv_proto::pdpb::{self, ErrorType, RequestHeader, ResponseHeader};
 
@@ -39,6 +41,7 @@ use super::error::{GrpcCode, GrpcError};
 pub struct Pd {
     cluster_id: u64,
     members: Vec<pdpb::Member>,
+    versions: versions::MemberVersions,
     leader: Option<usize>,
     /// Followers answer region look-ups if the client allows it.
     follower_handles: bool,
@@ -46,7 +49,8 @@ pub struct Pd {
     tso: Tso,
     /// The TSO microservice, if it allocates the timestamps.
     tso_service: Option<tso::service::TsoService>,
-    /// Number of switches between PD and the TSO microservice.
+    keyspace_groups: tso::groups::KeyspaceGroups,
+    /// Number of switches between PD and the TSO microservice, and of changes of its groups.
     tso_changes: u64,
     regions: RegionsInfo,
     /// The information that followers have about regions, if it is frozen.
@@ -68,11 +72,13 @@ impl Pd {
         Pd {
             cluster_id,
             members: (0..members.max(1)).map(members::new_member).collect(),
+            versions: versions::MemberVersions::default(),
             leader: Some(0),
             follower_handles: true,
             last_id: 0,
             tso: Tso::default(),
             tso_service: None,
+            keyspace_groups: tso::groups::KeyspaceGroups::default(),
             tso_changes: 0,
             regions: RegionsInfo::default(),
             followers_know: None,
@@ -96,22 +102,6 @@ impl Pd {
     /// metadata, the leader.
     pub fn watch_revision(&self) -> u64 {
         self.watched
-    }
-
-    /// Rejects the next requests because of the rate limit; 0 ends it. Streams and GetMembers are
-    /// not affected.
-    pub fn rate_limit_next(&mut self, count: u32) {
-        self.too_many = count;
-    }
-
-    /// Fails if the rate limit is exceeded.
-    pub(crate) fn check_rate(&mut self) -> Result<(), GrpcError> {
-        if self.too_many == 0 {
-            return Ok(());
-        }
-        self.too_many -= 1;
-        let text = "[PD:common:ErrRateLimitExceeded]rate limit exceeded";
-        Err(GrpcError::new(GrpcCode::ResourceExhausted, text))
     }
 
     /// Allocates an id for a store, region or peer.

@@ -17,6 +17,7 @@ use super::region_queries::percentage;
 use crate::cluster::ClusterState;
 use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::cluster::types::{RegionId, StoreId};
+use crate::cluster::version::Feature;
 
 /// The name of a scatter operator.
 const SCATTER: &str = "scatter-region";
@@ -82,12 +83,15 @@ impl ClusterState {
                 ..ScatterRegionResponse::default()
             });
         }
-        let failed_regions_id = self.scatter(now_ms, &request.regions_id);
+        let mut failed_regions_id = self.scatter(now_ms, &request.regions_id);
         if request.regions_id.len() == 1 && !failed_regions_id.is_empty() {
             let message = "[PD:region:ErrRegionNotFound]region not found";
             return Err(GrpcError::new(GrpcCode::Unknown, message));
         }
         let done = request.regions_id.len() - failed_regions_id.len();
+        if !self.pd.member_has(member, Feature::FailedScatterIds) {
+            failed_regions_id.clear();
+        }
         Ok(ScatterRegionResponse {
             header: self.pd.header(),
             finished_percentage: percentage(done, request.regions_id.len()),

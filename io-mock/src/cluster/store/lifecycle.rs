@@ -35,7 +35,9 @@ impl ClusterState {
     /// Adds an empty store and returns its id.
     pub fn add_store(&mut self, now_ms: u64) -> StoreId {
         let id = self.pd.alloc_id();
-        self.stores.insert(id, new_store(&self.config, id, now_ms));
+        let mut store = new_store(&self.config, id, now_ms);
+        store.meta.version = self.default_reported_version();
+        self.stores.insert(id, store);
         id
     }
 

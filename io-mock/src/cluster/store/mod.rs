@@ -2,7 +2,9 @@
 
 pub mod busy;
 pub mod lifecycle;
+mod old_protocol;
 pub mod txn_status_cache;
+pub(super) mod versions;
 
 use std::collections::BTreeMap;
 

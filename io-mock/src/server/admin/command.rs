@@ -7,6 +7,7 @@ use super::region_error::RegionError;
 use super::status::ClusterStatus;
 use crate::cluster::store::{CrashKind, CrashPoint, DiskUsage, StoreLoad};
 use crate::cluster::types::{RegionId, StoreId};
+use crate::cluster::version::ParseVersionError;
 
 /// A change of a cluster. In JSON, the name in snake case with the arguments:
 /// `{"transfer_leader": {"region": 4, "store": 2}}`.
@@ -217,6 +218,27 @@ pub enum AdminCommand {
         /// The member, counted from 0.
         member: usize,
     },
+    /// Restarts a store with another version. Other stores take over what it led.
+    UpgradeStore {
+        /// The store.
+        store: StoreId,
+        /// A release such as `8.5.7`, or `master`.
+        version: String,
+    },
+    /// Restarts a member of PD with another version. If it led, another member leads.
+    UpgradePd {
+        /// The member, counted from 0.
+        member: usize,
+        /// A release such as `8.5.7`, or `master`.
+        version: String,
+    },
+    /// Sets the version text that PD lists for a store. The store behaves as before.
+    ReportStoreVersion {
+        /// The store.
+        store: StoreId,
+        /// Any text.
+        text: String,
+    },
 }
 
 /// The response to a command. In JSON `"done"`, or what is new: `{"regions": [4, 8]}`.
@@ -258,4 +280,7 @@ pub enum AdminError {
     /// The operating system reported an error.
     #[error("{0}")]
     Failed(String),
+    /// A text is not a server version.
+    #[error(transparent)]
+    NoVersion(ParseVersionError),
 }

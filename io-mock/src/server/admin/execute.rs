@@ -153,6 +153,22 @@ impl GrpcCluster {
             AdminCommand::StartPd { member } => {
                 self.start_pd_member(member).await.map_err(failed)?;
             }
+            AdminCommand::UpgradeStore { store, version } => {
+                let version = version.parse().map_err(AdminError::NoVersion)?;
+                self.stop_store(store).await;
+                self.fail_over(store);
+                self.with(|cluster, _| cluster.set_store_version(store, version));
+                self.start_store(store).await.map_err(failed)?;
+            }
+            AdminCommand::UpgradePd { member, version } => {
+                let version = version.parse().map_err(AdminError::NoVersion)?;
+                self.stop_pd_member(member).await;
+                self.with(|cluster, _| cluster.pd_mut().set_member_version(member, version));
+                self.start_pd_member(member).await.map_err(failed)?;
+            }
+            AdminCommand::ReportStoreVersion { store, text } => {
+                self.with(|cluster, _| cluster.report_store_version(store, &text));
+            }
         }
         Ok(AdminResponse::Done)
     }
@@ -240,6 +256,8 @@ fn names(command: &AdminCommand) -> (Vec<RegionId>, Option<StoreId>, Option<usiz
         | AdminCommand::ReorderReplies { store, .. }
         | AdminCommand::SetDiskUsage { store, .. }
         | AdminCommand::SetBusy { store, .. }
+        | AdminCommand::UpgradeStore { store, .. }
+        | AdminCommand::ReportStoreVersion { store, .. }
         // The region may have been merged since its replication was paused.
         | AdminCommand::ResumeReplication { store, .. }
         | AdminCommand::CrashNextWrite { store, .. } => (Vec::new(), Some(store), None),
@@ -247,9 +265,9 @@ fn names(command: &AdminCommand) -> (Vec<RegionId>, Option<StoreId>, Option<usiz
         | AdminCommand::SetTsoMicroservice {
             primary: member, ..
         } => (Vec::new(), None, member),
-        AdminCommand::StopPd { member } | AdminCommand::StartPd { member } => {
-            (Vec::new(), None, Some(member))
-        }
+        AdminCommand::StopPd { member }
+        | AdminCommand::StartPd { member }
+        | AdminCommand::UpgradePd { member, .. } => (Vec::new(), None, Some(member)),
         AdminCommand::Status {}
         | AdminCommand::Split { .. }
         | AdminCommand::AddStore {}

@@ -97,7 +97,7 @@ fn status(refused: &AdminError) -> StatusCode {
         AdminError::NoStore(_) | AdminError::NoRegion(_) | AdminError::NoMember(_) => {
             StatusCode::NOT_FOUND
         }
-        AdminError::NoKey(_) => StatusCode::BAD_REQUEST,
+        AdminError::NoKey(_) | AdminError::NoVersion(_) => StatusCode::BAD_REQUEST,
         AdminError::NotPossible(_) => StatusCode::CONFLICT,
         AdminError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
     }

@@ -48,6 +48,8 @@ pub struct MemberStatus {
     pub name: String,
     /// Its client URLs.
     pub urls: Vec<String>,
+    /// The version that it runs: a release, or `master`.
+    pub version: String,
 }
 
 /// A store.
@@ -72,6 +74,8 @@ pub struct StoreStatus {
     pub delay_ms: u64,
     /// Number of responses that will be dropped.
     pub replies_to_drop: u64,
+    /// The version that it runs: a release, or `master`.
+    pub version: String,
 }
 
 /// A region.
@@ -144,7 +148,9 @@ impl ClusterStatus {
 fn members(cluster: &ClusterState) -> Vec<MemberStatus> {
     let members = cluster.pd().members().iter();
     members
-        .map(|member| MemberStatus {
+        .enumerate()
+        .map(|(index, member)| MemberStatus {
+            version: cluster.pd().member_version(index).to_string(),
             name: member.name.clone(),
             urls: member.client_urls.clone(),
         })
@@ -173,6 +179,7 @@ fn stores(cluster: &ClusterState) -> Vec<StoreStatus> {
             paused: false,
             delay_ms: 0,
             replies_to_drop: 0,
+            version: cluster.store_version(store.meta.id).to_string(),
         })
         .collect()
 }

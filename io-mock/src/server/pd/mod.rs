@@ -25,6 +25,7 @@ use super::status_http;
 use crate::address_book::Node;
 use crate::cluster::ClusterState;
 use crate::cluster::error::GrpcError;
+use crate::cluster::version::Feature;
 use crate::request;
 
 /// If this header is `true`, a follower may answer region look-ups.
@@ -47,6 +48,10 @@ impl Service for PdServer {
         if status_http::is_plain(&request) {
             return http_api::answer(&self, request).await;
         }
+        let path = request.uri().path().to_owned();
+        if let Err(status) = self.check_method(&path) {
+            return status.into_http();
+        }
         let server = match request.headers().get(FORWARDED_HOST) {
             None => self,
             Some(host) => match self.forwards_to(host.as_bytes()) {
@@ -57,7 +62,6 @@ impl Service for PdServer {
                 None => return Status::invalid_argument("unknown forwarded host").into_http(),
             },
         };
-        let path = request.uri().path().to_owned();
         let headers = request.headers();
         let follower_allowed = headers.get(ALLOW_FOLLOWER).is_some_and(|it| it == "true");
         if health::is_call(&path) {
@@ -68,8 +72,12 @@ impl Service for PdServer {
         }
         if let Some(answer) = unary::stream(&path) {
             return grpc::bidi_one_to_one(request, move |body| {
-                let server = server.clone();
-                async move { server.with(|at| answer(at, body), follower_allowed).await }
+                let (server, path) = (server.clone(), path.clone());
+                async move {
+                    // The version can change while a stream is open.
+                    server.check_method(&path)?;
+                    server.with(|at| answer(at, body), follower_allowed).await
+                }
             })
             .await;
         }
@@ -91,6 +99,15 @@ impl PdServer {
             member,
             faults,
         }
+    }
+
+    /// Fails if the version of this member lacks a method.
+    fn check_method(&self, path: &str) -> Result<(), Status> {
+        if Feature::of_pd_method(path).is_none() {
+            return Ok(());
+        }
+        let check = |cluster: &mut ClusterState, _| cluster.pd().check_method(self.member, path);
+        self.state.with(check).map_err(grpc::status)
     }
 
     /// The service of the member with a URL.
@@ -116,8 +133,12 @@ impl PdServer {
         let answer = match unary::find(path) {
             Some(call) => {
                 let call = |at: unary::PdCallContext<'_>| {
-                    at.cluster.pd_mut().check_rate().map_err(grpc::status)?;
-                    call(at, body)
+                    let pd = at.cluster.pd_mut();
+                    pd.check_method(at.member, path).map_err(grpc::status)?;
+                    match pd.check_rate(at.member, path).map_err(grpc::status)? {
+                        Some(refusal) => Ok(refusal),
+                        None => call(at, body),
+                    }
                 };
                 self.with(call, follower_allowed).await
             }

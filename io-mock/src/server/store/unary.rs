@@ -9,6 +9,7 @@ use tonic::Status;
 
 use crate::cluster::ClusterState;
 use crate::cluster::types::StoreId;
+use crate::cluster::version::Feature;
 use crate::server::grpc;
 
 const COPROCESSOR_STREAM: &str = "/tikvpb.Tikv/CoprocessorStream";
@@ -63,7 +64,10 @@ pub(in crate::server) fn answers(
         let answers = cluster.call_plugin(now_ms, store, path, &body);
         return answers.map_err(grpc::status);
     }
-    let request: tikv_proto::coprocessor::Request = read(body)?;
+    let mut request: tikv_proto::coprocessor::Request = read(body)?;
+    if !cluster.store_has(store, Feature::CoprocessorLimits) {
+        (request.max_keys_read, request.paging_size_bytes) = (0, 0);
+    }
     let admitted = cluster.check_reachable(store, request.context.as_deref());
     admitted.map_err(grpc::status)?;
     let answers = cluster.coprocessor_stream(now_ms, store, &request);

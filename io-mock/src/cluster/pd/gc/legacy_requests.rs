@@ -1,5 +1,6 @@
 //! The older requests about safe points. They use the same state as the new ones, but fail with a
-//! gRPC status instead of an error in the response's header.
+//! gRPC status instead of an error in the response's header. A release has only these, with
+//! [its own rules](super::service_safe_points).
 
 use tikv_proto::pdpb::{
     GcSafePointV2, GetAllGcSafePointV2Request, GetAllGcSafePointV2Response, GetGcSafePointRequest,
@@ -15,6 +16,7 @@ use super::{Barrier, GC_WORKER, NULL_KEYSPACE};
 use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::cluster::pd::Pd;
 use crate::cluster::pd::keyspaces::{is_enabled, is_keyspace_level_gc};
+use crate::cluster::version::Feature;
 
 /// The service whose barrier applies to all keyspaces.
 const NATIVE_BR: &str = "native_br";
@@ -35,18 +37,25 @@ impl Pd {
         self.check(member, request.header.as_ref())?;
         Ok(GetGcSafePointResponse {
             header: self.header(),
-            safe_point: self.gc.shared.gc_safe_point,
+            safe_point: self.gc.shared.load_gc_safe_point().map_err(unknown)?,
         })
     }
 
-    /// Advances the GC safe point. A lower target changes nothing and is not an error.
+    /// Advances the GC safe point. A lower target changes nothing and is not an error. A release
+    /// takes any higher target, whatever the barriers and the transaction safe point.
     pub fn update_gc_safe_point(
         &mut self,
         member: usize,
         request: UpdateGcSafePointRequest,
     ) -> Result<UpdateGcSafePointResponse, GrpcError> {
         self.check(member, request.header.as_ref())?;
-        let new_safe_point = self.raise_gc(NULL_KEYSPACE, request.safe_point);
+        let new_safe_point = match self.member_has(member, Feature::GcStates) {
+            true => self.raise_gc(NULL_KEYSPACE, request.safe_point),
+            false => self.gc.shared.load_gc_safe_point().map(|old| {
+                self.gc.shared.gc_safe_point = old.max(request.safe_point);
+                self.gc.shared.gc_safe_point
+            }),
+        };
         Ok(UpdateGcSafePointResponse {
             new_safe_point: new_safe_point.map_err(unknown)?,
             header: self.header(),
@@ -62,8 +71,9 @@ impl Pd {
         self.gc.advance_gc(keyspace, target).map(|(_, new)| new)
     }
 
-    /// Sets a service safe point. For the GC worker's own service, advances the transaction safe
-    /// point. A target that is too old is not an error; the response contains the present value.
+    /// Sets a service safe point. For the GC worker's own service, `master` advances the
+    /// transaction safe point. A target that is too old is not an error; the response contains the
+    /// present value.
     pub fn update_service_gc_safe_point(
         &mut self,
         now_ms: u64,
@@ -71,6 +81,11 @@ impl Pd {
         request: UpdateServiceGcSafePointRequest,
     ) -> Result<UpdateServiceGcSafePointResponse, GrpcError> {
         self.check(member, request.header.as_ref())?;
+        if !self.member_has(member, Feature::GcStates) {
+            return self
+                .update_service_safe_point(now_ms, &request)
+                .map_err(unknown);
+        }
         let id = String::from_utf8_lossy(&request.service_id);
         let least = self
             .hold(now_ms, NULL_KEYSPACE, &id, request.safe_point, request.ttl)

@@ -7,10 +7,15 @@
 //! state of the null keyspace. An expired barrier is removed when the safe point advances next.
 //!
 //! Old TiDB nodes write their oldest running transaction to PD's etcd, which also holds the safe
-//! points back. There is no request for it, only [`Pd::set_min_start_ts`].
+//! points back; see [`etcd_keys`](self::etcd_keys).
+//!
+//! A release has the same data, but enforces fewer of these rules; see
+//! [`service_safe_points`](self::service_safe_points).
 
+pub(super) mod etcd_keys;
 mod legacy_requests;
 mod requests;
+mod service_safe_points;
 #[cfg(test)]
 mod tests;
 
@@ -18,8 +23,10 @@ use std::collections::BTreeMap;
 
 use tikv_proto::pdpb::{KeyspaceScope, keyspace_scope};
 
+use self::etcd_keys::SafePointCopies;
 use super::Pd;
 use super::keyspaces::{ID_MAX, is_keyspace_level_gc};
+use crate::cluster::version::Feature;
 
 /// The id of the null keyspace.
 pub(super) const NULL_KEYSPACE: u32 = u32::MAX;
@@ -36,6 +43,18 @@ pub struct GcState {
     pub(super) barriers: Barriers,
     /// The oldest running transaction of each old TiDB node.
     pub(super) min_start_ts: BTreeMap<String, u64>,
+    /// The service safe point of the GC worker, once a release has stored it.
+    gc_worker: Option<u64>,
+    /// A release has stored a service safe point under the key of the GC safe point.
+    gc_safe_point_overwritten: bool,
+}
+
+impl GcState {
+    /// The service safe point `gc_worker`. Only a release creates it; `master` then keeps it at the
+    /// transaction safe point.
+    pub fn gc_worker_safe_point(&self) -> Option<u64> {
+        self.gc_worker
+    }
 }
 
 /// Barriers by id.
@@ -81,6 +100,7 @@ pub(super) struct GcStates {
     pub(super) shared: GcState,
     pub(super) own: BTreeMap<u32, GcState>,
     pub(super) global: Barriers,
+    pub(super) copies: SafePointCopies,
 }
 
 /// The result of advancing the transaction safe point.
@@ -147,6 +167,7 @@ impl GcStates {
         keyspace: u32,
         target: u64,
     ) -> Result<Advance, String> {
+        self.copies.reload(keyspace);
         let old = self.of(keyspace).map_or(0, |state| state.txn_safe_point);
         if target < old {
             return Err(format!(
@@ -175,15 +196,18 @@ impl GcStates {
             .min_by_key(|blocker| blocker.ts);
         let bound = blocker.as_ref().map_or(target, |blocker| blocker.ts);
         let new = bound.max(old);
-        self.of_mut(keyspace).txn_safe_point = new;
+        let state = self.of_mut(keyspace);
+        state.txn_safe_point = new;
+        state.gc_worker = state.gc_worker.map(|_| new);
         let blocker = blocker.map(|blocker| (blocker.service, blocker.text));
         Ok(Advance { old, new, blocker })
     }
 
     /// Advances the GC safe point, or returns an error text.
     pub(super) fn advance_gc(&mut self, keyspace: u32, target: u64) -> Result<(u64, u64), String> {
+        self.copies.reload(keyspace);
         let state = self.of_mut(keyspace);
-        let old = state.gc_safe_point;
+        let old = state.load_gc_safe_point()?;
         if target < old {
             return Err(format!(
                 "[PD:gc:ErrDecreasingGCSafePoint]trying to update GC safe point to a smaller value, \
@@ -214,16 +238,6 @@ impl Pd {
         &mut self.gc.shared
     }
 
-    /// Sets the oldest running transaction of an old TiDB node, or removes it. The keyspace has its
-    /// own GC, or is `u32::MAX`.
-    pub fn set_min_start_ts(&mut self, keyspace: u32, node: &str, ts: Option<u64>) {
-        let running = &mut self.gc.of_mut(keyspace).min_start_ts;
-        match ts {
-            Some(ts) => running.insert(node.to_owned(), ts),
-            None => running.remove(node),
-        };
-    }
-
     /// Advances both shared safe points as far as barriers allow, and returns the new value.
     ///
     /// # Errors
@@ -232,6 +246,10 @@ impl Pd {
     pub fn advance_safe_points(&mut self, now_ms: u64, target: u64) -> Result<u64, String> {
         let reached = self.gc.advance_txn(now_ms, NULL_KEYSPACE, target)?.new;
         self.gc.advance_gc(NULL_KEYSPACE, reached)?;
+        // On a release, a GC worker sets its service safe point first.
+        if !self.member_has(self.leader.unwrap_or(0), Feature::GcStates) {
+            self.gc.shared.gc_worker = Some(reached);
+        }
         Ok(reached)
     }
 

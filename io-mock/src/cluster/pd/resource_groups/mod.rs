@@ -1,5 +1,6 @@
 //! Resource groups: named budgets of request units. [`token_buckets`](self::token_buckets)
-//! allocates the units. Each keyspace has its own groups.
+//! allocates the units. On `master` each keyspace has its own groups. A release ignores the
+//! keyspace of a request, and uses the groups of the null keyspace.
 
 mod token_buckets;
 
@@ -17,6 +18,7 @@ use self::token_buckets::Bucket;
 use super::Pd;
 use super::gc::NULL_KEYSPACE;
 use crate::cluster::error::{GrpcCode, GrpcError};
+use crate::cluster::version::Feature;
 
 /// The group of requests without one.
 const DEFAULT: &str = "default";
@@ -121,6 +123,18 @@ fn check_priority(group: &ResourceGroup) -> Result<(), GrpcError> {
 }
 
 impl Pd {
+    /// The keyspace whose groups a member uses for a request.
+    fn group_scope(&self, member: usize, keyspace: Option<&KeyspaceIdValue>) -> u32 {
+        id_of(keyspace.filter(|_| self.member_has(member, Feature::KeyspaceResourceGroups)))
+    }
+
+    /// The field of a member's response that names the keyspace of a group.
+    fn scope_field(&self, member: usize, keyspace: u32) -> Option<KeyspaceIdValue> {
+        let keyspace = Some(keyspace_id_value::Keyspace::Value(keyspace));
+        self.member_has(member, Feature::KeyspaceResourceGroups)
+            .then_some(KeyspaceIdValue { keyspace })
+    }
+
     /// All resource groups of a keyspace.
     pub fn list_resource_groups(
         &mut self,
@@ -128,10 +142,16 @@ impl Pd {
         request: ListResourceGroupsRequest,
     ) -> Result<ListResourceGroupsResponse, GrpcError> {
         self.check_leader(member)?;
-        let keyspace = id_of(request.keyspace_id.as_ref());
+        let keyspace = self.group_scope(member, request.keyspace_id.as_ref());
+        let keyspace_id = self.scope_field(member, keyspace);
         let groups = self.resources.of_or_new(keyspace).values();
         Ok(ListResourceGroupsResponse {
-            groups: groups.map(|(group, _)| group.clone()).collect(),
+            groups: groups
+                .map(|(group, _)| ResourceGroup {
+                    keyspace_id,
+                    ..group.clone()
+                })
+                .collect(),
             ..ListResourceGroupsResponse::default()
         })
     }
@@ -144,11 +164,15 @@ impl Pd {
     ) -> Result<GetResourceGroupResponse, GrpcError> {
         self.check_leader(member)?;
         let name = &request.resource_group_name;
-        let keyspace = id_of(request.keyspace_id.as_ref());
+        let keyspace = self.group_scope(member, request.keyspace_id.as_ref());
+        let keyspace_id = self.scope_field(member, keyspace);
         let groups = self.resources.with(keyspace, name)?;
         let (group, _) = groups.get(name).ok_or_else(|| missing(name))?;
         Ok(GetResourceGroupResponse {
-            group: Some(Box::new(group.clone())),
+            group: Some(Box::new(ResourceGroup {
+                keyspace_id,
+                ..group.clone()
+            })),
             ..GetResourceGroupResponse::default()
         })
     }
@@ -172,7 +196,7 @@ impl Pd {
         }
         let (settings, given) = units(&group);
         let bucket = Bucket::new(settings, given);
-        let keyspace = id_of(group.keyspace_id.as_ref());
+        let keyspace = self.group_scope(member, group.keyspace_id.as_ref());
         let groups = self.resources.of_or_new(keyspace);
         groups.insert(group.name.clone(), (group, bucket));
         Ok(done())
@@ -186,7 +210,7 @@ impl Pd {
     ) -> Result<PutResourceGroupResponse, GrpcError> {
         self.check_leader(member)?;
         let group = *request.group.unwrap_or_default();
-        let keyspace = id_of(group.keyspace_id.as_ref());
+        let keyspace = self.group_scope(member, group.keyspace_id.as_ref());
         let groups = self.resources.with(keyspace, &group.name)?;
         let Some((known, bucket)) = groups.get_mut(&group.name) else {
             return Err(missing(&group.name));
@@ -210,11 +234,13 @@ impl Pd {
     ) -> Result<DeleteResourceGroupResponse, GrpcError> {
         self.check_leader(member)?;
         let name = &request.resource_group_name;
-        let groups = self.resources.of(id_of(request.keyspace_id.as_ref()))?;
+        let keyspace = self.group_scope(member, request.keyspace_id.as_ref());
+        let is_strict = self.member_has(member, Feature::StrictGroupDeletion);
+        let groups = self.resources.of(keyspace)?;
         if name == DEFAULT {
             return Err(failed("cannot delete reserved group".to_owned()));
         }
-        if groups.remove(name).is_none() {
+        if groups.remove(name).is_none() && is_strict {
             return Err(missing(name));
         }
         Ok(DeleteResourceGroupResponse {
@@ -234,11 +260,14 @@ impl Pd {
         let period_ms = request.target_request_period_ms;
         let client = request.client_unique_id;
         let mut responses = Vec::new();
-        for wish in request
+        for mut wish in request
             .requests
             .into_iter()
             .filter(|wish| !wish.is_background)
         {
+            if !self.member_has(member, Feature::KeyspaceResourceGroups) {
+                wish.keyspace_id = None;
+            }
             let name = &wish.resource_group_name;
             let groups = self.resources.with(id_of(wish.keyspace_id.as_ref()), name);
             if let Some((_, bucket)) = groups.ok().and_then(|groups| groups.get_mut(name)) {

@@ -1,11 +1,13 @@
 //! TSO: allocates timestamps that always rise and stay close to the clock.
 
+pub(super) mod groups;
 pub mod service;
 
 use tikv_proto::pdpb::{
     ErrorType, GetMinTsRequest, GetMinTsResponse, Timestamp, TsoRequest, TsoResponse,
 };
 
+use self::groups::DEFAULT_GROUP;
 use self::service::NO_PRIMARY;
 use super::Pd;
 use crate::cluster::error::{GrpcCode, GrpcError};
@@ -57,6 +59,17 @@ impl Pd {
         self.tso.physical.max(now_ms) << LOGICAL_BITS | (LOGICAL_MAX - 1)
     }
 
+    /// The limit of a store's exact check of `max_ts`: a new timestamp of the default keyspace group.
+    /// While that is the only group, the rest of the millisecond is allowed too, so that tests can
+    /// make up timestamps.
+    pub(in crate::cluster) fn exact_max_ts_limit(&self, now_ms: u64) -> u64 {
+        if self.keyspace_groups.is_empty() {
+            return self.tso_upper_bound(now_ms);
+        }
+        let (physical, logical) = self.tso.clone().next(now_ms, 1);
+        physical << LOGICAL_BITS | logical
+    }
+
     /// Moves the physical part forwards, like a change of the clock.
     pub fn jump_tso(&mut self, to_ms: u64) {
         if to_ms > self.tso.physical {
@@ -83,12 +96,17 @@ impl Pd {
         Ok(TsoResponse {
             header: self.header(),
             count: request.count,
-            timestamp: Some(self.allocate_tso(now_ms, request.count)?),
+            timestamp: Some(self.allocate_tso(now_ms, DEFAULT_GROUP, request.count)?),
         })
     }
 
-    /// Allocates a batch of timestamps and returns the last one.
-    pub(super) fn allocate_tso(&mut self, now_ms: u64, count: u32) -> Result<Timestamp, GrpcError> {
+    /// Allocates a batch of timestamps in a keyspace group and returns the last one.
+    pub(super) fn allocate_tso(
+        &mut self,
+        now_ms: u64,
+        group: u32,
+        count: u32,
+    ) -> Result<Timestamp, GrpcError> {
         let refused = |why: &str| {
             let text = format!("[PD:tso:ErrGenerateTimestamp]generate timestamp failed, {why}");
             Err(GrpcError::new(GrpcCode::Unknown, text))
@@ -99,7 +117,11 @@ impl Pd {
         if u64::from(count) >= LOGICAL_MAX {
             return refused("generate tso maximum number of retries exceeded");
         }
-        let (physical, logical) = self.tso.next(now_ms, u64::from(count));
+        let clock = self
+            .keyspace_groups
+            .clock(group, now_ms.max(self.tso.physical));
+        let (tso, now_ms) = clock.unwrap_or((&mut self.tso, now_ms));
+        let (physical, logical) = tso.next(now_ms, u64::from(count));
         Ok(timestamp(physical, logical))
     }
 

@@ -1,21 +1,21 @@
 //! The TSO microservice, `tsopb.TSO`. PD can switch to it and back while clients are connected.
 //!
 //! Its servers have the same addresses as the members of PD, but their own primary. Timestamps also
-//! rise across a switch. All keyspaces are in the default group. In this mode, every member of PD
-//! forwards timestamp requests to the microservice.
+//! rise across a switch. Keyspaces are in the default group, unless [`Pd::set_keyspace_group`] has
+//! moved them. In this mode, every member of PD forwards timestamp requests to the microservice.
 
 use tikv_proto::pdpb::Timestamp;
 use tikv_proto::tsopb::{
     Error, ErrorType, FindGroupByKeyspaceIdRequest, FindGroupByKeyspaceIdResponse, GetMinTsRequest,
     GetMinTsResponse, KeyspaceGroup, KeyspaceGroupMember, RequestHeader, ResponseHeader,
-    TsoRequest, TsoResponse,
+    TsoRequest, TsoResponse, find_group_by_keyspace_id_request,
 };
 
+use super::groups::DEFAULT_GROUP;
 use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::cluster::pd::Pd;
+use crate::cluster::version::Feature;
 
-/// The default keyspace group.
-const DEFAULT_GROUP: u32 = 0;
 /// Upper bound of the group ids, exclusive.
 const GROUPS_MAX: u32 = 4096;
 
@@ -38,6 +38,9 @@ impl Pd {
         }
         // The next allocator starts above all timestamps of the previous one.
         self.resume_tso(now_ms);
+        if service.is_none() {
+            self.jump_tso(self.keyspace_groups.upper_bound_ms());
+        }
         self.tso_service = service;
         self.tso_changes += 1;
         self.watched += 1;
@@ -75,7 +78,9 @@ impl Pd {
                 header.keyspace_group_id
             )));
         }
-        if header.keyspace_group_id != DEFAULT_GROUP {
+        // The group of the keyspace answers, also if the request names another one.
+        let group = self.keyspace_groups.of(keyspace(&header));
+        if group == DEFAULT_GROUP && header.keyspace_group_id != DEFAULT_GROUP {
             return Err(unknown(format!(
                 "[PD:tso:ErrKeyspaceNotAssigned]the keyspace {} isn't assigned to any keyspace group",
                 keyspace(&header)
@@ -85,9 +90,9 @@ impl Pd {
             return Err(not_leading());
         }
         Ok(TsoResponse {
-            header: Some(self.tso_header()),
+            header: Some(self.group_header(group)),
             count: request.count,
-            timestamp: Some(self.allocate_tso(now_ms, request.count)?),
+            timestamp: Some(self.allocate_tso(now_ms, group, request.count)?),
         })
     }
 
@@ -111,7 +116,8 @@ impl Pd {
         if let Err(error) = self.check_tso_header(server, &header) {
             return refused(error);
         }
-        if request.mod_revision > self.tso_changes {
+        let has_revision = self.member_has(server, Feature::KeyspaceGroupRevision);
+        if has_revision && request.mod_revision > self.tso_changes {
             let message = "[PD:keyspace:ErrKeyspaceGroupModRevisionStale]keyspace group mod revision \
                            is stale";
             return refused(error(ErrorType::InvalidValue, message));
@@ -121,15 +127,19 @@ impl Pd {
             address: tso_url(member),
             is_primary: service.primary == Some(index),
         });
+        let group = self.keyspace_groups.of(match request.keyspace {
+            Some(find_group_by_keyspace_id_request::Keyspace::KeyspaceId(id)) => id,
+            Some(find_group_by_keyspace_id_request::Keyspace::KeyspaceIdentity(_)) | None => 0,
+        });
         Ok(FindGroupByKeyspaceIdResponse {
-            header: Some(self.tso_header()),
+            header: Some(self.group_header(group)),
             keyspace_group: Some(KeyspaceGroup {
-                id: DEFAULT_GROUP,
+                id: group,
                 user_kind: "basic".to_owned(),
                 split_state: None,
                 members: members.collect(),
             }),
-            mod_revision: self.tso_changes,
+            mod_revision: if has_revision { self.tso_changes } else { 0 },
         })
     }
 
@@ -160,7 +170,9 @@ impl Pd {
             keyspace_groups_total: 1,
         };
         Ok(match service.primary {
-            Some(primary) if primary == server => told(own, self.allocate_tso(now_ms, 1)?, 1),
+            Some(primary) if primary == server => {
+                told(own, self.allocate_tso(now_ms, DEFAULT_GROUP, 1)?, 1)
+            }
             Some(_) => told(own, Timestamp::default(), 0),
             None => {
                 let error = Some(error(ErrorType::Unknown, NO_PRIMARY));
@@ -207,10 +219,6 @@ impl Pd {
             return Ok(());
         }
         Err(format!("mismatch callee id, need {url} but got {callee}"))
-    }
-
-    fn tso_header(&self) -> ResponseHeader {
-        self.group_header(DEFAULT_GROUP)
     }
 
     fn group_header(&self, keyspace_group_id: u32) -> ResponseHeader {

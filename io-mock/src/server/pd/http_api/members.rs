@@ -12,7 +12,7 @@ const REPLICAS: u64 = 3;
 pub(super) fn answer(asked: Asked<'_>) -> Option<Answer> {
     let now_ms = asked.now_ms;
     let pd = asked.cluster.pd();
-    let version = &asked.cluster.config().store_version;
+    let version = &asked.cluster.default_reported_version();
     let leader = pd.leader().and_then(|leader| pd.members().get(leader));
     match (&asked.method, &asked.path[1..]) {
         (&Method::GET, ["members"]) => {

@@ -23,7 +23,9 @@ pub(super) fn answer(mut asked: Asked<'_>) -> Option<Answer> {
         (&Method::GET, ["gc", "safepoint"]) => {
             let pd = asked.cluster.pd();
             let mut held = pd.service_safe_points();
-            let gc_worker = ("gc_worker".to_owned(), pd.gc().txn_safe_point, i64::MAX);
+            let stored = pd.gc().gc_worker_safe_point();
+            let ts = stored.unwrap_or(pd.gc().txn_safe_point);
+            let gc_worker = ("gc_worker".to_owned(), ts, i64::MAX);
             if held.iter().all(|(service, ..)| *service != gc_worker.0) {
                 held.push(gc_worker);
             }
