@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use tikv_mock::{Cluster, Failure};
+
 /// The README's example, compiled.
 #[allow(dead_code)]
 #[path = "data/readme.rs"]
@@ -45,51 +47,122 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
         .filter_map(|rest| rest.split_once(')').map(|(link, _)| link))
 }
 
+/// The text outside of code blocks.
+fn prose(text: &str) -> String {
+    let parts: Vec<&str> = text.split("```").step_by(2).collect();
+    parts.join("\n")
+}
+
 /// The names of headings as links know them.
 fn anchors(text: &str) -> BTreeSet<String> {
-    let headings = text
-        .lines()
-        .filter_map(|line| line.trim_start_matches('#').strip_prefix(' '));
+    let text = prose(text);
+    let headings = text.lines().filter_map(|line| line.strip_prefix('#'));
+    let headings = headings.map(|heading| heading.trim_start_matches('#').trim());
     let letter = |c: char| match c {
         ' ' => Some('-'),
         c if c.is_alphanumeric() || c == '-' || c == '_' => Some(c.to_ascii_lowercase()),
         _ => None,
     };
     headings
-        .map(|heading| heading.trim().chars().filter_map(letter).collect())
+        .map(|heading| heading.chars().filter_map(letter).collect())
         .collect()
+}
+
+/// The folders of the published packages.
+const PUBLISHED: [&str; 5] = ["core", "io-mock", "io-tokio", "io-tokio/cli", "proto"];
+
+/// All documents, by path from the root.
+fn documents() -> Vec<String> {
+    let others = ["README.md", "CHANGELOG.md", "docs/client-go-internals.md"];
+    let readmes = PUBLISHED.map(|folder| format!("{folder}/README.md"));
+    let pages = pages().into_iter();
+    let pages = pages.map(|(name, _)| format!("docs/src/{name}"));
+    let others = others.into_iter().map(str::to_owned);
+    others.chain(readmes).chain(pages).collect()
+}
+
+/// Follows a relative link of a document.
+fn follow(document: &str, link: &str) -> Result<(), &'static str> {
+    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+    // The rendered book and a package contain nothing outside of their folder.
+    if path.starts_with('/') || path.split('/').any(|part| part == "..") {
+        return Err("leaves the folder");
+    }
+    // mdbook renders no page for the summary.
+    if path == "SUMMARY.md" {
+        return Err("not rendered");
+    }
+    let mut target = root().join(document);
+    if !path.is_empty() {
+        target.pop();
+        target.push(path);
+    }
+    if !target.exists() {
+        return Err("no such file");
+    }
+    let text = fs::read_to_string(target).unwrap_or_default();
+    match anchor.is_empty() || anchors(&text).contains(anchor) {
+        true => Ok(()),
+        false => Err("no such heading"),
+    }
 }
 
 #[test]
 fn links_lead_somewhere() {
     let mut broken = Vec::new();
-    let mut texts = vec![("README.md".to_owned(), read("README.md"), root())];
-    texts.extend(
-        pages()
-            .into_iter()
-            .map(|(name, text)| (name, text, root().join("docs/src"))),
-    );
-    for (name, text, folder) in &texts {
-        for link in links(text).filter(|link| !link.contains("://")) {
-            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if path.is_empty() {
-                text.clone()
-            } else {
-                match fs::read_to_string(folder.join(path)) {
-                    Ok(target) => target,
-                    Err(_) if folder.join(path).is_dir() => String::new(),
-                    Err(error) => {
-                        broken.push(format!("{name}: {link}: {error}"));
-                        continue;
-                    }
-                }
-            };
-            if !anchor.is_empty() && !anchors(&target).contains(anchor) {
-                broken.push(format!("{name}: {link}: no such heading"));
+    for document in documents() {
+        let text = prose(&read(&document));
+        for link in links(&text).filter(|link| !link.contains("://")) {
+            if let Err(error) = follow(&document, link) {
+                broken.push(format!("{document}: {link}: {error}"));
             }
         }
     }
     assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn broken_links_are_noticed() {
+    for (link, expected) in [
+        ("gc.md#barriers", Ok(())),
+        ("#examples", Ok(())),
+        ("missing.md", Err("no such file")),
+        ("gc.md#missing", Err("no such heading")),
+        // A comment in a shell script is not a heading.
+        (
+            "#a-simulated-cluster-with-its-data-in-memory",
+            Err("no such heading"),
+        ),
+        ("../grafana-dashboard.json", Err("leaves the folder")),
+        ("SUMMARY.md", Err("not rendered")),
+    ] {
+        let followed = follow("docs/src/getting-started.md", link);
+        assert_eq!(followed, expected, "{link}");
+    }
+}
+
+#[test]
+fn redirects_lead_to_pages() {
+    let book: toml::Table = toml::from_str(&read("docs/book.toml")).unwrap();
+    for (from, to) in book["output"]["html"]["redirect"].as_table().unwrap() {
+        let link = to.as_str().unwrap().replace(".html", ".md");
+        assert_eq!(follow("docs/src/SUMMARY.md", &link), Ok(()), "{from}");
+    }
+}
+
+#[test]
+fn paths_that_are_named_exist() {
+    let folders = [".ci", ".github", "docs", "fuzz", "tests"];
+    for document in documents() {
+        for code in prose(&read(&document)).split('`') {
+            let Some((folder, _)) = code.split_once('/') else {
+                continue;
+            };
+            if folders.contains(&folder) || PUBLISHED.contains(&folder) {
+                assert!(root().join(code).exists(), "{document}: {code}");
+            }
+        }
+    }
 }
 
 #[test]
@@ -132,7 +205,7 @@ fn anchored(path: &str, anchor: &str) -> Option<String> {
 #[test]
 fn printed_code_is_that_of_tested_files() {
     let readme = read("README.md");
-    let (_, after_example) = readme.split_once("## Tests\n").expect("it shows a test");
+    let (_, after_example) = readme.split_once("```rust\n").expect("there is an example");
     let readme = ("README.md".to_owned(), after_example.to_owned());
     for (name, text) in pages().into_iter().chain([readme]) {
         assert!(
@@ -168,7 +241,8 @@ const PACKAGES: [&str; 7] = [
 #[test]
 fn printed_manifests_have_what_printed_code_uses() {
     let mut manifests = 0;
-    for (name, text) in pages() {
+    let readme = ("README.md".to_owned(), read("README.md"));
+    for (name, text) in pages().into_iter().chain([readme]) {
         let all = |language| blocks(&text, language).into_iter().map(|(_, block)| block);
         let (manifest, code): (String, String) = (all("toml").collect(), all("rust").collect());
         if manifest.is_empty() {
@@ -209,9 +283,8 @@ fn public_fields(source: &str, start: &str) -> Vec<String> {
         .collect()
 }
 
-#[test]
-fn every_option_is_in_the_table() {
-    let page = read("docs/src/configuration.md");
+/// The names of all options, with their sections.
+fn options() -> Vec<String> {
     let (core, tokio) = (read("core/src/config.rs"), read("io-tokio/src/config.rs"));
     let mut rows = Vec::new();
     for (section, source, of) in [
@@ -232,12 +305,102 @@ fn every_option_is_in_the_table() {
     let sections = [
         "grpc", "pd", "oracle", "regions", "stores", "requests", "txn", "metrics",
     ];
-    for option in rows.iter().filter(|row| !sections.contains(&row.as_str())) {
+    rows.retain(|row| !sections.contains(&row.as_str()));
+    rows
+}
+
+#[test]
+fn every_option_is_in_the_table() {
+    let page = read("docs/src/configuration.md");
+    for option in options() {
         let row = format!("| `{option}` |");
         assert!(
             page.contains(&row),
             "configuration.md has no row for {option}"
         );
+    }
+}
+
+#[test]
+fn the_complete_file_has_every_option_at_its_default() {
+    let page = read("docs/src/configuration.md");
+    let (_, file) = blocks(&page, "ini")[0];
+    let config: tikv::Config = toml::from_str(file).unwrap();
+    assert_eq!(config, tikv::Config::default());
+
+    let uncommented = format!("\n{file}").replace("\n# ", "\n");
+    toml::from_str::<tikv::Config>(&uncommented).unwrap();
+    for option in options() {
+        let line = format!("\n{option} = ");
+        assert!(uncommented.contains(&line), "the file lacks {option}");
+    }
+}
+
+#[test]
+fn every_cargo_feature_is_in_the_table() {
+    let page = read("docs/src/compatibility.md");
+    for (package, folder) in [("tikv", "io-tokio"), ("tikv-mock", "io-mock")] {
+        let manifest: toml::Table = toml::from_str(&read(&format!("{folder}/Cargo.toml"))).unwrap();
+        let features = manifest["features"].as_table().unwrap();
+        let defaults = features["default"].as_array().unwrap();
+        for name in features.keys().filter(|name| *name != "default") {
+            let is_default = defaults.iter().any(|it| it.as_str() == Some(name));
+            let default = if is_default { "on" } else { "off" };
+            let row = format!("| `{package}` | `{name}` | {default} |");
+            assert!(page.contains(&row), "compatibility.md lacks {row}");
+        }
+    }
+}
+
+/// All files below a folder, as one text.
+fn sources(folder: &Path) -> String {
+    let paths = fs::read_dir(folder).unwrap().flatten().map(|it| it.path());
+    let texts = paths.map(|path| match path.is_dir() {
+        true => sources(&path),
+        false => fs::read_to_string(path).unwrap_or_default(),
+    });
+    texts.collect()
+}
+
+#[test]
+fn the_messages_for_troubleshooting_are_in_the_code() {
+    let code = sources(&root().join("core/src")) + &sources(&root().join("io-tokio/src"));
+    let page = read("docs/src/troubleshooting.md");
+    let (tables, _) = page.split_once("## Other symptoms").unwrap();
+    let rows = tables.lines().filter_map(|line| line.strip_prefix("| `"));
+    let messages: Vec<&str> = rows.filter_map(|row| row.split('`').next()).collect();
+    assert!(messages.len() > 10, "{messages:?}");
+    for message in messages {
+        assert!(code.contains(message), "no message contains {message:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_payment_can_be_repeated_after_an_undetermined_commit() -> tikv::Result<()> {
+    let cluster = Cluster::start();
+    let client = cluster.client().await?;
+    cluster.on_request(|request| (request.command == "Prewrite").then_some(Failure::LoseReply));
+    let hasty = client.with_timeout(std::time::Duration::from_secs(1));
+    let error = snippets::pay_once(&hasty, "7").await.unwrap_err();
+    assert!(error.is_undetermined(), "{error}");
+
+    cluster.on_request(|_| None);
+    let before = client.snapshot().await?;
+    let before = before.get_with_commit_ts("receipt/7").await?;
+    snippets::pay_once(&client, "7").await?;
+    let after = client.snapshot().await?;
+    assert!(before.is_some());
+    assert_eq!(after.get_with_commit_ts("receipt/7").await?, before);
+    Ok(())
+}
+
+#[test]
+fn every_package_has_its_readme_and_licence() {
+    for folder in PUBLISHED {
+        let manifest = read(&format!("{folder}/Cargo.toml"));
+        assert!(manifest.contains("readme = \"README.md\""), "{folder}");
+        assert!(manifest.contains("[package.metadata.docs.rs]"), "{folder}");
+        assert!(root().join(folder).join("LICENSE").exists(), "{folder}");
     }
 }
 

@@ -1,7 +1,6 @@
-//! The driver of the book's chapter on drivers: each operation on a thread, over the simulated cluster as a
-//! function call.
+//! A minimal driver, to which the book's page on drivers refers. It calls the simulated cluster as a function, and
+//! starts a thread for each sleep and background task.
 
-// ANCHOR: driver
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::UNIX_EPOCH;
@@ -46,9 +45,7 @@ impl Driver for Threads {
         7 // A real driver asks the system.
     }
 }
-// ANCHOR_END: driver
 
-// ANCHOR: world
 /// The simulated cluster, and when the driver started.
 struct World {
     cluster: Mutex<ClusterState>,
@@ -78,9 +75,7 @@ impl World {
 fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
 }
-// ANCHOR_END: world
 
-// ANCHOR: conformance
 use tikv_tests::conformance;
 
 fn driver() -> (Arc<Threads>, Vec<String>) {
@@ -105,7 +100,6 @@ fn the_driver_of_the_book_passes_the_suite_of_all_drivers() {
     })
     .unwrap();
 }
-// ANCHOR_END: conformance
 
 #[test]
 fn raw_calls_pass_as_well() {

@@ -1,4 +1,4 @@
-//! The examples of the README and the book on testing: one application, in unit tests, over gRPC, on async-std
+//! The examples of the book on testing: one application, in unit tests, over gRPC, on async-std
 //! and in simulation.
 
 // ANCHOR: application
@@ -51,7 +51,6 @@ fn no_seat_is_booked_twice() {
 }
 // ANCHOR_END: simulation
 
-// ANCHOR: outage
 #[tokio::test]
 async fn seats_are_booked_while_a_store_is_down() -> Result<()> {
     let cluster = Cluster::start();
@@ -64,7 +63,6 @@ async fn seats_are_booked_while_a_store_is_down() -> Result<()> {
 
     book(&client, "seat/3", "ann").await
 }
-// ANCHOR_END: outage
 
 // ANCHOR: hook
 #[tokio::test]
@@ -83,7 +81,6 @@ async fn a_booking_of_unknown_outcome_is_reported() -> Result<()> {
 }
 // ANCHOR_END: hook
 
-// ANCHOR: prepared
 #[tokio::test]
 async fn each_test_begins_with_the_same_seats() -> Result<()> {
     let prepared = Cluster::start();
@@ -99,7 +96,6 @@ async fn each_test_begins_with_the_same_seats() -> Result<()> {
     }
     Ok(())
 }
-// ANCHOR_END: prepared
 
 #[cfg(feature = "async-std")]
 mod on_async_std {
@@ -125,7 +121,6 @@ mod on_async_std {
     }
 }
 
-// ANCHOR: served
 #[tokio::test]
 async fn a_seat_is_booked_over_grpc() -> Result<(), Box<dyn std::error::Error>> {
     let cluster = Cluster::start();
@@ -137,9 +132,7 @@ async fn a_seat_is_booked_over_grpc() -> Result<(), Box<dyn std::error::Error>> 
     assert_eq!(cluster.get("seat/7"), Some("ann".into()));
     Ok(())
 }
-// ANCHOR_END: served
 
-// ANCHOR: servers
 use tikv_mock::server::GrpcCluster;
 
 #[tokio::test]
@@ -157,7 +150,6 @@ async fn seats_are_booked_when_a_port_closes() -> Result<(), Box<dyn std::error:
     servers.stop().await;
     Ok(())
 }
-// ANCHOR_END: servers
 
 // ANCHOR: runtime
 use std::time::Duration;

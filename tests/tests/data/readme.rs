@@ -1,20 +1,15 @@
 //! The README's example, word for word.
 
-use tikv::{KeyRange, Result};
-
 #[tokio::main]
-async fn main() -> Result<()> {
-    let client = tikv::connect("127.0.0.1:2379").await?;
+async fn main() -> tikv::Result<()> {
+    let pd = std::env::var("PD_ADDRS").unwrap_or("127.0.0.1:2379".into());
+    let client = tikv::connect(pd).await?;
+    let client = client.with_timeout(std::time::Duration::from_secs(5));
 
-    let txn = client.begin().await?;
-    txn.put("stock/7", "41").await?;
-    txn.put("stock/8", "3").await?;
-    assert_eq!(txn.get("stock/8").await?, Some("3".into()));
-    txn.commit().await?;
+    // Commits when the closure returns, and runs it again after a conflict.
+    let restock = async |txn: tikv::Transaction| txn.put("stock/7", "41").await;
+    client.transact(restock).await?;
 
-    let mut rows = client.snapshot().await?.scan(KeyRange::prefix("stock/"));
-    while let Some(row) = rows.try_next().await? {
-        println!("{} = {}", row.key(), String::from_utf8_lossy(row.value()));
-    }
+    println!("{:?}", client.snapshot().await?.get("stock/7").await?);
     Ok(())
 }

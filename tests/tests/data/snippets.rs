@@ -1,6 +1,8 @@
-//! The short examples of the book's pages "Getting started" and "Configuration", which are only compiled.
+//! The short examples of the book. All are compiled, and `book.rs` runs `pay_once`.
 
-use tikv::Result;
+use std::time::Duration;
+
+use tikv::{Config, KeyRange, ReplicaRead, Result, Tls, TransactionClient};
 
 fn file() -> std::result::Result<tikv::Config, Box<dyn std::error::Error>> {
     // ANCHOR: file
@@ -11,17 +13,22 @@ fn file() -> std::result::Result<tikv::Config, Box<dyn std::error::Error>> {
 
 async fn getting_started() -> Result<()> {
     // ANCHOR: transaction
-    use tikv::{Error, KeyRange};
-
     let client = tikv::connect("127.0.0.1:2379").await?;
+    let client = client.with_timeout(Duration::from_secs(5));
 
     let txn = client.begin().await?;
     let stock = txn.get("stock/7").await?;
     // Kept in memory until the commit, which writes all or nothing.
     txn.put("stock/7", "41").await?;
-    let committed = txn.commit().await?;
-    // ANCHOR_END: transaction
+    txn.commit().await?;
 
+    // Before the process exits, let background commits finish.
+    client.close(Duration::from_secs(5)).await;
+    // ANCHOR_END: transaction
+    Ok(())
+}
+
+async fn guide(client: TransactionClient, key: String) -> Result<()> {
     // ANCHOR: transact
     let left = client
         .transact(async |txn| {
@@ -29,10 +36,20 @@ async fn getting_started() -> Result<()> {
             let stock: u64 = String::from_utf8_lossy(&stock).parse().unwrap_or(0);
             let left = stock.saturating_sub(1);
             txn.put("stock/7", left.to_string()).await?;
-            Ok::<_, Error>(left)
+            Ok::<_, tikv::Error>(left)
         })
         .await?;
     // ANCHOR_END: transact
+
+    // ANCHOR: closure
+    let mut attempts = 0;
+    let value = client.transact(|txn| {
+        attempts += 1;
+        let key = key.clone();
+        async move { txn.get(key).await }
+    });
+    let value = value.await?;
+    // ANCHOR_END: closure
 
     // ANCHOR: pessimistic
     let txn = client.begin_pessimistic().await?;
@@ -72,17 +89,21 @@ async fn getting_started() -> Result<()> {
     }
     // ANCHOR_END: snapshot
 
-    // ANCHOR: raw
-    use std::time::Duration;
-    use tikv::Ttl;
+    // ANCHOR: replicas
+    let snapshot = client.snapshot().await?;
+    let nearby = snapshot
+        .with_replica_read(ReplicaRead::Mixed)
+        .with_labels([("zone", "eu-1")]);
+    // ANCHOR_END: replicas
 
+    // ANCHOR: raw
     let raw = tikv::connect_raw("127.0.0.1:2379").await?;
     raw.put("k", "v").await?;
     assert_eq!(raw.get("k").await?.as_deref(), Some(&b"v"[..]));
 
     let hour = Duration::from_secs(3_600);
     raw.put_with_ttl("session/9", "token", hour).await?;
-    if let Some(Ttl::In(left)) = raw.ttl("session/9").await? {
+    if let Some(tikv::Ttl::In(left)) = raw.ttl("session/9").await? {
         println!("expires in {left:?}");
     }
     // ANCHOR_END: raw
@@ -90,22 +111,9 @@ async fn getting_started() -> Result<()> {
     Ok(())
 }
 
-async fn configuration() -> Result<()> {
-    // ANCHOR: configuration
-    use std::time::Duration;
-    use tikv::Config;
-
-    let mut config = Config::default();
-    config.requests.timeout = Duration::from_secs(10);
-    config.requests.write_execution_limit = Duration::from_secs(5);
-
-    let client = config.connect("pd0:2379,pd1:2379").await?;
-    // ANCHOR_END: configuration
-
+async fn stats(client: TransactionClient) -> Result<()> {
     // ANCHOR: stats
-    use tikv::stats::Stats;
-
-    let stats = Stats::new();
+    let stats = tikv::stats::Stats::new();
     let snapshot = client.snapshot().await?.with_stats(&stats);
     snapshot.get("stock/7").await?;
     // Get:{num_rpc:1, total_time:412µs}, reads:{leader:1}, time_detail:{tikv_wall_time:97µs}, ..
@@ -115,17 +123,77 @@ async fn configuration() -> Result<()> {
     Ok(())
 }
 
-async fn keyspace() -> Result<()> {
-    use tikv::Config;
+async fn tls() -> Result<()> {
+    // ANCHOR: tls
+    let tls = Tls::ca_file("/etc/tikv/ca.pem")
+        .identity_files("/etc/tikv/client.pem", "/etc/tikv/client-key.pem");
+    let config = Config::default().with_tls(tls);
+    let client = config.connect("pd0:2379,pd1:2379,pd2:2379").await?;
+    // ANCHOR_END: tls
+    Ok(())
+}
 
-    // ANCHOR: keyspace
-    let mut config = Config::default();
-    config.keyspace = Some("shop".into());
-    let client = config.connect("pd0:2379,pd1:2379").await?;
-    // The same:
-    let client = tikv::connect("tikv://pd0:2379,pd1:2379?keyspace=shop").await?;
-    // ANCHOR_END: keyspace
-    drop(client);
+// ANCHOR: once
+/// Takes a payment once, however often it is called with the same id.
+pub(crate) async fn pay_once(client: &TransactionClient, id: &str) -> Result<()> {
+    let receipt = format!("receipt/{id}");
+    let pay = async |txn: tikv::Transaction| {
+        if txn.get_for_update(receipt.as_str()).await?.is_none() {
+            txn.put(receipt.as_str(), "paid").await?;
+            // The other writes of the payment go here.
+        }
+        Ok(())
+    };
+    client.transact(pay).await
+}
+// ANCHOR_END: once
+
+async fn service(config: Config, serve: impl AsyncFn(&TransactionClient)) -> Result<()> {
+    // ANCHOR: service
+    let client = config.connect("pd0:2379,pd1:2379,pd2:2379").await?;
+    let client = client.with_timeout(Duration::from_secs(5));
+    client.ready(Duration::from_secs(30)).await?;
+    // Only on a cluster without TiDB. Old versions stay readable for an hour.
+    let gc = client.gc().worker(Duration::from_secs(3_600));
+
+    serve(&client).await; // Returns when the last request of the service has ended.
+
+    drop(gc);
+    let closed = client.close(Duration::from_secs(10)).await;
+    println!("{} commits or rollbacks did not finish", closed.left);
+    // ANCHOR_END: service
+    Ok(())
+}
+
+async fn barrier(client: TransactionClient) -> Result<()> {
+    // ANCHOR: barrier
+    let snapshot = client.snapshot().await?;
+    let (at, ttl) = (snapshot.timestamp(), Duration::from_secs(600));
+    let name = format!("export at {at}");
+    let barrier = client.gc().barrier(&name, at, ttl).await?;
+    let rows = snapshot.scan(KeyRange::prefix("order/")).count().await?;
+    drop(barrier);
+    // ANCHOR_END: barrier
+    Ok(())
+}
+
+async fn requests(client: TransactionClient) -> Result<()> {
+    // ANCHOR: group
+    let group = tikv::ResourceGroup::new("reports", 500); // Request units per second.
+    client.pd().put_resource_group(group).await?;
+    let reports = client.with_resource_group("reports");
+    // ANCHOR_END: group
+
+    // ANCHOR: send
+    use tikv::request::proto::kvrpcpb::MvccGetByKeyRequest;
+
+    let request = MvccGetByKeyRequest {
+        key: "user/7".into(),
+        ..Default::default()
+    };
+    let reply = client.send(request).to_key("user/7").await?;
+    println!("store {} has {:?}", reply.store, reply.message.info);
+    // ANCHOR_END: send
     Ok(())
 }
 
