@@ -249,7 +249,7 @@ pub struct TxnConfig {
     /// (client-go: `ManagedLockTTL`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub lock_ttl: Duration,
-    /// How long a pessimistic transaction waits for each lock of another one, unless its options say
+    /// How long each call of a pessimistic transaction waits for locks in total, unless its options say
     /// otherwise; zero does not wait. Default 50 s (client-go: for ever).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub lock_timeout: Duration,

@@ -30,18 +30,19 @@
 //! | `blocking` | for programs without an async runtime; with the feature of that name |
 //! | [`driver`] | clients that share connections, other runtimes |
 //!
-//! # Inside
+//! It needs TiKV and PD 8.5.0 or later. Calls have no deadline until [`TransactionClient::with_timeout`] sets one.
+//! Without TiDB, the application must run [garbage collection](gc::Gc).
 //!
-//! | module | contains |
-//! |---|---|
-//! | `client` | [`connect`], [`connect_raw`], [`Config::connect`] |
-//! | `driver` | [`TokioDriver`](driver::TokioDriver): starts and cancels the actions of the core |
-//! | `shards` `pool` `pool::stream` `pool::messages` `writer` | the BatchCommands streams of one store |
-//! | `tso` | the timestamp stream of one PD member |
-//! | `unary` `exchange` | unary calls, and the stream of region look-ups |
-//! | `connect` `tls` `raw_codec` `status` | connections, and adapters to tonic's types |
-//! | `log` `metrics` | the core's events and figures, for `tracing` and `metrics` |
-//! | `timers` `deadlines` `tasks` `clock` `thread` `stats` | time, tasks, numbers |
+//! # Features
+//!
+//! | feature | default | adds |
+//! |---|---|---|
+//! | `gzip` | on | compressed messages to and from TiKV |
+//! | `tls` | on | [`Tls`], with rustls and ring |
+//! | `tracing` | on | log events and spans, with the target `tikv` |
+//! | `blocking` | off | the module `blocking` |
+//! | `metrics` | off | metrics for the recorder of the crate `metrics` |
+//! | `serde` | off | `Deserialize` for [`Config`] |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(

@@ -1,6 +1,6 @@
 //! Every test of client-go, every test of the servers that the simulated cluster is held to, and
 //! every known incident of other clients is accounted for: by a test here that exists, as waiting
-//! for the part it is about, or as impossible, with the reason. `docs/src/carried-over.md` describes
+//! for the part it is about, or as impossible, with the reason. `docs/src/testing.md` describes
 //! the tables.
 
 use std::collections::btree_map::Entry;

@@ -201,7 +201,7 @@ impl Snapshot {
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get); [`Error::Protocol`](crate::Error::Protocol) if TiKV is too old to return
+    /// As [`get`](Self::get); [`Error::Unsupported`](crate::Error::Unsupported) if TiKV is too old to return
     /// commit timestamps.
     ///
     /// # Dropping the future

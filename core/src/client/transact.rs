@@ -89,6 +89,11 @@ impl TransactionClient {
     ///
     /// If nothing else says which error `body` returns, end it with `Ok::<_, tikv::Error>(())`.
     ///
+    /// The future of `body` cannot borrow from `body` itself. So an `async` closure that changes a variable, or an
+    /// `async move` closure that uses an owned value, "does not implement `FnMut`". Write
+    /// `|txn| { let key = key.clone(); async move { .. } }` instead. Give a wrapper of this function the same bounds:
+    /// with `AsyncFn(&Transaction)`, its future cannot be spawned.
+    ///
     /// Optimistic calls of one client that conflict on a key take turns, so that they do not starve each other. So
     /// `body` can run again even after it returned `Ok` without a conflict, if other calls are waiting for one of its
     /// keys. Pessimistic transactions do not wait for these turns and can starve them: use one mode for a busy key.

@@ -6,7 +6,7 @@
 //! the split of a full node as the only change of shape. Keys that come in order fill the nodes
 //! to the last slot.
 //!
-//! It stands in for a `BTreeMap<Bytes, EntryId>`, which is simpler and was measured first
+//! It stands in for a `BTreeMap<Bytes, EntryId>`, which is simpler but slower
 //! (`benches/buffer.rs`): with a million random keys a write takes less than half of the map's
 //! time, a read two fifths, an undone stage a third, and an entry half the memory. The map is the
 //! model of its test.
