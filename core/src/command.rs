@@ -10,6 +10,7 @@ mod decoding;
 mod keys;
 mod pd;
 mod rows;
+mod timeouts;
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -24,6 +25,7 @@ pub use self::pd::PdRequest;
 use self::pd::{RequestHeader, header_error};
 pub(crate) use self::rows::EncodedRows;
 use crate::context::RequestContext;
+use crate::time::Timestamp;
 
 /// Asks whether a server lives (the gRPC health checking protocol, of which an empty name means
 /// the server as a whole).
@@ -108,10 +110,18 @@ macro_rules! requests {
     )*};
 }
 
+/// As [`requests`] for one request to PD, unless its message belongs to another method already.
+macro_rules! pd_request {
+    ($variant:ident: $request:ty, $response:ty) => {
+        requests! { PdRequest; $variant: $request, $response; }
+    };
+    ($variant:ident: $request:ty, $response:ty, untyped) => {};
+}
+
 macro_rules! catalogue {
     (
         store { $( $variant:ident: $service:literal, $method:literal, $request:ty, $response:ty, $arm:expr; )* }
-        pd { $( $pd_variant:ident $([$header:ident])?: $pd_path:literal, $pd_request:ty, $pd_response:ty; )* }
+        pd { $( $pd_variant:ident $([$header:ident])?: $pd_path:literal, $pd_request:ty, $pd_response:ty $(, $untyped:ident)?; )* }
         other { $( $other_variant:ident $([$context:ident])?: $other_path:literal, $other_request:ty, $other_response:ty; )* }
     ) => {
         /// The body of one request.
@@ -362,7 +372,7 @@ macro_rules! catalogue {
         pub(crate) use {pd_command, pd_response};
 
         requests! { TikvRequest; $( $variant: $request, $response; )* }
-        requests! { PdRequest; $( $pd_variant: $pd_request, $pd_response; )* }
+        $( pd_request! { $pd_variant: $pd_request, $pd_response $(, $untyped)? } )*
     };
 }
 
@@ -433,7 +443,10 @@ catalogue! {
         GetAllKeyspacesGcStates [header]: "/pdpb.PD/GetAllKeyspacesGCStates", pdpb::GetAllKeyspacesGcStatesRequest, pdpb::GetAllKeyspacesGcStatesResponse;
         SetGlobalGcBarrier [header]: "/pdpb.PD/SetGlobalGCBarrier", pdpb::SetGlobalGcBarrierRequest, pdpb::SetGlobalGcBarrierResponse;
         DeleteGlobalGcBarrier [header]: "/pdpb.PD/DeleteGlobalGCBarrier", pdpb::DeleteGlobalGcBarrierRequest, pdpb::DeleteGlobalGcBarrierResponse;
-        // Those of older versions of PD, which have no barriers.
+        // For a PD without `QueryRegion`.
+        GetRegion [header]: "/pdpb.PD/GetRegion", pdpb::GetRegionRequest, pdpb::GetRegionResponse;
+        GetPrevRegion [header]: "/pdpb.PD/GetPrevRegion", pdpb::GetRegionRequest, pdpb::GetRegionResponse, untyped;
+        // For a PD without `GetGCState`.
         GetGcSafePoint [header]: "/pdpb.PD/GetGCSafePoint", pdpb::GetGcSafePointRequest, pdpb::GetGcSafePointResponse;
         UpdateGcSafePoint [header]: "/pdpb.PD/UpdateGCSafePoint", pdpb::UpdateGcSafePointRequest, pdpb::UpdateGcSafePointResponse;
         UpdateServiceGcSafePoint [header]: "/pdpb.PD/UpdateServiceGCSafePoint", pdpb::UpdateServiceGcSafePointRequest, pdpb::UpdateServiceGcSafePointResponse;
@@ -525,6 +538,23 @@ impl Command {
                 | Command::CheckTxnStatus(_)
                 | Command::CheckSecondaryLocks(_)
         )
+    }
+
+    /// The newest timestamp of a request for which TiKV allows no margin: it must not be above the store's own next
+    /// timestamp from PD. `None` for other requests.
+    pub(crate) fn exactly_checked_timestamp(&self) -> Option<Timestamp> {
+        let timestamps: &[u64] = match self {
+            Command::ScanLock(request) => &[request.max_version],
+            Command::CheckTxnStatus(request) => {
+                &[request.lock_ts, request.caller_start_ts, request.current_ts]
+            }
+            Command::CheckSecondaryLocks(request) => &[request.start_version],
+            Command::Cleanup(request) => &[request.start_version],
+            _ => return None,
+        };
+        // The highest number stands for the latest version.
+        let known = timestamps.iter().filter(|ts| **ts != u64::MAX);
+        known.max().map(|ts| Timestamp::from_u64(*ts))
     }
 
     /// Whether the request can change nothing.

@@ -6,6 +6,7 @@
 //! the wire is in it. It is cheap to clone and one cache line long: rare contents are boxed.
 
 mod conflict;
+mod unsupported;
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use std::time::Duration;
 pub use self::conflict::{
     AssertionFailed, ConflictReason, Deadlock, Locked, WaitFor, WriteConflict,
 };
+pub use self::unsupported::{Feature, Unsupported};
 use crate::key::Key;
 use crate::time::Timestamp;
 pub use crate::why::{BackoffKind, Why};
@@ -234,6 +236,9 @@ pub enum Error {
         /// What is wrong with it.
         message: Arc<str>,
     },
+    /// A server lacks a feature that the call needs. Retrying does not help until the server is upgraded.
+    #[error("{0}")]
+    Unsupported(Box<Unsupported>),
 }
 
 fn ms_between(earlier: &Timestamp, later: &Timestamp) -> u64 {
@@ -317,6 +322,10 @@ impl Error {
             | Error::SnapshotTooOld { .. } => ErrorKind::Restart,
             Error::Undetermined(_) => ErrorKind::Undetermined,
             Error::Transport(failure) if failure.error.is_permanent() => ErrorKind::Server,
+            // Programs that fall back to another call match on this kind.
+            Error::Unsupported(lack) if lack.feature == Feature::CompareAndDelete => {
+                ErrorKind::InvalidArgument
+            }
             Error::Region(refusal) if refusal.error == ENTRY_TOO_LARGE => ErrorKind::TooLarge,
             Error::Unavailable(_)
             | Error::CommitTsLag { .. }
@@ -335,7 +344,8 @@ impl Error {
             | Error::Region(_)
             | Error::Pd { .. }
             | Error::ClusterIdMismatch { .. }
-            | Error::Protocol { .. } => ErrorKind::Server,
+            | Error::Protocol { .. }
+            | Error::Unsupported(_) => ErrorKind::Server,
             Error::TransactionEnded | Error::Closed | Error::Panicked { .. } => ErrorKind::Closed,
         }
     }

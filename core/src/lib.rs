@@ -66,6 +66,7 @@ mod resource_control;
 mod responder;
 pub mod stats;
 mod store;
+mod support;
 mod sync;
 #[cfg(test)]
 mod testing;

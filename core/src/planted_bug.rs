@@ -146,4 +146,8 @@ planted_bugs! {
     IgnoreSafePoint = "ignore-safe-point",
     /// Rolls back a transaction whose start a barrier protects.
     RollBackAtBarrier = "roll-back-at-barrier",
+    /// Takes a barrier as set although a PD with service safe points has stored nothing.
+    TrustLateBarrier = "trust-late-barrier",
+    /// Sends a shared lock whatever the versions of the stores.
+    SharedLockToOldStore = "shared-lock-to-old-store",
 }

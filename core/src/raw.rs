@@ -36,8 +36,6 @@ const BATCH_KEYS: usize = 512;
 const BATCH_BYTES: usize = 16 * 1024;
 /// The most rows of one request of a scan (client-go: `MaxRawKVScanLimit`).
 const PAGE_MAX: u32 = 10_240;
-/// The first major version of TiKV that can delete a key if it holds a value.
-const COMPARE_AND_DELETE_SINCE: u32 = 9;
 
 /// The result of a compare-and-swap or compare-and-delete.
 #[derive(Clone, PartialEq, Eq)]
@@ -280,13 +278,10 @@ impl Raw<'_> {
             ));
         }
         check_key(call.config(), key)?;
-        if new.is_none() {
-            self.check_compares_and_deletes(call, key).await?;
-        }
         let previous_value = previous.clone().map(Value::into_bytes).unwrap_or_default();
         let request = |_: &Region| kvrpcpb::RawCasRequest {
             key: key.as_bytes().clone(),
-            // Some builds of TiKV 9 write the value in spite of `delete`: let it be what is there.
+            // Development builds that predate `delete` write the value instead: let it be what is there.
             value: new
                 .as_ref()
                 .map_or(&previous_value, Value::as_bytes)
@@ -305,22 +300,6 @@ impl Raw<'_> {
             swapped: reply.succeed,
             previous: (!reply.previous_not_exist).then_some(reply.previous_value),
         })
-    }
-
-    /// A TiKV that does not know `delete` would write a value, and report success.
-    async fn check_compares_and_deletes(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
-        // Now the stores of its region are known, too.
-        self.cluster.regions.locate(call, Place::At(key)).await?;
-        for store in self.cluster.stores.table.tikv_stores() {
-            let version = &store.meta().version;
-            if major(version).is_some_and(|major| major < COMPARE_AND_DELETE_SINCE) {
-                return Err(Error::invalid_argument(format!(
-                    "compare-and-delete needs TiKV {COMPARE_AND_DELETE_SINCE}, store {} runs {version}",
-                    store.id()
-                )));
-            }
-        }
-        Ok(())
     }
 
     /// The value of each of the `keys`, which are sorted and distinct.
@@ -522,10 +501,4 @@ pub(crate) fn refused(error: String) -> Result<()> {
             message: (error + hint).into(),
         })
     }
-}
-
-/// The first number of a version such as `9.0.0-beta.2`.
-fn major(version: &str) -> Option<u32> {
-    let number = version.trim_start_matches('v').split('.').next();
-    number.and_then(|number| number.parse().ok())
 }

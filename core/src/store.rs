@@ -15,10 +15,11 @@ use std::time::Duration;
 use tikv_proto::metapb;
 
 use crate::action::Endpoint;
-use crate::error::{Error, Result, TransportError};
+use crate::error::{Error, Feature, Result, TransportError};
 use crate::health::{self, StoreHealth};
 use crate::planted_bug::{Bug, planted};
-use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use crate::support::{Missing, unsupported};
+use crate::sync::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::time::Instant;
 
 /// One store. (client-go: `Store`)
@@ -91,6 +92,8 @@ pub(crate) struct StoreMeta {
     pub(crate) engine: Engine,
     /// The version of that.
     pub(crate) version: Arc<str>,
+    /// The features that this version of TiKV lacks; none for TiFlash, which gets no such requests.
+    missing: Missing,
 }
 
 /// A label of a store, or one that is wanted of a store.
@@ -340,17 +343,24 @@ impl Store {
         Instant::from_nanos(self.busy_until.load(Ordering::Relaxed)).since(now)
     }
 
-    /// What PD answered about the store; `None` if PD does not know it.
-    fn resolve(&self, found: Option<&metapb::Store>) {
+    /// The features that it lacks; none once it is removed.
+    fn missing(&self) -> Missing {
+        let record = self.read();
+        match record.state {
+            ResolveState::Unresolved | ResolveState::Tombstone => Missing::default(),
+            ResolveState::Resolved | ResolveState::NeedCheck => record.meta.missing,
+        }
+    }
+
+    /// What PD answered about the store; `None` if it is removed, or PD does not know it.
+    fn resolve(&self, found: Option<StoreMeta>) {
         let mut record = self.write();
-        let alive = found.filter(|store| store.state() != metapb::StoreState::Tombstone);
-        let Some(store) = alive else {
+        let Some(meta) = found else {
             return self.mark_tombstone(&mut record);
         };
-        if store.address.is_empty() {
+        if meta.address.is_empty() {
             return;
         }
-        let meta = StoreMeta::from_pd(store);
         let before = record.state;
         record.state = ResolveState::Resolved;
         if before == ResolveState::Tombstone {
@@ -408,10 +418,14 @@ impl StoreMeta {
                 value: label.value.as_str().into(),
             })
             .collect();
+        let engine = Engine::of(&labels);
         StoreMeta {
             address: store.address.as_str().into(),
-
-            engine: Engine::of(&labels),
+            engine,
+            missing: match engine {
+                Engine::Tikv => Missing::in_version(&store.version),
+                Engine::Tiflash | Engine::TiflashCompute => Missing::default(),
+            },
             version: store.version.as_str().into(),
             labels,
         }
@@ -438,15 +452,23 @@ impl Engine {
 }
 
 /// All stores. (client-go: `storeCache`)
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct StoreTable {
     stores: RwLock<BTreeMap<u64, Arc<Store>>>,
+    /// The features that any store may lack. Each request reads this, without a lock.
+    missing: AtomicU8,
+    /// Whether PD has listed all stores. Held while stores and `missing` are changed.
+    is_listed: Mutex<bool>,
 }
 
 impl StoreTable {
     /// A table that knows no store.
     pub(crate) fn new() -> Self {
-        StoreTable::default()
+        StoreTable {
+            stores: RwLock::default(),
+            missing: AtomicU8::new(Missing::in_unknown_version().0),
+            is_listed: Mutex::default(),
+        }
     }
 
     /// The store, if it is known.
@@ -468,19 +490,59 @@ impl StoreTable {
     /// PD's answer about one store; `None` if PD does not know it. Only PD's leader may be
     /// believed when it denies a store.
     pub(crate) fn resolve(&self, id: u64, found: Option<&metapb::Store>) {
-        self.get_or_add(id).resolve(found);
+        let is_listed = self.is_listed.lock();
+        self.take_in(id, found);
+        self.recount_missing(*is_listed);
+    }
+
+    fn take_in(&self, id: u64, found: Option<&metapb::Store>) {
+        let alive = found.filter(|store| store.state() != metapb::StoreState::Tombstone);
+        let meta = alive.map(StoreMeta::from_pd);
+        // First, so that no request can reach the store with a feature that it lacks.
+        let missing = meta.as_ref().map_or(0, |meta| meta.missing.0);
+        self.missing.fetch_or(missing, Ordering::AcqRel);
+        self.get_or_add(id).resolve(meta);
+    }
+
+    fn recount_missing(&self, is_listed: bool) {
+        let unlisted = match is_listed {
+            true => Missing::default(),
+            false => Missing::in_unknown_version(),
+        };
+        let stores = self.read();
+        let all = stores.values().map(|store| store.missing());
+        let missing = all.fold(unlisted.0, |all, one| all | one.0);
+        self.missing.store(missing, Ordering::Release);
+    }
+
+    /// The features that a store lacks. Until PD has listed the stores, all that one may lack.
+    pub(crate) fn missing(&self) -> Missing {
+        Missing(self.missing.load(Ordering::Acquire))
+    }
+
+    /// The error that names a store without this feature, if one is known.
+    pub(crate) fn refusal(&self, feature: Feature) -> Option<Error> {
+        let stores = self.read();
+        let store = stores.values().find(|it| it.missing().contains(feature))?;
+        let meta = store.meta();
+        let server = format!("store {} at {}", store.id, meta.address);
+        Some(unsupported(feature, server, Some(meta.version.clone())))
     }
 
     /// PD's list of all stores, with or without tombstones. Returns the known stores that are not listed:
     /// only PD's leader can confirm that they were removed.
     pub(crate) fn update(&self, listed: &[metapb::Store]) -> Vec<u64> {
+        let mut is_listed = self.is_listed.lock();
         for store in listed {
             let known = self.get(store.id);
             if known.is_none() && store.state() == metapb::StoreState::Tombstone {
                 continue;
             }
-            self.resolve(store.id, Some(store));
+            self.take_in(store.id, Some(store));
         }
+        *is_listed = true;
+        self.recount_missing(true);
+        drop(is_listed);
         let listed: BTreeSet<u64> = listed.iter().map(|store| store.id).collect();
         self.read()
             .values()

@@ -268,6 +268,8 @@ pub(crate) fn one_region(command: &Command) -> Response {
             })),
             ..Default::default()
         }),
+        // The stores become known one by one, with their regions.
+        Command::GetAllStores(_) => Response::GetAllStores(Default::default()),
         other => panic!("{other:?}"),
     }
 }

@@ -10,6 +10,23 @@ use tikv_core::{
     TransactionOptions, Ttl,
 };
 
+/// The result of a call; `None` if a store of the 8.5 line lacks its feature. Later stores have every feature, so
+/// their refusal is an error.
+pub fn if_supported<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::Unsupported(lack))
+            if lack
+                .version
+                .as_ref()
+                .is_some_and(|it| it.starts_with("8.5.")) =>
+        {
+            println!("skipped: {lack}");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
 /// Transactions, snapshots and scans.
 pub async fn transactions(client: &TransactionClient) -> Result<()> {
     client.ready(Duration::from_secs(10)).await?;
@@ -131,12 +148,10 @@ async fn swaps(client: &RawClient) -> Result<()> {
         assert_eq!((swap.swapped, swap.previous), (swapped, held), "{from:?}");
     }
     assert_eq!(client.get(key).await?.as_deref(), Some(&b"world"[..]));
-    match atomic.compare_and_delete(key, "hello").await {
-        Ok(swap) => assert!(!swap.swapped),
-        // TiKV learned it in version 9.
-        Err(Error::InvalidArgument { .. }) => return Ok(()),
-        Err(error) => return Err(error),
-    }
+    let Some(swap) = if_supported(atomic.compare_and_delete(key, "hello").await)? else {
+        return Ok(());
+    };
+    assert!(!swap.swapped);
     let swap = atomic.compare_and_delete(key, "world").await?;
     assert_eq!((swap.swapped, swap.previous), (true, Some("world".into())));
     assert_eq!(client.get(key).await?, None);
@@ -518,8 +533,10 @@ async fn shared_and_fair_locks(client: &TransactionClient) -> Result<()> {
     for primary in ["lock/b", "lock/c"] {
         let txn = client.begin_pessimistic().await?;
         txn.put(primary, "1").await?;
-        txn.lock_keys(["lock/shared"]).shared().no_wait().await?;
-        holders.push(txn);
+        match if_supported(txn.lock_keys(["lock/shared"]).shared().no_wait().await)? {
+            Some(_) => holders.push(txn),
+            None => txn.rollback().await?,
+        }
     }
     for txn in holders {
         assert!(is_locked(client, "lock/shared").await?);
@@ -543,7 +560,10 @@ async fn shared_and_fair_locks(client: &TransactionClient) -> Result<()> {
 
 async fn pipelined(client: &TransactionClient) -> Result<()> {
     for commits in [false, true] {
-        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+        let Some(txn) = if_supported(client.begin_with(TransactionOptions::pipelined()).await)?
+        else {
+            return Ok(());
+        };
         txn.batch_put([("flush/a", "1"), ("flush/b", "1")]).await?;
         txn.flush().await?;
         assert_eq!(txn.get("flush/b").await?, Some("1".into()));

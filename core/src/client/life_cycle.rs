@@ -15,7 +15,7 @@ use crate::call::{Call, Observers, Profile};
 use crate::cluster::Cluster;
 use crate::config::ProtocolConfig;
 use crate::driver::Driver;
-use crate::error::{Error, Result, TransportError};
+use crate::error::{Error, Feature, Result, TransportError};
 use crate::flight::until;
 use crate::io::Io;
 use crate::keyspace::{KeyCodec, KeyMode};
@@ -52,6 +52,7 @@ pub(super) fn connect(
             profile = Arc::new(in_keyspace(&profile, pd.codec(), entered?));
         }
         let cluster = Arc::new(Cluster::new(pd, profile));
+        boxed(check_versions(&io, &cluster, until)).await?;
         let regions = Arc::downgrade(&cluster.regions);
         let sweep = move |now| {
             if let Some(regions) = regions.upgrade() {
@@ -61,6 +62,15 @@ pub(super) fn connect(
         cluster.stores.keep_current(&io, &cluster.background, sweep);
         Ok(cluster)
     })
+}
+
+/// Refuses a cluster that is too old. If PD can't list the stores now, as before the first one has started, each
+/// request checks the stores that are known by then.
+async fn check_versions(io: &Io<'_>, cluster: &Cluster, deadline: Instant) -> Result<()> {
+    let listed = cluster.stores.list_once(io);
+    let _ = until(io, Some(deadline), Why::Connect, listed).await;
+    let refusal = cluster.stores.table.refusal(Feature::Client);
+    refusal.map_or(Ok(()), Err)
 }
 
 /// The options of a client in a keyspace.

@@ -359,6 +359,7 @@ impl LockScan {
                 let (_, all) = read_locks(regions, &mut call, &all, max_version, 0).await?;
                 locks.extend(all);
             }
+            remove_repeated(&mut locks);
             let part = self.cursor.part(region.range());
             let found = locks.into_iter().flat_map(lock::Lock::expand);
             self.found.extend(found);
@@ -366,6 +367,18 @@ impl LockScan {
             Ok(())
         })
     }
+}
+
+/// Some stores list a key twice while they move its pessimistic lock from memory to disk. If the transaction has
+/// prewritten the key meanwhile, that lock is the one to resolve.
+fn remove_repeated(locks: &mut Vec<kvrpcpb::LockInfo>) {
+    locks.dedup_by(|next, kept| {
+        let is_repeated = (&next.key, next.lock_version) == (&kept.key, kept.lock_version);
+        if is_repeated && kept.lock_type() == kvrpcpb::Op::PessimisticLock {
+            std::mem::swap(next, kept);
+        }
+        is_repeated
+    });
 }
 
 /// The locks at the start of a range, of one region. No more than `limit`, unless that is zero.

@@ -223,7 +223,8 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// [`Error::Pd`]: PD refused the request. Others: PD did not answer in time. Some responses have errors of their
+    /// [`Error::Pd`]: PD refused the request. [`Error::Unsupported`]: PD lacks the method, or would ignore
+    /// `AllocID`'s count or the keyspace of a resource group that is changed. Others: PD did not answer in time. Some responses have errors of their
     /// own, for instance for each item of the global configuration; these are no error of the call.
     ///
     /// If a response is lost, the request is sent again, so PD may execute it twice.
@@ -249,7 +250,8 @@ impl Pd {
         self.list_keyspaces().await
     }
 
-    /// The resource groups of the client's keyspace, by name (client-go: `ListResourceGroups`).
+    /// The resource groups of the client's keyspace, by name (client-go: `ListResourceGroups`). On PD 8.5, all
+    /// keyspaces share the groups of the cluster.
     ///
     /// # Errors
     ///
@@ -276,7 +278,8 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] if the name is empty or the fill rate is 0. PD refused the settings, or did not
+    /// [`Error::InvalidArgument`] if the name is empty or the fill rate is 0. [`Error::Unsupported`] in a keyspace, if PD has
+    /// only the groups of the cluster: use a client without a keyspace. PD refused the settings, or did not
     /// answer in time.
     ///
     /// # Dropping the future
@@ -291,7 +294,8 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// It is the group `default`, or PD did not answer in time.
+    /// It is the group `default`, or PD did not answer in time. [`Error::Unsupported`] as for
+    /// [`put_resource_group`](Self::put_resource_group).
     ///
     /// # Dropping the future
     ///
@@ -305,7 +309,7 @@ impl Pd {
             let io = self.regions.io(command.label())?;
             let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
             let pd = &self.regions.cluster.pd;
-            pd.ask_unless_refused(&mut call, command).await
+            pd.send_checked(&mut call, command).await
         })
     }
 

@@ -343,7 +343,8 @@ impl RawClient {
     /// Deletes a key if it holds `previous` at that moment. Otherwise as
     /// [`compare_and_swap`](Self::compare_and_swap).
     ///
-    /// TiKV can do this since version 9. Builds of it from before March 2026 report success and keep the value.
+    /// It needs TiKV `master` on all stores: no release of 8.5 has it. Builds of `master` from before March 2026
+    /// report success and keep the value.
     ///
     /// ```
     /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -355,7 +356,8 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// As [`compare_and_swap`](Self::compare_and_swap); also if a store runs an older TiKV: nothing was sent.
+    /// As [`compare_and_swap`](Self::compare_and_swap); [`Error::Unsupported`] if a store runs an older TiKV:
+    /// nothing was sent.
     ///
     /// # Dropping the future
     ///

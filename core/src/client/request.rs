@@ -617,12 +617,21 @@ impl Sender {
         }
     }
 
+    /// The checks before a request to a store. Requests to regions pass them with each attempt.
+    async fn preflight(&self, call: &Call<'_>) -> Result<()> {
+        match self.regions.cluster.preflight(call, &self.command) {
+            Some(checks) => checks.await,
+            None => Ok(()),
+        }
+    }
+
     /// Sends the request to a store, once.
     async fn ask_store(&self, call: &mut Call<'_>, id: u64) -> Result<Reply<Response>> {
         self.check_reached(call).await?;
         call.keep_details();
         let stores = &self.regions.cluster.stores;
         let to = stores.endpoint(call, id).await?;
+        self.preflight(call).await?;
         let timeout = call.config().requests.range_timeout;
         let deadline = call.request_deadline(call.now(), timeout)?;
         let command = self.command.clone();
@@ -655,6 +664,7 @@ impl Sender {
         let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
         sender.check_reached(&mut call).await?;
         let to = sender.regions.cluster.stores.endpoint(&call, id).await?;
+        sender.preflight(&call).await?;
         let timeout = call.config().requests.range_timeout;
         let deadline = call.request_deadline(call.now(), timeout)?;
         let stores = &sender.regions.cluster.stores;

@@ -26,7 +26,7 @@ use crate::call::{Call, Profile};
 use crate::command::TikvRequest;
 use crate::config::ProtocolConfig;
 use crate::driver::Driver;
-use crate::error::{Error, Result};
+use crate::error::{Error, Feature, Result};
 use crate::io::Io;
 use crate::key::Key;
 use crate::keyspace::KeyMode;
@@ -503,7 +503,8 @@ impl TransactionClient {
     /// # Errors
     ///
     /// PD gave no timestamp in time, or the client is closed. [`Error::InvalidArgument`]: an option has no effect in this
-    /// kind of transaction, or the start timestamp is zero or in the future.
+    /// kind of transaction, or the start timestamp is zero or in the future. [`Error::Unsupported`]: it is pipelined,
+    /// and a store is too old for that.
     ///
     /// # Dropping the future
     ///
@@ -511,6 +512,14 @@ impl TransactionClient {
     pub async fn begin_with(&self, options: TransactionOptions) -> Result<Transaction> {
         self.check_open()?;
         options.check()?;
+        if options.mode == Mode::Pipelined {
+            let io = self.io("begin");
+            let (call, stores) = (
+                Call::new(&io, &self.profile, 0),
+                &self.shared.cluster.stores,
+            );
+            boxed(stores.require(&call, Feature::PipelinedTransactions)).await?;
+        }
         let start_ts = match options.start_ts {
             Some(start_ts) => start_ts,
             None => self.current_timestamp().await?,

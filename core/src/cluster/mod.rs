@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `regions` | which region holds a key |
 //! | `stores` | addresses of stores, and whether they respond |
+//! | `features` | whether all stores have a feature |
+//! | `preflight` | the checks before each request to a store |
 //! | `oracle` | timestamps |
 //! | `safe_timestamps` | up to which time all replicas are complete |
 //! | `resource_groups` | request units, and who waits for them |
@@ -12,7 +14,9 @@
 //! Each asks PD when it must, once for all callers that need the same. (client-go: `KVStore`)
 
 mod background;
+mod features;
 mod oracle;
+mod preflight;
 mod regions;
 mod resource_groups;
 mod safe_timestamps;

@@ -38,8 +38,9 @@ const PROBES_PER_RECHECK: u32 = 5;
 /// The stores of a cluster.
 pub(crate) struct Stores {
     pub(crate) table: StoreTable,
-    pd: Arc<Pd>,
-    profile: Arc<Profile>,
+    pub(super) pd: Arc<Pd>,
+    pub(super) profile: Arc<Profile>,
+    pub(super) lists: Arc<Flights<(), Result<Instant>>>,
     loads: Arc<Flights<u64, Result<()>>>,
     probes: Arc<Flights<u64, Liveness>>,
 }
@@ -50,6 +51,7 @@ impl Stores {
             table: StoreTable::new(),
             pd,
             profile,
+            lists: Arc::default(),
             loads: Arc::default(),
             probes: Arc::default(),
         }

@@ -13,8 +13,10 @@ use crate::error::{Error, Result};
 use crate::keyspace::{ID_MAX, Keyspace};
 use crate::why::BackoffKind;
 
-/// How many keyspaces PD lists at a time.
-const PAGE: u32 = 1024;
+/// How many keyspaces are listed at a time. PD reads them in one etcd transaction, which takes 128 keys at most.
+const PAGE: u32 = 100;
+/// The name of the keyspace with the id 0.
+const DEFAULT_KEYSPACE: &str = "DEFAULT";
 /// PD's words for a keyspace that it does not have.
 const MISSING: &str = "keyspace does not exist";
 
@@ -23,6 +25,8 @@ const MISSING: &str = "keyspace does not exist";
 pub(crate) struct KeyspaceFound {
     pub(crate) id: u32,
     pub(crate) name: String,
+    /// Whether it is configured to have its own safe points.
+    pub(super) has_own_gc: bool,
 }
 
 impl Pd {
@@ -45,7 +49,7 @@ impl Pd {
             match judge(meta)? {
                 Some(found) => {
                     // Nobody else does this.
-                    let _ = self.keyspace.set(found.id);
+                    let _ = self.keyspace.set(found.clone());
                     return Ok(found);
                 }
                 None => {
@@ -69,8 +73,7 @@ impl Pd {
             // Not every PD serves `LoadKeyspaceByID`.
             Keyspace::Id(id) => {
                 let mut listed = self.list_keyspaces(call, *id, 1).await?.0.into_iter();
-                let id = Some(keyspace_meta::Keyspace::Id(*id));
-                return Ok(listed.find(|meta| meta.keyspace == id));
+                return Ok(listed.find(|meta| keyspace_id(meta) == Some(*id)));
             }
         };
         let request = LoadKeyspaceRequest {
@@ -85,14 +88,13 @@ impl Pd {
         }
     }
 
-    /// The ids of the keyspaces whose garbage collection is not that of the cluster, in order.
-    pub(crate) async fn keyspaces_with_own_gc(
+    /// The keyspaces whose garbage collection is not that of the cluster, in the order of their ids.
+    pub(super) async fn keyspaces_with_own_gc(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-    ) -> Result<Vec<u32>> {
+    ) -> Result<Vec<KeyspaceMeta>> {
         let all = self.keyspaces(call).await?;
-        let found = all.iter().filter(|meta| has_own_gc(meta));
-        Ok(found.filter_map(keyspace_id).collect())
+        Ok(all.into_iter().filter(has_own_gc).collect())
     }
 
     /// All keyspaces, in the order of their ids.
@@ -133,6 +135,8 @@ impl Pd {
 pub(crate) fn keyspace_id(meta: &KeyspaceMeta) -> Option<u32> {
     match meta.keyspace {
         Some(keyspace_meta::Keyspace::Id(id)) => Some(id),
+        // Released versions of PD leave the id 0 off the wire.
+        None if meta.name == DEFAULT_KEYSPACE => Some(0),
         // Keys of API v3 have other prefixes.
         Some(keyspace_meta::Keyspace::KeyspaceIdentity(_)) | None => None,
     }
@@ -145,19 +149,22 @@ fn has_own_gc(meta: &KeyspaceMeta) -> bool {
 
 /// Whether a keyspace can be used; `None` if it is being created.
 fn judge(meta: KeyspaceMeta) -> Result<Option<KeyspaceFound>> {
-    let (state, name) = (meta.state(), meta.name);
-    let id = match meta.keyspace {
-        Some(keyspace_meta::Keyspace::Id(id)) if id <= ID_MAX => id,
-        Some(keyspace_meta::Keyspace::KeyspaceIdentity(_)) => {
+    let id = keyspace_id(&meta).filter(|id| *id <= ID_MAX);
+    let (has_own_gc, state, name) = (has_own_gc(&meta), meta.state(), meta.name);
+    let id = match (id, meta.keyspace) {
+        (Some(id), _) => id,
+        (None, Some(keyspace_meta::Keyspace::KeyspaceIdentity(_))) => {
             let what = "belongs to a namespace (API v3), which this client does not support";
             return Err(unusable(&name, what));
         }
-        Some(keyspace_meta::Keyspace::Id(_)) | None => {
-            return Err(unusable(&name, "has no valid id"));
-        }
+        (None, _) => return Err(unusable(&name, "has no valid id")),
     };
     match state {
-        KeyspaceState::Enabled => Ok(Some(KeyspaceFound { id, name })),
+        KeyspaceState::Enabled => Ok(Some(KeyspaceFound {
+            id,
+            name,
+            has_own_gc,
+        })),
         // PD enables it once its regions have been split.
         KeyspaceState::Disabled if meta.state_changed_at == meta.created_at => Ok(None),
         KeyspaceState::Disabled | KeyspaceState::Archived | KeyspaceState::Tombstone => {

@@ -5,6 +5,7 @@
 //! (PD Go client: `client.go`, `service_discovery`)
 
 mod breaker;
+mod checked;
 mod external;
 mod gc;
 mod keyspaces;
@@ -13,6 +14,7 @@ mod queries;
 mod regions;
 mod resource_groups;
 mod scatter;
+mod single_look_ups;
 #[cfg(test)]
 mod tests;
 mod timestamps;
@@ -28,22 +30,24 @@ use crate::action::{Endpoint, Rpc};
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::command::{Command, PdRequest, Response};
-use crate::error::{Error, Result, TransportError};
+use crate::error::{Error, Feature, Result, TransportError};
 use crate::event::Event;
 use crate::flight::Flights;
 use crate::io::Io;
 use crate::keyspace::{KeyCodec, KeyMode};
 use crate::per_thread::ReadMostly;
+use crate::support::{PdSupport, unsupported_by_pd};
 use crate::sync::Mutex;
 use crate::time::Instant;
 use crate::why::{BackoffKind, Why};
 
-use breaker::{Breaker, is_overload};
-pub(crate) use gc::{Advanced, GcState};
+use breaker::{Breaker, is_overload, with_rate_limit_as_status};
+pub(crate) use gc::{Advanced, GcState, Released};
 pub(crate) use keyspaces::{KeyspaceFound, keyspace_id};
 use members::{Members, means_leader_changed};
 use queries::Queries;
 pub(crate) use resource_groups::DEFAULT_GROUP;
+use single_look_ups::Lanes;
 use timestamps::Timestamps;
 
 /// How long one member may take to say who leads.
@@ -93,12 +97,14 @@ pub(crate) struct Pd {
     asked_at: AtomicU64,
     queries: Queries,
     follower_queries: Queries,
+    lanes: Lanes,
+    support: PdSupport,
     timestamps: Timestamps,
     breaker: Mutex<Breaker>,
     profile: Arc<Profile>,
     mode: KeyMode,
-    /// The id of the client's keyspace, which PD itself has to say.
-    keyspace: OnceLock<u32>,
+    /// The client's keyspace, whose id PD itself has to say.
+    keyspace: OnceLock<KeyspaceFound>,
 }
 
 impl Pd {
@@ -118,6 +124,8 @@ impl Pd {
             asked_at: AtomicU64::new(0),
             queries: Queries::default(),
             follower_queries: Queries::default(),
+            lanes: Lanes::default(),
+            support: PdSupport::default(),
             timestamps: Timestamps::default(),
             breaker: Mutex::default(),
             profile,
@@ -128,7 +136,7 @@ impl Pd {
 
     /// How the client's keys are stored.
     pub(crate) fn codec(&self) -> KeyCodec {
-        KeyCodec::new(self.mode, self.keyspace.get().copied())
+        KeyCodec::new(self.mode, self.keyspace.get().map(|found| found.id))
     }
 
     /// Zero until [`Pd::refresh`] succeeded once.
@@ -235,7 +243,10 @@ impl Pd {
                     })
                 });
             match learned {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    self.support.reset();
+                    return Ok(());
+                }
                 Err(Error::Closed) => return Err(Error::Closed),
                 // Another cluster may have got the address of a former member. Its error is final, so it counts
                 // only if no other member could be one of this cluster.
@@ -301,7 +312,7 @@ impl Pd {
     ) -> Result<Response> {
         let endpoint = Endpoint::pd(url.clone());
         let sent = call.send(Rpc::new(&endpoint, &command, deadline)).await;
-        sent.map_err(|error| error.at(None))
+        with_rate_limit_as_status(sent, url).map_err(|error| error.at(None))
     }
 
     /// One call to the leader. After a failure that may be due to a change of leader, this looks up the
@@ -314,17 +325,32 @@ impl Pd {
         read::<M>(boxed(self.execute(call, message.into())).await?)
     }
 
-    async fn execute(
+    /// As [`call_once`](Self::call_once), for a request that relies on what this member supports.
+    async fn call_member<M: PdRequest>(
         self: &Arc<Self>,
         call: &mut Call<'_>,
+        leader: &Arc<str>,
+        message: M,
+    ) -> Result<M::Response> {
+        read::<M>(boxed(self.execute_at(call, leader, message.into())).await?)
+    }
+
+    async fn execute(self: &Arc<Self>, call: &mut Call<'_>, command: Command) -> Result<Response> {
+        let leader = self.leader(call).await?;
+        self.execute_at(call, &leader, command).await
+    }
+
+    async fn execute_at(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        leader: &Arc<str>,
         mut command: Command,
     ) -> Result<Response> {
-        let leader = self.leader(call).await?;
         command.set_header(&self.header(self.cluster_id()));
         let name = command.label();
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
         let admitted = self.admit(call, &command)?;
-        let sent = self.send(call, &leader, command, deadline).await;
+        let sent = self.send(call, leader, command, deadline).await;
         if let Some(number) = admitted {
             let is_overloaded = sent.as_ref().is_err_and(is_overload);
             self.breaker.lock().on_result(number, is_overloaded);
@@ -332,7 +358,7 @@ impl Pd {
         match sent {
             Ok(response) => match response.header_error() {
                 None => {
-                    self.on_answer(call, &leader);
+                    self.on_answer(call, leader);
                     Ok(response)
                 }
                 Some(error) => {
@@ -350,7 +376,10 @@ impl Pd {
                     })
                 }
             },
-            Err(error) if is_unimplemented(&error) => Err(error),
+            Err(error) if is_unimplemented(&error) => {
+                self.support.on_unimplemented(name);
+                Err(unsupported_by_pd(Feature::PdRequest(name), leader))
+            }
             Err(error) => {
                 if let Some(message) = refusal(&error) {
                     return Err(Error::Pd {
@@ -372,7 +401,11 @@ impl Pd {
     fn admit(&self, call: &Call<'_>, command: &Command) -> Result<Option<u64>> {
         let is_about_regions = matches!(
             command,
-            Command::QueryRegion(_) | Command::BatchScanRegions(_)
+            Command::QueryRegion(_)
+                | Command::BatchScanRegions(_)
+                | Command::GetRegion(_)
+                | Command::GetPrevRegion(_)
+                | Command::GetRegionById(_)
         );
         let config = &call.config().pd.circuit_breaker;
         let Some(config) = config.as_ref().filter(|_| is_about_regions) else {
@@ -397,7 +430,7 @@ impl Pd {
 
     /// One call to the leader, repeated until it answers or the budget is used up. What PD refuses is not
     /// asked again.
-    pub(crate) async fn ask_unless_refused<M: PdRequest>(
+    async fn ask_unless_refused<M: PdRequest>(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         message: M,
@@ -456,11 +489,33 @@ impl Pd {
         self: &Arc<Self>,
         call: &mut Call<'_>,
     ) -> Result<Vec<metapb::Store>> {
-        let request = pdpb::GetAllStoresRequest {
-            exclude_tombstone_stores: true,
-            ..Default::default()
-        };
-        Ok(self.ask(call, request).await?.stores)
+        Ok(self.ask(call, all_stores()).await?.stores)
+    }
+
+    /// As [`stores`](Self::stores), with one request that is not repeated.
+    pub(crate) async fn stores_once(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+    ) -> Result<Vec<metapb::Store>> {
+        Ok(self.call_once(call, all_stores()).await?.stores)
+    }
+}
+
+fn all_stores() -> pdpb::GetAllStoresRequest {
+    pdpb::GetAllStoresRequest {
+        exclude_tombstone_stores: true,
+        ..Default::default()
+    }
+}
+
+/// The result of one attempt at an exchange of several requests. `None`, after a backoff, if it is to be repeated.
+async fn unless_repeated<T>(call: &mut Call<'_>, attempt: Result<T>) -> Result<Option<T>> {
+    match attempt {
+        Err(error) if !is_refused(&error) => {
+            call.back_off(BackoffKind::PdRpc, error).await?;
+            Ok(None)
+        }
+        ended => ended.map(Some),
     }
 }
 
@@ -512,7 +567,7 @@ pub(crate) fn is_lasting_refusal(error: &Error, tried_for: Duration) -> bool {
 }
 
 /// Whether trying again can't help.
-fn is_final(error: &Error) -> bool {
+pub(crate) fn is_final(error: &Error) -> bool {
     is_unimplemented(error)
         || matches!(
             error,
@@ -520,6 +575,8 @@ fn is_final(error: &Error) -> bool {
                 | Error::Closed
                 | Error::DeadlineExceeded(_)
                 | Error::Protocol { .. }
+                | Error::SnapshotTooOld { .. }
+                | Error::Unsupported(_)
         )
 }
 

@@ -21,6 +21,8 @@ pub(super) enum Query {
     Holding { key: Bytes, with_buckets: bool },
     /// The one before that.
     Before(Bytes),
+    /// The one with this id.
+    Id(u64),
 }
 
 /// The look-ups of one client.
@@ -45,6 +47,7 @@ type Answer = Arc<Flight<Result<Arc<QueryRegionResponse>>>>;
 pub(super) enum Place {
     Key(usize),
     PrevKey(usize),
+    Id(u64),
 }
 
 impl Queries {
@@ -55,7 +58,7 @@ impl Queries {
         let before = last.upgrade();
         if let Some(batch) = &before
             && let Some(request) = &mut *batch.request.lock()
-            && request.keys.len() + request.prev_keys.len() < BATCH_MAX
+            && request.keys.len() + request.prev_keys.len() + request.ids.len() < BATCH_MAX
         {
             return (batch.clone(), put(request, query), false);
         }
@@ -89,6 +92,10 @@ fn put(request: &mut QueryRegionRequest, query: Query) -> Place {
             request.prev_keys.push(key);
             Place::PrevKey(request.prev_keys.len() - 1)
         }
+        Query::Id(id) => {
+            request.ids.push(id);
+            Place::Id(id)
+        }
     }
 }
 
@@ -102,6 +109,7 @@ impl Place {
         let id = match self {
             Place::Key(index) => response.key_id_map.get(index),
             Place::PrevKey(index) => response.prev_key_id_map.get(index),
+            Place::Id(id) => return Ok(region_in(response, id)),
         };
         let id = id.ok_or_else(|| Error::protocol("PD left out a region that was asked for"))?;
         Ok(region_in(response, *id))
@@ -109,7 +117,7 @@ impl Place {
 }
 
 /// The region with this id in a response.
-pub(super) fn region_in(response: &QueryRegionResponse, id: u64) -> Option<PdRegion> {
+fn region_in(response: &QueryRegionResponse, id: u64) -> Option<PdRegion> {
     let found = response.regions_by_id.get(&id)?.clone();
 
     PdRegion::new(found.region, found.leader, found.down_peers, found.buckets)

@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::pdpb;
 
-use super::queries::{Batch, Query, region_in};
-use super::{Pd, PdRegion, is_final, is_unimplemented, read};
+use super::queries::{Batch, Query};
+use super::{Pd, PdRegion, is_final, read};
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::flight::until;
@@ -42,11 +43,7 @@ impl Pd {
         call: &mut Call<'_>,
         id: u64,
     ) -> Result<Option<PdRegion>> {
-        let request = pdpb::QueryRegionRequest {
-            ids: vec![id],
-            ..Default::default()
-        };
-        Ok(region_in(&self.ask(call, request).await?, id))
+        self.find_region(call, Query::Id(id)).await
     }
 
     /// The region that holds a key according to a follower, which may lag. `None` if it fails or finds none.
@@ -55,6 +52,9 @@ impl Pd {
         call: &Call<'_>,
         key: &Key,
     ) -> Option<PdRegion> {
+        if self.support.lacks_query_region() {
+            return None;
+        }
         let query = Query::Holding {
             key: self.codec().encode_key(key),
             with_buckets: false,
@@ -137,11 +137,20 @@ impl Pd {
         query: Query,
     ) -> Result<Option<PdRegion>> {
         loop {
-            let asked = self.query(call.io(), Member::Leader, query.clone());
-            let asked = call.wait(Why::Response, asked).await;
-            match asked.map_err(|error| error.or_last(|| self.loss()))? {
+            let mut batched = None;
+            if !self.support.lacks_query_region() {
+                let asked = self.query(call.io(), Member::Leader, query.clone());
+                let asked = call.wait(Why::Response, asked).await;
+                batched = Some(asked.map_err(|error| error.or_last(|| self.loss()))?);
+            }
+            let found = match batched {
+                None | Some(Err(Error::Unsupported(_))) => {
+                    boxed(self.look_up_alone(call, query.clone().into())).await
+                }
+                Some(found) => found,
+            };
+            match found {
                 Ok(found) => return Ok(found),
-                Err(error) if is_unimplemented(&error) => return Err(too_old()),
                 Err(error) if is_final(&error) => return Err(error),
                 Err(error) => call.back_off(BackoffKind::PdRpc, error).await?,
             }
@@ -231,14 +240,6 @@ impl Pd {
 
 /// How long look-ups wait at most for the request before theirs.
 const BEFORE_MAX: Duration = Duration::from_millis(100);
-
-/// The error if PD has no `QueryRegion`.
-fn too_old() -> Error {
-    Error::Pd {
-        call: "QueryRegion",
-        message: "PD is older than 26.3, which this client needs".into(),
-    }
-}
 
 fn no_region() -> Error {
     Error::Pd {

@@ -21,8 +21,8 @@ pub(crate) const DEFAULT_GROUP: &str = "default";
 impl Pd {
     /// Says which groups are meant: each keyspace has its own, and so has the cluster without one.
     fn groups_of(&self) -> Option<KeyspaceIdValue> {
-        self.keyspace.get().map(|id| KeyspaceIdValue {
-            keyspace: Some(keyspace_id_value::Keyspace::Value(*id)),
+        self.keyspace.get().map(|found| KeyspaceIdValue {
+            keyspace: Some(keyspace_id_value::Keyspace::Value(found.id)),
         })
     }
 
@@ -50,10 +50,10 @@ impl Pd {
         };
         // Adding a group that exists would reset its consumption.
         let modify = Command::ModifyResourceGroup(request.clone());
-        match self.ask_unless_refused(call, modify).await {
+        match self.send_checked(call, modify).await {
             Err(error) if is_missing_group(&error) => {
                 let add = Command::AddResourceGroup(request);
-                self.ask_unless_refused(call, add).await.map(drop)
+                self.send_checked(call, add).await.map(drop)
             }
             modified => modified.map(drop),
         }
@@ -69,7 +69,7 @@ impl Pd {
             resource_group_name: name.to_owned(),
             keyspace_id: self.groups_of(),
         };
-        match self.ask_unless_refused(call, request).await {
+        match self.send_checked(call, request.into()).await {
             // PD says so of `default`, too, before a keyspace has other groups.
             Err(error) if is_missing_group(&error) && name != DEFAULT_GROUP => Ok(()),
             deleted => deleted.map(drop),

@@ -132,7 +132,13 @@ fn units_are_those_of_the_keyspace() {
     });
     let on: Arc<dyn Driver> = driver.clone();
     let (pd, io) = (pd(), Io::new(&on, "test"));
-    pd.keyspace.set(7).unwrap();
+    pd.keyspace
+        .set(KeyspaceFound {
+            id: 7,
+            name: "shop".into(),
+            has_own_gc: false,
+        })
+        .unwrap();
     let mut call = Call::new(&io, &pd.profile, 40_000);
     let request = resource_manager::TokenBucketsRequest {
         requests: vec![resource_manager::TokenBucketRequest::default()],

@@ -18,6 +18,7 @@ use tikv_proto::{pdpb, tsopb};
 use super::gc::NULL_KEYSPACE;
 use super::{Pd, is_final, is_unimplemented};
 use crate::action::{TsoGroup, TsoRequest};
+use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::Call;
 use crate::command::{Command, Response};
@@ -32,6 +33,9 @@ use crate::why::{BackoffKind, Why};
 /// `serviceModeUpdateInterval`).
 const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);
 
+/// The keyspace group of all clients without a keyspace, and of the stores.
+const DEFAULT_GROUP: u32 = 0;
+
 /// Who allocates timestamps, as far as known.
 #[derive(Default)]
 pub(super) struct Timestamps {
@@ -43,6 +47,8 @@ pub(super) struct Timestamps {
     /// The newest revision of the keyspace groups that a server has named. Servers that know only older ones
     /// could name a group that the keyspace has left. Zero while there is no microservice.
     revision: AtomicU64,
+    /// The newest timestamp of the default group, if the client is in another one.
+    of_default_group: AtomicU64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,8 +92,62 @@ impl Pd {
         }
     }
 
+    /// Whether a timestamp may be above those that the stores get. They use the default keyspace group, and each group
+    /// has a clock of its own.
+    pub(crate) fn may_be_ahead_of_stores(&self, ts: Timestamp) -> bool {
+        let timestamps = &self.timestamps;
+        let is_other_group = timestamps.allocator.read(|known| {
+            matches!(known, Some((Allocator::Primary(_, group), _)) if group.id != DEFAULT_GROUP)
+        });
+        is_other_group && ts.as_u64() > timestamps.of_default_group.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the default keyspace group, to which PD's leader forwards, has reached a timestamp.
+    pub(crate) async fn wait_for_default_group(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        wanted: Timestamp,
+    ) -> Result<()> {
+        let (mut call, newest) = (call.step(budget::TSO_MS), &self.timestamps.of_default_group);
+        while newest.load(Ordering::Relaxed) < wanted.as_u64() {
+            let cause = match self.timestamp_from(&mut call, Allocator::PdLeader).await {
+                Ok(ts) => {
+                    newest.fetch_max(ts.as_u64(), Ordering::Relaxed);
+                    if ts >= wanted {
+                        break;
+                    }
+                    let behind = format!(
+                        "the clock of the default keyspace group is at {ts}, behind timestamp {wanted} of this \
+                         client's group"
+                    );
+                    Error::Pd {
+                        call: "Tso",
+                        message: behind.into(),
+                    }
+                }
+                Err(error) if is_final(&error) => return Err(error),
+                Err(error) => {
+                    // If this fails, the next attempt does, too.
+                    let _ = self.refresh_for(&call).await;
+                    error
+                }
+            };
+            call.back_off(BackoffKind::PdRpc, cause).await?;
+        }
+        Ok(())
+    }
+
     async fn timestamp_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
-        let (url, group) = match self.allocator(call).await? {
+        let allocator = self.allocator(call).await?;
+        self.timestamp_from(call, allocator).await
+    }
+
+    async fn timestamp_from(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        allocator: Allocator,
+    ) -> Result<Timestamp> {
+        let (url, group) = match allocator {
             Allocator::PdLeader => (self.leader(call).await?, None),
             Allocator::Member(url) => (url, None),
             Allocator::Primary(url, group) => (url, Some(group)),

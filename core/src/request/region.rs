@@ -205,6 +205,18 @@ enum Failure {
     Transport(TransportError),
 }
 
+/// The region error of a store whose time for a request is over.
+fn deadline_exceeded() -> errorpb::Error {
+    let busy = errorpb::ServerIsBusy {
+        reason: "deadline is exceeded while the store waited for its snapshot".into(),
+        ..Default::default()
+    };
+    errorpb::Error {
+        server_is_busy: Some(busy),
+        ..Default::default()
+    }
+}
+
 /// What is rare is boxed: the future of a request that goes well stays small, and is moved about
 /// cheaply.
 impl<'a> Attempts<'a> {
@@ -258,6 +270,10 @@ impl<'a> Attempts<'a> {
             };
             if let Some(pause) = &target.pause {
                 call.back_off(pause.kind, pause.cause.clone()).await?;
+                now = call.now();
+            }
+            if let Some(checks) = self.cluster.preflight(call, command) {
+                checks.await?;
                 now = call.now();
             }
             let mut units = None;
@@ -341,6 +357,9 @@ impl<'a> Attempts<'a> {
             .remove_prefixes(codec, address)
             .map_err(Failure::Transport)?;
         match response.take_region_error() {
+            None if response.is_snapshot_timeout() => {
+                return Err(Failure::Region(Box::new(deadline_exceeded())));
+            }
             None => self.selector.on_success(),
             Some(error) if error.data_is_not_ready.is_some() && planted(Bug::NotReadyIsEmpty) => {}
             Some(error) => return Err(Failure::Region(Box::new(error))),

@@ -107,6 +107,11 @@ fn names(text: &str) -> &str {
     }
 }
 
+/// Whether a commit has found neither its lock nor its record. Released servers say so only in the text.
+pub(crate) fn is_lock_not_found(error: &kvrpcpb::KeyError) -> bool {
+    error.txn_lock_not_found.is_some() || names(&error.retryable) == "TxnLockNotFound"
+}
+
 /// As [`names`], with a sentence for the errors that applications can cause.
 fn explain(abort: &str) -> String {
     match names(abort) {
@@ -165,9 +170,9 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
     }
     if !error.retryable.is_empty() {
         let text = names(&error.retryable);
-        let message = match error.txn_lock_not_found {
-            Some(_) => format!("its locks expired or were lost ({text})").into(),
-            None => text.into(),
+        let message = match is_lock_not_found(&error) {
+            true => format!("its locks expired or were lost ({text})").into(),
+            false => text.into(),
         };
         return Error::Restart { message };
     }

@@ -13,7 +13,7 @@ use tikv_proto::keyspacepb::KeyspaceState;
 use tikv_proto::{coprocessor, kvrpcpb};
 use tikv_tests::conformance;
 
-use crate::{Requests, calm, two_phase, writing};
+use crate::{Requests, calm, client_with, two_phase, writing};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -297,16 +297,16 @@ fn requests_of_ones_own_are_in_the_keyspace_too() {
 }
 
 #[test]
-fn a_keyspace_has_its_own_garbage_collection_or_shares_that_of_the_cluster() {
-    calm_shop().run(async |sim| {
+fn a_next_gen_keyspace_has_its_own_garbage_collection_or_shares_that_of_the_cluster() {
+    calm_shop().next_gen().run(async |sim| {
         let minute = Duration::from_secs(60);
         sim.with_cluster(|cluster, now_ms| {
             let own = [("gc_management_type".to_owned(), "keyspace_level".to_owned())];
             cluster.create_keyspace(now_ms, "own", own.into())
         })
         .expect("the name is valid");
-        let own = sim.cluster().in_keyspace("own").client().await?;
-        let shared = sim.client().await?;
+        let own = next_gen_client(&sim, Some("own")).await?;
+        let shared = next_gen_client(&sim, Some("shop")).await?;
         put_all(&own, "1").await?;
         let old = [own.snapshot().await?, shared.snapshot().await?];
         sim.sleep(10 * minute).await;
@@ -373,14 +373,14 @@ fn each_keyspace_has_its_own_resource_groups() {
 }
 
 #[test]
-fn the_garbage_collection_of_the_cluster_leaves_out_keyspaces_with_their_own() {
-    calm_shop().run(async |sim| {
+fn the_garbage_collection_of_a_next_gen_cluster_leaves_out_keyspaces_with_their_own() {
+    calm_shop().next_gen().run(async |sim| {
         let minute = Duration::from_secs(60);
         let config = [("gc_management_type".to_owned(), "keyspace_level".to_owned())];
         sim.with_cluster(|cluster, now_ms| cluster.create_keyspace(now_ms, "own", config.into()))
             .expect("the name is valid");
-        let own = sim.cluster().in_keyspace("own").client().await?;
-        let shared = sim.client().await?;
+        let own = next_gen_client(&sim, Some("own")).await?;
+        let shared = next_gen_client(&sim, Some("shop")).await?;
         let open = [
             own.begin_pessimistic().await?,
             shared.begin_pessimistic().await?,
@@ -390,10 +390,7 @@ fn the_garbage_collection_of_the_cluster_leaves_out_keyspaces_with_their_own() {
         }
         sim.sleep(2 * minute).await;
 
-        let config = ProtocolConfig::default();
-        let cluster = sim.cluster();
-        let everything =
-            TransactionClient::connect_on(cluster.driver(), cluster.pd_endpoints(), config);
+        let everything = next_gen_client(&sim, None);
         let report = everything.await?.gc().run(minute).await?;
         assert_eq!(report.resolved_locks, 1);
         let [own, shared] = open;
@@ -401,6 +398,17 @@ fn the_garbage_collection_of_the_cluster_leaves_out_keyspaces_with_their_own() {
         assert!(shared.commit().await.is_err(), "it was rolled back");
         Ok(())
     });
+}
+
+async fn next_gen_client(
+    sim: &tikv_mock::Sim,
+    keyspace: Option<&str>,
+) -> Result<TransactionClient> {
+    client_with(sim, |config| {
+        config.next_gen = true;
+        config.keyspace = keyspace.map(Into::into);
+    })
+    .await
 }
 
 fn id_of(cluster: &Cluster, name: &str) -> u32 {

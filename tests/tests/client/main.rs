@@ -18,6 +18,7 @@ mod routing;
 mod same_requests;
 mod timestamps;
 mod typed_requests;
+mod versions;
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};

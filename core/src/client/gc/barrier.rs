@@ -183,7 +183,9 @@ async fn renew(gc: Gc, name: String, at: Timestamp, ttl: Duration) {
             Err(Error::Closed) => return,
             Err(cause) => {
                 let is_lost = |state: GcState| state.txn_safe_point > at;
-                if gc.state().await.is_ok_and(is_lost) {
+                // A round may have passed the barrier before the safe point shows it.
+                let is_passed = matches!(cause, Error::SnapshotTooOld { .. });
+                if is_passed || gc.state().await.is_ok_and(is_lost) {
                     let event = Event::BarrierLost { name, cause };
                     return gc.client.driver().report(&event);
                 }

@@ -28,7 +28,7 @@ use crate::call::{Call, RequestSource};
 use crate::error::{Error, Result};
 use crate::key::{Key, KeyRange};
 use crate::keyspace::{KeyMode, Keyspace};
-use crate::pd::{Advanced, GcState};
+use crate::pd::{Advanced, GcState, Released};
 use crate::planted_bug::{Bug, planted};
 use crate::raw::refused;
 use crate::store::Engine;
@@ -36,6 +36,8 @@ use crate::time::Timestamp;
 
 /// After so long every client knows of a new safe point (client-go: `gcSafePointCacheInterval`).
 const KNOWN_AFTER: Duration = Duration::from_secs(100);
+/// How often a round announces its safe point while another collector, such as TiDB, lowers it.
+const NOTICES_MAX: usize = 3;
 /// How long a store may take to destroy a range (client-go: `UnsafeDestroyRangeTimeout`).
 const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -54,8 +56,11 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 /// # }
 /// ```
 ///
-/// PD says whether a [keyspace](crate::Keyspace) has its own safe point, or shares that of the cluster. If it is
-/// shared, clients in the keyspace can set barriers, but [`run`](Self::run) fails.
+/// All [keyspaces](crate::Keyspace) share the safe point of the cluster. Clients in a keyspace can set barriers, but
+/// rounds need a client without a keyspace. Only next-generation clusters
+/// ([`next_gen`](crate::ProtocolConfig::next_gen)) can collect a keyspace by its own safe point. On others, do not
+/// create a keyspace with `gc_management_type = keyspace_level`: TiKV ignores its safe point, and rounds are refused
+/// until it is archived.
 #[derive(Clone)]
 pub struct Gc {
     client: TransactionClient,
@@ -139,7 +144,8 @@ impl Gc {
     /// # Errors
     ///
     /// [`Error::SnapshotTooOld`]: the safe point is above `at` already. [`Error::Pd`]: the name is empty or
-    /// `gc_worker`. Others: PD did not answer.
+    /// `gc_worker`, or `ttl` is zero. [`Error::Unsupported`]: PD 8.5 can't store a name with an empty, `.` or `..` part
+    /// between slashes. Others: PD did not answer.
     ///
     /// # Dropping the future
     ///
@@ -251,12 +257,44 @@ impl Gc {
     /// Resolves the locks of all transactions that began before a safe point, and lets TiKV collect.
     async fn collect(
         &self,
+        ranges: &[KeyRange],
         advanced: Advanced,
         concurrency: usize,
         mut report: OnProgress<'_>,
     ) -> Result<GcReport> {
-        let runtime = self.client.runtime();
-        let (began, safe_point) = (runtime.now(), advanced.new);
+        let (runtime, safe_point) = (self.client.runtime(), advanced.new);
+        let mut resolved_locks = 0;
+        for _ in 0..NOTICES_MAX {
+            let known = runtime.now() + KNOWN_AFTER;
+            let resolving = self.resolve_locks(ranges, safe_point, concurrency, &mut report);
+            let (locks, regions) = resolving.await?;
+            resolved_locks += locks;
+            // Prewrites that were sent before may still arrive; see `ResolveLocks::roll_back_open`.
+            let settled = runtime.now() + self.client.profile.config.txn.safe_window;
+            runtime.sleep(known.max(settled) - runtime.now()).await;
+            if self.let_collect(safe_point).await? == Released::Yes {
+                return Ok(GcReport {
+                    safe_point,
+                    blocker: Some(advanced.blocker).filter(|text| !text.is_empty()),
+                    resolved_locks,
+                    regions,
+                });
+            }
+        }
+        Err(Error::Pd {
+            call: "UpdateGCSafePoint",
+            message: "not sent: another collector keeps lowering the safe point".into(),
+        })
+    }
+
+    /// Resolves the locks of all transactions that began before a safe point. Returns the numbers of locks and regions.
+    async fn resolve_locks(
+        &self,
+        ranges: &[KeyRange],
+        safe_point: Timestamp,
+        concurrency: usize,
+        report: &mut OnProgress<'_>,
+    ) -> Result<(u64, usize)> {
         // A barrier holds the safe point just below the start of the transaction that it protects.
         let valid_from = match planted(Bug::RollBackAtBarrier) {
             false => safe_point,
@@ -266,7 +304,7 @@ impl Gc {
         // The timeout applies to each page of locks, not to the search of a whole range.
         let untimed = self.clone().without_deadline().client.regions();
         let mut regions = 0;
-        let mut ranges = self.ranges().await?.into_iter().peekable();
+        let mut ranges = ranges.iter().cloned().peekable();
         while let Some(range) = ranges.next() {
             let resolving = untimed.for_each(range, |part| {
                 let part = locks.resolve(part).started_before(valid_from);
@@ -285,30 +323,17 @@ impl Gc {
             });
             regions += resolving.concurrency(concurrency).await?;
         }
-        // Prewrites that were sent before may still arrive; see `ResolveLocks::roll_back_open`.
-        let settled = runtime.now() + self.client.profile.config.txn.safe_window;
-        let known = began + KNOWN_AFTER;
-        runtime.sleep(known.max(settled) - runtime.now()).await;
-        self.let_collect(safe_point).await?;
-        Ok(GcReport {
-            safe_point,
-            blocker: Some(advanced.blocker).filter(|text| !text.is_empty()),
-            resolved_locks: resolved.into_inner(),
-            regions,
-        })
+        Ok((resolved.into_inner(), regions))
     }
 
-    /// The keys to which the safe point applies. That of the cluster applies to all keys but those of keyspaces
-    /// with their own.
+    /// The keys to which the safe point of a round applies. Fails if this client must not run one, so it is called
+    /// before the safe point is advanced.
     async fn ranges(&self) -> Result<Vec<KeyRange>> {
         let regions = self.client.regions();
-        let pd = &regions.cluster.pd;
-        if pd.codec().keyspace().is_some() {
-            return Ok(vec![KeyRange::all()]);
-        }
         let io = regions.io("gc_keyspaces")?;
         let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
-        Ok(ranges_without(&pd.keyspaces_with_own_gc(&mut call).await?))
+        let left_out = regions.cluster.pd.plan_gc_round(&mut call).await?;
+        Ok(ranges_without(&left_out))
     }
 
     async fn state(&self) -> Result<GcState> {
@@ -328,14 +353,16 @@ impl Gc {
     }
 
     /// Lets TiKV remove what is not visible at `safe_point` or later.
-    async fn let_collect(&self, safe_point: Timestamp) -> Result<()> {
+    async fn let_collect(&self, safe_point: Timestamp) -> Result<Released> {
         let regions = self.client.regions();
         let io = regions.io("advance_gc_safe_point")?;
         let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
         let pd = &regions.cluster.pd;
         match pd.advance_gc_safe_point(&mut call, safe_point).await {
             // A later round has ended before.
-            Err(Error::Pd { .. }) if self.state().await?.gc_safe_point >= safe_point => Ok(()),
+            Err(Error::Pd { .. }) if self.state().await?.gc_safe_point >= safe_point => {
+                Ok(Released::Yes)
+            }
             other => other,
         }
     }
@@ -348,7 +375,8 @@ impl Gc {
 /// new safe point; TiKV removes the old versions in the time after it. The client's timeout applies to each
 /// step, not to the round. Test it in the simulator, where these 100 s take no time.
 ///
-/// Do not run it on TiDB's data: TiDB collects its own garbage.
+/// Beside TiDB it is not needed: TiDB's rounds cover all keys. If both run, the shorter retention applies to all data,
+/// TiDB's too; a round stays below TiDB's open transactions.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -367,6 +395,7 @@ impl Gc {
 ///
 /// PD did not answer, or a region was not available within the budget. The next round does what this one has
 /// left. [`Error::Pd`]: an earlier round has advanced the safe point further than `keep` allows.
+/// [`Error::Unsupported`]: the round would need a safe point for one keyspace; see [`Gc`].
 ///
 /// # Dropping the future
 ///
@@ -399,9 +428,11 @@ impl GcRun {
             ));
         }
         let now = self.gc.client.current_timestamp().await?;
-        let advanced = self.gc.advance(before(now, self.keep)?).await?;
+        let target = before(now, self.keep)?;
+        let ranges = self.gc.ranges().await?;
+        let advanced = self.gc.advance(target).await?;
         self.gc
-            .collect(advanced, self.concurrency, self.on_progress)
+            .collect(&ranges, advanced, self.concurrency, self.on_progress)
             .await
     }
 }

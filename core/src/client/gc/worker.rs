@@ -31,7 +31,7 @@ const CONCURRENCY: usize = 8;
 /// round is over, another one finishes the round after the next interval. A round that fails is reported to the
 /// log, and repeated a minute after its start. The client's timeout does not apply.
 ///
-/// Do not run it on TiDB's data: TiDB collects its own garbage.
+/// Beside TiDB it is not needed; see [`GcRun`](super::GcRun).
 ///
 /// ```
 /// # use std::time::Duration;
@@ -92,6 +92,7 @@ async fn round(gc: &Gc, keep: Duration, unfinished: &mut Option<Timestamp>) -> R
     let target = Timestamp::new(before(now, keep)?.physical_ms(), now.logical());
     let state = gc.state().await?;
     if is_due(state.txn_safe_point, target) {
+        let ranges = gc.ranges().await?;
         let advanced = match gc.advance(target).await {
             // Another process has moved it further just before.
             Err(Error::Pd { .. }) if gc.state().await?.txn_safe_point > target => return Ok(()),
@@ -100,7 +101,8 @@ async fn round(gc: &Gc, keep: Duration, unfinished: &mut Option<Timestamp>) -> R
         if is_won(&advanced, target) {
             // If it fails, the next round goes on with it.
             *unfinished = Some(advanced.new);
-            gc.collect(advanced, CONCURRENCY, Box::new(|_| ())).await?;
+            gc.collect(&ranges, advanced, CONCURRENCY, Box::new(|_| ()))
+                .await?;
             return Ok(());
         }
     }
@@ -110,7 +112,9 @@ async fn round(gc: &Gc, keep: Duration, unfinished: &mut Option<Timestamp>) -> R
             new: state.txn_safe_point,
             ..Advanced::default()
         };
-        gc.collect(advanced, CONCURRENCY, Box::new(|_| ())).await?;
+        let ranges = gc.ranges().await?;
+        gc.collect(&ranges, advanced, CONCURRENCY, Box::new(|_| ()))
+            .await?;
     }
     Ok(())
 }

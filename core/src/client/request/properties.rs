@@ -30,25 +30,22 @@ pub(super) fn version_of(command: &Command) -> Option<Timestamp> {
 /// The newest timestamp in a request that TiKV compares with PD's time: it stops its process if PD has not granted it
 /// yet. Zero if there is none.
 pub(super) fn newest_of(command: &Command) -> Timestamp {
-    let timestamps: &[u64] = match command {
-        Command::ScanLock(request) => &[request.max_version],
-        Command::CheckTxnStatus(request) => {
-            &[request.lock_ts, request.caller_start_ts, request.current_ts]
+    let newest = match command {
+        Command::Prewrite(request) => request.start_version,
+        Command::PessimisticLock(request) => request.for_update_ts,
+        Command::Flush(request) => request.start_ts,
+        Command::BufferBatchGet(request) => request.version,
+        Command::DispatchMppTask(request) => request.meta.as_ref().map_or(0, |task| task.start_ts),
+        other => {
+            let newest = other.exactly_checked_timestamp().or(version_of(other));
+            return newest.unwrap_or_default();
         }
-        Command::CheckSecondaryLocks(request) => &[request.start_version],
-        Command::Cleanup(request) => &[request.start_version],
-        Command::Prewrite(request) => &[request.start_version],
-        Command::PessimisticLock(request) => &[request.for_update_ts],
-        Command::Flush(request) => &[request.start_ts],
-        Command::BufferBatchGet(request) => &[request.version],
-        Command::DispatchMppTask(request) => {
-            &[request.meta.as_ref().map_or(0, |task| task.start_ts)]
-        }
-        read => &[version_of(read).map_or(0, Timestamp::as_u64)],
     };
-    // The highest number stands for the latest version.
-    let known = timestamps.iter().filter(|ts| **ts != u64::MAX);
-    known.max().copied().unwrap_or_default().into()
+    match newest {
+        // The highest number stands for the latest version.
+        u64::MAX => Timestamp::ZERO,
+        newest => newest.into(),
+    }
 }
 
 /// What a request does, which says how long it may take and whether it may be repeated.

@@ -26,7 +26,7 @@ use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::cluster::{Cluster, Place};
 use crate::committed::{CommitMode, Committed};
-use crate::error::{AssertionFailed, Error, Result, Undetermined};
+use crate::error::{AssertionFailed, Error, Feature, Result, Undetermined};
 use crate::flight::{Dropped, detached, until};
 use crate::io::Io;
 use crate::planted_bug::{Bug, planted};
@@ -35,6 +35,7 @@ use crate::request::{
     CommitPoint, KeyWork, Kind, Options, Policy, cut, fan_out, presplit, send_to,
 };
 use crate::stats::measure::Measure;
+use crate::support::has_shared_lock;
 use crate::sync::Mutex;
 use crate::time::{Instant, Timestamp};
 use crate::txn::flushed::FlushedLocks;
@@ -189,6 +190,12 @@ impl Committer {
     async fn execute(self: &Arc<Self>, io: &Io<'_>) -> Result<Committed> {
         let call = Call::new(io, &self.input.profile, 0).with_deadline(self.deadline);
         let (mutations, config) = (&self.input.mutations, &call.config().txn);
+        if has_shared_lock(mutations.items()) {
+            // Before any batch is sent.
+            let stores = &self.input.cluster().stores;
+            let checked = boxed(stores.require(&call, Feature::SharedLocks)).await;
+            checked.map_err(|error| self.fail_before_prewrites(io, error))?;
+        }
         if self.input.flushed.is_none() {
             let (cluster, items) = (self.input.cluster(), mutations.items());
             presplit(cluster, &call, items, |item| &item.key, Mutations::weight).await;

@@ -21,7 +21,7 @@ use crate::error::{Error, Undetermined};
 use crate::key::Key;
 use crate::planted_bug::{Bug, planted};
 use crate::time::{LOGICAL_BITS, Timestamp};
-use crate::txn::key_error::KeyFailure;
+use crate::txn::key_error::{KeyFailure, is_lock_not_found};
 
 /// By how much the lowest commit timestamp that TiKV demands may lie above the one it refused.
 /// More is no clock's doing.
@@ -192,7 +192,7 @@ pub(crate) enum Proof {
 pub(crate) fn proof(refusal: &kvrpcpb::KeyError) -> Proof {
     if refusal.commit_ts_expired.is_some() {
         Proof::NotCommitted
-    } else if refusal.txn_lock_not_found.is_some() {
+    } else if is_lock_not_found(refusal) {
         Proof::NoRecord
     } else {
         Proof::None
@@ -373,6 +373,10 @@ mod tests {
         assert_eq!(expired, Proof::NotCommitted);
         let no_lock = refused(|error| error.txn_lock_not_found = Some(Default::default()));
         assert_eq!(no_lock, Proof::NoRecord);
+        let only_text = refused(|error| {
+            error.retryable = "Error(Txn(Error(Mvcc(Error(TxnLockNotFound { key: [1] })))))".into();
+        });
+        assert_eq!(only_text, Proof::NoRecord);
         assert_eq!(refused(|error| error.abort = "closing".into()), Proof::None);
     }
 }

@@ -21,7 +21,7 @@ use super::wait::LockWait;
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
-use crate::error::{ConflictReason, Error, Result, WriteConflict};
+use crate::error::{ConflictReason, Error, Feature, Result, WriteConflict};
 use crate::flight::detached;
 use crate::io::Io;
 use crate::key::Key;
@@ -71,6 +71,12 @@ impl TxnLocks {
             return Ok(known.known);
         }
         let deadline = profile.deadline(io.began());
+        if options.shared {
+            // Before the call changes the transaction.
+            let call = Call::new(io, profile, 0).with_deadline(deadline);
+            let stores = &self.cluster.stores;
+            boxed(stores.require(&call, Feature::SharedLocks)).await?;
+        }
         let turn = self.enter(io, deadline).await?;
         // The calls before may have locked some of the keys.
         let Plan { ask, mut known } = self.plan(keys, &options)?;

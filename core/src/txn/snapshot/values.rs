@@ -7,8 +7,9 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use crate::error::{Error, Result};
+use crate::error::{Feature, Result};
 use crate::key::Key;
+use crate::support::unsupported;
 use crate::time::Timestamp;
 
 /// How many bytes of keys and values a snapshot keeps.
@@ -43,10 +44,9 @@ impl Wanted {
             return Ok(None);
         }
         if self.needs_commit_ts() && commit_ts == 0 {
-            return Err(Error::protocol(
-                "a store answered without the commit timestamp that was asked for; older versions of \
-                 TiKV do not return any",
-            ));
+            // A development build can report a version with the feature before it has it.
+            let server = "a store that returned no commit timestamp".into();
+            return Err(unsupported(Feature::ReadCommitTimestamps, server, None));
         }
         Ok(Some(Found {
             value,

@@ -75,13 +75,14 @@ fn stores_are_listed_every_ten_seconds_until_the_client_is_closed() {
         let client = sim.client_on(&driver).await?;
         let other = sim.client_on(&driver).await?;
         sim.sleep(Duration::from_secs(25)).await;
-        assert_eq!(seen.count(&[" GetAllStores"]), 4);
+        // Each has listed them when it connected, too.
+        assert_eq!(seen.count(&[" GetAllStores"]), 6);
         client.close(Duration::ZERO).await;
         sim.sleep(Duration::from_secs(20)).await;
-        assert_eq!(seen.count(&[" GetAllStores"]), 6);
+        assert_eq!(seen.count(&[" GetAllStores"]), 8);
         drop(other);
         sim.sleep(Duration::from_secs(20)).await;
-        assert_eq!(seen.count(&[" GetAllStores"]), 6);
+        assert_eq!(seen.count(&[" GetAllStores"]), 8);
         Ok(())
     });
 }

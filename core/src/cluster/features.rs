@@ -1,0 +1,93 @@
+//! Refuses the features that a store lacks, before a request is sent.
+//!
+//! Every TiKV store must have a feature, not only the one that gets the request: a follower has to read what is
+//! replicated to it, and may become the leader.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use super::Stores;
+use crate::backoff::budget;
+use crate::boxed::boxed;
+use crate::call::Call;
+use crate::command::Command;
+use crate::error::{Feature, Result};
+use crate::io::Io;
+use crate::pd::is_final;
+use crate::planted_bug::{Bug, planted};
+use crate::time::Instant;
+use crate::why::{BackoffKind, Why};
+
+impl Stores {
+    /// Checks that all stores have a feature.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unsupported`](crate::Error::Unsupported); or a store may lack it, and PD did not list them.
+    pub(crate) async fn require(self: &Arc<Self>, call: &Call<'_>, feature: Feature) -> Result<()> {
+        match self.may_lack(feature) {
+            true => self.list_and_require(call, feature).await,
+            false => Ok(()),
+        }
+    }
+
+    /// As [`require`](Self::require), for all features that a request uses.
+    pub(super) async fn require_for(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        command: &Command,
+    ) -> Result<()> {
+        while let Some(feature) = self.doubtful_feature(command) {
+            self.list_and_require(call, feature).await?;
+        }
+        Ok(())
+    }
+
+    /// A feature of the request that a store may lack.
+    pub(super) fn doubtful_feature(&self, command: &Command) -> Option<Feature> {
+        let used = self.table.missing().used_by(command);
+        used.filter(|feature| self.may_lack(*feature))
+    }
+
+    fn may_lack(&self, feature: Feature) -> bool {
+        let is_skipped = feature == Feature::SharedLocks && planted(Bug::SharedLockToOldStore);
+        self.table.missing().contains(feature) && !is_skipped
+    }
+
+    /// Lists the stores before it refuses: the last one may have been upgraded or removed since the last list.
+    fn list_and_require<'a>(
+        self: &'a Arc<Self>,
+        call: &'a Call<'_>,
+        feature: Feature,
+    ) -> BoxFuture<'a, Result<()>> {
+        boxed(async move {
+            let (mut call, began) = (call.step(budget::LOCATE_MS), call.now());
+            loop {
+                let listed = call.wait(Why::Response, self.list_once(call.io())).await;
+                match listed.map_err(|error| error.or_last(|| self.pd.loss()))? {
+                    Ok(requested_at) => match self.table.refusal(feature) {
+                        None => return Ok(()),
+                        Some(refusal) if requested_at >= began => return Err(refusal),
+                        // The request of another caller, which may predate the upgrade.
+                        Some(_) => {}
+                    },
+                    Err(cause) if is_final(&cause) => return Err(cause),
+                    Err(cause) => call.back_off(BackoffKind::PdRpc, cause).await?,
+                }
+            }
+        })
+    }
+
+    /// Lists the stores with one request, which concurrent callers share. Returns when it was sent.
+    pub(crate) async fn list_once(self: &Arc<Self>, io: &Io<'_>) -> Result<Instant> {
+        let stores = self.clone();
+        let list = self.lists.join(io, "list_stores", (), async move |io| {
+            let (mut call, requested_at) = (Call::new(&io, &stores.profile, 0), io.now());
+            let listed = stores.pd.stores_once(&mut call).await?;
+            stores.resolve(&io, stores.table.update(&listed)).await;
+            Ok(requested_at)
+        });
+        list.await?
+    }
+}

@@ -1,0 +1,82 @@
+//! Recognizes the timeout of a store that waited for its snapshot. TiKV reports it as an error of the command, not as
+//! a region error, although it has executed nothing.
+
+use tikv_proto::kvrpcpb::{KeyError, KvPair};
+
+use super::Response;
+
+impl Response {
+    /// Whether the store gave up before it executed the request.
+    pub(crate) fn is_snapshot_timeout(&self) -> bool {
+        macro_rules! by_field {
+            ($field:ident, $is_timeout:expr; $($variant:ident)*) => {
+                match self {
+                    $( Response::$variant(response) => $is_timeout(&response.$field), )*
+                    _ => false,
+                }
+            };
+        }
+        let one = |error: &Option<Box<KeyError>>| error.as_deref().is_some_and(is_timeout);
+        let first = |errors: &[KeyError]| errors.first().is_some_and(is_timeout);
+        let first_row = |rows: &[KvPair]| rows.first().is_some_and(|row| one(&row.error));
+        let text = |error: &str| error.starts_with("timeout after ");
+        by_field!(error, one; Get Scan BatchGet BufferBatchGet Commit Cleanup BatchRollback ScanLock
+            ResolveLock CheckTxnStatus TxnHeartBeat CheckSecondaryLocks)
+            || by_field!(errors, first; Prewrite PessimisticLock PessimisticRollback Flush)
+            || by_field!(pairs, first_row; RawBatchGet)
+            || by_field!(kvs, first_row; RawScan RawBatchScan)
+            || by_field!(error, text; RawGet RawGetKeyTtl RawChecksum RawCompareAndSwap RawPut RawBatchPut
+                RawDelete RawBatchDelete MvccGetByKey MvccGetByStartTs FlashbackToVersion
+                PrepareFlashbackToVersion)
+            || by_field!(other_error, text; Coprocessor)
+    }
+}
+
+/// The text is a nest of error types, such as `Error(Kv(Error(Timeout(20s))))`. Keys appear only after a brace.
+fn is_timeout(error: &KeyError) -> bool {
+    let types = error.abort.split(['{', '"', '[']).next();
+    types.is_some_and(|types| types.contains("(Timeout("))
+}
+
+#[cfg(test)]
+mod tests {
+    use tikv_proto::kvrpcpb;
+
+    use super::*;
+
+    #[test]
+    fn only_the_timeout_of_the_engine_is_a_snapshot_timeout() {
+        for (abort, expected) in [
+            ("Error(Txn(Error(Engine(Error(Timeout(19.9s))))))", true),
+            ("Error(Kv(Error(Timeout(20s))))", true),
+            (
+                "Error(Txn(Error(Mvcc(Error(Committed { key: (Timeout( })))))",
+                false,
+            ),
+            ("Error(Other(\"(Timeout(\"))", false),
+            ("", false),
+        ] {
+            let error = KeyError {
+                abort: abort.into(),
+                ..Default::default()
+            };
+            let prewrite = Response::Prewrite(kvrpcpb::PrewriteResponse {
+                errors: vec![error.clone()],
+                ..Default::default()
+            });
+            let get = Response::Get(kvrpcpb::GetResponse {
+                error: Some(Box::new(error)),
+                ..Default::default()
+            });
+            assert_eq!(prewrite.is_snapshot_timeout(), expected, "{abort}");
+            assert_eq!(get.is_snapshot_timeout(), expected, "{abort}");
+        }
+        for (error, expected) in [("timeout after 20s", true), ("invalid cf", false)] {
+            let swap = Response::RawCompareAndSwap(kvrpcpb::RawCasResponse {
+                error: error.into(),
+                ..Default::default()
+            });
+            assert_eq!(swap.is_snapshot_timeout(), expected, "{error}");
+        }
+    }
+}

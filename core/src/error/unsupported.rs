@@ -1,0 +1,104 @@
+//! The error for a feature that a server lacks.
+
+use std::fmt;
+use std::sync::Arc;
+
+/// A feature that a server lacks. The call has changed nothing.
+///
+/// During a rolling upgrade, a feature of TiKV is refused until the last store has it. The client need not be
+/// restarted.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// # use tikv_core::{Error, TransactionOptions, error::Feature};
+/// let txn = match client.begin_with(TransactionOptions::pipelined()).await {
+///     Err(Error::Unsupported(lack)) if lack.feature == Feature::PipelinedTransactions => {
+///         client.begin().await?
+///     }
+///     begun => begun?,
+/// };
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Unsupported {
+    /// The feature.
+    pub feature: Feature,
+    /// The server, such as `store 4 at tikv-2:20160` or `PD at http://pd-0:2379`.
+    pub server: Arc<str>,
+    /// The version that the server reports. `None` for PD, which reports none over gRPC.
+    pub version: Option<Arc<str>>,
+    /// The servers that have the feature, such as `TiKV 8.5.2 or later`.
+    pub needed: &'static str,
+}
+
+impl fmt::Display for Unsupported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ", self.server)?;
+        match self.version.as_deref() {
+            Some("") | None => f.write_str("(version not reported)")?,
+            Some(version) => write!(f, "(version {version})")?,
+        }
+        write!(
+            f,
+            " does not support {}; required: {}",
+            self.feature, self.needed
+        )
+    }
+}
+
+/// A feature that depends on the version of TiKV or PD.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Any use of this client: the store is older than the oldest supported release.
+    Client,
+    /// [Shared locks](crate::LockKeys::shared).
+    SharedLocks,
+    /// Reads that return [commit timestamps](crate::Snapshot::get_with_commit_ts).
+    ReadCommitTimestamps,
+    /// [Pipelined transactions](crate::TransactionOptions::pipelined).
+    PipelinedTransactions,
+    /// Raw [compare-and-delete](crate::RawClient::compare_and_delete).
+    CompareAndDelete,
+    /// `max_keys_read` and `paging_size_bytes` in a coprocessor request.
+    CoprocessorLimits,
+    /// The PD request of this name.
+    PdRequest(&'static str),
+    /// More than one id from one `AllocID` request.
+    IdRanges,
+    /// Changes of resource groups that belong to one keyspace.
+    KeyspaceResourceGroups,
+    /// A GC safe point for one keyspace.
+    KeyspaceGc,
+    /// [Barrier](crate::Barrier) names with an empty, `.` or `..` part between slashes.
+    AnyBarrierName,
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Feature::Client => "this client",
+            Feature::SharedLocks => "shared locks",
+            Feature::ReadCommitTimestamps => "reads of commit timestamps",
+            Feature::PipelinedTransactions => "pipelined transactions",
+            Feature::CompareAndDelete => "compare-and-delete",
+            Feature::CoprocessorLimits => {
+                "`max_keys_read` and `paging_size_bytes` in coprocessor requests"
+            }
+            Feature::PdRequest(name) => return write!(f, "the request {name}"),
+            Feature::IdRanges => "more than one id per AllocID request",
+            Feature::KeyspaceResourceGroups => {
+                "resource groups of a keyspace (all keyspaces share the groups of the cluster)"
+            }
+            Feature::KeyspaceGc => {
+                "garbage collection by keyspace (a client without a keyspace collects all keyspaces, unless one \
+                 has gc_management_type = keyspace_level)"
+            }
+            Feature::AnyBarrierName => {
+                "barrier names with an empty, `.` or `..` part between slashes"
+            }
+        })
+    }
+}

@@ -1,0 +1,67 @@
+//! Requests with a field that some versions of PD ignore. They would report success for something else than was asked.
+
+use std::sync::Arc;
+
+use tikv_proto::resource_manager::{KeyspaceIdValue, ListResourceGroupsRequest};
+
+use super::{Pd, unless_repeated};
+use crate::call::Call;
+use crate::command::{Command, Response};
+use crate::error::{Feature, Result};
+use crate::support::unsupported_by_pd;
+
+impl Pd {
+    /// Sends any request to the leader, until it responds or the budget is used up.
+    ///
+    /// # Errors
+    ///
+    /// Also [`Error::Unsupported`](crate::Error::Unsupported), if the leader ignores a field of the request.
+    pub(crate) async fn send_checked(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        command: Command,
+    ) -> Result<Response> {
+        loop {
+            let attempt = self.send_checked_once(call, command.clone()).await;
+            if let Some(response) = unless_repeated(call, attempt).await? {
+                return Ok(response);
+            }
+        }
+    }
+
+    async fn send_checked_once(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        command: Command,
+    ) -> Result<Response> {
+        let leader = self.leader(call).await?;
+        if let Some(keyspace) = keyspace_of_changed_group(&command) {
+            // A PD with groups for each keyspace always lists the group `default`, with its keyspace.
+            let request = ListResourceGroupsRequest {
+                keyspace_id: Some(keyspace),
+                ..Default::default()
+            };
+            let groups = self.call_member(call, &leader, request).await?.groups;
+            if groups.iter().all(|group| group.keyspace_id.is_none()) {
+                return Err(unsupported_by_pd(Feature::KeyspaceResourceGroups, &leader));
+            }
+        }
+        let wants_range = matches!(&command, Command::AllocId(request) if request.count > 1);
+        match self.call_member(call, &leader, command).await? {
+            Response::AllocId(response) if wants_range && response.count == 0 => {
+                Err(unsupported_by_pd(Feature::IdRanges, &leader))
+            }
+            response => Ok(response),
+        }
+    }
+}
+
+fn keyspace_of_changed_group(command: &Command) -> Option<KeyspaceIdValue> {
+    match command {
+        Command::AddResourceGroup(request) | Command::ModifyResourceGroup(request) => {
+            request.group.as_ref()?.keyspace_id
+        }
+        Command::DeleteResourceGroup(request) => request.keyspace_id,
+        _ => None,
+    }
+}

@@ -1,0 +1,338 @@
+//! Garbage collection's state in PD: its two safe points, and the barriers that hold them back.
+//!
+//! A keyspace has a state of its own, or shares that of the cluster: PD knows, and its state is asked for in
+//! either case. A PD without these methods gets those of `service_safe_points`. Each change tries the newer method
+//! first: a PD that has it caches the state, and would miss a write of the older kind.
+//! (PD Go client: `gc.GCStatesClient`, `gc.InternalController`)
+
+mod service_safe_points;
+mod state;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tikv_proto::keyspacepb::KeyspaceState;
+use tikv_proto::pdpb;
+
+use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
+pub(crate) use self::state::{Advanced, GcState, Released};
+use super::{Pd, keyspace_id, says, unless_repeated};
+use crate::call::Call;
+use crate::error::{Error, Feature, Result};
+use crate::support::{unsupported, unsupported_by_pd};
+use crate::time::Timestamp;
+
+/// The keyspace of data without one.
+pub(super) const NULL_KEYSPACE: u32 = u32::MAX;
+
+/// Repeats an attempt, which gets the leader, until it succeeds, is refused, or the budget is used up.
+macro_rules! with_leader {
+    ($pd:ident, $call:ident, |$leader:ident| $attempt:expr) => {
+        loop {
+            let attempt = match $pd.leader($call).await {
+                Ok($leader) => $attempt.await,
+                Err(error) => Err(error),
+            };
+            if let Some(result) = unless_repeated($call, attempt).await? {
+                break Ok(result);
+            }
+        }
+    };
+}
+
+impl Pd {
+    /// The safe points. Retries within the budget of the call.
+    pub(crate) async fn gc_state(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GcState> {
+        with_leader!(self, call, |leader| self.gc_state_at(call, &leader))
+    }
+
+    /// One attempt, which is not repeated.
+    pub(crate) async fn gc_state_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GcState> {
+        let leader = self.leader(call).await?;
+        self.gc_state_at(call, &leader).await
+    }
+
+    async fn gc_state_at(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        leader: &Arc<str>,
+    ) -> Result<GcState> {
+        if !self.support.lacks_gc_state()
+            && let Some(state) = self.gc_state_if_supported(call, leader).await?
+        {
+            return Ok(state);
+        }
+        self.service_safe_points(leader).state(call).await
+    }
+
+    /// `None` if the member has no `GetGCState`.
+    async fn gc_state_if_supported(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        leader: &Arc<str>,
+    ) -> Result<Option<GcState>> {
+        let mut state = GcState::default();
+        for keyspace_scope in self.scopes() {
+            let request = pdpb::GetGcStateRequest {
+                keyspace_scope,
+                exclude_gc_barriers: true,
+                ..Default::default()
+            };
+            match self.call_member(call, leader, request).await {
+                Err(Error::Unsupported(_)) => return Ok(None),
+                response => state = state.and(response?.into()),
+            }
+        }
+        Ok(Some(state))
+    }
+
+    /// Checks that this client may run a round. Returns the ids of the keyspaces that the round leaves out, in order.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unsupported`] if the round needs stores that collect a keyspace by its own safe point. Only
+    /// next-generation stores do; others apply the cluster's to all keys.
+    pub(crate) async fn plan_gc_round(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<u32>> {
+        let is_next_gen = call.config().next_gen;
+        let refusal = |name: &str| {
+            let server = format!("the cluster of keyspace {name}");
+            Err(unsupported(Feature::KeyspaceGc, server, None))
+        };
+        match self.keyspace.get() {
+            Some(keyspace) if keyspace.has_own_gc && !is_next_gen => {
+                return refusal(&keyspace.name);
+            }
+            Some(_) => return Ok(Vec::new()),
+            None => {}
+        }
+        let separate = self.keyspaces_with_own_gc(call).await?;
+        if separate.is_empty() {
+            return Ok(Vec::new());
+        }
+        let state: Result<_> = with_leader!(self, call, |leader| self
+            .gc_state_if_supported(call, &leader));
+        if state?.is_none() {
+            // The setting means nothing to this PD.
+            return Ok(Vec::new());
+        }
+        if is_next_gen {
+            return Ok(separate.iter().filter_map(keyspace_id).collect());
+        }
+        // An archived keyspace can never be enabled again.
+        let usable = [KeyspaceState::Enabled, KeyspaceState::Disabled];
+        match separate.iter().find(|meta| usable.contains(&meta.state())) {
+            Some(meta) => refusal(&meta.name),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower.
+    pub(crate) async fn advance_txn_safe_point(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        target: Timestamp,
+    ) -> Result<Advanced> {
+        with_leader!(self, call, |leader| self.advance_at(call, &leader, target))
+    }
+
+    async fn advance_at(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        leader: &Arc<str>,
+        target: Timestamp,
+    ) -> Result<Advanced> {
+        let request = pdpb::AdvanceTxnSafePointRequest {
+            keyspace_scope: self.own_scope(),
+            target: target.as_u64(),
+            ..Default::default()
+        };
+        match self.call_member(call, leader, request.clone()).await {
+            Err(Error::Unsupported(_)) => {}
+            response => return Ok(response?.into()),
+        }
+        if self.keyspace.get().is_some() {
+            return Err(unsupported_by_pd(Feature::KeyspaceGc, leader));
+        }
+        let advanced = self
+            .service_safe_points(leader)
+            .advance(call, target)
+            .await?;
+        // If the member was upgraded meanwhile, its cache has missed the write.
+        match self.call_member(call, leader, request).await {
+            Err(Error::Unsupported(_)) => Ok(advanced),
+            response => Ok(Advanced {
+                old: advanced.old,
+                ..response?.into()
+            }),
+        }
+    }
+
+    /// Lets TiKV remove what is not visible at `target` or later. PD may refuse one above the transactions' safe
+    /// point, and one below the last.
+    pub(crate) async fn advance_gc_safe_point(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        target: Timestamp,
+    ) -> Result<Released> {
+        with_leader!(self, call, |leader| self.release_at(call, &leader, target))
+    }
+
+    async fn release_at(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        leader: &Arc<str>,
+        target: Timestamp,
+    ) -> Result<Released> {
+        let request = pdpb::AdvanceGcSafePointRequest {
+            keyspace_scope: self.own_scope(),
+            target: target.as_u64(),
+            ..Default::default()
+        };
+        match self.call_member(call, leader, request).await {
+            // The older method would advance the safe point of all keyspaces.
+            Err(Error::Unsupported(_)) if self.keyspace.get().is_some() => {
+                Err(unsupported_by_pd(Feature::KeyspaceGc, leader))
+            }
+            Err(Error::Unsupported(_)) => {
+                self.service_safe_points(leader).release(call, target).await
+            }
+            response => response.map(|_| Released::Yes),
+        }
+    }
+
+    /// Creates a barrier, or changes the one with this name. Until it expires, the safe point stays below `at`, as
+    /// the commit of a transaction that began there requires; or at `at`, if it is there already.
+    pub(crate) async fn set_gc_barrier(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        name: &str,
+        at: Timestamp,
+        ttl: Duration,
+    ) -> Result<()> {
+        let (id, ttl) = (self.barrier_id(name), whole_seconds(ttl));
+        with_leader!(self, call, |leader| self
+            .set_barrier_at(call, &leader, &id, at, ttl))
+    }
+
+    async fn set_barrier_at(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        leader: &Arc<str>,
+        id: &str,
+        at: Timestamp,
+        ttl_seconds: i64,
+    ) -> Result<()> {
+        for keyspace_scope in self.scopes() {
+            let request = |at: Timestamp| pdpb::SetGcBarrierRequest {
+                keyspace_scope,
+                barrier_id: id.to_owned(),
+                barrier_ts: at.as_u64(),
+                ttl_seconds,
+                ..Default::default()
+            };
+            match self.call_member(call, leader, request(at.previous())).await {
+                Err(Error::Unsupported(_)) => {
+                    let older = self.service_safe_points(leader);
+                    return older.set_barrier(call, id, at, ttl_seconds).await;
+                }
+                Err(error) if says(&error, "BehindTxnSafePoint") => {
+                    self.call_member(call, leader, request(at)).await?
+                }
+                response => response?,
+            };
+        }
+        Ok(())
+    }
+
+    /// Removes a barrier, if there is one with this name.
+    pub(crate) async fn delete_gc_barrier(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        name: &str,
+    ) -> Result<()> {
+        let id = self.barrier_id(name);
+        with_leader!(self, call, |leader| self
+            .delete_barrier_at(call, &leader, &id))
+    }
+
+    async fn delete_barrier_at(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        leader: &Arc<str>,
+        id: &str,
+    ) -> Result<()> {
+        for keyspace_scope in self.scopes() {
+            let request = pdpb::DeleteGcBarrierRequest {
+                keyspace_scope,
+                barrier_id: id.to_owned(),
+                ..Default::default()
+            };
+            match self.call_member(call, leader, request).await {
+                Err(Error::Unsupported(_)) => {
+                    return self
+                        .service_safe_points(leader)
+                        .delete_barrier(call, id)
+                        .await;
+                }
+                response => response?,
+            };
+        }
+        Ok(())
+    }
+
+    fn service_safe_points<'a>(self: &'a Arc<Self>, member: &'a Arc<str>) -> ServiceSafePoints<'a> {
+        ServiceSafePoints { pd: self, member }
+    }
+
+    /// PD keeps the barriers of all keyspaces that share the cluster's state in one place, by name.
+    fn barrier_id(&self, name: &str) -> String {
+        match self.codec().keyspace() {
+            // PD refuses these two, also in a keyspace.
+            Some(id) if !["", GC_WORKER].contains(&name) => format!("{name}@{id}"),
+            _ => name.to_owned(),
+        }
+    }
+
+    fn own_scope(&self) -> Option<pdpb::KeyspaceScope> {
+        scope(self.codec().keyspace().unwrap_or(NULL_KEYSPACE))
+    }
+
+    /// The states that apply to the client's keys. Only next-generation stores exempt a keyspace with its own state
+    /// from the cluster's.
+    fn scopes(&self) -> impl Iterator<Item = Option<pdpb::KeyspaceScope>> + use<> {
+        let has_own_gc = self.keyspace.get().is_some_and(|found| found.has_own_gc);
+        let cluster = (has_own_gc && !self.profile.config.next_gen).then(|| scope(NULL_KEYSPACE));
+        cluster.into_iter().chain([self.own_scope()])
+    }
+}
+
+fn scope(id: u32) -> Option<pdpb::KeyspaceScope> {
+    Some(pdpb::KeyspaceScope {
+        keyspace: Some(pdpb::keyspace_scope::Keyspace::KeyspaceId(id)),
+    })
+}
+
+/// Rounded up. PD takes the largest number as "for ever".
+fn whole_seconds(time: Duration) -> i64 {
+    let seconds = time
+        .as_secs()
+        .saturating_add(u64::from(time.subsec_nanos() > 0));
+    i64::try_from(seconds).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_to_live_are_rounded_up_to_seconds() {
+        for (time, expected) in [
+            (Duration::from_secs(1), 1),
+            (Duration::from_millis(1001), 2),
+            (Duration::from_nanos(1), 1),
+            (Duration::MAX, i64::MAX),
+        ] {
+            assert_eq!(whole_seconds(time), expected, "{time:?}");
+        }
+    }
+}

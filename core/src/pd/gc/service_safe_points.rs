@@ -1,0 +1,293 @@
+//! Garbage collection on a PD without `GetGCState`, by the protocol that TiDB uses there.
+//!
+//! | state | where it is |
+//! |---|---|
+//! | transactions' safe point | the metadata key [`SAFE_POINT_KEY`], a decimal number |
+//! | barrier | a service safe point |
+//! | GC safe point | `GetGCSafePoint`, `UpdateGCSafePoint` |
+//!
+//! A newer PD keeps its state in the same places, so all of it survives an upgrade.
+//!
+//! No step is atomic with the next, and PD enforces only one rule: it stores no service safe point below the lowest
+//! one. So that minimum never decreases. A round never goes above the minimum, and a barrier counts only if it was
+//! stored; together, no round passes a barrier.
+//!
+//! All requests go to the one member that has rejected the newer method, and none is repeated here.
+//! (TiDB: `gcworker`; client-go of 8.5: `EtcdSafePointKV`)
+
+use std::sync::Arc;
+
+use futures_util::future::join;
+use tikv_proto::{meta_storagepb, pdpb};
+
+use super::state::{Advanced, GcState, Released};
+use crate::call::Call;
+use crate::error::{Error, Feature, Result};
+use crate::pd::Pd;
+use crate::planted_bug::{Bug, planted};
+use crate::support::unsupported_by_pd;
+use crate::time::Timestamp;
+
+const SAFE_POINT_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
+/// The range of keys in which each TiDB server keeps the start of its oldest transaction.
+const MIN_START_KEYS: (&str, &str) = ("/tidb/server/minstartts/", "/tidb/server/minstartts0");
+/// The service safe point of the collector, which never expires.
+pub(super) const GC_WORKER: &str = "gc_worker";
+/// How often a safe point is written while other collectors write higher ones.
+const WRITES_MAX: usize = 8;
+
+/// One member of PD that has service safe points instead of barriers.
+pub(super) struct ServiceSafePoints<'a> {
+    pub(super) pd: &'a Arc<Pd>,
+    pub(super) member: &'a Arc<str>,
+}
+
+impl ServiceSafePoints<'_> {
+    pub(super) async fn state(&self, call: &mut Call<'_>) -> Result<GcState> {
+        let mut beside = call.split();
+        let request = pdpb::GetGcSafePointRequest::default();
+        let (saved, gc) = join(
+            self.metadata(&mut beside, (SAFE_POINT_KEY, "")),
+            self.pd.call_member(call, self.member, request),
+        )
+        .await;
+        let gc_safe_point = gc?.safe_point.into();
+        Ok(GcState::new(saved_in(saved?.first())?, gc_safe_point))
+    }
+
+    /// Advances the transactions' safe point to `target`, or to the lowest barrier or transaction of TiDB.
+    pub(super) async fn advance(&self, call: &mut Call<'_>, target: Timestamp) -> Result<Advanced> {
+        let (mut new, mut blocker) = (target, String::new());
+        if let Some((key, start_ts)) =
+            oldest_transaction(&self.metadata(call, MIN_START_KEYS).await?)
+            && start_ts <= new
+        {
+            new = start_ts.previous();
+            blocker = format!("the TiDB transaction that began at {start_ts} ({key})");
+        }
+        let lowest = self.update(call, GC_WORKER, new, i64::MAX).await?;
+        if lowest.min_safe_point < new.as_u64() {
+            new = lowest.min_safe_point.into();
+            let name = String::from_utf8_lossy(&lowest.service_id);
+            blocker = format!("the barrier {name:?} at {new}");
+            // Otherwise the minimum would jump to the target once this barrier is gone, and PD would reject new
+            // barriers for versions that are still there.
+            self.update(call, GC_WORKER, new, i64::MAX).await?;
+        }
+        let mut old = self.state(call).await?.txn_safe_point;
+        if old > target {
+            let message = format!("the safe point is {old} already; it can't go back to {target}");
+            return Err(refused("AdvanceTxnSafePoint", message));
+        }
+        if old < new {
+            old = old.max(self.save(call, new).await?);
+        }
+        let new = new.max(old).min(target);
+        Ok(Advanced { old, new, blocker })
+    }
+
+    /// Advances the GC safe point, unless the transactions' safe point is below it by now.
+    pub(super) async fn release(&self, call: &mut Call<'_>, target: Timestamp) -> Result<Released> {
+        if self.state(call).await?.txn_safe_point < target {
+            self.save(call, target).await?;
+            return Ok(Released::NoticeRepeated);
+        }
+        let request = pdpb::UpdateGcSafePointRequest {
+            safe_point: target.as_u64(),
+            ..Default::default()
+        };
+        let response = self.pd.call_member(call, self.member, request).await?;
+        match response.new_safe_point >= target.as_u64() {
+            true => Ok(Released::Yes),
+            false => Err(refused(
+                "UpdateGCSafePoint",
+                format!("the GC safe point stays at {}", response.new_safe_point),
+            )),
+        }
+    }
+
+    /// Sets a barrier just below `at`, or at `at` if the safe point may be there already.
+    pub(super) async fn set_barrier(
+        &self,
+        call: &mut Call<'_>,
+        id: &str,
+        at: Timestamp,
+        ttl_seconds: i64,
+    ) -> Result<()> {
+        self.check_id(id)?;
+        if ttl_seconds == 0 {
+            // PD would delete the barrier.
+            return Err(refused("SetGcBarrier", "the time to live is 0".into()));
+        }
+        let too_old = |safe_point| Error::SnapshotTooOld {
+            start_ts: at,
+            safe_point,
+        };
+        // PD reports success for a barrier that is too late, and stores nothing.
+        let below = self.update(call, id, at.previous(), ttl_seconds).await?;
+        if planted(Bug::TrustLateBarrier) {
+            return Ok(());
+        }
+        if below.min_safe_point > at.previous().as_u64() {
+            let exact = self.update(call, id, at, ttl_seconds).await?;
+            if exact.min_safe_point > at.as_u64() {
+                return Err(too_old(exact.min_safe_point.into()));
+            }
+        }
+        // Not every collector keeps a service safe point.
+        let safe_point = self.state(call).await?.txn_safe_point;
+        if safe_point > at {
+            self.delete_barrier(call, id).await?;
+            return Err(too_old(safe_point));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn delete_barrier(&self, call: &mut Call<'_>, id: &str) -> Result<()> {
+        self.check_id(id)?;
+        self.update(call, id, Timestamp::ZERO, 0).await.map(drop)
+    }
+
+    fn check_id(&self, id: &str) -> Result<()> {
+        if ["", GC_WORKER].contains(&id) {
+            let message = format!("a barrier can't have the name {id:?}");
+            return Err(refused("SetGcBarrier", message));
+        }
+        match is_clean_path(id) {
+            true => Ok(()),
+            false => Err(unsupported_by_pd(Feature::AnyBarrierName, self.member)),
+        }
+    }
+
+    /// Sets a service safe point, or deletes it if `ttl` is 0. The response has the lowest one.
+    async fn update(
+        &self,
+        call: &mut Call<'_>,
+        id: &str,
+        at: Timestamp,
+        ttl: i64,
+    ) -> Result<pdpb::UpdateServiceGcSafePointResponse> {
+        let request = pdpb::UpdateServiceGcSafePointRequest {
+            service_id: id.to_owned().into(),
+            ttl,
+            safe_point: at.as_u64(),
+            ..Default::default()
+        };
+        self.pd.call_member(call, self.member, request).await
+    }
+
+    /// Writes the transactions' safe point, and returns the one before. `Put` can't compare, so a higher value of
+    /// another collector is written back.
+    async fn save(&self, call: &mut Call<'_>, safe_point: Timestamp) -> Result<Timestamp> {
+        let (mut written, mut before) = (safe_point, Timestamp::ZERO);
+        for _ in 0..WRITES_MAX {
+            let request = meta_storagepb::PutRequest {
+                key: SAFE_POINT_KEY.into(),
+                value: written.as_u64().to_string().into(),
+                prev_kv: true,
+                ..Default::default()
+            };
+            let response = self.pd.call_member(call, self.member, request).await?;
+            before = before.max(saved_in(response.prev_kv.as_ref())?);
+            if before <= written {
+                return Ok(before);
+            }
+            written = before;
+        }
+        let message = "other collectors keep changing the safe point".into();
+        Err(refused("AdvanceTxnSafePoint", message))
+    }
+
+    async fn metadata(
+        &self,
+        call: &mut Call<'_>,
+        (key, range_end): (&'static str, &'static str),
+    ) -> Result<Vec<meta_storagepb::KeyValue>> {
+        let request = meta_storagepb::GetRequest {
+            key: key.into(),
+            range_end: range_end.into(),
+            ..Default::default()
+        };
+        Ok(self.pd.call_member(call, self.member, request).await?.kvs)
+    }
+}
+
+/// PD cleans the id as a path: `a//b` is the same barrier as `a/b`, and `..` is the key of the GC safe point.
+fn is_clean_path(id: &str) -> bool {
+    id.split('/').all(|part| !["", ".", ".."].contains(&part))
+}
+
+/// The safe point in [`SAFE_POINT_KEY`]; zero before the first round.
+fn saved_in(entry: Option<&meta_storagepb::KeyValue>) -> Result<Timestamp> {
+    match entry.filter(|entry| !entry.value.is_empty()) {
+        None => Ok(Timestamp::ZERO),
+        Some(entry) => number(entry).ok_or_else(|| {
+            let value = String::from_utf8_lossy(&entry.value);
+            Error::protocol(format!(
+                "the safe point in PD's key {SAFE_POINT_KEY} is not a number: {value:?}"
+            ))
+        }),
+    }
+}
+
+/// The key and the start timestamp of TiDB's oldest transaction. As in TiDB, an entry without a timestamp is skipped.
+fn oldest_transaction(entries: &[meta_storagepb::KeyValue]) -> Option<(String, Timestamp)> {
+    let starts = entries.iter().filter_map(|it| Some((it, number(it)?)));
+    let starts = starts.filter(|(_, start_ts)| !start_ts.is_zero());
+    let (entry, start_ts) = starts.min_by_key(|(_, start_ts)| *start_ts)?;
+    Some((String::from_utf8_lossy(&entry.key).into(), start_ts))
+}
+
+fn number(entry: &meta_storagepb::KeyValue) -> Option<Timestamp> {
+    let number: u64 = str::from_utf8(&entry.value).ok()?.parse().ok()?;
+    Some(number.into())
+}
+
+/// The error that a newer PD would return itself.
+fn refused(call: &'static str, message: String) -> Error {
+    Error::Pd {
+        call,
+        message: message.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(key: &'static str, value: &'static str) -> meta_storagepb::KeyValue {
+        meta_storagepb::KeyValue {
+            key: key.into(),
+            value: value.into(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn an_id_is_clean_if_pd_stores_it_unchanged() {
+        for id in ["a", "a/b", "a.b/..c", "backup at 7", "..@1", "a/@1"] {
+            assert!(is_clean_path(id), "{id}");
+        }
+        for id in ["..", ".", "a//b", "/a", "gc_worker/", "a/../b", "./a"] {
+            assert!(!is_clean_path(id), "{id}");
+        }
+    }
+
+    #[test]
+    fn the_saved_safe_point_is_a_number_or_absent() {
+        assert_eq!(saved_in(None), Ok(Timestamp::ZERO));
+        assert_eq!(saved_in(Some(&entry("k", ""))), Ok(Timestamp::ZERO));
+        assert_eq!(saved_in(Some(&entry("k", "42"))), Ok(42.into()));
+        for value in ["-1", "4 2", "x", "18446744073709551616"] {
+            assert!(saved_in(Some(&entry("k", value))).is_err(), "{value}");
+        }
+    }
+
+    #[test]
+    fn the_oldest_transaction_has_the_lowest_timestamp() {
+        let entries = [("a", "9"), ("b", "0"), ("c", "x"), ("d", "7")];
+        let entries = entries.map(|(key, value)| entry(key, value));
+        assert_eq!(oldest_transaction(&entries), Some(("d".into(), 7.into())));
+        assert_eq!(oldest_transaction(&entries[1..3]), None);
+    }
+}

@@ -1,0 +1,84 @@
+//! Look-ups of regions on a PD without `QueryRegion`: one request each, a limited number at a time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use tikv_proto::pdpb;
+
+use super::queries::Query;
+use super::{Pd, PdRegion};
+use crate::call::Call;
+use crate::command::{Command, Response};
+use crate::error::{Error, Result};
+use crate::flight::until;
+use crate::turns::{Turn, Turns};
+use crate::why::Why;
+
+/// How many requests are in flight at most.
+const LANES: u8 = 32;
+
+/// Queues that the look-ups enter in rotation. The first look-up of each is in flight.
+#[derive(Default)]
+pub(super) struct Lanes {
+    turns: Arc<Turns>,
+    next: AtomicU8,
+}
+
+impl Lanes {
+    fn enter(&self) -> Turn {
+        let lane = self.next.fetch_add(1, Ordering::Relaxed) % LANES;
+        self.turns.enter(vec![lane].into())
+    }
+}
+
+impl Pd {
+    /// Sends one look-up to the leader, once. Followers reject these requests.
+    pub(super) async fn look_up_alone(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        command: Command,
+    ) -> Result<Option<PdRegion>> {
+        let turn = self.lanes.enter();
+        // If PD hangs, a long queue must not multiply the time to an error.
+        let patience = call.now() + call.config().pd.timeout;
+        let queued = until(call.io(), Some(patience), Why::Response, turn.wait());
+        let queued = call.wait(Why::Response, queued).await;
+        match queued.map_err(|error| error.or_last(|| self.loss()))? {
+            Ok(()) => {}
+            Err(Error::DeadlineExceeded(_)) => return Err(self.loss()),
+            Err(error) => return Err(error),
+        }
+        match self.call_once(call, command).await? {
+            Response::GetRegion(found)
+            | Response::GetPrevRegion(found)
+            | Response::GetRegionById(found) => Ok(PdRegion::new(
+                found.region,
+                found.leader,
+                found.down_peers,
+                found.buckets,
+            )),
+            other => Err(Error::protocol(format!(
+                "PD answered a region look-up with {}",
+                other.label()
+            ))),
+        }
+    }
+}
+
+impl From<Query> for Command {
+    fn from(query: Query) -> Self {
+        let request = |region_key, need_buckets| pdpb::GetRegionRequest {
+            region_key,
+            need_buckets,
+            ..Default::default()
+        };
+        match query {
+            Query::Holding { key, with_buckets } => Command::GetRegion(request(key, with_buckets)),
+            Query::Before(key) => Command::GetPrevRegion(request(key, false)),
+            Query::Id(region_id) => Command::GetRegionById(pdpb::GetRegionByIdRequest {
+                region_id,
+                ..Default::default()
+            }),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! A keyspace with its own safe point, on stores that apply the cluster's to all keys.
+
+use tikv_core::error::Feature;
+use tikv_core::{Error, Result, TransactionClient};
+use tikv_mock::sim::Sim;
+use tikv_proto::keyspacepb::KeyspaceState;
+
+use super::gc::safe_points;
+use super::{MINUTE, SECOND, put, refusal};
+use crate::{calm, client_with};
+
+/// Creates the keyspace `own`. Returns its id and a client in it.
+async fn own_keyspace(sim: &Sim) -> Result<(u32, TransactionClient)> {
+    let config = [("gc_management_type".to_owned(), "keyspace_level".to_owned())];
+    let id =
+        sim.with_cluster(|cluster, now_ms| cluster.create_keyspace(now_ms, "own", config.into()));
+    let client = sim.cluster().in_keyspace("own").client().await?;
+    Ok((id.expect("the name is valid"), client))
+}
+
+#[test]
+fn no_round_runs_until_the_keyspace_is_archived() {
+    calm(&[]).keyspace("shop").run(async |sim| {
+        let (id, own) = own_keyspace(&sim).await?;
+        let cluster = client_with(&sim, |_| ()).await?;
+        let _worker = cluster.gc().worker(MINUTE);
+        sim.sleep(15 * MINUTE).await;
+        let lack = refusal(cluster.gc().run(MINUTE).await, Feature::KeyspaceGc);
+        assert!(lack.to_string().contains("keyspace own"), "{lack}");
+        refusal(own.gc().run(MINUTE).await, Feature::KeyspaceGc);
+        assert_eq!(safe_points(&sim), Default::default());
+        assert!(own.gc().safe_point().await?.is_zero());
+
+        for state in [KeyspaceState::Disabled, KeyspaceState::Archived] {
+            sim.with_cluster(|cluster, now_ms| {
+                cluster.pd_mut().set_keyspace_state(now_ms, id, state)
+            })
+            .expect("the change is allowed");
+        }
+        sim.sleep(3 * MINUTE).await;
+        assert!(!safe_points(&sim).1.is_zero());
+        Ok(())
+    });
+}
+
+#[test]
+fn its_reads_and_barriers_take_the_safe_point_of_the_cluster_into_account() {
+    calm(&[]).keyspace("shop").run(async |sim| {
+        let (_, own) = own_keyspace(&sim).await?;
+        let old = put(&own, "old").await?;
+        let kept = put(&own, "kept").await?;
+        let barrier = own.gc().barrier("b", kept, MINUTE).await?;
+        put(&own, "new").await?;
+        let another_collector = async || {
+            sim.sleep(2 * SECOND).await;
+            let now = own.current_timestamp().await?.as_u64();
+            let reached = sim
+                .with_cluster(|cluster, now_ms| cluster.pd_mut().advance_safe_points(now_ms, now));
+            Ok::<_, Error>(reached.expect("the target is higher"))
+        };
+        assert_eq!(another_collector().await?, kept.previous().as_u64());
+        let read = own.snapshot_at(old).get("k").await;
+        assert!(
+            matches!(read, Err(Error::SnapshotTooOld { .. })),
+            "{read:?}"
+        );
+        assert_eq!(own.snapshot_at(kept).get("k").await?, Some("kept".into()));
+        drop(barrier);
+        assert!(another_collector().await? > kept.as_u64());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_released_pd_ignores_the_setting() {
+    let run = calm(&[]).server_version("8.5.7").keyspace("shop");
+    run.run(async |sim| {
+        let (_, own) = own_keyspace(&sim).await?;
+        let open = own.begin_pessimistic().await?;
+        open.put("a", "1").await?;
+        sim.sleep(2 * MINUTE).await;
+        let cluster = client_with(&sim, |_| ()).await?;
+        assert_eq!(cluster.gc().run(MINUTE).await?.resolved_locks, 1);
+        Ok(())
+    });
+}

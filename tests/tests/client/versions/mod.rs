@@ -1,0 +1,58 @@
+//! Clusters of each supported version, mixed clusters, and upgrades.
+
+mod features;
+mod gc;
+mod keyspace_gc;
+mod pd;
+mod store_errors;
+mod upgrades;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tikv_core::error::{Feature, Unsupported};
+use tikv_core::{Error, Result, Timestamp, TransactionClient};
+use tikv_mock::sim::Sim;
+
+use crate::two_phase;
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// The first release, the first with `QueryRegion`, and the development branch.
+const VERSIONS: [&str; 3] = ["8.5.0", "8.5.7", "master"];
+
+#[track_caller]
+fn refusal<T: Debug>(result: Result<T>, feature: Feature) -> Unsupported {
+    match result {
+        Err(Error::Unsupported(lack)) if lack.feature == feature => *lack,
+        other => panic!("{feature:?} was not refused: {other:?}"),
+    }
+}
+
+async fn put(client: &TransactionClient, value: &'static str) -> Result<Timestamp> {
+    let txn = client.begin_with(two_phase()).await?;
+    txn.put("k", value).await?;
+    Ok(txn.commit().await?.commit_ts.expect("it has written"))
+}
+
+/// The numbers of requests that have arrived at servers, by name. It replaces the cluster's request hook.
+struct Arrivals(Arc<Mutex<BTreeMap<&'static str, usize>>>);
+
+impl Arrivals {
+    fn count(sim: &Sim) -> Self {
+        let counts = Arc::<Mutex<BTreeMap<_, _>>>::default();
+        let seen = counts.clone();
+        sim.cluster().on_request(move |request| {
+            *seen.lock().unwrap().entry(request.command).or_default() += 1;
+            None
+        });
+        Arrivals(counts)
+    }
+
+    fn of(&self, command: &str) -> usize {
+        self.0.lock().unwrap().get(command).copied().unwrap_or(0)
+    }
+}
