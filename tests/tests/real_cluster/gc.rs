@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tikv::{Error, Result, TransactionOptions};
 
-use crate::{MINUTE, Prefix, Target, eventually, has_no_locks, write};
+use crate::{MINUTE, Prefix, Target, eventually, has_no_locks, if_supported, write};
 
 const KEEP: Duration = Duration::from_millis(1);
 
@@ -17,15 +17,17 @@ async fn gc_stops_at_a_barrier_and_then_removes_old_locks() -> Result<()> {
     let prefix = Prefix::new(&client).await?;
     let keys = prefix.keys(["a", "b", "c"]);
     let at = write(&client, &keys, "old").await?;
-    let gc = client.gc();
-    let barrier = gc.barrier("real", at, MINUTE).await?;
+    let gc = target.outside_keyspace().await?.gc();
+    let barrier = client.gc().barrier("real", at, MINUTE).await?;
     write(&client, &keys, "new").await?;
     let locking = client.begin_pessimistic().await?;
     locking.put(&keys[0], "open").await?;
-    locking.lock_keys([&keys[1]]).shared().await?;
-    let flushing = client.begin_with(TransactionOptions::pipelined()).await?;
-    flushing.put(&keys[2], "open").await?;
-    flushing.flush().await?;
+    if_supported(locking.lock_keys([&keys[1]]).shared().await)?;
+    let flushing = if_supported(client.begin_with(TransactionOptions::pipelined()).await)?;
+    if let Some(txn) = &flushing {
+        txn.put(&keys[2], "open").await?;
+        txn.flush().await?;
+    }
 
     eventually("PD's time advances", async || {
         Ok(client.current_timestamp().await?.physical_ms() > at.physical_ms() + 1)
@@ -42,7 +44,9 @@ async fn gc_stops_at_a_barrier_and_then_removes_old_locks() -> Result<()> {
         assert_eq!(gc.run(KEEP).await?.blocker, None);
     }
     assert!(has_no_locks(&client, &prefix).await?);
-    assert!(locking.commit().await.is_err() && flushing.commit().await.is_err());
+    for txn in flushing.into_iter().chain([locking]) {
+        assert!(txn.commit().await.is_err());
+    }
     assert_eq!(
         client.snapshot().await?.batch_get(&keys).await?,
         vec![Some("new".into()); 3]
@@ -58,13 +62,30 @@ async fn gc_stops_at_a_barrier_and_then_removes_old_locks() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_has_to_check_the_safe_point_reads_and_commits() -> Result<()> {
+    let target = Target::new().await;
+    let client = target.client().await?;
+    let keys = Prefix::new(&client).await?.keys(["a"]);
+    write(&client, &keys, "old").await?;
+    let txn = client.begin().await?;
+    let old_ms = txn.start_timestamp().physical_ms() + 1_500;
+    eventually("the transaction is old", async || {
+        Ok(client.current_timestamp().await?.physical_ms() > old_ms)
+    })
+    .await?;
+    assert_eq!(txn.get(&keys[0]).await?, Some("old".into()));
+    txn.put(&keys[0], "new").await?;
+    txn.commit().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_worker_advances_the_safe_point() -> Result<()> {
     let Some(target) = Target::disposable().await else {
         return Ok(());
     };
     let client = target.client().await?;
     let before = client.gc().safe_point().await?;
-    let _worker = client.gc().worker(KEEP);
+    let _worker = target.outside_keyspace().await?.gc().worker(KEEP);
     eventually("the safe point advances", async || {
         Ok(client.gc().safe_point().await? > before)
     })

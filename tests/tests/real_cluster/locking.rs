@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tikv::{Error, Result, Transaction, TxnStatus};
 
-use crate::{MINUTE, Prefix, Target, eventually, has_no_locks, write};
+use crate::{MINUTE, Prefix, Target, eventually, has_no_locks, if_supported, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadlock_fails_one_transaction() -> Result<()> {
@@ -147,7 +147,9 @@ async fn shared_locks_block_writers_but_not_readers() -> Result<()> {
     );
     for (txn, primary) in [&first, &second].into_iter().zip(&keys) {
         txn.put(primary, "1").await?;
-        txn.lock_keys(&keys[2..]).shared().await?;
+        if if_supported(txn.lock_keys(&keys[2..]).shared().await)?.is_none() {
+            return Ok(());
+        }
     }
     assert_eq!(
         client

@@ -3,6 +3,7 @@
 //! | variable | meaning |
 //! |---|---|
 //! | `PD_ADDRS` | `host:port`, several separated by commas. Without it, each test serves a `tikv-mock` cluster |
+//! | `SERVER_VERSION` | the version of that `tikv-mock` cluster, such as `8.5.0`; default `master` |
 //! | `KEYSPACE` | the keyspace, in a cluster with API v2 |
 //! | `DISPOSABLE_CLUSTER` | `1` adds the tests that advance the GC safe point or the external timestamp; a GC round takes 100 s |
 //! | `TRANSFERS` | how many transfers each caller of `transfers` attempts |
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 use tikv::{Config, KeyRange, RawClient, Result, Timestamp, TransactionClient, TransactionOptions};
 use tikv_mock::Cluster;
+use tikv_tests::conformance::if_supported;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -53,7 +55,10 @@ impl Target {
                 _mock: None,
             };
         }
-        let cluster = Cluster::start();
+        let version = variable("SERVER_VERSION");
+        let cluster = Cluster::builder()
+            .server_version(version.as_deref().unwrap_or("master"))
+            .start();
         let pd = cluster.serve().await.expect("loopback ports are free");
         Target {
             pd,
@@ -75,6 +80,13 @@ impl Target {
         let client = self.config.clone().connect(self.pd.clone()).await?;
         client.ready(MINUTE).await?;
         Ok(client)
+    }
+
+    /// A client for calls that affect the whole cluster.
+    async fn outside_keyspace(&self) -> Result<TransactionClient> {
+        let mut config = self.config.clone();
+        config.keyspace = None;
+        config.connect(self.pd.clone()).await
     }
 
     async fn raw_client(&self) -> Result<RawClient> {
@@ -109,16 +121,23 @@ impl Prefix {
     }
 }
 
-/// Each kind of transaction, with each commit protocol that it supports.
-fn all_modes() -> [TransactionOptions; 5] {
+/// The options of a pipelined transaction, if the cluster supports those.
+async fn pipelined(client: &TransactionClient) -> Result<Option<TransactionOptions>> {
+    let begun = if_supported(client.begin_with(TransactionOptions::pipelined()).await)?;
+    Ok(begun.map(|_| TransactionOptions::pipelined()))
+}
+
+/// Each kind of transaction that the cluster supports, with each of its commit protocols.
+async fn all_modes(client: &TransactionClient) -> Result<Vec<TransactionOptions>> {
     let two_phase = |options: TransactionOptions| options.async_commit(false).one_pc(false);
-    [
+    let mut modes = vec![
         TransactionOptions::optimistic(),
         two_phase(TransactionOptions::optimistic()),
         TransactionOptions::pessimistic(),
         two_phase(TransactionOptions::pessimistic()),
-        TransactionOptions::pipelined(),
-    ]
+    ];
+    modes.extend(pipelined(client).await?);
+    Ok(modes)
 }
 
 /// Sets all keys to one value, and returns the commit timestamp.

@@ -60,9 +60,14 @@ async fn a_resource_group_is_stored_and_charged() -> Result<()> {
     let prefix = Prefix::new(&client).await?;
     let keys = prefix.keys(["a", "b", "c"]);
     let mut group = ResourceGroup::new("real", 1_000);
+    let pd = match client.pd().put_resource_group(group.clone()).await {
+        // All keyspaces share the groups of the cluster.
+        Err(Error::Unsupported(_)) => target.outside_keyspace().await?.pd(),
+        put => put.map(|()| client.pd())?,
+    };
     for burstable in [Burstable::Unlimited, Burstable::Moderated, group.burstable] {
         group.burstable = burstable;
-        client.pd().put_resource_group(group.clone()).await?;
+        pd.put_resource_group(group.clone()).await?;
         let groups = client.pd().resource_groups().await?;
         assert!(groups.contains(&group), "{groups:?}");
     }
@@ -73,7 +78,7 @@ async fn a_resource_group_is_stored_and_charged() -> Result<()> {
     let units = stats.take().request_units;
     assert!(units.read > 0.0 && units.write > 0.0, "{units:?}");
 
-    client.pd().delete_resource_group("real").await?;
+    pd.delete_resource_group("real").await?;
     let late = target.client().await?.with_resource_group("real");
     let error = write(&late, &keys, "2").await.unwrap_err();
     assert!(matches!(error, Error::InvalidArgument { .. }), "{error:?}");

@@ -7,7 +7,7 @@ use tikv::stats::Stats;
 use tikv::{Error, Isolation, Priority, ReplicaRead, Result, Timestamp};
 use tikv_proto::kvrpcpb;
 
-use crate::{MINUTE, Prefix, Target, eventually, has_no_locks, write};
+use crate::{MINUTE, Prefix, Target, eventually, has_no_locks, if_supported, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_replica_returns_the_latest_commit() -> Result<()> {
@@ -75,11 +75,14 @@ async fn read_options_are_accepted() -> Result<()> {
         .with_busy_threshold(Duration::from_millis(1))
         .with_attempt_timeout(Duration::from_millis(1));
     let expected = Some(("1".into(), at));
-    assert_eq!(snapshot.get_with_commit_ts(&keys[2]).await?, expected);
-    assert_eq!(
-        snapshot.batch_get_with_commit_ts(&keys).await?,
-        vec![expected; 3]
-    );
+    assert_eq!(snapshot.get(&keys[0]).await?, Some("1".into()));
+    if let Some(found) = if_supported(snapshot.get_with_commit_ts(&keys[2]).await)? {
+        assert_eq!(found, expected);
+        assert_eq!(
+            snapshot.batch_get_with_commit_ts(&keys).await?,
+            vec![expected; 3]
+        );
+    }
 
     eventually("all keys are committed", async || {
         has_no_locks(&client, &prefix).await

@@ -38,10 +38,11 @@ async fn an_abandoned_transaction_is_atomic() -> Result<()> {
     let client = target.client().await?;
     let prefix = Prefix::new(&client).await?;
     let other = target.client().await?;
+    let modes = all_modes(&client).await?;
     let check = async |mode: usize, requests: isize| {
         let keys = ["a", "b", "c"].map(|region| prefix.key(&format!("{region}/{mode}/{requests}")));
         let stopping = client.with_interceptor(StopAfter(requests.into()));
-        let outcome = commit(stopping, all_modes()[mode].clone(), &keys).await;
+        let outcome = commit(stopping, modes[mode].clone(), &keys).await;
 
         let read = other.snapshot().await?.batch_get(&keys).await?;
         assert!(
@@ -58,8 +59,7 @@ async fn an_abandoned_transaction_is_atomic() -> Result<()> {
         }
         txn.rollback().await
     };
-    let cases =
-        (0..all_modes().len()).flat_map(|mode| (1..10).map(move |requests| (mode, requests)));
+    let cases = (0..modes.len()).flat_map(|mode| (1..10).map(move |requests| (mode, requests)));
     try_join_all(cases.map(|(mode, requests)| check(mode, requests))).await?;
     Ok(())
 }

@@ -82,9 +82,15 @@ async fn balances_match_the_reported_outcomes() -> Result<()> {
         }
         outcomes
     };
-    let outcomes = join_all(all_modes().into_iter().enumerate().map(caller))
-        .await
-        .concat();
+    let outcomes = join_all(
+        all_modes(&client)
+            .await?
+            .into_iter()
+            .enumerate()
+            .map(caller),
+    )
+    .await
+    .concat();
 
     // Commits that outlasted their callers must end before the result is read.
     assert_eq!(client.close(2 * MINUTE).await.left, 0);

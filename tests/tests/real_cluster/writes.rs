@@ -3,7 +3,7 @@
 use tikv::buffer::FlagOp;
 use tikv::{CommitMode, Error, Mode, Result, TransactionOptions};
 
-use crate::{Prefix, Target, all_modes, eventually, has_no_locks, write};
+use crate::{Prefix, Target, all_modes, eventually, has_no_locks, pipelined, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_accept_async_and_one_phase_commits() -> Result<()> {
@@ -33,7 +33,7 @@ async fn a_failed_insert_names_its_key_and_leaves_no_locks() -> Result<()> {
     let prefix = Prefix::new(&client).await?;
     let keys = prefix.keys(["a", "b", "c"]);
     write(&client, &keys[2..], "1").await?;
-    for options in all_modes() {
+    for options in all_modes(&client).await? {
         let txn = client.begin_with(options).await?;
         let mode = txn.mode();
         let insert = async {
@@ -75,7 +75,7 @@ async fn a_false_assertion_fails_the_commit() -> Result<()> {
     let client = target.client().await?;
     let prefix = Prefix::new(&client).await?;
     let key = prefix.key("a");
-    for options in all_modes() {
+    for options in all_modes(&client).await? {
         let txn = client
             .begin_with(options.assertions(tikv::AssertionLevel::Strict))
             .await?;
@@ -104,7 +104,7 @@ async fn the_largest_keys_and_values_are_stored() -> Result<()> {
     }
     let large = prefix.key("b").into_bytes();
     let size = target.config.txn.max_entry_bytes - large.len();
-    for (round, options) in (1..).zip(all_modes()) {
+    for (round, options) in (1..).zip(all_modes(&client).await?) {
         let txn = client.begin_with(options).await?;
         txn.put(long.clone(), vec![round]).await?;
         txn.put(large.clone(), vec![round; size]).await?;
@@ -131,10 +131,11 @@ async fn large_transactions_commit_all_keys() -> Result<()> {
     target.config.txn.flush_min_keys = 500;
     target.config.txn.flush_min_bytes = 1;
     let client = target.client().await?;
-    for options in [
-        TransactionOptions::optimistic(),
-        TransactionOptions::pipelined(),
-    ] {
+    let modes = [
+        Some(TransactionOptions::optimistic()),
+        pipelined(&client).await?,
+    ];
+    for options in modes.into_iter().flatten() {
         let prefix = Prefix::new(&client).await?;
         let txn = client.begin_with(options).await?;
         for n in 0..3_000 {
