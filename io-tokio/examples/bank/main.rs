@@ -8,6 +8,7 @@
 //!
 //! Ends with an error if the total is wrong, at the end or in any snapshot on the way.
 
+mod audit;
 mod chaos;
 mod report;
 #[path = "../support/mod.rs"]
@@ -21,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
-use tikv::{Error, Key, KeyRange, Result, TransactionClient};
+use tikv::{Error, Key, KeyRange, Result, Snapshot, TransactionClient};
 use tokio::task::JoinSet;
 
 use report::Report;
@@ -48,6 +49,12 @@ struct Args {
     /// Leave the embedded cluster in peace: no splits, no moves, no restarts.
     #[arg(long)]
     calm: bool,
+    /// Also audit snapshots that have been open for so many seconds.
+    #[arg(long, value_name = "SECONDS")]
+    snapshot_age: Option<u64>,
+    /// Run a GC worker that keeps the versions of so many seconds. It removes older ones from the whole cluster.
+    #[arg(long, value_name = "SECONDS")]
+    gc_keep: Option<u64>,
 }
 
 /// Where the money is.
@@ -96,7 +103,18 @@ async fn run(args: Args) -> std::result::Result<bool, Box<dyn std::error::Error>
         ))),
         _ => None,
     };
-    let auditor = tokio::spawn(audit(bank.clone(), stop.clone()));
+    let audit = |age| {
+        tokio::spawn(audit::run(
+            bank.clone(),
+            Duration::from_secs(age),
+            stop.clone(),
+        ))
+    };
+    let (auditor, slow_auditor) = (audit(0), args.snapshot_age.map(audit));
+    let gc = bank.client.gc();
+    let gc_worker = args
+        .gc_keep
+        .map(|keep| gc.worker(Duration::from_secs(keep)));
     let began = Instant::now();
     let mut clients = JoinSet::new();
     for seed in 0..args.clients {
@@ -120,13 +138,25 @@ async fn run(args: Args) -> std::result::Result<bool, Box<dyn std::error::Error>
     }
 
     println!("{report}");
-    let total = bank.total().await?;
+    let total = bank.total(&bank.client.snapshot().await?).await?;
     let expected = args.accounts * args.balance;
-    let wrong = audits.wrong + usize::from(total != expected);
+    let mut wrong = audits.wrong + usize::from(total != expected);
     println!(
         "total {total}, expected {expected}; {} snapshots on the way, {} of them wrong",
         audits.taken, audits.wrong
     );
+    if let Some((age, auditor)) = args.snapshot_age.zip(slow_auditor) {
+        let old = auditor.await?;
+        wrong += old.wrong;
+        println!(
+            "{} snapshots were read after {age} s, {} of them wrong; {} could not be read",
+            old.taken, old.wrong, old.unread
+        );
+    }
+    if let Some(worker) = gc_worker {
+        drop(worker);
+        println!("the GC safe point is {}", gc.safe_point().await?);
+    }
     let closed = bank.client.close(Duration::from_secs(10)).await;
     if closed.left > 0 {
         println!("{} commits were still under way at the end", closed.left);
@@ -140,32 +170,6 @@ async fn run(args: Args) -> std::result::Result<bool, Box<dyn std::error::Error>
         }
     );
     Ok(wrong == 0)
-}
-
-/// What the snapshots on the way showed.
-struct Audits {
-    taken: usize,
-    wrong: usize,
-}
-
-/// Counts the money again and again while it moves.
-async fn audit(bank: Bank, stop: Arc<AtomicBool>) -> Audits {
-    let mut audits = Audits { taken: 0, wrong: 0 };
-    while !stop.load(Ordering::Relaxed) {
-        match bank.total().await {
-            Ok(total) if total == bank.accounts * bank.balance => audits.taken += 1,
-            Ok(total) => {
-                eprintln!("a snapshot holds {total}");
-                audits.taken += 1;
-                audits.wrong += 1;
-                stop.store(true, Ordering::Relaxed);
-            }
-            // The cluster is being shaken; a snapshot that can't be read proves nothing.
-            Err(error) => eprintln!("a snapshot could not be read: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    audits
 }
 
 impl Bank {
@@ -191,8 +195,7 @@ impl Bank {
     }
 
     /// All the money there is, at one moment.
-    async fn total(&self) -> Result<u64> {
-        let snapshot = self.client.snapshot().await?;
+    async fn total(&self, snapshot: &Snapshot) -> Result<u64> {
         let mut rows = snapshot.scan(KeyRange::new(account(0), Some(account(self.accounts))));
         let mut total = 0;
         while let Some(row) = rows.try_next().await? {
