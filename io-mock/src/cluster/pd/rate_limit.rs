@@ -25,18 +25,31 @@ impl Pd {
         member: usize,
         path: &str,
     ) -> Result<Option<Bytes>, GrpcError> {
-        if self.too_many == 0 || self.check_method(member, path).is_err() {
+        if self.too_many == 0 {
+            return Ok(None);
+        }
+        let refusal = self.rate_limit_refusal(member, path);
+        self.too_many -= u32::from(refusal != Ok(None));
+        refusal
+    }
+
+    /// The refusal of a member whose rate limit is exceeded, as [`check_rate`](Self::check_rate)
+    /// returns it.
+    pub(crate) fn rate_limit_refusal(
+        &self,
+        member: usize,
+        path: &str,
+    ) -> Result<Option<Bytes>, GrpcError> {
+        if self.check_method(member, path).is_err() {
             return Ok(None);
         }
         if self.member_has(member, Feature::RateLimitStatus) {
-            self.too_many -= 1;
             return Err(GrpcError::new(GrpcCode::ResourceExhausted, EXCEEDED));
         }
         // Releases only limit their main service.
         let Some(method) = path.strip_prefix("/pdpb.PD/") else {
             return Ok(None);
         };
-        self.too_many -= 1;
         let header = self.error_header(ErrorType::Unknown, EXCEEDED_IN_RELEASES);
         let response = match method {
             "QueryRegion" | "LoadGlobalConfig" => {

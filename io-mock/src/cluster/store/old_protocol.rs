@@ -52,6 +52,12 @@ impl ClusterState {
                 "a pipelined transaction can deadlock TiKV {version}"
             ));
         }
+        let deletes = matches!(command, Command::RawCompareAndSwap(swap) if swap.delete);
+        if deletes && !version.has(Feature::CompareAndDelete) {
+            return Some(format!(
+                "TiKV {version} writes a value in place of a deletion"
+            ));
+        }
         let (context, mutations) = mutations_of(command)?;
         if !mutations.iter().any(is_shared) {
             return None;

@@ -15,6 +15,7 @@ mod region;
 mod store;
 mod test_helpers;
 mod unapplied_writes;
+mod versions;
 
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::prewrite_request::PessimisticAction;

@@ -200,6 +200,19 @@ fn test_shared_lock_deadlock_basic() {
 }
 
 #[test]
+fn a_release_finds_no_deadlock_through_a_shared_lock() {
+    let mut b = TestCluster::new();
+    b.cluster
+        .set_server_version(crate::ServerVersion::of("8.5.7"));
+    b.must_grant(shared(b"k1", 10));
+    b.must_grant(shared(b"k2", 20));
+    b.must_close(b"k1", 100);
+    b.must_close(b"k2", 101);
+    b.must_wait(NOW, forced(b"k2", 10));
+    b.must_wait(NOW, forced(b"k1", 20));
+}
+
+#[test]
 fn test_shared_lock_deadlock_cleanup_partial_edges() {
     let mut b = TestCluster::new();
     b.must_grant(shared(b"a", 10));
