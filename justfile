@@ -1,11 +1,11 @@
-# `just` lists the recipes; `just ci` is what CI runs.
+# `just` lists the recipes.
 
 set shell := ["bash", "-euo", "pipefail", "-c"]
 
 default:
     @just --list --unsorted
 
-# What CI runs
+# The checks that each change must pass (.ci/run)
 ci:
     .ci/run
 

@@ -1,25 +1,12 @@
-//! The TiKV client protocol as a pure, deterministic state machine.
+//! The TiKV client protocol, deterministic and without I/O.
 //!
 //! This crate never opens a socket, reads a clock, starts a thread or draws an unseeded random
-//! number. It says what it wants done, as values ([`driver::Action`]); a driver does it and hands
-//! back what came ([`driver::Reply`]). Applications use it through a driver crate:
-//! `tikv` against real clusters, `tikv-mock` against simulated ones. The same
-//! application code runs on both.
+//! number. Its async functions pass each [`driver::Action`] to a driver, which performs it and returns a
+//! [`driver::Reply`]. Applications use it through a driver crate: `tikv` against real clusters, `tikv-mock` against
+//! simulated ones. The same application code runs on both.
 //!
-//! # Layers
-//!
-//! Each module may use only those above it.
-//!
-//! | layer | modules | contains |
-//! |---|---|---|
-//! | base | `per_thread` `time` `key` `codec` `keyspace` `why` `error` `config` `event` | timestamps, keys, errors, options, log events |
-//! | driver interface | `health` `command` `context` `action` [`driver`] `io` `flight` `turns` | the contract with the driver |
-//! | decisions | `random` `backoff` `store` `region` `replica` | what is known of the cluster, and what a failure means |
-//! | calls | [`stats`] `resource_control` `call` `pd` [`tso`] [`batch_commands`] | what travels with a call; requests to PD; streams |
-//! | cluster | `cluster` | finds out more: regions, stores, timestamps |
-//! | requests | `request` | requests to one region, and to many |
-//! | data | `raw` `txn` | the protocols |
-//! | API | `client` | [`TransactionClient`], [`RawClient`] and what they hand out |
+//! Start with [`TransactionClient`] or [`RawClient`]. To write a driver, see [`driver`], [`batch_commands`], [`tso`]
+//! and [`wire`]. The book's page on architecture describes the private modules.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(

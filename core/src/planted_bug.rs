@@ -1,6 +1,6 @@
 //! Deliberate mistakes in the protocol, to prove that the simulation notices them.
 //!
-//! A condition on one is constantly false without the feature `mutations`, which no release build has.
+//! A condition on one is constantly false without the feature `mutations`, which only this workspace's tests enable.
 //! What is set holds for the current thread, so simulations that run side by side do not disturb each
 //! other.
 

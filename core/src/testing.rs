@@ -264,6 +264,7 @@ pub(crate) fn one_region(command: &Command) -> Response {
             store: Some(Box::new(metapb::Store {
                 id: 1,
                 address: "store:1".into(),
+                version: "9.0.0".into(),
                 ..Default::default()
             })),
             ..Default::default()

@@ -99,7 +99,7 @@ pub enum Burstable {
     /// Not at all.
     #[default]
     Off,
-    /// By 10,000 request units a second.
+    /// By 10,000 request units a second. PD 8.5 lacks this mode, and treats it as [`Unlimited`](Self::Unlimited).
     Moderated,
     /// Without limit: units are only counted.
     Unlimited,

@@ -408,7 +408,7 @@ mod tests {
         }
     }
 
-    /// Older versions of TiKV ignore the question for commit timestamps.
+    /// Some builds of TiKV ignore the request for commit timestamps, although their version has it.
     #[test]
     fn commit_ts_required_assertion() {
         let driver = TestDriver::with_one_region();
@@ -419,10 +419,10 @@ mod tests {
         for _ in 0..2 {
             assert!(driver.block_on(snapshot.get("k")).unwrap().is_some());
             let error = driver.block_on(snapshot.get_with_commit_ts("k"));
-            assert!(matches!(error, Err(Error::Protocol { .. })), "{error:?}");
+            assert!(matches!(error, Err(Error::Unsupported(_))), "{error:?}");
         }
         let (driver, snapshot) = locked_at_first();
         let error = driver.block_on(snapshot.batch_get_with_commit_ts(["k1"]));
-        assert!(matches!(error, Err(Error::Protocol { .. })), "{error:?}");
+        assert!(matches!(error, Err(Error::Unsupported(_))), "{error:?}");
     }
 }

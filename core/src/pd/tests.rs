@@ -164,19 +164,6 @@ fn the_region_before_a_key_is_looked_for_again_if_regions_merge_meanwhile() {
 }
 
 #[test]
-fn a_pd_without_region_queries_is_too_old() {
-    let driver = TestDriver::idle();
-    driver.leave_unimplemented("QueryRegion");
-    let on: Arc<dyn Driver> = driver.clone();
-    let (pd, io) = (pd(), Io::new(&on, "test"));
-    let mut call = Call::new(&io, &pd.profile, 40_000);
-    let found = driver.block_on(pd.region_by_key(&mut call, &"b".into(), false));
-    let error = found.unwrap_err().to_string();
-    assert!(error.contains("PD is older than 26.3"), "{error}");
-    assert!(driver.sleeps().is_empty());
-}
-
-#[test]
 fn a_member_of_another_cluster_is_skipped() {
     let mut ids = [7, 8, 7, 8, 8].into_iter();
     let driver = TestDriver::new(move |_| {
@@ -215,7 +202,9 @@ fn zero_is_no_minimal_timestamp() {
 #[test]
 fn a_method_that_pd_does_not_have_is_no_temporary_failure() {
     let driver = TestDriver::idle();
-    driver.leave_unimplemented("GetGcState");
+    for method in ["GetGcState", "GetMetadata", "GetGcSafePoint"] {
+        driver.leave_unimplemented(method);
+    }
     let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
     let io = Io::new(&on, "test");
     let found = driver.block_on(pd.gc_state(&mut Call::new(&io, &pd.profile, 40_000)));

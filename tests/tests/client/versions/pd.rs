@@ -73,6 +73,7 @@ fn the_default_keyspace_is_listed_and_entered() {
             let listed = sim.client().await?.pd().keyspaces().await?;
             let listed: Vec<_> = listed.iter().map(|it| (it.id, &*it.name)).collect();
             assert_eq!(listed, [(0, "DEFAULT"), (1, "shop")]);
+            sim.with_cluster(|cluster, now_ms| cluster.split_keyspace(now_ms, 0));
             for keyspace in [Keyspace::Id(0), "DEFAULT".into()] {
                 let client = client_with(&sim, |config| config.keyspace = Some(keyspace)).await?;
                 put(&client, "1").await?;
