@@ -8,5 +8,6 @@ mod served_lag;
 mod served_pd;
 mod served_store;
 mod served_streams;
+mod served_versions;
 #[cfg(unix)]
 mod tikv_mock;

@@ -176,3 +176,25 @@ async fn it_ends_while_clients_are_still_connected() {
     assert!(timestamps.get_mut().message().await.is_err());
     assert!(changes.get_mut().message().await.is_err());
 }
+
+#[tokio::test]
+async fn the_server_version_is_a_flag() {
+    let mock = Mock::start(&["--server-version", "8.5.7"]);
+    let request = pdpb::GetAllStoresRequest {
+        header: header(),
+        ..Default::default()
+    };
+    let mut pd = PdClient::new(mock.channel().await);
+    let stores = pd
+        .get_all_stores(request)
+        .await
+        .unwrap()
+        .into_inner()
+        .stores;
+    assert_eq!(stores[0].version, "8.5.7");
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tikv-mock"));
+    let refused = command.args(["--server-version", "8.5"]).output().unwrap();
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("not a server version"));
+}
