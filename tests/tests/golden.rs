@@ -7,10 +7,14 @@
 //! keys and values made alike. `random` holds random histories of a few transactions on three keys,
 //! the fewest that show every form of answer of every method. `raw-v1` and `raw-v2` are random
 //! histories of raw requests, in both forms of storage, and complete.
+//!
+//! `v8.5.7` has recordings of that release: the scenarios whose responses differ from those of
+//! `master`, a few for each command and kind of difference, and every tenth of the others.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use tikv_mock::ServerVersion;
 use tikv_mock::cluster::Config;
 use tikv_tests::golden::replay::Replayer;
 use tikv_tests::golden::scenario::{self, Scenario, Step};
@@ -32,8 +36,9 @@ fn replayer() -> Replayer {
     Replayer::new(Config::default()).expect("descriptors")
 }
 
-fn must_be_equal(name: &str) {
-    let replayer = replayer();
+/// The first difference of each scenario that has one.
+fn differences(name: &str, version: ServerVersion) -> Vec<String> {
+    let replayer = replayer().server_version(version);
     let mut different = Vec::new();
     for scenario in recording(name) {
         let difference = replayer.first_difference(&scenario);
@@ -41,8 +46,24 @@ fn must_be_equal(name: &str) {
             different.push(format!("{}: {difference}", scenario.name));
         }
     }
-    let (count, all) = (different.len(), different.join("\n"));
-    assert_eq!(count, 0, "{all}");
+    different
+}
+
+fn must_be_equal_on(name: &str, version: ServerVersion) {
+    let different = differences(name, version);
+    assert_eq!(different.len(), 0, "{}", different.join("\n"));
+}
+
+fn must_be_equal(name: &str) {
+    must_be_equal_on(name, ServerVersion::MASTER);
+}
+
+#[test]
+fn a_release_answers_as_it_was_recorded_and_not_as_master() {
+    for name in ["v8.5.7/hand", "v8.5.7/random"] {
+        must_be_equal_on(name, "8.5.7".parse().expect("a version"));
+        assert!(!differences(name, ServerVersion::MASTER).is_empty());
+    }
 }
 
 #[test]
