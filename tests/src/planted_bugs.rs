@@ -1,13 +1,14 @@
 //! Mistakes that can be built into the client and into the cluster, to see whether the simulation
 //! finds them.
 //!
-//! They are compiled in with the feature `bugs` only. Which run finds each of them stands in a
+//! They are compiled in with the feature `mutations` only. Which run finds each of them stands in a
 //! table of the book, `docs/src/mutations.md`, which is read here and held against the code.
 
 use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
+use tikv_mock::ServerVersion;
 use tikv_mock::sim::{Failure, RunLimits};
 use tikv_mock::workload::Workload;
 
@@ -61,6 +62,16 @@ impl Mistake {
         }
     }
 
+    /// The version on which runs look for the mistake: `master`, or `None` for drawn versions if only a release
+    /// shows it.
+    pub fn server_version(self) -> Option<ServerVersion> {
+        use client::Bug::{SharedLockToOldStore, TrustLateBarrier};
+        match self.0 {
+            Place::Client(SharedLockToOldStore | TrustLateBarrier) => None,
+            Place::Client(_) | Place::ClusterState(_) => Some(ServerVersion::MASTER),
+        }
+    }
+
     /// Does something with a mistake made on this thread.
     pub fn with<T>(mistake: Option<Mistake>, act: impl FnOnce() -> T) -> T {
         match mistake.map(|mistake| mistake.0) {
@@ -83,7 +94,8 @@ impl Mistake {
 
     /// A run of this workload and seed with the mistake made, if it fails.
     pub fn try_run(self, workload: Workload, seed: u64) -> Option<Found> {
-        let result = Mistake::with(Some(self), || workload.run(seed, &RunLimits::default()));
+        let run = workload.simulation_on(self.server_version(), seed, &RunLimits::default());
+        let result = Mistake::with(Some(self), || workload.try_run(run));
         result.err().map(|failure| Found { workload, failure })
     }
 

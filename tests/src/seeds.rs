@@ -1,5 +1,6 @@
 //! Seeds that failed once. They stay in the file, with one line why, and are run for ever.
 
+use tikv_mock::ServerVersion;
 use tikv_mock::sim::Faults;
 use tikv_mock::workload::Workload;
 
@@ -12,6 +13,8 @@ pub struct KnownSeed {
     pub workload: Workload,
     /// Which faults may happen in it.
     pub faults: Faults,
+    /// The version of all servers; `None` if the seed draws versions.
+    pub version: Option<ServerVersion>,
     /// What went wrong.
     pub why: String,
 }
@@ -25,8 +28,8 @@ pub fn known() -> Result<Vec<KnownSeed>, String> {
     parse(include_str!("../seeds.txt"))
 }
 
-/// Lines of `seed workload [faults] # why`: the faults that may happen, separated by commas; without
-/// them, all. Empty lines and comments are skipped.
+/// Lines of `seed workload [faults] [@version] # why`: the faults that may happen, separated by commas;
+/// without them, all. Without a version, the seed draws versions. Empty lines and comments are skipped.
 fn parse(text: &str) -> Result<Vec<KnownSeed>, String> {
     let lines = text
         .lines()
@@ -36,16 +39,23 @@ fn parse(text: &str) -> Result<Vec<KnownSeed>, String> {
             let (what, why) = line
                 .split_once('#')
                 .ok_or_else(|| format!("{line:?} does not say why"))?;
+            let (what, version) = match what.split_once('@') {
+                Some((what, version)) => (what, Some(version.trim().parse::<ServerVersion>())),
+                None => (what, None),
+            };
             let mut words = what.split_whitespace();
             let (Some(seed), Some(workload), faults, None) =
                 (words.next(), words.next(), words.next(), words.next())
             else {
-                return Err(format!("{line:?} is not `seed workload [faults] # why`"));
+                return Err(format!(
+                    "{line:?} is not `seed workload [faults] [@version] # why`"
+                ));
             };
             Ok(KnownSeed {
                 seed: seed.parse().map_err(|error| format!("{seed:?}: {error}"))?,
                 workload: workload.parse()?,
                 faults: faults.map_or(Ok(Faults::all()), str::parse)?,
+                version: version.transpose().map_err(|error| error.to_string())?,
                 why: why.trim().to_owned(),
             })
         })
@@ -70,12 +80,16 @@ mod tests {
         assert_eq!(known[0].faults, Faults::all());
         let known = parse("8 write-skew link-partition,split # lost\n").unwrap();
         assert_eq!(known[0].faults.to_string(), "link-partition,split");
+        assert_eq!(known[0].version, None);
+        let known = parse("9 gc split @master # lost\n").unwrap();
+        assert_eq!(known[0].version, Some(ServerVersion::MASTER));
         for wrong in [
             "7 bank",
             "x bank # why",
             "7 shop # why",
             "7 # why",
             "7 bank splat # why",
+            "7 bank @8.5 # why",
         ] {
             assert!(parse(wrong).is_err(), "{wrong:?}");
         }

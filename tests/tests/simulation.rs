@@ -68,8 +68,40 @@ fn every_state_is_reached_under_every_fault() {
 
 #[test]
 fn every_workload_survives_every_fault() {
+    let mut coverage = Coverage::default();
     for &workload in Workload::ALL {
-        run_all(workload, 0..50).unwrap_or_else(|failure| panic!("{workload}: {failure}"));
+        let reached = run_all(workload, 0..50);
+        coverage =
+            coverage.union(reached.unwrap_or_else(|failure| panic!("{workload}: {failure}")));
+    }
+    for point in [
+        CoveragePoint::StoreUpgraded,
+        CoveragePoint::PdUpgraded,
+        CoveragePoint::FeatureRefused,
+        CoveragePoint::LateBarrierRefused,
+        CoveragePoint::TidbCollected,
+    ] {
+        assert!(coverage.has(point), "never reached: {point}");
+    }
+}
+
+#[test]
+fn a_simulation_is_on_master_unless_it_asks_for_a_version() {
+    let test = Simulation::new("a_simulation_is_on_master_unless_it_asks_for_a_version").runs(3);
+    for (test, version) in [
+        (test.clone(), "master"),
+        (test.server_version("8.5.0"), "8.5.0"),
+    ] {
+        test.run(async |sim| {
+            let found = sim.with_cluster(|cluster, _| {
+                [cluster.store_version(1), cluster.pd().member_version(0)]
+            });
+            assert_eq!(found.map(|found| found.to_string()), [version; 2]);
+            let client = sim.client().await?;
+            let write = async |txn: Transaction| txn.put("k", "v").await;
+            sim.race(2, async |_| client.transact(write).await).await;
+            Ok(())
+        });
     }
 }
 
@@ -157,8 +189,10 @@ fn a_failing_run_is_made_smaller() {
     let name = "repeat-swaps";
     let mistake = mistake(name);
     let Row { workload, seed, .. } = row(name);
-    let try_run =
-        |limits: &RunLimits| Mistake::with(Some(mistake), || workload.run(seed, limits)).err();
+    let try_run = |limits: &RunLimits| {
+        let run = workload.simulation_on(mistake.server_version(), seed, limits);
+        Mistake::with(Some(mistake), || workload.try_run(run)).err()
+    };
     let failure = try_run(&RunLimits::default()).expect("the mistake is found");
     let struck = failure.fault_events.len();
     let shrunk = sim::shrink(RunLimits::default(), failure, try_run);

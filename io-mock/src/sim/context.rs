@@ -200,6 +200,26 @@ impl Sim {
             .contains(&ts)
     }
 
+    /// The oldest version among the stores that are not tombstones.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn oldest_store_version(&self) -> crate::ServerVersion {
+        self.shared.lock().oldest_store_version()
+    }
+
+    /// Whether the run is on `master` by choice, and not because its seed drew that.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn is_pinned_to_master(&self) -> bool {
+        let state = self.shared.lock();
+        state.faults.upgrade.is_none()
+            && state.oldest_store_version() == crate::ServerVersion::MASTER
+    }
+
+    /// Makes the [protocol checks](Checker::protocol_checks) fail.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn report(&self, violation: check::Violation) {
+        self.shared.lock().protocol_checks.report(violation);
+    }
+
     /// Starts the faults that the seed drew. They end after a time that it drew as well.
     pub fn start_faults(&self) {
         self.shared.lock().start_faults();

@@ -200,12 +200,21 @@ impl ProtocolChecks {
                 let regions = reply.regions_by_id.values();
                 regions.for_each(|found| check_region(found.region.as_deref()));
             }
+            Response::GetRegion(found)
+            | Response::GetPrevRegion(found)
+            | Response::GetRegionById(found) => check_region(found.region.as_deref()),
             Response::BatchScanRegions(reply) => {
                 let regions = reply.regions.iter();
                 regions.for_each(|found| check_region(found.region.as_deref()));
             }
             _ => {}
         }
+    }
+
+    /// Records a violation that a workload has found.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn report(&mut self, violation: Violation) {
+        self.violation.get_or_insert(violation);
     }
 
     /// The first violation.

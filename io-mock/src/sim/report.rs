@@ -69,6 +69,8 @@ pub struct Failure {
     pub pending: Vec<String>,
     /// The fault events that had happened, and when.
     pub fault_events: Vec<(Instant, FaultEvent)>,
+    /// The versions that the seed drew.
+    versions: Option<String>,
     replay: Option<String>,
 }
 
@@ -137,7 +139,12 @@ impl fmt::Display for FailureKind {
 const PENDING_SHOWN: usize = 20;
 
 impl Failure {
-    pub(crate) fn of(state: &SimState, kind: FailureKind, replay: Option<String>) -> Self {
+    pub(crate) fn of(
+        state: &SimState,
+        kind: FailureKind,
+        versions: Option<String>,
+        replay: Option<String>,
+    ) -> Self {
         let mut pending = state.operations.lines();
         pending.truncate(PENDING_SHOWN);
         Failure {
@@ -146,6 +153,7 @@ impl Failure {
             at: state.now,
             pending,
             fault_events: state.fault_events.happened().to_vec(),
+            versions,
             replay,
         }
     }
@@ -156,7 +164,7 @@ impl fmt::Display for Failure {
         let config = &self.report.config;
         writeln!(f, "seed {}: {}", config.seed, self.kind)?;
         writeln!(f, "  at {} ms", self.at.as_millis())?;
-        for line in config.to_string().lines() {
+        for line in config.to_string().lines().chain(self.versions.as_deref()) {
             writeln!(f, "  {line}")?;
         }
         let pends = matches!(

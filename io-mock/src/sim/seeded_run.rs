@@ -10,6 +10,7 @@ use tikv_proto::kvrpcpb::ApiVersion;
 use super::config::SimConfig;
 use super::context::Sim;
 use super::faults::list::{Fault, Faults};
+use super::faults::upgrade::DrawnVersions;
 use super::report::{Failure, FailureKind, Report};
 use super::rng::SimRng;
 use super::runtime::executor::Executor;
@@ -33,6 +34,7 @@ pub struct SeededRun {
     split_keys: Vec<Bytes>,
     keyspaces: Vec<String>,
     versions: StartVersions,
+    draws_versions: bool,
     calm: bool,
     event_log: Option<Box<dyn Write + Send>>,
     timeline: Option<(Form, Box<dyn Write + Send>)>,
@@ -49,6 +51,7 @@ impl SeededRun {
             split_keys: Vec::new(),
             keyspaces: Vec::new(),
             versions: StartVersions::default(),
+            draws_versions: false,
             calm: false,
             event_log: None,
             timeline: None,
@@ -165,6 +168,24 @@ impl SeededRun {
         self
     }
 
+    /// Lets the seed draw the versions of stores and PD members, and a rolling upgrade that runs
+    /// while faults happen. The seed draws everything else as before. This has no effect together
+    /// with [`server_version`](Self::server_version).
+    pub fn draw_versions(mut self) -> Self {
+        self.draws_versions = true;
+        self
+    }
+
+    /// The versions and upgrades that the seed draws, as one line; `None` if it draws none.
+    pub fn drawn_versions(&self) -> Option<String> {
+        self.draw().map(|drawn| drawn.to_string())
+    }
+
+    fn draw(&self) -> Option<DrawnVersions> {
+        let draws = self.draws_versions && self.versions.all.is_none();
+        draws.then(|| DrawnVersions::of(&self.config))
+    }
+
     pub(crate) fn versions(mut self, versions: StartVersions) -> Self {
         self.versions = versions;
         self
@@ -238,6 +259,7 @@ impl SeededRun {
     where
         F: AsyncFnOnce(Sim) -> Result<(), Violation>,
     {
+        let (drawn, described) = (self.draw(), self.drawn_versions());
         let config = self.config;
         let mut cluster = ClusterState::new(
             cluster::Config {
@@ -257,6 +279,7 @@ impl SeededRun {
             },
             EPOCH_MS,
         );
+        let upgrade = drawn.map(|drawn| drawn.apply(&mut cluster));
         // The seed may have drawn fewer servers than have a version.
         let _ = self.versions.apply(&mut cluster);
         split(&mut cluster, &config, self.split_keys);
@@ -267,6 +290,7 @@ impl SeededRun {
         let mut recorder = TraceRecorder::new(self.event_log);
         recorder.timeline = self.timeline.is_some().then(HtmlTimeline::default);
         let shared = Shared::new(SimState::new(config, cluster, recorder));
+        shared.lock().faults.upgrade = upgrade;
         let mut executor = Executor::new(shared.clone());
         if !self.calm {
             shared.lock().start_faults();
@@ -287,7 +311,8 @@ impl SeededRun {
             Err(panic) => Err(FailureKind::panicked(panic.as_ref())),
         };
         let replay = self.replay;
-        let result = result.map_err(|kind| Box::new(Failure::of(&shared.lock(), kind, replay)));
+        let result =
+            result.map_err(|kind| Box::new(Failure::of(&shared.lock(), kind, described, replay)));
         if let (Some((form, mut out)), Some(timeline)) =
             (self.timeline, &shared.lock().recorder.timeline)
         {

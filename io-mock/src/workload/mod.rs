@@ -15,6 +15,9 @@
 //!
 //! Each client is a task that makes one call after the other. As the seed draws, calls are dropped
 //! and clients crash.
+//!
+//! The seed also draws the versions of the servers, and rolling upgrades. A client may refuse a
+//! feature only while a store lacks it.
 
 pub mod append;
 pub mod bank;
@@ -24,6 +27,7 @@ pub mod pipelined_load;
 pub mod queues;
 pub mod raw_register;
 mod recorded_client;
+mod refusals;
 pub mod replica_reads;
 pub mod scans;
 pub mod write_skew;
@@ -37,6 +41,7 @@ use tikv_core::{Key, Value};
 pub use self::recorded_client::{BoxedWork, RecordedClient, RecordedTransaction};
 
 use crate::check::CheckResult;
+use crate::cluster::version::ServerVersion;
 use crate::sim::{
     Failure, Fault, Faults, Report, RunLimits, SeededRun, Sim, SimConfig, SimRng, Simulation,
 };
@@ -128,17 +133,35 @@ where
 }
 
 impl Workload {
-    /// The run of a seed within limits, for [`try_run`](Workload::try_run).
+    /// The run of a seed within limits, for [`try_run`](Workload::try_run). The seed draws the
+    /// versions of the servers.
     pub fn simulation(self, seed: u64, limits: &RunLimits) -> SeededRun {
+        self.simulation_on(None, seed, limits)
+    }
+
+    /// As [`simulation`](Workload::simulation). With a version, all servers have it and none is
+    /// upgraded.
+    pub fn simulation_on(
+        self,
+        version: Option<ServerVersion>,
+        seed: u64,
+        limits: &RunLimits,
+    ) -> SeededRun {
+        let (run, pinned) = match version {
+            Some(version) => (
+                Simulation::seed(seed).server_version(version),
+                format!(" --server-version {version}"),
+            ),
+            None => (Simulation::seed(seed).draw_versions(), String::new()),
+        };
         let replay = format!(
-            "cargo run --release -p tikv-tests --bin sim -- --seed {seed} --workload {self}{limits}"
+            "cargo run --release -p tikv-tests --bin sim -- --seed {seed} --workload {self}{pinned}{limits}"
         );
         let limits = RunLimits {
             faults: self.survives(limits.faults),
             ..limits.clone()
         };
-        Simulation::seed(seed)
-            .limits(&limits)
+        run.limits(&limits)
             .start_without_faults()
             .split_keys(self.split_keys())
             .configure(|config| self.configure(config))

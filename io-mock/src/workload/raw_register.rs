@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_core::{Key, RawClient, Result, Value};
 
+use super::refusals::checked;
 use super::under_faults;
 use crate::check::{CheckResult, Violation};
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver, SimRng};
@@ -191,7 +192,7 @@ impl Client {
                 }
             }
         };
-        let Some(Ok(swap)) = self.sim.maybe_cancel(call).await else {
+        let Some(Ok(swap)) = self.sim.maybe_cancel(checked(&self.sim, call)).await else {
             return Ok(());
         };
         let now = self.sim.now();

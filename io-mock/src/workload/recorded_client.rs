@@ -10,7 +10,9 @@ use tikv_core::{
     TransactionClient, TransactionOptions, Value,
 };
 
+use super::refusals::checked;
 use crate::check::{CheckResult, Violation};
+use crate::cluster::version::Feature;
 use crate::history::{Outcome, Query, TxnId};
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver, SimRng};
 
@@ -145,13 +147,16 @@ impl RecordedClient {
         self.begin_with(options).await
     }
 
-    /// Starts a pipelined transaction.
+    /// Starts a pipelined transaction, or an optimistic one while a store lacks them.
     ///
     /// # Errors
     ///
     /// PD returned no timestamp in time.
     pub async fn begin_pipelined(&mut self) -> Result<RecordedTransaction> {
-        self.begin_with(TransactionOptions::pipelined()).await
+        match self.begin_with(TransactionOptions::pipelined()).await {
+            Err(Error::Unsupported(_)) => self.begin().await,
+            begun => begun,
+        }
     }
 
     async fn begin_with(&mut self, options: TransactionOptions) -> Result<RecordedTransaction> {
@@ -164,7 +169,7 @@ impl RecordedClient {
             let options = options.async_commit(rng.bool());
             options.one_pc(rng.bool())
         });
-        let inner = client.begin_with(options).await?;
+        let inner = checked(&self.sim, client.begin_with(options)).await?;
         self.sim.history().lock().began(id, inner.start_timestamp());
         if inner.mode() == Mode::Pessimistic {
             self.sim.history().lock().mark_pessimistic(id);
@@ -188,10 +193,7 @@ impl RecordedClient {
             return Ok(());
         };
         for key in keys {
-            let invoked = self.sim.now();
-            let value = latest.get(key.clone()).await?.map(Value::from);
-            let mut history = self.sim.history().lock();
-            history.read_latest(self.number, invoked, key.clone(), value);
+            read_latest(&self.sim, self.number, &latest, key).await?;
         }
         Ok(())
     }
@@ -311,6 +313,27 @@ impl RecordedClient {
     }
 }
 
+/// Reads the latest version of a key, and records it unless a store is known to return an older one.
+pub(super) async fn read_latest(
+    sim: &Sim,
+    client: u32,
+    latest: &Snapshot,
+    key: &Key,
+) -> Result<()> {
+    // Such a store misses a one-phase commit that it has acknowledged and not applied yet.
+    let may_be_stale = !sim
+        .oldest_store_version()
+        .has(Feature::LatestReadWaitsForOnePhase)
+        && sim.config().faults.intensity(Fault::AsyncApply).is_some();
+    let invoked = sim.now();
+    let value = latest.get(key.clone()).await?.map(Value::from);
+    if !may_be_stale {
+        let mut history = sim.history().lock();
+        history.read_latest(client, invoked, key.clone(), value);
+    }
+    Ok(())
+}
+
 /// Closes a client during a call, unless the call ends before.
 async fn close_under<T>(
     sim: &Sim,
@@ -361,7 +384,9 @@ impl RecordedTransaction {
     ///
     /// As [`Transaction::get`].
     pub async fn get(&self, key: &Key) -> Result<Option<Value>> {
-        let value = self.inner.get(key.clone()).await?.map(Value::from);
+        let value = checked(&self.sim, self.inner.get(key.clone()))
+            .await?
+            .map(Value::from);
         let rows = value
             .iter()
             .map(|value| (key.clone(), value.clone()))
@@ -418,7 +443,7 @@ impl RecordedTransaction {
             history.lock_shared(self.id, key.clone());
         }
         let locked = self.inner.lock_keys(keys.iter().cloned());
-        let locked = locked.shared().return_values().await?;
+        let locked = checked(&self.sim, locked.shared().return_values().into_future()).await?;
         let row = |key: &Key| Some((key.clone(), locked.get(key)?.value.clone()?.into()));
         let rows = keys.iter().filter_map(row).collect();
         let ts = self.inner.for_update_timestamp();
@@ -598,9 +623,9 @@ impl RecordedTransaction {
         let ended = if sim.should_inject(Fault::ClientCrash) {
             let micros = sim.draw(|rng| rng.log_uniform(CLOSED_IN_COMMIT_MICROS));
             let after = Duration::from_micros(micros);
-            Some(close_under(&sim, &driver, after, inner.commit()).await)
+            Some(close_under(&sim, &driver, after, checked(&sim, inner.commit())).await)
         } else {
-            sim.maybe_cancel(inner.commit()).await
+            sim.maybe_cancel(checked(&sim, inner.commit())).await
         };
         let Some(result) = ended else {
             sim.hit(CoveragePoint::CommitDropped);

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::{
-    Isolation, Key, KeyRange, KvPair, ReplicaRead, Result, Scan, Snapshot, Timestamp, Value, codec,
+    Error, Isolation, Key, KeyRange, KvPair, ReplicaRead, Result, Scan, Snapshot, Timestamp, Value,
+    codec,
 };
 
-use super::recorded_client::RecordedClient;
+use super::recorded_client::{RecordedClient, read_latest};
+use super::refusals::checked;
 use super::{resolve_for_good, under_faults, write_first};
 use crate::check::{CheckResult, Violation, constant_total};
 use crate::history::{Query, TxnId};
@@ -252,15 +254,6 @@ async fn take_rows_and_pages(sim: &Sim, mut scan: Scan, rng: &mut SimRng) -> Res
     }
 }
 
-/// Reads the latest version of a key.
-async fn read_latest(sim: &Sim, client: u32, latest: &Snapshot, key: &Key) -> Result<()> {
-    let invoked = sim.now();
-    let value = latest.get(key.clone()).await?.map(Value::from);
-    let mut history = sim.history().lock();
-    history.read_latest(client, invoked, key.clone(), value);
-    Ok(())
-}
-
 /// Which replicas are read, and how long the client waits for them.
 struct Way {
     /// `None` for stale reads, which may go to any.
@@ -380,7 +373,10 @@ impl RecordedSnapshot<'_> {
     /// committed.
     async fn read_committed(&self, keys: Vec<Key>) -> Result<()> {
         let snapshot = self.snapshot.with_isolation(Isolation::ReadCommitted);
-        let found = snapshot.batch_get_with_commit_ts(keys.clone()).await?;
+        let found = match checked(self.sim, snapshot.batch_get_with_commit_ts(keys.clone())).await {
+            Err(Error::Unsupported(_)) => return Ok(()),
+            found => found?,
+        };
         for (key, found) in keys.into_iter().zip(found) {
             if let Some((value, commit_ts)) = found {
                 let row = (key.clone(), value.into());

@@ -4,6 +4,7 @@
 //! sim --seed 7                      one run, its configuration first
 //! sim --seeds 0..200                many runs, one line each
 //! sim                               the seeds that failed once, from tests/seeds.txt
+//! sim --seeds 0..200 --server-version 8.5.7  on one version, in place of drawn versions and upgrades
 //! sim --seed 7 --event-log out.txt  one run with all that happens, line by line
 //! sim --seed 7 --html out.html  one run as a drawing
 //! sim --seeds 0..200 --mutate NAME  the same with a mistake built in, which must be found
@@ -28,6 +29,7 @@ use std::thread;
 use std::time::Instant;
 
 use clap::Parser;
+use tikv_mock::ServerVersion;
 use tikv_mock::sim::{self, Coverage, Failure, FaultEvent, Faults, Report, RunLimits};
 use tikv_mock::workload::Workload;
 use tikv_tests::planted_bugs::{Mistake, Row, SEEDS};
@@ -48,6 +50,10 @@ struct Options {
     /// Allow only these faults, by name, separated by commas.
     #[arg(long)]
     faults: Option<Faults>,
+    /// The version of all servers: a release such as 8.5.7, or master. By default the seed draws versions and
+    /// upgrades; with --mutate, the default is the version that shows the mistake.
+    #[arg(long, value_name = "VERSION")]
+    server_version: Option<ServerVersion>,
     /// Build in a mistake; `list` names them, `all` finds each.
     #[arg(long)]
     mutate: Option<String>,
@@ -103,6 +109,7 @@ fn main() -> ExitCode {
             let run = |seed| Run {
                 seed,
                 workload: options.workload,
+                version: options.version(mistake),
                 limits: options.limits(),
             };
             many(&options, mistake, seeds.clone().map(run).collect())
@@ -112,6 +119,7 @@ fn main() -> ExitCode {
                 let runs = known.iter().map(|known| Run {
                     seed: known.seed,
                     workload: known.workload,
+                    version: options.server_version.or(known.version),
                     limits: RunLimits::faults(options.faults.unwrap_or(known.faults)),
                 });
                 many(&options, mistake, runs.collect())
@@ -163,6 +171,11 @@ impl Options {
         self.jobs.unwrap_or_else(cores)
     }
 
+    fn version(&self, mistake: Option<Mistake>) -> Option<ServerVersion> {
+        self.server_version
+            .or(mistake.and_then(Mistake::server_version))
+    }
+
     fn limits(&self) -> RunLimits {
         RunLimits {
             faults: self.faults.unwrap_or_else(Faults::all),
@@ -181,20 +194,26 @@ impl Options {
 struct Run {
     seed: u64,
     workload: Workload,
+    version: Option<ServerVersion>,
     limits: RunLimits,
 }
 
 impl Run {
     /// Makes it in these bounds, on this thread.
     fn within(&self, mistake: Option<Mistake>, limits: &RunLimits) -> Result<Report, Box<Failure>> {
-        Mistake::with(mistake, || self.workload.run(self.seed, limits))
+        let run = self.workload.simulation_on(self.version, self.seed, limits);
+        Mistake::with(mistake, || self.workload.try_run(run))
     }
 }
 
 fn one(options: &Options, mistake: Option<Mistake>, seed: u64) -> ExitCode {
     let (workload, limits) = (options.workload, options.limits());
-    let mut simulation = workload.simulation(seed, &limits);
+    let version = options.version(mistake);
+    let mut simulation = workload.simulation_on(version, seed, &limits);
     println!("seed {seed} {workload}\n{}", simulation.config());
+    if let Some(versions) = simulation.drawn_versions() {
+        println!("{versions}");
+    }
     for (path, is_html) in [(&options.event_log, false), (&options.html, true)] {
         let Some(path) = path else { continue };
         let file = match File::create(path) {
@@ -216,6 +235,7 @@ fn one(options: &Options, mistake: Option<Mistake>, seed: u64) -> ExitCode {
             let run = Run {
                 seed,
                 workload,
+                version,
                 limits,
             };
             make_smaller(options, mistake, &run, failure);

@@ -22,6 +22,7 @@ use crate::check::{CheckResult, GroundTruth, Violation};
 use crate::cluster::key::Key;
 use crate::cluster::mvcc::write_record::WriteKind;
 use crate::cluster::region::{Region, RegionId, StoreId};
+use crate::cluster::version::Feature;
 use crate::request;
 use crate::sim::faults::effect::FaultEffect;
 use crate::sim::faults::list::Fault;
@@ -65,8 +66,12 @@ impl SimState {
         let everything = Bytes::new();
         let histories = self.cluster.engine().histories(&everything, &everything);
         let mut known: Vec<Bytes> = histories.map(|(key, _)| key.decode()).collect();
+        let can_pipeline = self.oldest_store_version().has(Feature::SafePipelining);
         let rng = self.fault_events.rng(Fault::CompetingTxns);
-        let protocol = PROTOCOLS[rng.index(PROTOCOLS.len())];
+        let protocol = match PROTOCOLS[rng.index(PROTOCOLS.len())] {
+            CommitProtocol::Pipelined if !can_pipeline => CommitProtocol::TwoPhase,
+            protocol => protocol,
+        };
         let count = rng.range(KEYS) as usize;
         let ttl_ms = rng.log_uniform(TTL_MS);
         let mut keys = Vec::new();

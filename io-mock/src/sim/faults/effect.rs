@@ -60,4 +60,6 @@ pub(crate) enum FaultEffect {
     StepCompetingTxn(usize),
     /// A region applies the writes that it has acknowledged.
     Apply(RegionId),
+    /// The next step of a rolling upgrade.
+    UpgradeNext,
 }

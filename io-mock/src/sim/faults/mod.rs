@@ -10,6 +10,7 @@
 //! | [`leader_step_down`] | leaders that step down in the middle of a request |
 //! | [`pd`] | PD's leader, members, timestamps, and what PD knows |
 //! | [`gc`] | garbage collection, flashback |
+//! | [`upgrade`] | versions of stores and PD members, rolling upgrades |
 //! | [`competing_txns`] | transactions of other clients |
 //!
 //! Each module adds methods to the [simulation's state](super::runtime::state); what they leave to
@@ -30,3 +31,4 @@ mod scheduler;
 pub(crate) mod state;
 mod store;
 mod topology;
+pub(crate) mod upgrade;

@@ -12,6 +12,8 @@ use tikv_proto::pdpb::{self, ErrorType};
 use crate::address_book::Node;
 use crate::cluster::pd::tso::service::TsoService;
 use crate::cluster::region::RegionId;
+use crate::cluster::version::Feature;
+use crate::request;
 use crate::sim::faults::effect::FaultEffect;
 use crate::sim::faults::list::Fault;
 use crate::sim::faults::region::HEARTBEAT;
@@ -207,9 +209,18 @@ impl SimState {
         let Node::Pd(member) = node else {
             return None;
         };
+        let pd = self.cluster.pd();
+        // gRPC rejects an unknown method before PD sees the request.
+        pd.check_method(member, command.path()).ok()?;
         if self.now < self.faults.pd.busy_until && self.fault_events.rng(Fault::PdRateLimit).bool()
         {
             self.recorder.hit(CoveragePoint::PdRateLimited);
+            if !pd.member_has(member, Feature::RateLimitStatus) {
+                return match pd.rate_limit_refusal(member, command.path()) {
+                    Ok(refusal) => command.decode_response(refusal?).ok().map(Ok),
+                    Err(error) => Some(Err(request::to_transport_error(address, error))),
+                };
+            }
             return Some(Err(TransportError::Status {
                 address: address.clone(),
                 code: RESOURCE_EXHAUSTED,
@@ -247,6 +258,13 @@ impl SimState {
                         removed |= found.leader.take().is_some();
                     }
                 }
+            }
+            Response::GetRegion(found)
+            | Response::GetPrevRegion(found)
+            | Response::GetRegionById(found)
+                if unknown(found.region.as_ref().map(|region| region.id)) =>
+            {
+                removed = found.leader.take().is_some();
             }
             _ => {}
         }
@@ -290,7 +308,8 @@ impl SimState {
     }
 }
 
-/// The response of a leader that has not loaded the cluster, to requests about regions and stores.
+/// The response of a leader that has not loaded the cluster, to requests about regions, stores and
+/// the GC safe point.
 fn not_bootstrapped(cluster_id: u64, command: &Command) -> Option<Response> {
     let header = Some(pdpb::ResponseHeader {
         cluster_id,
@@ -299,7 +318,18 @@ fn not_bootstrapped(cluster_id: u64, command: &Command) -> Option<Response> {
             message: "cluster is not bootstrapped".to_owned(),
         }),
     });
+    let no_region = |header| pdpb::GetRegionResponse {
+        header,
+        ..Default::default()
+    };
     Some(match command {
+        Command::GetRegion(_) => Response::GetRegion(no_region(header)),
+        Command::GetPrevRegion(_) => Response::GetPrevRegion(no_region(header)),
+        Command::GetRegionById(_) => Response::GetRegionById(no_region(header)),
+        Command::GetGcSafePoint(_) => Response::GetGcSafePoint(pdpb::GetGcSafePointResponse {
+            header,
+            safe_point: 0,
+        }),
         Command::QueryRegion(_) => Response::QueryRegion(pdpb::QueryRegionResponse {
             header,
             ..Default::default()

@@ -24,6 +24,7 @@ impl SimState {
         for (fault, mean) in recurring {
             self.schedule_fault(fault, mean);
         }
+        self.schedule_upgrade();
         self.schedule(self.config.fault_duration, Event::EndFaults);
     }
 
@@ -157,6 +158,7 @@ impl SimState {
             FaultEffect::SyncMaxTs(region) => self.sync_max_ts(region),
             FaultEffect::StepCompetingTxn(txn) => self.step_competing_txn(txn),
             FaultEffect::Apply(region) => self.apply_pending_writes(region),
+            FaultEffect::UpgradeNext => self.upgrade_next(),
         }
     }
 

@@ -2,12 +2,14 @@
 //! folder change.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::driver::{Instant, Reply};
 use tikv_proto::metapb;
 
 use crate::cluster::region::{RegionId, StoreId};
+use crate::cluster::version::ServerVersion;
 use crate::sim::rng::SimRng;
 use crate::sim::runtime::operations::Waiter;
 use crate::sim::transport::network::ClientId;
@@ -36,6 +38,19 @@ pub(crate) struct FaultState {
     pub(crate) resets_stalled_links: bool,
     /// The timestamps of stale reads that a leader has served above its safe timestamp.
     pub(crate) stale_reads_on_leaders: BTreeSet<u64>,
+    /// `None` unless the seed has drawn versions.
+    pub(crate) upgrade: Option<RollingUpgrade>,
+}
+
+/// An upgrade of one server after the other.
+pub(crate) struct RollingUpgrade {
+    /// The versions that all servers get in turn; empty if there is no upgrade.
+    pub(crate) targets: Vec<ServerVersion>,
+    /// The mean time between two servers.
+    pub(crate) pause: Duration,
+    /// All PD members come before the stores, as in TiUP. Otherwise the order is random.
+    pub(crate) pd_first: bool,
+    pub(crate) rng: SimRng,
 }
 
 /// A reply and the action that it ends.

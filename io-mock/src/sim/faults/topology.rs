@@ -186,7 +186,12 @@ impl SimState {
         if self.live_stores().len() >= STORES_MAX {
             return;
         }
+        let oldest = self.oldest_store_version();
         let store = self.cluster.add_store(now_ms);
+        // A client can't know of an older store before it has joined.
+        if self.cluster.store_version(store) != oldest {
+            self.cluster.set_store_version(store, oldest);
+        }
         let rng = self.fault_events.rng(Fault::AddRemoveStore);
         let address = self.faults.pick_address(rng);
         if let Some(new) = self.cluster.store_mut(store) {

@@ -205,6 +205,16 @@ coverage! {
     GcRan = "GC ran", usual;
     /// A client got timestamps from the microservice.
     TsoServiceAsked = "the TSO service granted timestamps", usual;
+    /// A store was restarted with a newer version.
+    StoreUpgraded = "a store was upgraded", rare;
+    /// A PD member was restarted with a newer version.
+    PdUpgraded = "a PD member was upgraded", rare;
+    /// A client refused a feature that a store lacked.
+    FeatureRefused = "a feature was refused", rare;
+    /// A client refused a barrier below the safe point.
+    LateBarrierRefused = "a late barrier was refused", rare;
+    /// The GC worker of a TiDB finished a round.
+    TidbCollected = "TiDB collected garbage", rare;
 }
 
 impl fmt::Display for CoveragePoint {

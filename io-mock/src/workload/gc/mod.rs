@@ -4,6 +4,13 @@
 //! TiKV does not refuse reads below the safe point here: what they miss is missing without an error, as in a
 //! real cluster. So a client that reads there, or commits after the traces of a conflict are gone, breaks the
 //! rules for transactions.
+//!
+//! Unless the run is pinned to `master`, the seed also draws late barriers, a TiDB that collects garbage too, and
+//! keyspaces. Recorded seeds are pinned, and keep their course that way.
+
+mod keyspaces;
+mod late_barriers;
+mod tidb;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -12,9 +19,10 @@ use bytes::Bytes;
 use tikv_core::{Barrier, Error, Key, KeyRange, Result, codec};
 
 use super::recorded_client::{RecordedClient, RecordedTransaction};
+use super::refusals::checked;
 use super::{resolve_for_good, under_faults, write_first};
 use crate::check::{CheckResult, Violation};
-use crate::sim::{CoveragePoint, Fault, Sim, SimConfig};
+use crate::sim::{CoveragePoint, Fault, Sim, SimConfig, SpawnedTask};
 
 const KEYS: u64 = 20;
 /// How much longer faults last than in other workloads, and how much rarer they are: a round takes minutes.
@@ -72,6 +80,10 @@ pub async fn run(sim: Sim) -> CheckResult {
     write_first(&sim, every_other.map(|number| (key(number), "0".into()))).await?;
     sim.spawn(remove_old_versions(sim.clone()));
 
+    let neighbours = match sim.is_pinned_to_master() {
+        true => Vec::new(),
+        false => start_neighbours(&sim, clients + 2, keep)?,
+    };
     under_faults(&sim, clients, |number| {
         let client = RecordedClient::new(&sim, number);
         async move {
@@ -82,6 +94,9 @@ pub async fn run(sim: Sim) -> CheckResult {
         }
     })
     .await?;
+    for neighbour in neighbours {
+        neighbour.await?;
+    }
 
     let mut auditor = RecordedClient::without_timeout(&sim, clients + 1);
     resolve_for_good(&sim, async || {
@@ -92,6 +107,38 @@ pub async fn run(sim: Sim) -> CheckResult {
     let check = sim.check();
     check.protocol_checks()?;
     check.transactions()
+}
+
+/// Starts the faults, and the other users of the cluster that the seed draws. Their clients have numbers from
+/// `first` on.
+fn start_neighbours(
+    sim: &Sim,
+    first: u32,
+    keep: Duration,
+) -> Result<Vec<SpawnedTask<CheckResult>>, Violation> {
+    let rng = &mut sim.rng("neighbours of gc");
+    let (has_late_barriers, has_tidb) = (rng.below(4) > 0, rng.below(3) == 0);
+    let mut tasks = Vec::new();
+    if rng.below(6) == 0 {
+        keyspaces::create_many(sim, rng.range(128..=300))?;
+    }
+    if rng.below(8) == 0 {
+        let id = keyspaces::create_with_own_gc(sim)?;
+        let time = rng.duration(Duration::ZERO..=sim.config().fault_duration);
+        tasks.push(sim.spawn(keyspaces::archive_after(sim.clone(), id, time, has_tidb)));
+    }
+    sim.start_faults();
+    if has_late_barriers {
+        tasks.push(sim.spawn(late_barriers::run(
+            RecordedClient::new(sim, first),
+            BARRIER_TTL,
+        )));
+    }
+    if has_tidb {
+        let keep = keep * rng.range(1..=3) as u32;
+        tasks.push(sim.spawn(tidb::run(RecordedClient::new(sim, first + 1), keep)));
+    }
+    Ok(tasks)
 }
 
 /// Does as TiKV does: removes what PD allows it to, until the end of the run.
@@ -201,7 +248,7 @@ async fn barrier(client: &mut RecordedClient, txn: &RecordedTransaction) -> Resu
         false => format!("client {}", client.number()),
     };
     let gc = client.client().await.gc();
-    gc.barrier(&name, at, BARRIER_TTL).await
+    checked(client.sim(), gc.barrier(&name, at, BARRIER_TTL)).await
 }
 
 /// Reads and writes for minutes in one transaction, in most cases with a barrier.
