@@ -323,7 +323,7 @@ impl Error {
             Error::Undetermined(_) => ErrorKind::Undetermined,
             Error::Transport(failure) if failure.error.is_permanent() => ErrorKind::Server,
             // Programs that fall back to another call match on this kind.
-            Error::Unsupported(lack) if lack.feature == Feature::CompareAndDelete => {
+            Error::Unsupported(unsupported) if unsupported.feature == Feature::CompareAndDelete => {
                 ErrorKind::InvalidArgument
             }
             Error::Region(refusal) if refusal.error == ENTRY_TOO_LARGE => ErrorKind::TooLarge,

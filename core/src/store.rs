@@ -18,7 +18,7 @@ use crate::action::Endpoint;
 use crate::error::{Error, Feature, Result, TransportError};
 use crate::health::{self, StoreHealth};
 use crate::planted_bug::{Bug, planted};
-use crate::support::{Missing, unsupported};
+use crate::support::{AtomicMissing, Missing, unsupported};
 use crate::sync::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::time::Instant;
 
@@ -455,10 +455,16 @@ impl Engine {
 #[derive(Debug)]
 pub(crate) struct StoreTable {
     stores: RwLock<BTreeMap<u64, Arc<Store>>>,
-    /// The features that any store may lack. Each request reads this, without a lock.
-    missing: AtomicU8,
-    /// Whether PD has listed all stores. Held while stores and `missing` are changed.
-    is_listed: Mutex<bool>,
+    /// The features that any store may lack.
+    missing: AtomicMissing,
+    /// Held while stores and `missing` are changed.
+    updates: Mutex<Updates>,
+}
+
+#[derive(Debug, Default)]
+struct Updates {
+    /// Whether PD has listed all stores.
+    is_listed: bool,
 }
 
 impl StoreTable {
@@ -466,8 +472,8 @@ impl StoreTable {
     pub(crate) fn new() -> Self {
         StoreTable {
             stores: RwLock::default(),
-            missing: AtomicU8::new(Missing::in_unknown_version().0),
-            is_listed: Mutex::default(),
+            missing: AtomicMissing::new(Missing::in_unknown_version()),
+            updates: Mutex::default(),
         }
     }
 
@@ -490,34 +496,30 @@ impl StoreTable {
     /// PD's answer about one store; `None` if PD does not know it. Only PD's leader may be
     /// believed when it denies a store.
     pub(crate) fn resolve(&self, id: u64, found: Option<&metapb::Store>) {
-        let is_listed = self.is_listed.lock();
-        self.take_in(id, found);
-        self.recount_missing(*is_listed);
+        let updates = self.updates.lock();
+        self.apply(id, found);
+        self.recompute_missing(&updates);
     }
 
-    fn take_in(&self, id: u64, found: Option<&metapb::Store>) {
+    fn apply(&self, id: u64, found: Option<&metapb::Store>) {
         let alive = found.filter(|store| store.state() != metapb::StoreState::Tombstone);
         let meta = alive.map(StoreMeta::from_pd);
         // First, so that no request can reach the store with a feature that it lacks.
-        let missing = meta.as_ref().map_or(0, |meta| meta.missing.0);
-        self.missing.fetch_or(missing, Ordering::AcqRel);
+        self.missing
+            .add(meta.iter().map(|meta| meta.missing).collect());
         self.get_or_add(id).resolve(meta);
     }
 
-    fn recount_missing(&self, is_listed: bool) {
-        let unlisted = match is_listed {
-            true => Missing::default(),
-            false => Missing::in_unknown_version(),
-        };
+    fn recompute_missing(&self, updates: &Updates) {
+        let unlisted = (!updates.is_listed).then(Missing::in_unknown_version);
         let stores = self.read();
-        let all = stores.values().map(|store| store.missing());
-        let missing = all.fold(unlisted.0, |all, one| all | one.0);
-        self.missing.store(missing, Ordering::Release);
+        let known = stores.values().map(|store| store.missing());
+        self.missing.store(known.chain(unlisted).collect());
     }
 
     /// The features that a store lacks. Until PD has listed the stores, all that one may lack.
     pub(crate) fn missing(&self) -> Missing {
-        Missing(self.missing.load(Ordering::Acquire))
+        self.missing.load()
     }
 
     /// The error that names a store without this feature, if one is known.
@@ -532,17 +534,17 @@ impl StoreTable {
     /// PD's list of all stores, with or without tombstones. Returns the known stores that are not listed:
     /// only PD's leader can confirm that they were removed.
     pub(crate) fn update(&self, listed: &[metapb::Store]) -> Vec<u64> {
-        let mut is_listed = self.is_listed.lock();
+        let mut updates = self.updates.lock();
         for store in listed {
             let known = self.get(store.id);
             if known.is_none() && store.state() == metapb::StoreState::Tombstone {
                 continue;
             }
-            self.take_in(store.id, Some(store));
+            self.apply(store.id, Some(store));
         }
-        *is_listed = true;
-        self.recount_missing(true);
-        drop(is_listed);
+        updates.is_listed = true;
+        self.recompute_missing(&updates);
+        drop(updates);
         let listed: BTreeSet<u64> = listed.iter().map(|store| store.id).collect();
         self.read()
             .values()

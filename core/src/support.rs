@@ -5,7 +5,7 @@
 //! method that it lacks without executing anything, so its features are found by trying.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use semver::Version;
 use tikv_proto::kvrpcpb::{Mutation, Op};
@@ -25,7 +25,7 @@ struct Requirement {
 
 const STORE_FEATURES: [Requirement; 6] = [
     Requirement {
-        feature: Feature::Client,
+        feature: Feature::MinimumVersion,
         // Includes builds of 8.5.0 with any suffix.
         since: "8.5.0-0",
         backported_to: None,
@@ -77,7 +77,7 @@ impl Requirement {
 
 /// The features that one or more stores lack: a bit for each row of [`STORE_FEATURES`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Missing(pub(crate) u8);
+pub(crate) struct Missing(u8);
 
 impl Missing {
     /// The features that a store of this version lacks.
@@ -90,7 +90,7 @@ impl Missing {
 
     /// All optional features. A store of an unknown version may serve everything else.
     pub(crate) fn in_unknown_version() -> Self {
-        Missing::matching(|row| row.feature != Feature::Client)
+        Missing::matching(|row| row.feature != Feature::MinimumVersion)
     }
 
     fn matching(is_missing: impl Fn(&Requirement) -> bool) -> Self {
@@ -117,9 +117,38 @@ impl Missing {
     }
 }
 
+impl FromIterator<Missing> for Missing {
+    /// The features that any of them lacks.
+    fn from_iter<I: IntoIterator<Item = Missing>>(stores: I) -> Self {
+        Missing(stores.into_iter().fold(0, |all, one| all | one.0))
+    }
+}
+
+/// A [`Missing`] that requests read without a lock.
+#[derive(Debug)]
+pub(crate) struct AtomicMissing(AtomicU8);
+
+impl AtomicMissing {
+    pub(crate) fn new(missing: Missing) -> Self {
+        AtomicMissing(AtomicU8::new(missing.0))
+    }
+
+    pub(crate) fn load(&self) -> Missing {
+        Missing(self.0.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn store(&self, missing: Missing) {
+        self.0.store(missing.0, Ordering::Release);
+    }
+
+    pub(crate) fn add(&self, missing: Missing) {
+        self.0.fetch_or(missing.0, Ordering::AcqRel);
+    }
+}
+
 fn uses(command: &Command, feature: Feature) -> bool {
     match (feature, command) {
-        (Feature::Client, _) => true,
+        (Feature::MinimumVersion, _) => true,
         (Feature::SharedLocks, Command::PessimisticLock(request)) => {
             has_shared_lock(&request.mutations)
         }
@@ -156,10 +185,10 @@ pub(crate) struct PdSupport {
 
 impl PdSupport {
     /// Records that the leader has rejected a request as unimplemented.
-    pub(crate) fn on_unimplemented(&self, label: &str) {
-        match label {
+    pub(crate) fn on_unimplemented(&self, method: &str) {
+        match method {
             "QueryRegion" => self.lacks_query_region.store(true, Ordering::Relaxed),
-            "GetGcState" => self.lacks_gc_state.store(true, Ordering::Relaxed),
+            "GetGCState" => self.lacks_gc_state.store(true, Ordering::Relaxed),
             _ => {}
         }
     }
@@ -184,7 +213,10 @@ pub(crate) fn unsupported(feature: Feature, server: String, version: Option<Arc<
     let of_stores = STORE_FEATURES.iter().find(|row| row.feature == feature);
     let needed = match (of_stores, feature) {
         (Some(row), _) => row.needed,
-        (None, Feature::KeyspaceGc) => "next-generation TiKV and PD (Config::next_gen)",
+        (None, Feature::KeyspaceGc) => {
+            "a next-generation cluster (Config::next_gen). On others, run GC from a client without a keyspace, and \
+             archive keyspaces that have gc_management_type=keyspace_level"
+        }
         (None, Feature::PdRequest("QueryRegion")) => "PD 8.5.7 or later",
         (None, _) => "a PD newer than 8.5 (master)",
     };
@@ -206,13 +238,13 @@ mod tests {
     use tikv_proto::{coprocessor, kvrpcpb};
 
     use super::Feature::{
-        Client, CompareAndDelete, CoprocessorLimits, PipelinedTransactions, ReadCommitTimestamps,
-        SharedLocks,
+        CompareAndDelete, CoprocessorLimits, MinimumVersion, PipelinedTransactions,
+        ReadCommitTimestamps, SharedLocks,
     };
     use super::*;
 
     const ALL: [Feature; 6] = [
-        Client,
+        MinimumVersion,
         PipelinedTransactions,
         SharedLocks,
         ReadCommitTimestamps,
@@ -287,7 +319,7 @@ mod tests {
         for (command, expected) in table {
             let used = |version| Missing::in_version(version).used_by(&command);
             assert_eq!(used("8.5.0"), expected, "{command:?}");
-            assert_eq!(used("8.1.0"), Some(Client), "{command:?}");
+            assert_eq!(used("8.1.0"), Some(MinimumVersion), "{command:?}");
             assert_eq!(used("9.0.0"), None, "{command:?}");
         }
         let flush = request!(kvrpcpb::FlushRequest {

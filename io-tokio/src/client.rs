@@ -18,7 +18,8 @@ use crate::driver::TokioDriver;
 ///
 /// # Errors
 ///
-/// No endpoint is valid, or no member of PD answered in time.
+/// No endpoint is valid, or no member of PD answered in time. [`Error::Unsupported`](crate::Error::Unsupported): a
+/// store is older than TiKV 8.5.
 ///
 /// # Panics
 ///
@@ -73,7 +74,7 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// An option or an endpoint is not valid, or no member of PD answered in time.
+    /// An option or an endpoint is not valid, no member of PD answered in time, or a store is older than TiKV 8.5.
     ///
     /// # Panics
     ///

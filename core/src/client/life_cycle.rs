@@ -69,7 +69,7 @@ pub(super) fn connect(
 async fn check_versions(io: &Io<'_>, cluster: &Cluster, deadline: Instant) -> Result<()> {
     let listed = cluster.stores.list_once(io);
     let _ = until(io, Some(deadline), Why::Connect, listed).await;
-    let refusal = cluster.stores.table.refusal(Feature::Client);
+    let refusal = cluster.stores.table.refusal(Feature::MinimumVersion);
     refusal.map_or(Ok(()), Err)
 }
 

@@ -139,6 +139,7 @@ impl LockKeys {
     /// a foreign key names. (client-go: `InShareMode`)
     ///
     /// The transaction must have locked another key before, as each write does. It is committed in two phases.
+    /// All stores need TiKV 8.5.6; otherwise the call fails with [`Error::Unsupported`].
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {

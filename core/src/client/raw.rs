@@ -343,8 +343,7 @@ impl RawClient {
     /// Deletes a key if it holds `previous` at that moment. Otherwise as
     /// [`compare_and_swap`](Self::compare_and_swap).
     ///
-    /// It needs TiKV `master` on all stores: no release of 8.5 has it. Builds of `master` from before March 2026
-    /// report success and keep the value.
+    /// It needs TiKV `master` on all stores: no release of 8.5 has it.
     ///
     /// ```
     /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {

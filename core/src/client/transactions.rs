@@ -512,15 +512,8 @@ impl TransactionClient {
     pub async fn begin_with(&self, options: TransactionOptions) -> Result<Transaction> {
         self.check_open()?;
         options.check()?;
-        if options.mode == Mode::Pipelined {
-            let io = self.io("begin");
-            let (call, stores) = (
-                Call::new(&io, &self.profile, 0),
-                &self.shared.cluster.stores,
-            );
-            boxed(stores.require(&call, Feature::PipelinedTransactions)).await?;
-        }
         let start_ts = match options.start_ts {
+            given if options.mode == Mode::Pipelined => self.start_of_pipelined(given).await?,
             Some(start_ts) => start_ts,
             None => self.current_timestamp().await?,
         };
@@ -544,6 +537,22 @@ impl TransactionClient {
                 options,
             },
         ))
+    }
+
+    /// The start timestamp of a pipelined transaction, if all stores support those.
+    fn start_of_pipelined(&self, given: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
+        boxed(async move {
+            let (io, cluster) = (self.io("begin"), &self.shared.cluster);
+            let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
+            cluster
+                .stores
+                .require(&call, Feature::PipelinedTransactions)
+                .await?;
+            match given {
+                Some(start_ts) => Ok(start_ts),
+                None => cluster.oracle.timestamp(&mut call).await,
+            }
+        })
     }
 
     /// A view of the data as it is now.

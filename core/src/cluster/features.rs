@@ -38,14 +38,14 @@ impl Stores {
         call: &Call<'_>,
         command: &Command,
     ) -> Result<()> {
-        while let Some(feature) = self.doubtful_feature(command) {
+        while let Some(feature) = self.unconfirmed_feature(command) {
             self.list_and_require(call, feature).await?;
         }
         Ok(())
     }
 
     /// A feature of the request that a store may lack.
-    pub(super) fn doubtful_feature(&self, command: &Command) -> Option<Feature> {
+    pub(super) fn unconfirmed_feature(&self, command: &Command) -> Option<Feature> {
         let used = self.table.missing().used_by(command);
         used.filter(|feature| self.may_lack(*feature))
     }

@@ -19,7 +19,7 @@ impl Cluster {
     ) -> Option<BoxFuture<'a, Result<()>>> {
         let exact = command.exactly_checked_timestamp();
         let ahead = exact.filter(|ts| self.pd.may_be_ahead_of_stores(*ts));
-        if ahead.is_none() && self.stores.doubtful_feature(command).is_none() {
+        if ahead.is_none() && self.stores.unconfirmed_feature(command).is_none() {
             return None;
         }
         Some(boxed(async move {

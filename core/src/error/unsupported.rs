@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// A feature that a server lacks. The call has changed nothing.
+/// A feature that a server lacks. The call has changed no data.
 ///
 /// During a rolling upgrade, a feature of TiKV is refused until the last store has it. The client need not be
 /// restarted.
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
 /// # use tikv_core::{Error, TransactionOptions, error::Feature};
 /// let txn = match client.begin_with(TransactionOptions::pipelined()).await {
-///     Err(Error::Unsupported(lack)) if lack.feature == Feature::PipelinedTransactions => {
+///     Err(Error::Unsupported(unsupported)) if unsupported.feature == Feature::PipelinedTransactions => {
 ///         client.begin().await?
 ///     }
 ///     begun => begun?,
@@ -35,10 +35,11 @@ pub struct Unsupported {
 
 impl fmt::Display for Unsupported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ", self.server)?;
+        f.write_str(&self.server)?;
         match self.version.as_deref() {
-            Some("") | None => f.write_str("(version not reported)")?,
-            Some(version) => write!(f, "(version {version})")?,
+            None => {}
+            Some("") => f.write_str(" (version unknown)")?,
+            Some(version) => write!(f, " (version {version})")?,
         }
         write!(
             f,
@@ -53,7 +54,7 @@ impl fmt::Display for Unsupported {
 #[non_exhaustive]
 pub enum Feature {
     /// Any use of this client: the store is older than the oldest supported release.
-    Client,
+    MinimumVersion,
     /// [Shared locks](crate::LockKeys::shared).
     SharedLocks,
     /// Reads that return [commit timestamps](crate::Snapshot::get_with_commit_ts).
@@ -64,7 +65,7 @@ pub enum Feature {
     CompareAndDelete,
     /// `max_keys_read` and `paging_size_bytes` in a coprocessor request.
     CoprocessorLimits,
-    /// The PD request of this name.
+    /// The method of PD's gRPC services with this name, such as `GetGCState`.
     PdRequest(&'static str),
     /// More than one id from one `AllocID` request.
     IdRanges,
@@ -73,13 +74,13 @@ pub enum Feature {
     /// A GC safe point for one keyspace.
     KeyspaceGc,
     /// [Barrier](crate::Barrier) names with an empty, `.` or `..` part between slashes.
-    AnyBarrierName,
+    UnrestrictedBarrierNames,
 }
 
 impl fmt::Display for Feature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Feature::Client => "this client",
+            Feature::MinimumVersion => "this client",
             Feature::SharedLocks => "shared locks",
             Feature::ReadCommitTimestamps => "reads of commit timestamps",
             Feature::PipelinedTransactions => "pipelined transactions",
@@ -87,16 +88,13 @@ impl fmt::Display for Feature {
             Feature::CoprocessorLimits => {
                 "`max_keys_read` and `paging_size_bytes` in coprocessor requests"
             }
-            Feature::PdRequest(name) => return write!(f, "the request {name}"),
+            Feature::PdRequest(name) => return write!(f, "the method {name}"),
             Feature::IdRanges => "more than one id per AllocID request",
             Feature::KeyspaceResourceGroups => {
                 "resource groups of a keyspace (all keyspaces share the groups of the cluster)"
             }
-            Feature::KeyspaceGc => {
-                "garbage collection by keyspace (a client without a keyspace collects all keyspaces, unless one \
-                 has gc_management_type = keyspace_level)"
-            }
-            Feature::AnyBarrierName => {
+            Feature::KeyspaceGc => "garbage collection by keyspace",
+            Feature::UnrestrictedBarrierNames => {
                 "barrier names with an empty, `.` or `..` part between slashes"
             }
         })

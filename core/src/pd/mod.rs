@@ -4,13 +4,33 @@
 //! caller backs off and tries again. What the answers mean is decided in `members`.
 //! (PD Go client: `client.go`, `service_discovery`)
 
+/// Repeats an attempt of several requests to one leader until it succeeds, is refused, or the budget is used up.
+macro_rules! retry_on_leader {
+    ($pd:ident, $call:ident, |$leader:ident| $attempt:expr) => {
+        loop {
+            let attempt = match $pd.leader($call).await {
+                Ok($leader) => $attempt.await,
+                Err(error) => Err(error),
+            };
+            match attempt {
+                Err(error) if !$crate::pd::is_refused(&error) => {
+                    let kind = $crate::why::BackoffKind::PdRpc;
+                    $call.back_off(kind, error).await?;
+                }
+                ended => break ended,
+            }
+        }
+    };
+}
+
 mod breaker;
-mod checked;
 mod external;
 mod gc;
+mod ignored_fields;
 mod keyspaces;
 mod members;
 mod queries;
+mod rate_limit;
 mod regions;
 mod resource_groups;
 mod scatter;
@@ -41,11 +61,12 @@ use crate::sync::Mutex;
 use crate::time::Instant;
 use crate::why::{BackoffKind, Why};
 
-use breaker::{Breaker, is_overload, with_rate_limit_as_status};
-pub(crate) use gc::{Advanced, GcState, Released};
+use breaker::{Breaker, is_overload};
+pub(crate) use gc::{Advanced, BarrierKind, GcAdvance, GcState};
 pub(crate) use keyspaces::{KeyspaceFound, keyspace_id};
 use members::{Members, means_leader_changed};
 use queries::Queries;
+use rate_limit::with_rate_limit_as_status;
 pub(crate) use resource_groups::DEFAULT_GROUP;
 use single_look_ups::Lanes;
 use timestamps::Timestamps;
@@ -99,11 +120,13 @@ pub(crate) struct Pd {
     follower_queries: Queries,
     lanes: Lanes,
     support: PdSupport,
+    /// The highest safe point in PD's metadata that this client has overwritten, and may have to restore.
+    overwritten_safe_point: AtomicU64,
     timestamps: Timestamps,
     breaker: Mutex<Breaker>,
     profile: Arc<Profile>,
     mode: KeyMode,
-    /// The client's keyspace, whose id PD itself has to say.
+    /// The client's keyspace, as loaded from PD.
     keyspace: OnceLock<KeyspaceFound>,
 }
 
@@ -126,6 +149,7 @@ impl Pd {
             follower_queries: Queries::default(),
             lanes: Lanes::default(),
             support: PdSupport::default(),
+            overwritten_safe_point: AtomicU64::new(0),
             timestamps: Timestamps::default(),
             breaker: Mutex::default(),
             profile,
@@ -212,6 +236,8 @@ impl Pd {
             return;
         }
         self.asked_at.store(now.as_nanos(), Ordering::Relaxed);
+        // The leader may have been upgraded in place.
+        self.support.reset();
         let pd = self.clone();
         io.spawn("pd_member_refresh", async move |io| {
             // If it fails, the next request to PD finds out, too.
@@ -220,6 +246,8 @@ impl Pd {
     }
 
     async fn ask_members(&self, call: &mut Call<'_>) -> Result<()> {
+        let leader = || self.members.read(|members| members.leader().cloned());
+        let leader_before = leader();
         let (urls, cluster_id) = self
             .members
             .read(|members| (members.urls().to_vec(), members.cluster_id()));
@@ -244,7 +272,9 @@ impl Pd {
                 });
             match learned {
                 Ok(()) => {
-                    self.support.reset();
+                    if leader() != leader_before {
+                        self.support.reset();
+                    }
                     return Ok(());
                 }
                 Err(Error::Closed) => return Err(Error::Closed),
@@ -347,7 +377,7 @@ impl Pd {
         mut command: Command,
     ) -> Result<Response> {
         command.set_header(&self.header(self.cluster_id()));
-        let name = command.label();
+        let (name, path) = (command.label(), command.path());
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
         let admitted = self.admit(call, &command)?;
         let sent = self.send(call, leader, command, deadline).await;
@@ -377,8 +407,9 @@ impl Pd {
                 }
             },
             Err(error) if is_unimplemented(&error) => {
-                self.support.on_unimplemented(name);
-                Err(unsupported_by_pd(Feature::PdRequest(name), leader))
+                let method = path.rsplit('/').next().unwrap_or(path);
+                self.support.on_unimplemented(method);
+                Err(unsupported_by_pd(Feature::PdRequest(method), leader))
             }
             Err(error) => {
                 if let Some(message) = refusal(&error) {
@@ -508,17 +539,6 @@ fn all_stores() -> pdpb::GetAllStoresRequest {
     }
 }
 
-/// The result of one attempt at an exchange of several requests. `None`, after a backoff, if it is to be repeated.
-async fn unless_repeated<T>(call: &mut Call<'_>, attempt: Result<T>) -> Result<Option<T>> {
-    match attempt {
-        Err(error) if !is_refused(&error) => {
-            call.back_off(BackoffKind::PdRpc, error).await?;
-            Ok(None)
-        }
-        ended => ended.map(Some),
-    }
-}
-
 const NOT_LOST: u64 = 0;
 
 /// Whether the endpoint can't be a PD member: its address is invalid, or the server does not
@@ -575,6 +595,7 @@ pub(crate) fn is_final(error: &Error) -> bool {
                 | Error::Closed
                 | Error::DeadlineExceeded(_)
                 | Error::Protocol { .. }
+                // For a barrier that is too late.
                 | Error::SnapshotTooOld { .. }
                 | Error::Unsupported(_)
         )

@@ -10,7 +10,8 @@ use super::{Pd, PdRegion};
 use crate::call::Call;
 use crate::command::{Command, Response};
 use crate::error::{Error, Result};
-use crate::flight::until;
+use crate::flight::{detached, until};
+use crate::io::Io;
 use crate::turns::{Turn, Turns};
 use crate::why::Why;
 
@@ -33,22 +34,18 @@ impl Lanes {
 
 impl Pd {
     /// Sends one look-up to the leader, once. Followers reject these requests.
-    pub(super) async fn look_up_alone(
+    pub(super) async fn look_up_unbatched(
         self: &Arc<Self>,
-        call: &mut Call<'_>,
+        call: &Call<'_>,
         command: Command,
     ) -> Result<Option<PdRegion>> {
-        let turn = self.lanes.enter();
-        // If PD hangs, a long queue must not multiply the time to an error.
-        let patience = call.now() + call.config().pd.timeout;
-        let queued = until(call.io(), Some(patience), Why::Response, turn.wait());
-        let queued = call.wait(Why::Response, queued).await;
-        match queued.map_err(|error| error.or_last(|| self.loss()))? {
-            Ok(()) => {}
-            Err(Error::DeadlineExceeded(_)) => return Err(self.loss()),
-            Err(error) => return Err(error),
-        }
-        match self.call_once(call, command).await? {
+        // In a task, so that a caller who stops polling holds no lane.
+        let pd = self.clone();
+        let sent = detached(call.io(), "get_region", async move |io| {
+            pd.send_in_lane(&io, command).await
+        });
+        let sent = call.wait(Why::Response, sent).await;
+        match sent.map_err(|error| error.or_last(|| self.loss()))??? {
             Response::GetRegion(found)
             | Response::GetPrevRegion(found)
             | Response::GetRegionById(found) => Ok(PdRegion::new(
@@ -62,6 +59,19 @@ impl Pd {
                 other.label()
             ))),
         }
+    }
+
+    async fn send_in_lane(self: &Arc<Self>, io: &Io<'_>, command: Command) -> Result<Response> {
+        let turn = self.lanes.enter();
+        // If PD hangs, a long queue must not multiply the time to an error.
+        let queue_deadline = io.now() + self.profile.config.pd.timeout;
+        match until(io, Some(queue_deadline), Why::Response, turn.wait()).await {
+            Err(Error::DeadlineExceeded(_)) => return Err(self.loss()),
+            queued => queued?,
+        }
+        // The caller has a deadline of its own.
+        let mut call = Call::new(io, &self.profile, 0).with_deadline(None);
+        self.call_once(&mut call, command).await
     }
 }
 

@@ -34,6 +34,10 @@ pub(crate) fn broadcast(
             txn_status: vec![status],
             ..Default::default()
         });
+        if cluster.stores.table.missing().used_by(&command).is_some() {
+            // An older store has joined. The broadcast only saves readers a request.
+            return;
+        }
         let stores = cluster.stores.table.tikv_stores();
         join_all(
             stores

@@ -186,7 +186,7 @@ fn a_barrier_stays_where_it_is_if_its_move_is_given_up() {
         sim.sleep(MINUTE).await;
         let later = client.current_timestamp().await?;
         assert!(
-            sim.within(WAY * 3 / 2, gc.barrier("b", later, ttl))
+            sim.within(WAY * 7 / 2, gc.barrier("b", later, ttl))
                 .await
                 .is_none()
         );
@@ -464,7 +464,7 @@ fn a_move_that_was_given_up_does_not_undo_the_next_one() {
         let (gc, at) = (client.gc(), client.current_timestamp().await?);
         let _short = gc.barrier("b", at, MINUTE).await?;
         assert!(
-            sim.within(WAY, gc.barrier("b", at, 6 * HOUR))
+            sim.within(3 * WAY, gc.barrier("b", at, 6 * HOUR))
                 .await
                 .is_none()
         );

@@ -5,15 +5,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable};
+use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 
 use super::Gc;
 use crate::backoff::budget;
+use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::event::Event;
 use crate::io::Io;
-use crate::pd::GcState;
+use crate::pd::{BarrierKind, GcState};
 use crate::sync::Mutex;
 use crate::time::Timestamp;
 use crate::turns::{Turn, Turns};
@@ -79,6 +80,7 @@ struct Renewal {
     task: AbortHandle,
     at: Timestamp,
     ttl: Duration,
+    kind: BarrierKind,
 }
 
 /// Unless the request has succeeded, dropping this restores the barrier that the request may have replaced.
@@ -86,6 +88,8 @@ struct Replacing<'a> {
     gc: &'a Gc,
     name: &'a str,
     has_succeeded: bool,
+    /// Keeps the earlier barrier's timestamp available until it is restored.
+    guard: Option<Barrier>,
 }
 
 impl Drop for Replacing<'_> {
@@ -94,11 +98,12 @@ impl Drop for Replacing<'_> {
             return;
         }
         let (gc, name) = (self.gc.clone().without_deadline(), self.name.to_owned());
-        // If it fails, the next renewal does it.
-        self.gc
-            .client
-            .runtime()
-            .spawn(async move { gc.restore_barrier(&name).await });
+        let guard = self.guard.take();
+        self.gc.client.runtime().spawn(async move {
+            // If it fails, the next renewal does it.
+            let _ = gc.restore_barrier(&name).await;
+            drop(guard);
+        });
     }
 }
 
@@ -108,8 +113,9 @@ impl Barrier {
             gc: &gc,
             name,
             has_succeeded: false,
+            guard: gc.guard_move(name, at).await?,
         };
-        let _turn = gc.set_barrier(name, at, ttl).await?;
+        let (_turn, kind) = gc.set_barrier(name, at, ttl).await?;
         replacing.has_succeeded = true;
         drop(replacing);
         let (renewals, registration) = AbortHandle::new_pair();
@@ -117,6 +123,7 @@ impl Barrier {
             task: renewals.clone(),
             at,
             ttl,
+            kind,
         };
         let mut known = gc.client.shared().barriers.renewals.lock();
         let replaced = known.insert(name.to_owned(), renewal);
@@ -196,16 +203,49 @@ async fn renew(gc: Gc, name: String, at: Timestamp, ttl: Duration) {
 }
 
 impl Gc {
+    /// Sets a second barrier where one is about to be moved from, if PD could not move it back: PD stores no service
+    /// safe point below the lowest one.
+    fn guard_move<'a>(
+        &'a self,
+        name: &'a str,
+        to: Timestamp,
+    ) -> BoxFuture<'a, Result<Option<Barrier>>> {
+        boxed(async move {
+            let earlier = self
+                .client
+                .shared()
+                .barriers
+                .renewals
+                .lock()
+                .get(name)
+                .cloned();
+            let is_final = |it: &Renewal| it.kind == BarrierKind::ServiceSafePoint && it.at < to;
+            let Some(Renewal { at, ttl, .. }) = earlier.filter(is_final) else {
+                return Ok(None);
+            };
+            let name = format!("{name} (moving from {at})");
+            match Barrier::set(self.clone(), &name, at, ttl).await {
+                // It is lost already.
+                Err(Error::SnapshotTooOld { .. }) => Ok(None),
+                set => set.map(Some),
+            }
+        })
+    }
+
     /// Sets a barrier in PD. No other request for its name is sent before the returned turn is dropped.
-    async fn set_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Turn> {
+    async fn set_barrier(
+        &self,
+        name: &str,
+        at: Timestamp,
+        ttl: Duration,
+    ) -> Result<(Turn, BarrierKind)> {
         let regions = self.client.regions();
         let io = regions.io("set_gc_barrier")?;
         let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
         let turn = self.client.shared().barriers.turns.enter(name.into());
         call.wait(Why::Response, turn.wait()).await?;
         let pd = &regions.cluster.pd;
-        pd.set_gc_barrier(&mut call, name, at, ttl).await?;
-        Ok(turn)
+        Ok((turn, pd.set_gc_barrier(&mut call, name, at, ttl).await?))
     }
 
     /// Sets a barrier again as this client last set it with success, if it has.
@@ -225,6 +265,7 @@ impl Gc {
             .pd
             .set_gc_barrier(&mut call, name, at, ttl)
             .await
+            .map(drop)
     }
 
     /// Renews a barrier no longer, and removes it unless it is left. Does nothing if another one has replaced it.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, Either, join_all, select};
 use tikv_proto::kvrpcpb;
 
 pub use self::barrier::Barrier;
@@ -26,18 +26,22 @@ use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, RequestSource};
 use crate::error::{Error, Result};
+use crate::flight::detached;
 use crate::key::{Key, KeyRange};
 use crate::keyspace::{KeyMode, Keyspace};
-use crate::pd::{Advanced, GcState, Released};
+use crate::pd::{Advanced, GcAdvance, GcState};
 use crate::planted_bug::{Bug, planted};
 use crate::raw::refused;
 use crate::store::Engine;
 use crate::time::Timestamp;
+use crate::why::Why;
 
 /// After so long every client knows of a new safe point (client-go: `gcSafePointCacheInterval`).
 const KNOWN_AFTER: Duration = Duration::from_secs(100);
 /// How often a round announces its safe point while another collector, such as TiDB, lowers it.
-const NOTICES_MAX: usize = 3;
+const ROUND_ATTEMPTS_MAX: usize = 3;
+/// How often a round checks that its safe point is still in effect.
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a store may take to destroy a range (client-go: `UnsafeDestroyRangeTimeout`).
 const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -59,8 +63,8 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 /// All [keyspaces](crate::Keyspace) share the safe point of the cluster. Clients in a keyspace can set barriers, but
 /// rounds need a client without a keyspace. Only next-generation clusters
 /// ([`next_gen`](crate::ProtocolConfig::next_gen)) can collect a keyspace by its own safe point. On others, do not
-/// create a keyspace with `gc_management_type = keyspace_level`: TiKV ignores its safe point, and rounds are refused
-/// until it is archived.
+/// create a keyspace with `gc_management_type = keyspace_level`: TiKV ignores its safe point, and with PD `master`,
+/// rounds are refused until it is archived.
 #[derive(Clone)]
 pub struct Gc {
     client: TransactionClient,
@@ -119,6 +123,30 @@ impl Gc {
     /// Harmless.
     pub async fn safe_point(&self) -> Result<Timestamp> {
         Ok(self.state().await?.txn_safe_point)
+    }
+
+    /// The safe point of the last complete round, up to which TiKV may remove old versions; zero before the first one.
+    ///
+    /// A round advances [`safe_point`](Self::safe_point) first, even if it fails later. So alert on the age of this one.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let collected = client.gc().collected_safe_point().await?;
+    /// let now = client.current_timestamp().await?;
+    /// println!("GC lags by {} ms", now.physical_ms() - collected.physical_ms());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// PD did not respond.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn collected_safe_point(&self) -> Result<Timestamp> {
+        Ok(self.state().await?.gc_safe_point)
     }
 
     /// Keeps all versions that a snapshot at `at` needs. `ttl` is rounded up to seconds. See [`Barrier`].
@@ -263,16 +291,23 @@ impl Gc {
         mut report: OnProgress<'_>,
     ) -> Result<GcReport> {
         let (runtime, safe_point) = (self.client.runtime(), advanced.new);
-        let mut resolved_locks = 0;
-        for _ in 0..NOTICES_MAX {
-            let known = runtime.now() + KNOWN_AFTER;
-            let resolving = self.resolve_locks(ranges, safe_point, concurrency, &mut report);
-            let (locks, regions) = resolving.await?;
-            resolved_locks += locks;
-            // Prewrites that were sent before may still arrive; see `ResolveLocks::roll_back_open`.
-            let settled = runtime.now() + self.client.profile.config.txn.safe_window;
-            runtime.sleep(known.max(settled) - runtime.now()).await;
-            if self.let_collect(safe_point).await? == Released::Yes {
+        for _ in 0..ROUND_ATTEMPTS_MAX {
+            let attempt = async {
+                let known = runtime.now() + KNOWN_AFTER;
+                let resolving = self.resolve_locks(ranges, safe_point, concurrency, &mut report);
+                let counts = resolving.await?;
+                // Prewrites that were sent before may still arrive; see `ResolveLocks::roll_back_open`.
+                let settled = runtime.now() + self.client.profile.config.txn.safe_window;
+                runtime.sleep(known.max(settled) - runtime.now()).await;
+                Ok::<_, Error>(counts)
+            };
+            let counts = match select(boxed(attempt), boxed(self.until_lowered(safe_point))).await {
+                Either::Left((counts, _)) => Some(counts?),
+                Either::Right((lowered, _)) => lowered.map(|()| None)?,
+            };
+            if let Some((resolved_locks, regions)) = counts
+                && self.let_collect(safe_point).await? == GcAdvance::Done
+            {
                 return Ok(GcReport {
                     safe_point,
                     blocker: Some(advanced.blocker).filter(|text| !text.is_empty()),
@@ -280,11 +315,29 @@ impl Gc {
                     regions,
                 });
             }
+            match self.advance(safe_point).await {
+                // Another round has raised it further.
+                Err(Error::Pd { .. }) if self.state().await?.txn_safe_point > safe_point => {}
+                restored => drop(restored?),
+            }
         }
         Err(Error::Pd {
             call: "UpdateGCSafePoint",
             message: "not sent: another collector keeps lowering the safe point".into(),
         })
+    }
+
+    /// Returns once the transactions' safe point is below that of a round. TiDB lowers it on a PD that keeps it as
+    /// metadata. A check at the end alone would miss that if a third collector has raised it again.
+    async fn until_lowered(&self, safe_point: Timestamp) -> Result<()> {
+        loop {
+            self.client.runtime().sleep(WATCH_INTERVAL).await;
+            match self.state().await {
+                Ok(state) if state.txn_safe_point < safe_point => return Ok(()),
+                Err(Error::Closed) => return Err(Error::Closed),
+                Ok(_) | Err(_) => {}
+            }
+        }
     }
 
     /// Resolves the locks of all transactions that began before a safe point. Returns the numbers of locks and regions.
@@ -347,13 +400,19 @@ impl Gc {
     async fn advance(&self, target: Timestamp) -> Result<Advanced> {
         let regions = self.client.regions();
         let io = regions.io("advance_txn_safe_point")?;
-        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
-        let pd = &regions.cluster.pd;
-        pd.advance_txn_safe_point(&mut call, target).await
+        let call = Call::new(&io, &regions.profile, 0);
+        // It can take several requests, and stopping between them could leave a wrong value in PD.
+        let (pd, profile) = (regions.cluster.pd.clone(), regions.profile.clone());
+        let advancing = detached(&io, "advance_txn_safe_point", async move |io| {
+            let mut call = Call::new(&io, &profile, budget::TSO_MS).with_deadline(None);
+            pd.advance_txn_safe_point(&mut call, target).await
+        });
+        let advanced = call.wait(Why::Response, advancing).await;
+        advanced.map_err(|error| error.or_last(|| regions.cluster.pd.loss()))??
     }
 
     /// Lets TiKV remove what is not visible at `safe_point` or later.
-    async fn let_collect(&self, safe_point: Timestamp) -> Result<Released> {
+    async fn let_collect(&self, safe_point: Timestamp) -> Result<GcAdvance> {
         let regions = self.client.regions();
         let io = regions.io("advance_gc_safe_point")?;
         let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
@@ -361,7 +420,7 @@ impl Gc {
         match pd.advance_gc_safe_point(&mut call, safe_point).await {
             // A later round has ended before.
             Err(Error::Pd { .. }) if self.state().await?.gc_safe_point >= safe_point => {
-                Ok(Released::Yes)
+                Ok(GcAdvance::Done)
             }
             other => other,
         }
@@ -395,7 +454,8 @@ impl Gc {
 ///
 /// PD did not answer, or a region was not available within the budget. The next round does what this one has
 /// left. [`Error::Pd`]: an earlier round has advanced the safe point further than `keep` allows.
-/// [`Error::Unsupported`]: the round would need a safe point for one keyspace; see [`Gc`].
+/// [`Error::Unsupported`], or [`Error::Pd`] from PD `master`: the round would need a safe point for one keyspace; see
+/// [`Gc`].
 ///
 /// # Dropping the future
 ///

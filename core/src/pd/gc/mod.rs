@@ -5,45 +5,30 @@
 //! first: a PD that has it caches the state, and would miss a write of the older kind.
 //! (PD Go client: `gc.GCStatesClient`, `gc.InternalController`)
 
+mod round;
 mod service_safe_points;
 mod state;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_proto::keyspacepb::KeyspaceState;
 use tikv_proto::pdpb;
 
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
-pub(crate) use self::state::{Advanced, GcState, Released};
-use super::{Pd, keyspace_id, says, unless_repeated};
+pub(crate) use self::state::{Advanced, BarrierKind, GcAdvance, GcState};
+use super::{Pd, says};
 use crate::call::Call;
 use crate::error::{Error, Feature, Result};
-use crate::support::{unsupported, unsupported_by_pd};
+use crate::support::unsupported_by_pd;
 use crate::time::Timestamp;
 
 /// The keyspace of data without one.
 pub(super) const NULL_KEYSPACE: u32 = u32::MAX;
 
-/// Repeats an attempt, which gets the leader, until it succeeds, is refused, or the budget is used up.
-macro_rules! with_leader {
-    ($pd:ident, $call:ident, |$leader:ident| $attempt:expr) => {
-        loop {
-            let attempt = match $pd.leader($call).await {
-                Ok($leader) => $attempt.await,
-                Err(error) => Err(error),
-            };
-            if let Some(result) = unless_repeated($call, attempt).await? {
-                break Ok(result);
-            }
-        }
-    };
-}
-
 impl Pd {
     /// The safe points. Retries within the budget of the call.
     pub(crate) async fn gc_state(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GcState> {
-        with_leader!(self, call, |leader| self.gc_state_at(call, &leader))
+        retry_on_leader!(self, call, |leader| self.gc_state_at(call, &leader))
     }
 
     /// One attempt, which is not repeated.
@@ -80,7 +65,7 @@ impl Pd {
             };
             match self.call_member(call, leader, request).await {
                 Err(Error::Unsupported(_)) => return Ok(None),
-                response => state = state.and(response?.into()),
+                response => state = state.max(response?.into()),
             }
         }
         Ok(Some(state))
@@ -90,40 +75,22 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// [`Error::Unsupported`] if the round needs stores that collect a keyspace by its own safe point. Only
-    /// next-generation stores do; others apply the cluster's to all keys.
+    /// [`Error::Unsupported`] if the round needs stores that collect a keyspace by its own safe point.
     pub(crate) async fn plan_gc_round(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<u32>> {
         let is_next_gen = call.config().next_gen;
-        let refusal = |name: &str| {
-            let server = format!("the cluster of keyspace {name}");
-            Err(unsupported(Feature::KeyspaceGc, server, None))
-        };
-        match self.keyspace.get() {
-            Some(keyspace) if keyspace.has_own_gc && !is_next_gen => {
-                return refusal(&keyspace.name);
+        if let Some(keyspace) = self.keyspace.get() {
+            return round::check_in_keyspace(keyspace, is_next_gen).map(|()| Vec::new());
+        }
+        let mut separate = self.keyspaces_with_own_gc(call).await?;
+        if !separate.is_empty() {
+            let state = retry_on_leader!(self, call, |leader| self
+                .gc_state_if_supported(call, &leader));
+            if state?.is_none() {
+                // The setting means nothing to this PD.
+                separate.clear();
             }
-            Some(_) => return Ok(Vec::new()),
-            None => {}
         }
-        let separate = self.keyspaces_with_own_gc(call).await?;
-        if separate.is_empty() {
-            return Ok(Vec::new());
-        }
-        let state: Result<_> = with_leader!(self, call, |leader| self
-            .gc_state_if_supported(call, &leader));
-        if state?.is_none() {
-            // The setting means nothing to this PD.
-            return Ok(Vec::new());
-        }
-        if is_next_gen {
-            return Ok(separate.iter().filter_map(keyspace_id).collect());
-        }
-        // An archived keyspace can never be enabled again.
-        let usable = [KeyspaceState::Enabled, KeyspaceState::Disabled];
-        match separate.iter().find(|meta| usable.contains(&meta.state())) {
-            Some(meta) => refusal(&meta.name),
-            None => Ok(Vec::new()),
-        }
+        round::left_out(&separate, is_next_gen)
     }
 
     /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower.
@@ -132,7 +99,7 @@ impl Pd {
         call: &mut Call<'_>,
         target: Timestamp,
     ) -> Result<Advanced> {
-        with_leader!(self, call, |leader| self.advance_at(call, &leader, target))
+        retry_on_leader!(self, call, |leader| self.advance_at(call, &leader, target))
     }
 
     async fn advance_at(
@@ -173,16 +140,17 @@ impl Pd {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         target: Timestamp,
-    ) -> Result<Released> {
-        with_leader!(self, call, |leader| self.release_at(call, &leader, target))
+    ) -> Result<GcAdvance> {
+        retry_on_leader!(self, call, |leader| self
+            .advance_gc_at(call, &leader, target))
     }
 
-    async fn release_at(
+    async fn advance_gc_at(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         leader: &Arc<str>,
         target: Timestamp,
-    ) -> Result<Released> {
+    ) -> Result<GcAdvance> {
         let request = pdpb::AdvanceGcSafePointRequest {
             keyspace_scope: self.own_scope(),
             target: target.as_u64(),
@@ -194,9 +162,11 @@ impl Pd {
                 Err(unsupported_by_pd(Feature::KeyspaceGc, leader))
             }
             Err(Error::Unsupported(_)) => {
-                self.service_safe_points(leader).release(call, target).await
+                self.service_safe_points(leader)
+                    .advance_gc_safe_point(call, target)
+                    .await
             }
-            response => response.map(|_| Released::Yes),
+            response => response.map(|_| GcAdvance::Done),
         }
     }
 
@@ -208,9 +178,9 @@ impl Pd {
         name: &str,
         at: Timestamp,
         ttl: Duration,
-    ) -> Result<()> {
+    ) -> Result<BarrierKind> {
         let (id, ttl) = (self.barrier_id(name), whole_seconds(ttl));
-        with_leader!(self, call, |leader| self
+        retry_on_leader!(self, call, |leader| self
             .set_barrier_at(call, &leader, &id, at, ttl))
     }
 
@@ -221,7 +191,15 @@ impl Pd {
         id: &str,
         at: Timestamp,
         ttl_seconds: i64,
-    ) -> Result<()> {
+    ) -> Result<BarrierKind> {
+        // No version of PD compares a barrier with the GC safe point, which another collector may have advanced alone.
+        let safe_point = self.gc_state_at(call, leader).await?.txn_safe_point;
+        if safe_point > at {
+            return Err(Error::SnapshotTooOld {
+                start_ts: at,
+                safe_point,
+            });
+        }
         for keyspace_scope in self.scopes() {
             let request = |at: Timestamp| pdpb::SetGcBarrierRequest {
                 keyspace_scope,
@@ -233,7 +211,8 @@ impl Pd {
             match self.call_member(call, leader, request(at.previous())).await {
                 Err(Error::Unsupported(_)) => {
                     let older = self.service_safe_points(leader);
-                    return older.set_barrier(call, id, at, ttl_seconds).await;
+                    older.set_barrier(call, id, at, ttl_seconds).await?;
+                    return Ok(BarrierKind::ServiceSafePoint);
                 }
                 Err(error) if says(&error, "BehindTxnSafePoint") => {
                     self.call_member(call, leader, request(at)).await?
@@ -241,7 +220,7 @@ impl Pd {
                 response => response?,
             };
         }
-        Ok(())
+        Ok(BarrierKind::Native)
     }
 
     /// Removes a barrier, if there is one with this name.
@@ -251,7 +230,7 @@ impl Pd {
         name: &str,
     ) -> Result<()> {
         let id = self.barrier_id(name);
-        with_leader!(self, call, |leader| self
+        retry_on_leader!(self, call, |leader| self
             .delete_barrier_at(call, &leader, &id))
     }
 

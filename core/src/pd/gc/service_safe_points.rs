@@ -16,11 +16,12 @@
 //! (TiDB: `gcworker`; client-go of 8.5: `EtcdSafePointKV`)
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::join;
 use tikv_proto::{meta_storagepb, pdpb};
 
-use super::state::{Advanced, GcState, Released};
+use super::state::{Advanced, GcAdvance, GcState};
 use crate::call::Call;
 use crate::error::{Error, Feature, Result};
 use crate::pd::Pd;
@@ -52,7 +53,10 @@ impl ServiceSafePoints<'_> {
         )
         .await;
         let gc_safe_point = gc?.safe_point.into();
-        Ok(GcState::new(saved_in(saved?.first())?, gc_safe_point))
+        Ok(GcState::new(
+            parse_safe_point(saved?.first())?,
+            gc_safe_point,
+        ))
     }
 
     /// Advances the transactions' safe point to `target`, or to the lowest barrier or transaction of TiDB.
@@ -74,23 +78,35 @@ impl ServiceSafePoints<'_> {
             // barriers for versions that are still there.
             self.update(call, GC_WORKER, new, i64::MAX).await?;
         }
-        let mut old = self.state(call).await?.txn_safe_point;
-        if old > target {
-            let message = format!("the safe point is {old} already; it can't go back to {target}");
-            return Err(refused("AdvanceTxnSafePoint", message));
+        let saved = self.state(call).await?.txn_safe_point;
+        // An earlier attempt may have overwritten a higher value, and failed to write it back.
+        let known = saved.max(
+            self.pd
+                .overwritten_safe_point
+                .load(Ordering::Relaxed)
+                .into(),
+        );
+        let mut old = known;
+        if saved < new.max(known) {
+            old = old.max(self.save(call, new.max(known)).await?);
         }
-        if old < new {
-            old = old.max(self.save(call, new).await?);
+        if known > target {
+            let message =
+                format!("the safe point is {known} already; it can't go back to {target}");
+            return Err(refused("AdvanceTxnSafePoint", message));
         }
         let new = new.max(old).min(target);
         Ok(Advanced { old, new, blocker })
     }
 
     /// Advances the GC safe point, unless the transactions' safe point is below it by now.
-    pub(super) async fn release(&self, call: &mut Call<'_>, target: Timestamp) -> Result<Released> {
+    pub(super) async fn advance_gc_safe_point(
+        &self,
+        call: &mut Call<'_>,
+        target: Timestamp,
+    ) -> Result<GcAdvance> {
         if self.state(call).await?.txn_safe_point < target {
-            self.save(call, target).await?;
-            return Ok(Released::NoticeRepeated);
+            return Ok(GcAdvance::TxnSafePointLowered);
         }
         let request = pdpb::UpdateGcSafePointRequest {
             safe_point: target.as_u64(),
@@ -98,7 +114,7 @@ impl ServiceSafePoints<'_> {
         };
         let response = self.pd.call_member(call, self.member, request).await?;
         match response.new_safe_point >= target.as_u64() {
-            true => Ok(Released::Yes),
+            true => Ok(GcAdvance::Done),
             false => Err(refused(
                 "UpdateGCSafePoint",
                 format!("the GC safe point stays at {}", response.new_safe_point),
@@ -134,7 +150,7 @@ impl ServiceSafePoints<'_> {
                 return Err(too_old(exact.min_safe_point.into()));
             }
         }
-        // Not every collector keeps a service safe point.
+        // A collector that keeps no service safe point may have passed it meanwhile.
         let safe_point = self.state(call).await?.txn_safe_point;
         if safe_point > at {
             self.delete_barrier(call, id).await?;
@@ -155,7 +171,10 @@ impl ServiceSafePoints<'_> {
         }
         match is_clean_path(id) {
             true => Ok(()),
-            false => Err(unsupported_by_pd(Feature::AnyBarrierName, self.member)),
+            false => Err(unsupported_by_pd(
+                Feature::UnrestrictedBarrierNames,
+                self.member,
+            )),
         }
     }
 
@@ -188,7 +207,9 @@ impl ServiceSafePoints<'_> {
                 ..Default::default()
             };
             let response = self.pd.call_member(call, self.member, request).await?;
-            before = before.max(saved_in(response.prev_kv.as_ref())?);
+            before = before.max(parse_safe_point(response.prev_kv.as_ref())?);
+            let overwritten = &self.pd.overwritten_safe_point;
+            overwritten.fetch_max(before.as_u64(), Ordering::Relaxed);
             if before <= written {
                 return Ok(before);
             }
@@ -218,7 +239,7 @@ fn is_clean_path(id: &str) -> bool {
 }
 
 /// The safe point in [`SAFE_POINT_KEY`]; zero before the first round.
-fn saved_in(entry: Option<&meta_storagepb::KeyValue>) -> Result<Timestamp> {
+fn parse_safe_point(entry: Option<&meta_storagepb::KeyValue>) -> Result<Timestamp> {
     match entry.filter(|entry| !entry.value.is_empty()) {
         None => Ok(Timestamp::ZERO),
         Some(entry) => number(entry).ok_or_else(|| {
@@ -275,11 +296,14 @@ mod tests {
 
     #[test]
     fn the_saved_safe_point_is_a_number_or_absent() {
-        assert_eq!(saved_in(None), Ok(Timestamp::ZERO));
-        assert_eq!(saved_in(Some(&entry("k", ""))), Ok(Timestamp::ZERO));
-        assert_eq!(saved_in(Some(&entry("k", "42"))), Ok(42.into()));
+        assert_eq!(parse_safe_point(None), Ok(Timestamp::ZERO));
+        assert_eq!(parse_safe_point(Some(&entry("k", ""))), Ok(Timestamp::ZERO));
+        assert_eq!(parse_safe_point(Some(&entry("k", "42"))), Ok(42.into()));
         for value in ["-1", "4 2", "x", "18446744073709551616"] {
-            assert!(saved_in(Some(&entry("k", value))).is_err(), "{value}");
+            assert!(
+                parse_safe_point(Some(&entry("k", value))).is_err(),
+                "{value}"
+            );
         }
     }
 

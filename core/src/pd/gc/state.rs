@@ -23,7 +23,7 @@ impl GcState {
     }
 
     /// The state of data to which both states apply.
-    pub(super) fn and(self, other: Self) -> Self {
+    pub(super) fn max(self, other: Self) -> Self {
         GcState {
             txn_safe_point: self.txn_safe_point.max(other.txn_safe_point),
             gc_safe_point: self.gc_safe_point.max(other.gc_safe_point),
@@ -59,10 +59,17 @@ impl From<pdpb::AdvanceTxnSafePointResponse> for Advanced {
 
 /// The result of a request to advance the GC safe point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Released {
+pub(crate) enum GcAdvance {
     /// TiKV may collect.
-    Yes,
-    /// Another collector had lowered the transactions' safe point, so clients may have missed it. It is restored; the
-    /// round has to be repeated.
-    NoticeRepeated,
+    Done,
+    /// Another collector has lowered the transactions' safe point, so clients may have missed it.
+    TxnSafePointLowered,
+}
+
+/// How PD keeps a barrier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BarrierKind {
+    Native,
+    /// Once moved forward, it may not be possible to move it back.
+    ServiceSafePoint,
 }

@@ -184,6 +184,14 @@ async fn whole_round(client: &mut RecordedClient) -> CheckResult {
     if let Some(blocker) = report.blocker {
         return Err(Violation::new("garbage is kept for ever", blocker));
     }
+    let collected = client.client().await.gc().collected_safe_point().await?;
+    if collected < report.safe_point {
+        let detail = format!(
+            "TiKV may collect up to {collected}, not {}",
+            report.safe_point
+        );
+        return Err(Violation::new("garbage is kept for ever", detail));
+    }
     sim.sleep(TIKV_INTERVAL).await;
     let txn = client.begin().await?;
     txn.scan(&KeyRange::all(), usize::MAX, false, 256).await?;

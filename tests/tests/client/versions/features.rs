@@ -8,7 +8,7 @@ use tikv_mock::Failure;
 use tikv_proto::{coprocessor, kvrpcpb, pdpb};
 
 use super::{Arrivals, SECOND, put, refusal};
-use crate::{calm, fail_once, lock_on};
+use crate::{WAY, calm, fail_once, lock_on};
 
 async fn lock_shared(client: &TransactionClient) -> Result<()> {
     let txn = client.begin_pessimistic().await?;
@@ -193,12 +193,26 @@ fn a_feature_is_not_refused_by_an_outdated_list() {
 }
 
 #[test]
+fn listing_the_stores_counts_towards_the_timeout_of_begin() {
+    calm(&[]).server_version("8.5.0").run(async |sim| {
+        let client = sim.client().await?;
+        sim.cluster().upgrade("8.5.7");
+        client.current_timestamp().await?;
+        let (hurried, began) = (client.with_timeout(3 * WAY), sim.now());
+        let begun = hurried.begin_with(TransactionOptions::pipelined()).await;
+        assert!(begun.is_err_and(|error| error.is_temporary()));
+        assert_eq!(sim.now().since(began), 3 * WAY);
+        Ok(())
+    });
+}
+
+#[test]
 fn connect_refuses_a_cluster_older_than_the_release_line() {
     calm(&[]).server_version("8.1.0").run(async |sim| {
-        let lack = refusal(sim.client().await, Feature::Client);
+        let lack = refusal(sim.client().await, Feature::MinimumVersion);
         assert_eq!(lack.version.as_deref(), Some("8.1.0"));
         assert!(lack.needed.contains("8.5.0"), "{lack}");
-        refusal(sim.raw_client().await, Feature::Client);
+        refusal(sim.raw_client().await, Feature::MinimumVersion);
         Ok(())
     });
 }
@@ -226,7 +240,7 @@ fn stores_that_connect_could_not_list_are_checked_later() {
     calm(&[]).server_version("8.1.0").run(async |sim| {
         fail_once(&sim, "GetAllStores", not_bootstrapped());
         let client = sim.client().await?;
-        refusal(put(&client, "1").await, Feature::Client);
+        refusal(put(&client, "1").await, Feature::MinimumVersion);
         Ok(())
     });
     calm(&[]).store_version(3, "8.5.1").run(async |sim| {

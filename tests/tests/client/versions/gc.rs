@@ -1,6 +1,7 @@
 //! Safe points, barriers and rounds on each version, alone and beside TiDB.
 
-use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::future::join;
 use tikv_core::error::Feature;
@@ -159,11 +160,14 @@ fn reads_check_both_safe_points_of_other_collectors() {
                 let fresh = sim.client().await?;
                 assert_too_old(fresh.snapshot_at(old).get("k").await);
                 assert_eq!(fresh.gc().safe_point().await?, new);
+                // The refusal leaves the barrier that another process has set under this name.
+                client.gc().barrier("export", new, MINUTE).await?.leave();
+                assert_too_old(fresh.gc().barrier("export", old, MINUTE).await);
+                let kept = sim.with_cluster(|cluster, _| cluster.pd().service_safe_points());
+                let is_kept =
+                    |(name, at, _): &(String, u64, i64)| name == "export" && *at > old.as_u64();
+                assert!(kept.iter().any(is_kept), "{kept:?}");
             }
-            sim.cluster().upgrade("8.5.7");
-            assert_too_old(client.gc().barrier("late", old, MINUTE).await);
-            let now = client.current_timestamp().await?;
-            assert_eq!(tidb.claim(now).await?, now, "the late barrier is removed");
             Ok(())
         });
     }
@@ -258,14 +262,17 @@ fn a_round_gives_notice_again_if_tidb_has_lowered_the_safe_point() {
         let lowers = async {
             sim.sleep(MINUTE).await;
             tidb.announce(low).await?;
-            sim.sleep(MINUTE).await;
+            sim.sleep(10 * SECOND).await;
+            // A third collector raises it again before the round would have ended.
+            tidb.announce(client.current_timestamp().await?).await?;
+            sim.sleep(80 * SECOND).await;
             assert!(safe_points(&sim).1.is_zero(), "TiKV may not collect yet");
             Ok::<_, Error>(())
         };
         let (report, lowered) = join(client.gc().run(MINUTE).into_future(), lowers).await;
         let safe_point = lowered.and(report)?.safe_point;
-        assert_eq!(safe_points(&sim), (safe_point, safe_point));
-        assert!(sim.now().since(began) >= 200 * SECOND);
+        assert_eq!(client.gc().collected_safe_point().await?, safe_point);
+        assert!(sim.now().since(began) >= 160 * SECOND);
         Ok(())
     });
 }
@@ -274,14 +281,20 @@ fn a_round_gives_notice_again_if_tidb_has_lowered_the_safe_point() {
 fn a_higher_safe_point_that_a_round_overwrites_is_restored() {
     let mut restored = 0;
     // TiDB writes between any two requests of the round.
-    for ways in 0..24 {
+    for (ways, loses_write_back) in (0..24).flat_map(|ways| [(ways, false), (ways, true)]) {
         let run = calm(&[]).server_version("8.5.7");
-        let writes = Cell::new(0);
+        let writes_of_high = Arc::new(AtomicUsize::new(0));
         run.run(async |sim| {
             let (client, tidb) = (sim.client().await?, Tidb(sim.client().await?));
             sim.sleep(10 * MINUTE).await;
             let high = tidb.claim(client.current_timestamp().await?).await?;
-            let arrivals = Arrivals::count(&sim);
+            let (writes, text) = (writes_of_high.clone(), high.as_u64().to_string());
+            sim.cluster().on_request(move |request| {
+                let is_high =
+                    matches!(request.message, Command::PutMetadata(it) if it.value == text);
+                let is_write_back = is_high && writes.fetch_add(1, Ordering::Relaxed) == 1;
+                (is_write_back && loses_write_back).then_some(Failure::ServerIsBusy)
+            });
             let overtakes = async {
                 sim.sleep(ways * WAY).await;
                 tidb.announce(high).await
@@ -290,12 +303,63 @@ fn a_higher_safe_point_that_a_round_overwrites_is_restored() {
             overtaken?;
             assert!(matches!(round, Ok(_) | Err(Error::Pd { .. })), "{round:?}");
             assert_eq!(safe_points(&sim).0, high);
-            writes.set(arrivals.of("PutMetadata"));
             Ok(())
         });
-        restored += usize::from(writes.get() == 3);
+        restored += usize::from(writes_of_high.load(Ordering::Relaxed) == 3);
     }
     assert!(restored > 0);
+}
+
+#[test]
+fn a_barrier_stays_if_its_move_is_given_up_beside_tidb() {
+    for ways in 1..24 {
+        calm(&[]).server_version("8.5.7").run(async |sim| {
+            let (client, tidb) = (sim.client().await?, Tidb(sim.client().await?));
+            let (gc, at, later) = (
+                client.gc(),
+                put(&client, "1").await?,
+                put(&client, "2").await?,
+            );
+            let _barrier = gc.barrier("b", at, MINUTE).await?;
+            let now = client.current_timestamp().await?;
+            assert_eq!(tidb.claim(now).await?, at.previous());
+            let moved = sim
+                .within(ways * WAY, gc.barrier("b", later, MINUTE))
+                .await
+                .transpose()?;
+            sim.sleep(5 * MINUTE).await;
+            let expected = moved.as_ref().map_or(at, |barrier| barrier.timestamp());
+            assert_eq!(tidb.claim(now).await?, expected.previous(), "{ways}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_dropped_round_leaves_no_claim_above_the_safe_point() {
+    for ways in 1..24 {
+        calm(&[]).server_version("8.5.7").run(async |sim| {
+            let client = sim.client().await?;
+            let (gc, at, later) = (
+                client.gc(),
+                put(&client, "1").await?,
+                put(&client, "2").await?,
+            );
+            let barrier = gc.barrier("b", at, MINUTE).await?;
+            sim.sleep(10 * MINUTE).await;
+            assert!(
+                sim.within(ways * WAY, gc.run(MINUTE).into_future())
+                    .await
+                    .is_none()
+            );
+            sim.sleep(SECOND).await;
+            drop(barrier);
+            sim.sleep(SECOND).await;
+            drop(gc.barrier("c", later, MINUTE).await?);
+            assert!(gc.collected_safe_point().await?.is_zero());
+            Ok(())
+        });
+    }
 }
 
 #[test]
@@ -305,7 +369,10 @@ fn names_that_pd_would_clean_as_paths_are_refused() {
         let (gc, at) = (client.gc(), client.current_timestamp().await?);
         let arrivals = Arrivals::count(&sim);
         for name in ["..", "a//b", "gc_worker/", "./a"] {
-            refusal(gc.barrier(name, at, MINUTE).await, Feature::AnyBarrierName);
+            refusal(
+                gc.barrier(name, at, MINUTE).await,
+                Feature::UnrestrictedBarrierNames,
+            );
         }
         for (name, ttl) in [("", MINUTE), ("gc_worker", MINUTE), ("b", 0 * SECOND)] {
             let set = gc.barrier(name, at, ttl).await;

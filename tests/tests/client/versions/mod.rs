@@ -27,7 +27,7 @@ const VERSIONS: [&str; 3] = ["8.5.0", "8.5.7", "master"];
 #[track_caller]
 fn refusal<T: Debug>(result: Result<T>, feature: Feature) -> Unsupported {
     match result {
-        Err(Error::Unsupported(lack)) if lack.feature == feature => *lack,
+        Err(Error::Unsupported(unsupported)) if unsupported.feature == feature => *unsupported,
         other => panic!("{feature:?} was not refused: {other:?}"),
     }
 }

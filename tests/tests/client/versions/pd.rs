@@ -1,8 +1,11 @@
 //! Requests to a PD that lacks methods, ignores fields, or reports its rate limit in another way.
 
+use std::pin::pin;
+
 use futures_util::future::try_join_all;
 use tikv_core::error::Feature;
-use tikv_core::{KeyRange, Keyspace, ResourceGroup};
+use tikv_core::{CircuitBreaker, KeyRange, Keyspace, ResourceGroup};
+use tikv_mock::Failure;
 use tikv_proto::pdpb;
 use tikv_proto::resource_manager::{
     DeleteResourceGroupRequest, KeyspaceIdValue, keyspace_id_value,
@@ -66,6 +69,40 @@ fn single_look_ups_wait_for_one_of_32_lanes() {
 }
 
 #[test]
+fn a_look_up_that_is_not_polled_holds_no_lane() {
+    calm(&[]).server_version("8.5.0").run(async |sim| {
+        let regions = sim.client().await?.regions();
+        regions.locate("a").await?;
+        let mut paused = pin!(regions.locate_id(9_999));
+        assert!(sim.within(WAY, &mut paused).await.is_none());
+        for _ in 0..32 {
+            assert!(
+                sim.within(5 * WAY, regions.locate_id(9_999))
+                    .await
+                    .is_some()
+            );
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn failed_single_look_ups_open_the_circuit_breaker() {
+    calm(&[]).server_version("8.5.0").run(async |sim| {
+        let mut breaker = CircuitBreaker::default();
+        (breaker.error_percent, breaker.min_requests_per_second) = (60, 0);
+        (breaker.window, breaker.cool_down) = (5 * SECOND, 10 * MINUTE);
+        let client = client_with(&sim, |config| config.pd.circuit_breaker = Some(breaker)).await?;
+        sim.cluster().on_request(|request| {
+            (request.command == "GetRegion").then_some(Failure::ServerIsBusy)
+        });
+        let error = client.regions().locate("k").await.unwrap_err();
+        assert!(error.to_string().contains("circuit breaker"), "{error}");
+        Ok(())
+    });
+}
+
+#[test]
 fn the_default_keyspace_is_listed_and_entered() {
     for version in VERSIONS {
         let run = calm(&[]).server_version(version).keyspace("shop");
@@ -105,7 +142,7 @@ fn a_missing_method_or_an_ignored_count_is_unsupported() {
     calm(&[]).server_version("8.5.7").run(async |sim| {
         let pd = sim.client().await?.pd();
         let sent = pd.send(pdpb::SetGlobalGcBarrierRequest::default()).await;
-        let lack = refusal(sent, Feature::PdRequest("SetGlobalGcBarrier"));
+        let lack = refusal(sent, Feature::PdRequest("SetGlobalGCBarrier"));
         assert!(lack.server.starts_with("PD at "), "{lack}");
 
         let ids = |count| pdpb::AllocIdRequest {

@@ -1,10 +1,10 @@
-//! Requests with a field that some versions of PD ignore. They would report success for something else than was asked.
+//! Requests with a field that some versions of PD ignore. They would report success without applying the field.
 
 use std::sync::Arc;
 
 use tikv_proto::resource_manager::{KeyspaceIdValue, ListResourceGroupsRequest};
 
-use super::{Pd, unless_repeated};
+use super::Pd;
 use crate::call::Call;
 use crate::command::{Command, Response};
 use crate::error::{Feature, Result};
@@ -21,35 +21,34 @@ impl Pd {
         call: &mut Call<'_>,
         command: Command,
     ) -> Result<Response> {
-        loop {
-            let attempt = self.send_checked_once(call, command.clone()).await;
-            if let Some(response) = unless_repeated(call, attempt).await? {
-                return Ok(response);
-            }
-        }
+        retry_on_leader!(self, call, |leader| self.send_checked_at(
+            call,
+            &leader,
+            command.clone()
+        ))
     }
 
-    async fn send_checked_once(
+    async fn send_checked_at(
         self: &Arc<Self>,
         call: &mut Call<'_>,
+        leader: &Arc<str>,
         command: Command,
     ) -> Result<Response> {
-        let leader = self.leader(call).await?;
         if let Some(keyspace) = keyspace_of_changed_group(&command) {
             // A PD with groups for each keyspace always lists the group `default`, with its keyspace.
             let request = ListResourceGroupsRequest {
                 keyspace_id: Some(keyspace),
                 ..Default::default()
             };
-            let groups = self.call_member(call, &leader, request).await?.groups;
+            let groups = self.call_member(call, leader, request).await?.groups;
             if groups.iter().all(|group| group.keyspace_id.is_none()) {
-                return Err(unsupported_by_pd(Feature::KeyspaceResourceGroups, &leader));
+                return Err(unsupported_by_pd(Feature::KeyspaceResourceGroups, leader));
             }
         }
         let wants_range = matches!(&command, Command::AllocId(request) if request.count > 1);
-        match self.call_member(call, &leader, command).await? {
+        match self.call_member(call, leader, command).await? {
             Response::AllocId(response) if wants_range && response.count == 0 => {
-                Err(unsupported_by_pd(Feature::IdRanges, &leader))
+                Err(unsupported_by_pd(Feature::IdRanges, leader))
             }
             response => Ok(response),
         }
