@@ -15,6 +15,81 @@ pub(crate) struct StartVersions {
     pub(crate) next_gen: bool,
 }
 
+/// Defines the setters of a builder that has a field `versions`. `$if_absent` says what happens to the version of a
+/// server that the cluster lacks.
+macro_rules! version_setters {
+    ($if_absent:literal) => {
+        /// Sets the version of all stores and PD members: a [`ServerVersion`](crate::ServerVersion), or a text such as
+        /// `"8.5.7"`. Default: `master`.
+        ///
+        /// # Panics
+        ///
+        /// The text is not a [`ServerVersion`](crate::ServerVersion).
+        #[track_caller]
+        pub fn server_version(
+            mut self,
+            version: impl TryInto<$crate::ServerVersion, Error: std::fmt::Display>,
+        ) -> Self {
+            self.versions.all = Some($crate::ServerVersion::of(version));
+            self
+        }
+
+        /// Sets the version of one store. Store ids start at 1.
+        #[doc = $if_absent]
+        ///
+        /// # Panics
+        ///
+        /// The text is not a [`ServerVersion`](crate::ServerVersion).
+        #[track_caller]
+        pub fn store_version(
+            mut self,
+            store: $crate::cluster::types::StoreId,
+            version: impl TryInto<$crate::ServerVersion, Error: std::fmt::Display>,
+        ) -> Self {
+            self.versions
+                .stores
+                .push((store, $crate::ServerVersion::of(version)));
+            self
+        }
+
+        /// Sets the version of one PD member, counted from 0.
+        #[doc = $if_absent]
+        ///
+        /// # Panics
+        ///
+        /// The text is not a [`ServerVersion`](crate::ServerVersion).
+        #[track_caller]
+        pub fn pd_member_version(
+            mut self,
+            member: usize,
+            version: impl TryInto<$crate::ServerVersion, Error: std::fmt::Display>,
+        ) -> Self {
+            self.versions
+                .members
+                .push((member, $crate::ServerVersion::of(version)));
+            self
+        }
+
+        /// Makes PD list a store with any version text. The store behaves as its version does.
+        pub fn reported_store_version(
+            mut self,
+            store: $crate::cluster::types::StoreId,
+            text: impl Into<String>,
+        ) -> Self {
+            self.versions.reported.push((store, text.into()));
+            self
+        }
+
+        /// Makes the stores collect garbage as next-generation stores do; see
+        /// [`ClusterState::set_next_gen`](crate::cluster::ClusterState::set_next_gen).
+        pub fn next_gen(mut self) -> Self {
+            self.versions.next_gen = true;
+            self
+        }
+    };
+}
+pub(crate) use version_setters;
+
 impl StartVersions {
     /// Sets the versions. Returns an error for a store or PD member that the cluster lacks, after it
     /// has set those of all others.

@@ -1,7 +1,6 @@
 //! Configures and starts a [`Cluster`] in this process.
 
 use std::collections::hash_map::RandomState;
-use std::fmt;
 use std::hash::{BuildHasher, Hasher};
 
 use bytes::Bytes;
@@ -12,11 +11,9 @@ use super::Shared;
 use crate::cluster::commands::coprocessor_plugin::PluginHandle;
 use crate::cluster::key::encode;
 use crate::cluster::pd::keyspaces::DEFAULT_NAME;
-use crate::cluster::types::StoreId;
-use crate::cluster::version::ServerVersion;
 use crate::cluster::{self, ClusterState};
 use crate::handle::Cluster;
-use crate::start_versions::StartVersions;
+use crate::start_versions::{StartVersions, version_setters};
 
 /// Configures a [`Cluster`].
 #[derive(Clone, Debug, Default)]
@@ -58,67 +55,7 @@ impl ClusterBuilder {
         self
     }
 
-    /// Sets the version of all stores and PD members: a [`ServerVersion`], or a text such as
-    /// `"8.5.7"`. Default: `master`.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn server_version(
-        mut self,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions.all = Some(ServerVersion::of(version));
-        self
-    }
-
-    /// Sets the version of one store. Store ids start at 1. It must exist at the start.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn store_version(
-        mut self,
-        store: StoreId,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions
-            .stores
-            .push((store, ServerVersion::of(version)));
-        self
-    }
-
-    /// Sets the version of one PD member, counted from 0. It must exist at the start.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn pd_member_version(
-        mut self,
-        member: usize,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions
-            .members
-            .push((member, ServerVersion::of(version)));
-        self
-    }
-
-    /// Makes PD list a store with any version text. The store behaves as its version does.
-    pub fn reported_store_version(mut self, store: StoreId, text: impl Into<String>) -> Self {
-        self.versions.reported.push((store, text.into()));
-        self
-    }
-
-    /// Makes the stores collect garbage as next-generation stores do; see
-    /// [`ClusterState::set_next_gen`].
-    pub fn next_gen(mut self) -> Self {
-        self.versions.next_gen = true;
-        self
-    }
+    version_setters!("It must exist at the start.");
 
     /// Creates a keyspace. The cluster has API version 2 then. Clients are in the first keyspace that is created;
     /// [`Cluster::in_keyspace`] gives those of others.

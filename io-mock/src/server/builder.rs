@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -19,11 +18,10 @@ use super::state::SharedCluster;
 use super::store::StoreServer;
 use super::tls;
 use crate::cluster::types::StoreId;
-use crate::cluster::version::ServerVersion;
 use crate::cluster::{ClusterState, Config, key};
 use crate::handle::Cluster;
 use crate::in_process::ClusterBuilder;
-use crate::start_versions::StartVersions;
+use crate::start_versions::{StartVersions, version_setters};
 
 /// Builds a [`GrpcCluster`].
 #[derive(Clone, Debug)]
@@ -67,67 +65,7 @@ impl GrpcClusterBuilder {
         self
     }
 
-    /// Sets the version of all stores and PD members: a [`ServerVersion`], or a text such as
-    /// `"8.5.7"`. Default: `master`.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn server_version(
-        mut self,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions.all = Some(ServerVersion::of(version));
-        self
-    }
-
-    /// Sets the version of one store. Store ids start at 1. It must exist at the start.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn store_version(
-        mut self,
-        store: StoreId,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions
-            .stores
-            .push((store, ServerVersion::of(version)));
-        self
-    }
-
-    /// Sets the version of one PD member, counted from 0. It must exist at the start.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn pd_member_version(
-        mut self,
-        member: usize,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions
-            .members
-            .push((member, ServerVersion::of(version)));
-        self
-    }
-
-    /// Makes PD list a store with any version text. The store behaves as its version does.
-    pub fn reported_store_version(mut self, store: StoreId, text: impl Into<String>) -> Self {
-        self.versions.reported.push((store, text.into()));
-        self
-    }
-
-    /// Makes the stores collect garbage as next-generation stores do; see
-    /// [`ClusterState::set_next_gen`].
-    pub fn next_gen(mut self) -> Self {
-        self.versions.next_gen = true;
-        self
-    }
+    version_setters!("It must exist at the start.");
 
     /// Sets the number of regions. They split the key space evenly by the first two bytes of the
     /// key, and are led by the stores in turn. Default 1.

@@ -1,6 +1,5 @@
 //! One run: what its seed draws, what the test changes of that, and how it ends.
 
-use std::fmt;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -20,10 +19,8 @@ use super::trace::html_timeline::{Form, HtmlTimeline};
 use super::trace::recorder::TraceRecorder;
 use crate::check::Violation;
 use crate::cluster::commands::coprocessor_plugin::PluginHandle;
-use crate::cluster::types::StoreId;
-use crate::cluster::version::ServerVersion;
 use crate::cluster::{self, ClusterState};
-use crate::start_versions::StartVersions;
+use crate::start_versions::{StartVersions, version_setters};
 
 /// A single run that is being configured.
 #[must_use = "nothing happens before `run`"]
@@ -106,67 +103,7 @@ impl SeededRun {
         self
     }
 
-    /// Sets the version of all stores and PD members: a [`ServerVersion`], or a text such as
-    /// `"8.5.7"`. Default: `master`.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn server_version(
-        mut self,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions.all = Some(ServerVersion::of(version));
-        self
-    }
-
-    /// Sets the version of one store. Store ids start at 1. It is ignored if the seed draws fewer.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn store_version(
-        mut self,
-        store: StoreId,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions
-            .stores
-            .push((store, ServerVersion::of(version)));
-        self
-    }
-
-    /// Sets the version of one PD member, counted from 0. It is ignored if the seed draws fewer.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn pd_member_version(
-        mut self,
-        member: usize,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions
-            .members
-            .push((member, ServerVersion::of(version)));
-        self
-    }
-
-    /// Makes PD list a store with any version text. The store behaves as its version does.
-    pub fn reported_store_version(mut self, store: StoreId, text: impl Into<String>) -> Self {
-        self.versions.reported.push((store, text.into()));
-        self
-    }
-
-    /// Makes the stores collect garbage as next-generation stores do; see
-    /// [`ClusterState::set_next_gen`].
-    pub fn next_gen(mut self) -> Self {
-        self.versions.next_gen = true;
-        self
-    }
+    version_setters!("It is ignored if the seed draws fewer.");
 
     /// Lets the seed draw the versions of stores and PD members, and a rolling upgrade that runs
     /// while faults happen. The seed draws everything else as before. This has no effect together

@@ -1,12 +1,8 @@
 //! [`Simulation`], which names a simulation test and its options. [`simulate`](crate::simulate) runs it.
 
-use std::fmt;
-
 use super::faults::list::Faults;
 use super::seeded_run::SeededRun;
-use crate::cluster::types::StoreId;
-use crate::cluster::version::ServerVersion;
-use crate::start_versions::StartVersions;
+use crate::start_versions::{StartVersions, version_setters};
 
 /// A simulation test with options; see [`simulate`](crate::simulate).
 #[derive(Clone, Debug)]
@@ -52,67 +48,7 @@ impl Simulation {
         self
     }
 
-    /// Sets the version of all stores and PD members: a [`ServerVersion`], or a text such as
-    /// `"8.5.7"`. Default: `master`.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn server_version(
-        mut self,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions.all = Some(ServerVersion::of(version));
-        self
-    }
-
-    /// Sets the version of one store. Store ids start at 1. It is ignored if the seed draws fewer.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn store_version(
-        mut self,
-        store: StoreId,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions
-            .stores
-            .push((store, ServerVersion::of(version)));
-        self
-    }
-
-    /// Sets the version of one PD member, counted from 0. It is ignored if the seed draws fewer.
-    ///
-    /// # Panics
-    ///
-    /// The text is not a [`ServerVersion`].
-    #[track_caller]
-    pub fn pd_member_version(
-        mut self,
-        member: usize,
-        version: impl TryInto<ServerVersion, Error: fmt::Display>,
-    ) -> Self {
-        self.versions
-            .members
-            .push((member, ServerVersion::of(version)));
-        self
-    }
-
-    /// Makes PD list a store with any version text. The store behaves as its version does.
-    pub fn reported_store_version(mut self, store: StoreId, text: impl Into<String>) -> Self {
-        self.versions.reported.push((store, text.into()));
-        self
-    }
-
-    /// Makes the stores collect garbage as next-generation stores do; see
-    /// [`ClusterState::set_next_gen`](crate::cluster::ClusterState::set_next_gen).
-    pub fn next_gen(mut self) -> Self {
-        self.versions.next_gen = true;
-        self
-    }
+    version_setters!("It is ignored if the seed draws fewer.");
 
     /// Which faults may happen.
     pub fn faults(mut self, faults: Faults) -> Self {
