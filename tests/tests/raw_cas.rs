@@ -50,21 +50,23 @@ fn test_compare_and_swap() -> Result<()> {
 /// Does the work as the leader. Returns `false` if there is another leader.
 async fn lead(raw: &RawClient, me: &str, work: impl Future<Output = ()>) -> Result<bool> {
     let raw = raw.with_atomic();
-    let swap = raw.compare_and_swap("leader", None, me).await?;
+    // The key is absent before the first leader, and `nobody` between two.
+    let free = raw.get("leader").await?.map(|_| "nobody");
+    let swap = raw.compare_and_swap("leader", free, me).await?;
     if !swap.swapped {
         println!("{:?} leads", swap.previous);
         return Ok(false);
     }
     work.await;
     // Changes nothing if somebody else leads by now.
-    raw.compare_and_delete("leader", me).await?;
+    raw.compare_and_swap("leader", Some(me), "nobody").await?;
     Ok(true)
 }
 // ANCHOR_END: lead
 
 #[test]
 fn one_of_two_leads() -> Result<()> {
-    let cluster = Cluster::start();
+    let cluster = Cluster::builder().server_version("8.5.0").start();
     pollster::block_on(async {
         let raw = cluster.raw_client().await?;
         let led = lead(&raw, "ann", async {
@@ -72,7 +74,7 @@ fn one_of_two_leads() -> Result<()> {
         });
         assert!(led.await?);
         assert!(lead(&raw, "bob", async {}).await?);
-        assert_eq!(raw.get("leader").await?, None);
+        assert_eq!(raw.get("leader").await?, Some("nobody".into()));
         Ok(())
     })
 }
