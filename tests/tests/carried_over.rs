@@ -21,7 +21,7 @@ const TABLES: [Table; 4] = [
     Table {
         path: "tests/tests/data/mutations.tsv",
         text: include_str!("data/mutations.tsv"),
-        rows: 41,
+        rows: 43,
     },
     Table {
         path: "tests/tests/data/client-go-tests.tsv",
