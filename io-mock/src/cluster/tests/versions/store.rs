@@ -14,6 +14,7 @@ use crate::request;
 macro_rules! ask {
     ($b:expr, $call:ident, $message:ident { $($field:ident: $value:expr),* $(,)? }) => {{
         let (context, store) = $b.to(b"k");
+        #[allow(clippy::needless_update)] // Some requests have no other field.
         let request = kvrpcpb::$message { context, $($field: $value,)* ..Default::default() };
         match request::handle_store_request(&mut $b.cluster, NOW, store, Command::$call(request)) {
             Ok(Response::$call(response)) => response,
