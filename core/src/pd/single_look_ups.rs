@@ -1,7 +1,7 @@
 //! Look-ups of regions on a PD without `QueryRegion`: one request each, a limited number at a time.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Weak};
 
 use tikv_proto::pdpb;
 
@@ -40,9 +40,10 @@ impl Pd {
         command: Command,
     ) -> Result<Option<PdRegion>> {
         // In a task, so that a caller who stops polling holds no lane.
-        let pd = self.clone();
+        let caller = Arc::new(());
+        let (pd, waiting) = (self.clone(), Arc::downgrade(&caller));
         let sent = detached(call.io(), "get_region", async move |io| {
-            pd.send_in_lane(&io, command).await
+            pd.send_in_lane(&io, command, waiting).await
         });
         let sent = call.wait(Why::Response, sent).await;
         match sent.map_err(|error| error.or_last(|| self.loss()))??? {
@@ -61,13 +62,22 @@ impl Pd {
         }
     }
 
-    async fn send_in_lane(self: &Arc<Self>, io: &Io<'_>, command: Command) -> Result<Response> {
+    async fn send_in_lane(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        command: Command,
+        caller: Weak<()>,
+    ) -> Result<Response> {
         let turn = self.lanes.enter();
         // If PD hangs, a long queue must not multiply the time to an error.
         let queue_deadline = io.now() + self.profile.config.pd.timeout;
         match until(io, Some(queue_deadline), Why::Response, turn.wait()).await {
             Err(Error::DeadlineExceeded(_)) => return Err(self.loss()),
             queued => queued?,
+        }
+        if caller.strong_count() == 0 {
+            // Nobody reads this result.
+            return Err(Error::Closed);
         }
         // The caller has a deadline of its own.
         let mut call = Call::new(io, &self.profile, 0).with_deadline(None);

@@ -5,11 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable, BoxFuture};
+use futures_util::future::{AbortHandle, Abortable};
 
 use super::Gc;
 use crate::backoff::budget;
-use crate::boxed::boxed;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::event::Event;
@@ -81,6 +80,35 @@ struct Renewal {
     at: Timestamp,
     ttl: Duration,
     kind: BarrierKind,
+    /// Whether PD may have a [guard](guard_name) at `at`.
+    has_guard: bool,
+}
+
+/// The name of a second barrier that stays at `at` while the first one is moved forward. PD stores no service safe
+/// point below the lowest one, so without it a move that fails after PD has executed it could not be undone.
+fn guard_name(name: &str, at: Timestamp) -> String {
+    format!("{name} (moving from {at})")
+}
+
+impl Barriers {
+    /// Records that a barrier is about to be set at `to`. Returns the timestamp and time to live of its guard, if it
+    /// needs one.
+    fn begin_move(&self, name: &str, to: Timestamp) -> Option<(Timestamp, Duration)> {
+        let mut renewals = self.renewals.lock();
+        let needs_guard =
+            |it: &&mut Renewal| it.kind == BarrierKind::ServiceSafePoint && it.at < to;
+        let earlier = renewals.get_mut(name).filter(needs_guard)?;
+        earlier.has_guard = true;
+        Some((earlier.at, earlier.ttl))
+    }
+
+    /// Whether the barrier of this name had a guard, which the caller has to remove.
+    fn take_guard(&self, name: &str) -> bool {
+        let mut renewals = self.renewals.lock();
+        renewals
+            .get_mut(name)
+            .is_some_and(|it| std::mem::take(&mut it.has_guard))
+    }
 }
 
 /// Unless the request has succeeded, dropping this restores the barrier that the request may have replaced.
@@ -88,8 +116,6 @@ struct Replacing<'a> {
     gc: &'a Gc,
     name: &'a str,
     has_succeeded: bool,
-    /// Keeps the earlier barrier's timestamp available until it is restored.
-    guard: Option<Barrier>,
 }
 
 impl Drop for Replacing<'_> {
@@ -98,12 +124,11 @@ impl Drop for Replacing<'_> {
             return;
         }
         let (gc, name) = (self.gc.clone().without_deadline(), self.name.to_owned());
-        let guard = self.guard.take();
-        self.gc.client.runtime().spawn(async move {
-            // If it fails, the next renewal does it.
-            let _ = gc.restore_barrier(&name).await;
-            drop(guard);
-        });
+        // If it fails, the next renewal does it.
+        self.gc
+            .client
+            .runtime()
+            .spawn(async move { gc.restore_barrier(&name).await });
     }
 }
 
@@ -113,9 +138,8 @@ impl Barrier {
             gc: &gc,
             name,
             has_succeeded: false,
-            guard: gc.guard_move(name, at).await?,
         };
-        let (_turn, kind) = gc.set_barrier(name, at, ttl).await?;
+        let (turn, kind) = gc.set_barrier(name, at, ttl).await?;
         replacing.has_succeeded = true;
         drop(replacing);
         let (renewals, registration) = AbortHandle::new_pair();
@@ -124,6 +148,7 @@ impl Barrier {
             at,
             ttl,
             kind,
+            has_guard: false,
         };
         let mut known = gc.client.shared().barriers.renewals.lock();
         let replaced = known.insert(name.to_owned(), renewal);
@@ -131,6 +156,15 @@ impl Barrier {
         replaced.iter().for_each(|replaced| replaced.task.abort());
 
         let gc = gc.without_deadline();
+        if let Some(replaced) = replaced.filter(|replaced| replaced.has_guard) {
+            let (gc, guard) = (gc.clone(), guard_name(name, replaced.at));
+            let running = gc.client.shared().cluster.background.enter();
+            gc.client.runtime().spawn(async move {
+                let _held = (turn, running);
+                // If it fails, the guard expires.
+                let _ = gc.delete_barrier(&guard).await;
+            });
+        }
         let renew = renew(gc.clone(), name.to_owned(), at, ttl);
         gc.client
             .runtime()
@@ -185,8 +219,8 @@ async fn renew(gc: Gc, name: String, at: Timestamp, ttl: Duration) {
     let mut pause = interval;
     loop {
         gc.client.runtime().sleep(pause).await;
-        pause = match gc.set_barrier(&name, at, ttl).await {
-            Ok(_) => interval,
+        pause = match gc.renew_barrier(&name, at, ttl).await {
+            Ok(()) => interval,
             Err(Error::Closed) => return,
             Err(cause) => {
                 let is_lost = |state: GcState| state.txn_safe_point > at;
@@ -203,35 +237,6 @@ async fn renew(gc: Gc, name: String, at: Timestamp, ttl: Duration) {
 }
 
 impl Gc {
-    /// Sets a second barrier where one is about to be moved from, if PD could not move it back: PD stores no service
-    /// safe point below the lowest one.
-    fn guard_move<'a>(
-        &'a self,
-        name: &'a str,
-        to: Timestamp,
-    ) -> BoxFuture<'a, Result<Option<Barrier>>> {
-        boxed(async move {
-            let earlier = self
-                .client
-                .shared()
-                .barriers
-                .renewals
-                .lock()
-                .get(name)
-                .cloned();
-            let is_final = |it: &Renewal| it.kind == BarrierKind::ServiceSafePoint && it.at < to;
-            let Some(Renewal { at, ttl, .. }) = earlier.filter(is_final) else {
-                return Ok(None);
-            };
-            let name = format!("{name} (moving from {at})");
-            match Barrier::set(self.clone(), &name, at, ttl).await {
-                // It is lost already.
-                Err(Error::SnapshotTooOld { .. }) => Ok(None),
-                set => set.map(Some),
-            }
-        })
-    }
-
     /// Sets a barrier in PD. No other request for its name is sent before the returned turn is dropped.
     async fn set_barrier(
         &self,
@@ -245,7 +250,38 @@ impl Gc {
         let turn = self.client.shared().barriers.turns.enter(name.into());
         call.wait(Why::Response, turn.wait()).await?;
         let pd = &regions.cluster.pd;
+        // No version of PD compares a barrier with the GC safe point, which another collector may have advanced alone.
+        let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;
+        if safe_point > at {
+            return Err(Error::SnapshotTooOld {
+                start_ts: at,
+                safe_point,
+            });
+        }
+        if let Some((from, ttl)) = self.client.shared().barriers.begin_move(name, at) {
+            match pd
+                .set_gc_barrier(&mut call, &guard_name(name, from), from, ttl)
+                .await
+            {
+                // The earlier barrier is lost already.
+                Err(Error::SnapshotTooOld { .. }) => {}
+                set => drop(set?),
+            }
+        }
         Ok((turn, pd.set_gc_barrier(&mut call, name, at, ttl).await?))
+    }
+
+    /// Renews a barrier. After that, it needs no guard.
+    async fn renew_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<()> {
+        let barriers = &self.client.shared().barriers;
+        let turn = barriers.turns.enter(name.into());
+        turn.wait().await;
+        self.store_barrier(name, at, ttl).await?;
+        if barriers.take_guard(name) {
+            // If it fails, the guard expires.
+            let _ = self.delete_barrier(&guard_name(name, at)).await;
+        }
+        Ok(())
     }
 
     /// Sets a barrier again as this client last set it with success, if it has.
@@ -257,15 +293,15 @@ impl Gc {
         let Some(Renewal { at, ttl, .. }) = barriers.renewals.lock().get(name).cloned() else {
             return Ok(());
         };
+        self.store_barrier(name, at, ttl).await
+    }
+
+    async fn store_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<()> {
         let regions = self.client.regions();
         let io = regions.io("set_gc_barrier")?;
         let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
-        regions
-            .cluster
-            .pd
-            .set_gc_barrier(&mut call, name, at, ttl)
-            .await
-            .map(drop)
+        let pd = &regions.cluster.pd;
+        pd.set_gc_barrier(&mut call, name, at, ttl).await.map(drop)
     }
 
     /// Renews a barrier no longer, and removes it unless it is left. Does nothing if another one has replaced it.
@@ -277,10 +313,18 @@ impl Gc {
             return Ok(());
         }
         renewals.abort();
-        barriers.renewals.lock().remove(name);
+        let ended = barriers.renewals.lock().remove(name);
         if is_left {
             return Ok(());
         }
+        self.delete_barrier(name).await?;
+        match ended.filter(|ended| ended.has_guard) {
+            Some(ended) => self.delete_barrier(&guard_name(name, ended.at)).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn delete_barrier(&self, name: &str) -> Result<()> {
         let regions = self.client.regions();
         // The client may be closed by now.
         let io = Io::new(&regions.driver, "delete_gc_barrier");

@@ -26,7 +26,6 @@ use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, RequestSource};
 use crate::error::{Error, Result};
-use crate::flight::detached;
 use crate::key::{Key, KeyRange};
 use crate::keyspace::{KeyMode, Keyspace};
 use crate::pd::{Advanced, GcAdvance, GcState};
@@ -34,7 +33,6 @@ use crate::planted_bug::{Bug, planted};
 use crate::raw::refused;
 use crate::store::Engine;
 use crate::time::Timestamp;
-use crate::why::Why;
 
 /// After so long every client knows of a new safe point (client-go: `gcSafePointCacheInterval`).
 const KNOWN_AFTER: Duration = Duration::from_secs(100);
@@ -291,27 +289,30 @@ impl Gc {
         mut report: OnProgress<'_>,
     ) -> Result<GcReport> {
         let (runtime, safe_point) = (self.client.runtime(), advanced.new);
+        let resolved = AtomicU64::new(0);
         for _ in 0..ROUND_ATTEMPTS_MAX {
             let attempt = async {
                 let known = runtime.now() + KNOWN_AFTER;
-                let resolving = self.resolve_locks(ranges, safe_point, concurrency, &mut report);
-                let counts = resolving.await?;
+                let resolving =
+                    self.resolve_locks(ranges, safe_point, concurrency, &mut report, &resolved);
+                let regions = resolving.await?;
                 // Prewrites that were sent before may still arrive; see `ResolveLocks::roll_back_open`.
                 let settled = runtime.now() + self.client.profile.config.txn.safe_window;
                 runtime.sleep(known.max(settled) - runtime.now()).await;
-                Ok::<_, Error>(counts)
+                Ok::<_, Error>(regions)
             };
-            let counts = match select(boxed(attempt), boxed(self.until_lowered(safe_point))).await {
-                Either::Left((counts, _)) => Some(counts?),
+            let regions = match select(boxed(attempt), boxed(self.until_lowered(safe_point))).await
+            {
+                Either::Left((regions, _)) => Some(regions?),
                 Either::Right((lowered, _)) => lowered.map(|()| None)?,
             };
-            if let Some((resolved_locks, regions)) = counts
+            if let Some(regions) = regions
                 && self.let_collect(safe_point).await? == GcAdvance::Done
             {
                 return Ok(GcReport {
                     safe_point,
                     blocker: Some(advanced.blocker).filter(|text| !text.is_empty()),
-                    resolved_locks,
+                    resolved_locks: resolved.into_inner(),
                     regions,
                 });
             }
@@ -340,20 +341,22 @@ impl Gc {
         }
     }
 
-    /// Resolves the locks of all transactions that began before a safe point. Returns the numbers of locks and regions.
+    /// Resolves the locks of all transactions that began before a safe point. Counts them in `resolved`,
+    /// and returns the number of regions.
     async fn resolve_locks(
         &self,
         ranges: &[KeyRange],
         safe_point: Timestamp,
         concurrency: usize,
         report: &mut OnProgress<'_>,
-    ) -> Result<(u64, usize)> {
+        resolved: &AtomicU64,
+    ) -> Result<usize> {
         // A barrier holds the safe point just below the start of the transaction that it protects.
         let valid_from = match planted(Bug::RollBackAtBarrier) {
             false => safe_point,
             true => safe_point.next().next(),
         };
-        let (locks, resolved) = (self.client.locks(), AtomicU64::new(0));
+        let locks = self.client.locks();
         // The timeout applies to each page of locks, not to the search of a whole range.
         let untimed = self.clone().without_deadline().client.regions();
         let mut regions = 0;
@@ -361,7 +364,6 @@ impl Gc {
         while let Some(range) = ranges.next() {
             let resolving = untimed.for_each(range, |part| {
                 let part = locks.resolve(part).started_before(valid_from);
-                let resolved = &resolved;
                 async move {
                     resolved.fetch_add(part.roll_back_open().await?, Ordering::Relaxed);
                     Ok(())
@@ -376,7 +378,7 @@ impl Gc {
             });
             regions += resolving.concurrency(concurrency).await?;
         }
-        Ok((resolved.into_inner(), regions))
+        Ok(regions)
     }
 
     /// The keys to which the safe point of a round applies. Fails if this client must not run one, so it is called
@@ -400,15 +402,11 @@ impl Gc {
     async fn advance(&self, target: Timestamp) -> Result<Advanced> {
         let regions = self.client.regions();
         let io = regions.io("advance_txn_safe_point")?;
-        let call = Call::new(&io, &regions.profile, 0);
-        // It can take several requests, and stopping between them could leave a wrong value in PD.
-        let (pd, profile) = (regions.cluster.pd.clone(), regions.profile.clone());
-        let advancing = detached(&io, "advance_txn_safe_point", async move |io| {
-            let mut call = Call::new(&io, &profile, budget::TSO_MS).with_deadline(None);
-            pd.advance_txn_safe_point(&mut call, target).await
-        });
-        let advanced = call.wait(Why::Response, advancing).await;
-        advanced.map_err(|error| error.or_last(|| regions.cluster.pd.loss()))??
+        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
+        // Closing the client waits for this.
+        let running = Arc::new(regions.cluster.background.enter());
+        let pd = &regions.cluster.pd;
+        pd.advance_txn_safe_point(&mut call, target, running).await
     }
 
     /// Lets TiKV remove what is not visible at `safe_point` or later.

@@ -19,8 +19,10 @@ pub(crate) use self::state::{Advanced, BarrierKind, GcAdvance, GcState};
 use super::{Pd, says};
 use crate::call::Call;
 use crate::error::{Error, Feature, Result};
+use crate::flight::detached;
 use crate::support::unsupported_by_pd;
 use crate::time::Timestamp;
+use crate::why::Why;
 
 /// The keyspace of data without one.
 pub(super) const NULL_KEYSPACE: u32 = u32::MAX;
@@ -93,13 +95,20 @@ impl Pd {
         round::left_out(&separate, is_next_gen)
     }
 
-    /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower.
+    /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower. `held` is kept until no
+    /// request is in flight any more, which can be after the future is dropped.
     pub(crate) async fn advance_txn_safe_point(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         target: Timestamp,
+        held: Arc<dyn Send + Sync>,
     ) -> Result<Advanced> {
-        retry_on_leader!(self, call, |leader| self.advance_at(call, &leader, target))
+        retry_on_leader!(self, call, |leader| self.advance_at(
+            call,
+            &leader,
+            target,
+            held.clone()
+        ))
     }
 
     async fn advance_at(
@@ -107,6 +116,7 @@ impl Pd {
         call: &mut Call<'_>,
         leader: &Arc<str>,
         target: Timestamp,
+        held: Arc<dyn Send + Sync>,
     ) -> Result<Advanced> {
         let request = pdpb::AdvanceTxnSafePointRequest {
             keyspace_scope: self.own_scope(),
@@ -120,10 +130,15 @@ impl Pd {
         if self.keyspace.get().is_some() {
             return Err(unsupported_by_pd(Feature::KeyspaceGc, leader));
         }
-        let advanced = self
-            .service_safe_points(leader)
-            .advance(call, target)
-            .await?;
+        // In a task: stopping between its requests could leave a wrong value in PD.
+        let (pd, member) = (self.clone(), leader.clone());
+        let advancing = detached(call.io(), "advance_txn_safe_point", async move |io| {
+            let (_held, mut call) = (held, Call::new(&io, &pd.profile, 0).with_deadline(None));
+            pd.service_safe_points(&member)
+                .advance(&mut call, target)
+                .await
+        });
+        let advanced = call.wait(Why::Response, advancing).await???;
         // If the member was upgraded meanwhile, its cache has missed the write.
         match self.call_member(call, leader, request).await {
             Err(Error::Unsupported(_)) => Ok(advanced),
@@ -192,14 +207,6 @@ impl Pd {
         at: Timestamp,
         ttl_seconds: i64,
     ) -> Result<BarrierKind> {
-        // No version of PD compares a barrier with the GC safe point, which another collector may have advanced alone.
-        let safe_point = self.gc_state_at(call, leader).await?.txn_safe_point;
-        if safe_point > at {
-            return Err(Error::SnapshotTooOld {
-                start_ts: at,
-                safe_point,
-            });
-        }
         for keyspace_scope in self.scopes() {
             let request = |at: Timestamp| pdpb::SetGcBarrierRequest {
                 keyspace_scope,

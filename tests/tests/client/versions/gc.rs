@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use futures_util::future::join;
 use tikv_core::error::Feature;
@@ -257,6 +258,8 @@ fn a_round_gives_notice_again_if_tidb_has_lowered_the_safe_point() {
     calm(&[]).server_version("8.5.7").run(async |sim| {
         let (client, tidb) = (sim.client().await?, Tidb(sim.client().await?));
         let low = client.current_timestamp().await?;
+        let open = client.begin_pessimistic().await?;
+        open.lock_keys(["a"]).await?;
         sim.sleep(10 * MINUTE).await;
         let began = sim.now();
         let lowers = async {
@@ -270,7 +273,9 @@ fn a_round_gives_notice_again_if_tidb_has_lowered_the_safe_point() {
             Ok::<_, Error>(())
         };
         let (report, lowered) = join(client.gc().run(MINUTE).into_future(), lowers).await;
-        let safe_point = lowered.and(report)?.safe_point;
+        let report = lowered.and(report)?;
+        let safe_point = report.safe_point;
+        assert_eq!(report.resolved_locks, 1);
         assert_eq!(client.gc().collected_safe_point().await?, safe_point);
         assert!(sim.now().since(began) >= 160 * SECOND);
         Ok(())
@@ -336,6 +341,67 @@ fn a_barrier_stays_if_its_move_is_given_up_beside_tidb() {
 }
 
 #[test]
+fn a_move_that_an_outage_interrupts_loses_no_barrier_and_leaves_none() {
+    for ways in 1..24 {
+        calm(&[]).server_version("8.5.7").run(async |sim| {
+            let (client, tidb) = (sim.client().await?, Tidb(sim.client().await?));
+            let (at, later) = (put(&client, "1").await?, put(&client, "2").await?);
+            let barrier = client.gc().barrier("b", at, 60 * MINUTE).await?;
+            let now = client.current_timestamp().await?;
+            tidb.claim(now).await?;
+            let (hurried, began) = (client.with_timeout(ways * WAY).gc(), sim.now());
+            let moved = hurried.barrier("b", later, 60 * MINUTE).await.ok();
+            assert!(sim.now().since(began) <= ways * WAY);
+            // Longer than the retries of one request.
+            let outage = sim.cluster().stop_pd();
+            sim.sleep(45 * SECOND).await;
+            drop(outage);
+            sim.sleep(MINUTE).await;
+            if moved.is_none() {
+                assert_eq!(tidb.claim(now).await?, at.previous(), "{ways}");
+                drop(barrier);
+                sim.sleep(SECOND).await;
+                assert_eq!(tidb.claim(now).await?, now, "{ways}");
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_renewal_does_not_depend_on_reading_the_safe_point() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let at = put(&client, "1").await?;
+        let _barrier = client.gc().barrier("b", at, MINUTE).await?;
+        sim.cluster().on_request(|request| {
+            (request.command == "GetGcState").then_some(Failure::ServerIsBusy)
+        });
+        sim.sleep(10 * MINUTE).await;
+        assert_eq!(client.gc().run(MINUTE).await?.safe_point, at.previous());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_round_that_has_timed_out_is_not_retried() {
+    for (version, write) in [("8.5.7", "PutMetadata"), ("master", "AdvanceTxnSafePoint")] {
+        calm(&[]).server_version(version).run(async |sim| {
+            let client = sim.client().await?.with_timeout(SECOND);
+            sim.cluster().on_request(move |request| {
+                (request.command == write).then_some(Failure::ServerIsBusy)
+            });
+            assert!(client.gc().run(MINUTE).await.unwrap_err().is_temporary());
+            assert_eq!(client.close(MINUTE).await.left, 0);
+            sim.cluster().on_request(|_| None);
+            sim.sleep(MINUTE).await;
+            assert_eq!(safe_points(&sim), Default::default());
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_dropped_round_leaves_no_claim_above_the_safe_point() {
     for ways in 1..24 {
         calm(&[]).server_version("8.5.7").run(async |sim| {
@@ -374,7 +440,7 @@ fn names_that_pd_would_clean_as_paths_are_refused() {
                 Feature::UnrestrictedBarrierNames,
             );
         }
-        for (name, ttl) in [("", MINUTE), ("gc_worker", MINUTE), ("b", 0 * SECOND)] {
+        for (name, ttl) in [("", MINUTE), ("gc_worker", MINUTE), ("b", Duration::ZERO)] {
             let set = gc.barrier(name, at, ttl).await;
             assert!(matches!(set, Err(Error::Pd { .. })), "{name}: {set:?}");
         }

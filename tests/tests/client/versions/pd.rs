@@ -87,6 +87,20 @@ fn a_look_up_that_is_not_polled_holds_no_lane() {
 }
 
 #[test]
+fn look_ups_whose_callers_have_left_are_not_sent() {
+    calm(&[]).server_version("8.5.0").run(async |sim| {
+        let regions = sim.client().await?.regions();
+        regions.locate("a").await?;
+        let arrivals = Arrivals::count(&sim);
+        let all = try_join_all((1_000..2_000).map(|id| regions.locate_id(id)));
+        assert!(sim.within(WAY, all).await.is_none());
+        sim.sleep(MINUTE).await;
+        assert_eq!(arrivals.of("GetRegionById"), 32);
+        Ok(())
+    });
+}
+
+#[test]
 fn failed_single_look_ups_open_the_circuit_breaker() {
     calm(&[]).server_version("8.5.0").run(async |sim| {
         let mut breaker = CircuitBreaker::default();
