@@ -62,7 +62,7 @@ use crate::time::Instant;
 use crate::why::{BackoffKind, Why};
 
 use breaker::{Breaker, is_overload};
-pub(crate) use gc::{Advanced, BarrierKind, GcAdvance, GcState};
+pub(crate) use gc::{Advanced, GcAdvance, GcState};
 pub(crate) use keyspaces::{KeyspaceFound, keyspace_id};
 use members::{Members, means_leader_changed};
 use queries::Queries;

@@ -186,7 +186,7 @@ fn a_barrier_stays_where_it_is_if_its_move_is_given_up() {
         sim.sleep(MINUTE).await;
         let later = client.current_timestamp().await?;
         assert!(
-            sim.within(WAY * 7 / 2, gc.barrier("b", later, ttl))
+            sim.within(WAY * 11 / 2, gc.barrier("b", later, ttl))
                 .await
                 .is_none()
         );

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::event::Event;
 use crate::io::Io;
-use crate::pd::{BarrierKind, GcState};
+use crate::pd::GcState;
 use crate::sync::Mutex;
 use crate::time::Timestamp;
 use crate::turns::{Turn, Turns};
@@ -36,6 +37,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// the next renewal. An early return with `?` drops it, too.
 ///
 /// A barrier replaces an earlier one with its name. To move a barrier, assign the new one to the same variable.
+/// Until a move has succeeded, PD has a second barrier at the old timestamp, named `NAME (moving from TS)`.
 /// PD removes a barrier by its name alone. If you drop one and set the same name again, a removal that timed out and
 /// arrives late can remove the new one until its next renewal. Give each use its own name to rule that out.
 /// If the first call for a name fails or is dropped, PD may keep the barrier until its time to live is over.
@@ -79,25 +81,28 @@ struct Renewal {
     task: AbortHandle,
     at: Timestamp,
     ttl: Duration,
-    kind: BarrierKind,
     /// Whether PD may have a [guard](guard_name) at `at`.
     has_guard: bool,
 }
 
-/// The name of a second barrier that stays at `at` while the first one is moved forward. PD stores no service safe
-/// point below the lowest one, so without it a move that fails after PD has executed it could not be undone.
+/// The name of a second barrier that stays at `at` while the first one is moved forward. A move that fails may be
+/// executed all the same, even after the request that undoes it; and PD 8.5 may refuse to undo it.
 fn guard_name(name: &str, at: Timestamp) -> String {
     format!("{name} (moving from {at})")
 }
 
 impl Barriers {
-    /// Records that a barrier is about to be set at `to`. Returns the timestamp and time to live of its guard, if it
-    /// needs one.
-    fn begin_move(&self, name: &str, to: Timestamp) -> Option<(Timestamp, Duration)> {
+    /// Records that a barrier is about to be set at the end of `unprotected`. If it is in that range now, returns the
+    /// timestamp and time to live of its guard.
+    fn begin_move(
+        &self,
+        name: &str,
+        unprotected: Range<Timestamp>,
+    ) -> Option<(Timestamp, Duration)> {
         let mut renewals = self.renewals.lock();
-        let needs_guard =
-            |it: &&mut Renewal| it.kind == BarrierKind::ServiceSafePoint && it.at < to;
-        let earlier = renewals.get_mut(name).filter(needs_guard)?;
+        let earlier = renewals
+            .get_mut(name)
+            .filter(|it| unprotected.contains(&it.at))?;
         earlier.has_guard = true;
         Some((earlier.at, earlier.ttl))
     }
@@ -139,7 +144,7 @@ impl Barrier {
             name,
             has_succeeded: false,
         };
-        let (turn, kind) = gc.set_barrier(name, at, ttl).await?;
+        let turn = gc.set_barrier(name, at, ttl).await?;
         replacing.has_succeeded = true;
         drop(replacing);
         let (renewals, registration) = AbortHandle::new_pair();
@@ -147,7 +152,6 @@ impl Barrier {
             task: renewals.clone(),
             at,
             ttl,
-            kind,
             has_guard: false,
         };
         let mut known = gc.client.shared().barriers.renewals.lock();
@@ -238,12 +242,7 @@ async fn renew(gc: Gc, name: String, at: Timestamp, ttl: Duration) {
 
 impl Gc {
     /// Sets a barrier in PD. No other request for its name is sent before the returned turn is dropped.
-    async fn set_barrier(
-        &self,
-        name: &str,
-        at: Timestamp,
-        ttl: Duration,
-    ) -> Result<(Turn, BarrierKind)> {
+    async fn set_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Turn> {
         let regions = self.client.regions();
         let io = regions.io("set_gc_barrier")?;
         let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
@@ -258,17 +257,23 @@ impl Gc {
                 safe_point,
             });
         }
-        if let Some((from, ttl)) = self.client.shared().barriers.begin_move(name, at) {
+        if let Some((from, ttl)) = self
+            .client
+            .shared()
+            .barriers
+            .begin_move(name, safe_point..at)
+        {
             match pd
                 .set_gc_barrier(&mut call, &guard_name(name, from), from, ttl)
                 .await
             {
                 // The earlier barrier is lost already.
                 Err(Error::SnapshotTooOld { .. }) => {}
-                set => drop(set?),
+                set => set?,
             }
         }
-        Ok((turn, pd.set_gc_barrier(&mut call, name, at, ttl).await?))
+        pd.set_gc_barrier(&mut call, name, at, ttl).await?;
+        Ok(turn)
     }
 
     /// Renews a barrier. After that, it needs no guard.
@@ -301,7 +306,7 @@ impl Gc {
         let io = regions.io("set_gc_barrier")?;
         let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
         let pd = &regions.cluster.pd;
-        pd.set_gc_barrier(&mut call, name, at, ttl).await.map(drop)
+        pd.set_gc_barrier(&mut call, name, at, ttl).await
     }
 
     /// Renews a barrier no longer, and removes it unless it is left. Does nothing if another one has replaced it.

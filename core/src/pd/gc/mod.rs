@@ -15,7 +15,7 @@ use std::time::Duration;
 use tikv_proto::pdpb;
 
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
-pub(crate) use self::state::{Advanced, BarrierKind, GcAdvance, GcState};
+pub(crate) use self::state::{Advanced, GcAdvance, GcState};
 use super::{Pd, says};
 use crate::call::Call;
 use crate::error::{Error, Feature, Result};
@@ -193,7 +193,7 @@ impl Pd {
         name: &str,
         at: Timestamp,
         ttl: Duration,
-    ) -> Result<BarrierKind> {
+    ) -> Result<()> {
         let (id, ttl) = (self.barrier_id(name), whole_seconds(ttl));
         retry_on_leader!(self, call, |leader| self
             .set_barrier_at(call, &leader, &id, at, ttl))
@@ -206,7 +206,7 @@ impl Pd {
         id: &str,
         at: Timestamp,
         ttl_seconds: i64,
-    ) -> Result<BarrierKind> {
+    ) -> Result<()> {
         for keyspace_scope in self.scopes() {
             let request = |at: Timestamp| pdpb::SetGcBarrierRequest {
                 keyspace_scope,
@@ -218,8 +218,7 @@ impl Pd {
             match self.call_member(call, leader, request(at.previous())).await {
                 Err(Error::Unsupported(_)) => {
                     let older = self.service_safe_points(leader);
-                    older.set_barrier(call, id, at, ttl_seconds).await?;
-                    return Ok(BarrierKind::ServiceSafePoint);
+                    return older.set_barrier(call, id, at, ttl_seconds).await;
                 }
                 Err(error) if says(&error, "BehindTxnSafePoint") => {
                     self.call_member(call, leader, request(at)).await?
@@ -227,7 +226,7 @@ impl Pd {
                 response => response?,
             };
         }
-        Ok(BarrierKind::Native)
+        Ok(())
     }
 
     /// Removes a barrier, if there is one with this name.

@@ -65,11 +65,3 @@ pub(crate) enum GcAdvance {
     /// Another collector has lowered the transactions' safe point, so clients may have missed it.
     TxnSafePointLowered,
 }
-
-/// How PD keeps a barrier.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BarrierKind {
-    Native,
-    /// Once moved forward, it may not be possible to move it back.
-    ServiceSafePoint,
-}

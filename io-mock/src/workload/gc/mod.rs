@@ -247,14 +247,33 @@ async fn change(client: &mut RecordedClient, txn: &RecordedTransaction) -> Resul
     }
 }
 
+/// The name of all barriers of a client, unless a late request for an earlier barrier could change a later one.
+fn reused_name(client: &RecordedClient) -> Option<String> {
+    let faults = client.sim().config().faults.faults();
+    let may_be_late = faults.contains(Fault::Delay) || faults.contains(Fault::Duplicate);
+    (!may_be_late).then(|| format!("client {}", client.number()))
+}
+
+/// Sometimes tries to move the client's barrier to the present, and may give up. Unless that succeeds, the barrier
+/// must hold as before.
+async fn is_moved(client: &mut RecordedClient) -> bool {
+    let sim = client.sim().clone();
+    let name = reused_name(client).filter(|_| !sim.is_pinned_to_master());
+    let Some(name) = name.filter(|_| client.rng.bool()) else {
+        return false;
+    };
+    let polls = client.rng.range(1..=12);
+    let client = client.client().await;
+    let moves = async {
+        let now = client.current_timestamp().await?;
+        client.gc().barrier(&name, now, BARRIER_TTL).await
+    };
+    matches!(sim.cancel_after(polls, moves).await, Some(Ok(_)))
+}
+
 async fn barrier(client: &mut RecordedClient, txn: &RecordedTransaction) -> Result<Barrier> {
     let at = txn.inner().start_timestamp();
-    // A late request to remove an earlier barrier would remove one with the same name.
-    let faults = client.sim().config().faults.faults();
-    let name = match faults.contains(Fault::Delay) || faults.contains(Fault::Duplicate) {
-        true => format!("client {} at {at}", client.number()),
-        false => format!("client {}", client.number()),
-    };
+    let name = reused_name(client).unwrap_or(format!("client {} at {at}", client.number()));
     let gc = client.client().await.gc();
     checked(client.sim(), gc.barrier(&name, at, BARRIER_TTL)).await
 }
@@ -268,10 +287,13 @@ async fn stay_open(client: &mut RecordedClient) -> CheckResult {
     let Ok(txn) = client.begin_any().await else {
         return Ok(());
     };
-    let barrier = match client.rng.below(3) {
+    let mut barrier = match client.rng.below(3) {
         0 => None,
         _ => barrier(client, &txn).await.ok(),
     };
+    if barrier.is_some() && is_moved(client).await {
+        barrier = None;
+    }
     match use_for_long(client, txn).await {
         Err(error @ Error::SnapshotTooOld { .. }) if barrier.is_some() => {
             let detail = format!("client {}: {error}", client.number());
