@@ -145,7 +145,7 @@ impl Pd {
             }
             let found = match batched {
                 None | Some(Err(Error::Unsupported(_))) => {
-                    boxed(self.look_up_unbatched(call, query.clone().into())).await
+                    boxed(self.look_up_unbatched(call, query.clone())).await
                 }
                 Some(found) => found,
             };

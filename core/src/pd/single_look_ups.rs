@@ -1,8 +1,10 @@
 //! Look-ups of regions on a PD without `QueryRegion`: one request each, a limited number at a time.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use tikv_proto::pdpb;
 
 use super::queries::Query;
@@ -12,23 +14,66 @@ use crate::command::{Command, Response};
 use crate::error::{Error, Result};
 use crate::flight::{detached, until};
 use crate::io::Io;
+use crate::sync::Mutex;
 use crate::turns::{Turn, Turns};
 use crate::why::Why;
 
 /// How many requests are in flight at most.
-const LANES: u8 = 32;
+const LANES: u64 = 32;
+/// How many regions are kept for the look-ups that wait.
+const RECENT_MAX: usize = 10_000;
 
 /// Queues that the look-ups enter in rotation. The first look-up of each is in flight.
 #[derive(Default)]
 pub(super) struct Lanes {
     turns: Arc<Turns>,
-    next: AtomicU8,
+    /// How many look-ups have entered.
+    entered: AtomicU64,
+    /// Freed when the last look-up ends.
+    recent: Mutex<Weak<Recent>>,
 }
 
 impl Lanes {
-    fn enter(&self) -> Turn {
-        let lane = self.next.fetch_add(1, Ordering::Relaxed) % LANES;
-        self.turns.enter(vec![lane].into())
+    /// Returns the number of the look-up, too.
+    fn enter(&self) -> (u64, Turn, Arc<Recent>) {
+        let number = self.entered.fetch_add(1, Ordering::Relaxed);
+        let turn = self.turns.enter(vec![(number % LANES) as u8].into());
+        let mut shared = self.recent.lock();
+        let recent = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&recent);
+        (number, turn, recent)
+    }
+}
+
+/// The regions that PD has returned while look-ups wait, by start key.
+#[derive(Default)]
+struct Recent(Mutex<BTreeMap<Bytes, (Requested, PdRegion)>>);
+
+#[derive(Clone, Copy)]
+struct Requested {
+    /// How many look-ups had entered by then. For those, the response is as current as one of their own.
+    entered: u64,
+    with_buckets: bool,
+}
+
+impl Recent {
+    fn add(&self, requested: Requested, found: &PdRegion) {
+        let mut regions = self.0.lock();
+        if regions.len() >= RECENT_MAX {
+            regions.clear();
+        }
+        regions.insert(found.region.start_key.clone(), (requested, found.clone()));
+    }
+
+    fn find(&self, number: u64, query: &Query) -> Option<PdRegion> {
+        let Query::Holding { key, with_buckets } = query else {
+            return None;
+        };
+        let regions = self.0.lock();
+        let (_, (requested, found)) = regions.range(..=key.clone()).next_back()?;
+        let fits = number < requested.entered && (requested.with_buckets || !with_buckets);
+        let end = &found.region.end_key;
+        (fits && (end.is_empty() || key < end)).then(|| found.clone())
     }
 }
 
@@ -37,51 +82,66 @@ impl Pd {
     pub(super) async fn look_up_unbatched(
         self: &Arc<Self>,
         call: &Call<'_>,
-        command: Command,
+        query: Query,
     ) -> Result<Option<PdRegion>> {
         // In a task, so that a caller who stops polling holds no lane.
         let caller = Arc::new(());
         let (pd, waiting) = (self.clone(), Arc::downgrade(&caller));
-        let sent = detached(call.io(), "get_region", async move |io| {
-            pd.send_in_lane(&io, command, waiting).await
+        let found = detached(call.io(), "get_region", async move |io| {
+            pd.look_up_in_lane(&io, query, waiting).await
         });
-        let sent = call.wait(Why::Response, sent).await;
-        match sent.map_err(|error| error.or_last(|| self.loss()))??? {
-            Response::GetRegion(found)
-            | Response::GetPrevRegion(found)
-            | Response::GetRegionById(found) => Ok(PdRegion::new(
-                found.region,
-                found.leader,
-                found.down_peers,
-                found.buckets,
-            )),
-            other => Err(Error::protocol(format!(
-                "PD answered a region look-up with {}",
-                other.label()
-            ))),
-        }
+        let found = call.wait(Why::Response, found).await;
+        found.map_err(|error| error.or_last(|| self.loss()))??
     }
 
-    async fn send_in_lane(
+    async fn look_up_in_lane(
         self: &Arc<Self>,
         io: &Io<'_>,
-        command: Command,
+        query: Query,
         caller: Weak<()>,
-    ) -> Result<Response> {
-        let turn = self.lanes.enter();
+    ) -> Result<Option<PdRegion>> {
+        let (number, turn, recent) = self.lanes.enter();
         // If PD hangs, a long queue must not multiply the time to an error.
         let queue_deadline = io.now() + self.profile.config.pd.timeout;
         match until(io, Some(queue_deadline), Why::Response, turn.wait()).await {
             Err(Error::DeadlineExceeded(_)) => return Err(self.loss()),
             queued => queued?,
         }
-        if caller.strong_count() == 0 {
-            // Nobody reads this result.
-            return Err(Error::Closed);
+        let known = recent.find(number, &query);
+        if known.is_some() || caller.strong_count() == 0 {
+            return Ok(known);
         }
+        let requested = Requested {
+            entered: self.lanes.entered.load(Ordering::Relaxed),
+            with_buckets: matches!(
+                query,
+                Query::Holding {
+                    with_buckets: true,
+                    ..
+                }
+            ),
+        };
         // The caller has a deadline of its own.
         let mut call = Call::new(io, &self.profile, 0).with_deadline(None);
-        self.call_once(&mut call, command).await
+        let found = region_in(self.call_once(&mut call, Command::from(query)).await?)?;
+        Ok(found.inspect(|found| recent.add(requested, found)))
+    }
+}
+
+fn region_in(response: Response) -> Result<Option<PdRegion>> {
+    match response {
+        Response::GetRegion(found)
+        | Response::GetPrevRegion(found)
+        | Response::GetRegionById(found) => Ok(PdRegion::new(
+            found.region,
+            found.leader,
+            found.down_peers,
+            found.buckets,
+        )),
+        other => Err(Error::protocol(format!(
+            "PD answered a region look-up with {}",
+            other.label()
+        ))),
     }
 }
 

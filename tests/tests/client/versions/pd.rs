@@ -87,6 +87,27 @@ fn a_look_up_that_is_not_polled_holds_no_lane() {
 }
 
 #[test]
+fn waiting_look_ups_share_the_response_for_their_region() {
+    calm(&["5"]).server_version("8.5.0").run(async |sim| {
+        let regions = sim.client().await?.regions();
+        let arrivals = Arrivals::count(&sim);
+        let keys = || (0..1_000).map(|number| format!("{number:03}"));
+        let found = try_join_all(keys().map(|key| regions.locate(key))).await?;
+        assert!(
+            keys()
+                .zip(found)
+                .all(|(key, region)| region.range.contains(key.as_bytes()))
+        );
+        assert!(
+            arrivals.of("GetRegion") <= 4 * 32,
+            "{}",
+            arrivals.of("GetRegion")
+        );
+        Ok(())
+    });
+}
+
+#[test]
 fn look_ups_whose_callers_have_left_are_not_sent() {
     calm(&[]).server_version("8.5.0").run(async |sim| {
         let regions = sim.client().await?.regions();
