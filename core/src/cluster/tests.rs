@@ -396,5 +396,5 @@ fn a_store_without_an_endpoint_is_not_blamed_on_a_timeout_of_pd() {
     driver.leave_unimplemented("GetStore");
     let error = driver.block_on(cluster.stores.endpoint(&call, 1));
     let error = error.unwrap_err().to_string();
-    assert!(error.contains("unknown method"), "{error}");
+    assert!(error.contains("the method GetStore"), "{error}");
 }
