@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`append`] | append to lists and read them | no forbidden cycle of dependencies |
 //! | [`bank`] | move money and count it | the total; all rules for transactions |
+//! | [`combined`] | combine all calls of transactions, also at once, dropped and with short timeouts | each result agrees with a model; calls end in time |
 //! | [`gc`] | collect garbage beside writers, old snapshots and long transactions | a barrier holds; all rules for transactions |
 //! | [`mixed`] | all kinds of reads and writes on few keys | all rules for transactions |
 //! | [`pipelined_load`] | large pipelined transactions beside small ones | all rules for transactions |
@@ -21,6 +22,7 @@
 
 pub mod append;
 pub mod bank;
+pub mod combined;
 pub mod gc;
 pub mod mixed;
 pub mod pipelined_load;
@@ -95,6 +97,7 @@ workloads! {
     PipelinedLoad = pipelined_load, "pipelined-load";
     ReplicaReads = replica_reads, "replica-reads";
     Gc = gc, "gc";
+    Combined = combined, "combined";
 }
 
 /// Writes keys in one transaction, before faults begin.
