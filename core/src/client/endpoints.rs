@@ -1,12 +1,24 @@
 //! Where a client begins to look for its cluster.
 
+mod syntax;
+
+use std::fmt;
+
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 
-/// The members of PD to begin with, as `host:port` or URLs. One that answers is enough.
+/// The members of PD to begin with. One that answers is enough. (client-go: `ParsePath`)
 ///
-/// A URL can name the [keyspace](crate::ProtocolConfig::keyspace), too: `tikv://pd0:2379?keyspace=shop`
-/// (client-go: `ParsePath`).
+/// Each is `host:port`, optionally after `tikv://`, `http://` or `https://`. An IPv6 address is in brackets. Commas
+/// or spaces separate them, and empty entries are ignored. Parameters follow a `?`, as in
+/// `tikv://pd0:2379,pd1:2379?keyspace=shop`:
+///
+/// - `keyspace` or `keyspaceName` names the [keyspace](crate::ProtocolConfig::keyspace). An empty `keyspaceName` names
+///   none.
+/// - `disableGC` is `true` or `false`, and has no effect: a client collects garbage only through [`Gc`](crate::Gc).
+///
+/// With anything else, connecting fails with [`Error::InvalidArgument`], which names the wrong part. Neither that error
+/// nor `Debug` shows a password or the value of an unknown parameter.
 ///
 /// ```
 /// # use tikv_core::Endpoints;
@@ -14,7 +26,7 @@ use crate::keyspace::Keyspace;
 /// let several = Endpoints::from("pd0:2379,pd1:2379");
 /// assert_eq!(several, Endpoints::from(["pd0:2379", "pd1:2379"]));
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Endpoints {
     pub(super) urls: Vec<String>,
     pub(super) tls: bool,
@@ -30,25 +42,29 @@ impl Endpoints {
 
     /// The addresses without their parameters, and the keyspace that these name.
     pub(super) fn parse(self) -> Result<(Vec<String>, Option<Keyspace>)> {
-        let mut keyspace = None;
-        let mut urls = Vec::with_capacity(self.urls.len());
-        for url in self.urls {
-            let (address, parameters) = url.split_once('?').unwrap_or((&url, ""));
-            for parameter in parameters.split('&').filter(|it| !it.is_empty()) {
-                let Some(("keyspace", name)) = parameter.split_once('=') else {
-                    return Err(Error::invalid_argument(format!(
-                        "PD endpoint {url:?} has the parameter {parameter:?}; only `keyspace=name` is known"
-                    )));
-                };
-                keyspace = one_of(keyspace, Some(name.into()))?;
-            }
-            let address = match address.split_once("://") {
-                Some((scheme, hosts)) if scheme.trim().eq_ignore_ascii_case("tikv") => hosts,
-                _ => address,
-            };
-            urls.push(address.to_owned());
+        let list = syntax::parse(&self.urls)?;
+        // Plain text where encryption was asked for would be worse than an error.
+        let needs_tls = |address: &&String| !self.tls && address.starts_with(syntax::HTTPS);
+        match list.addresses.iter().find(needs_tls) {
+            Some(address) => Err(Error::invalid_argument(format!(
+                "PD endpoint {address:?} asks for TLS: configure certificates (Config::with_tls)"
+            ))),
+            None => Ok((list.addresses, list.keyspace)),
         }
-        Ok((urls, keyspace))
+    }
+}
+
+impl fmt::Debug for Endpoints {
+    /// Shows only what has been parsed, since the text may contain a password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Endpoints");
+        match syntax::parse(&self.urls) {
+            Ok(list) => fields
+                .field("urls", &list.addresses)
+                .field("keyspace", &list.keyspace),
+            Err(error) => fields.field("error", &error.to_string()),
+        };
+        fields.field("tls", &self.tls).finish()
     }
 }
 
@@ -121,16 +137,20 @@ mod tests {
             "tikv://pd0:2379,pd1:2379?keyspace=shop",
             "TiKV://pd0:2379?keyspace=shop,tikv://pd1:2379?keyspace=shop",
             "pd0:2379,pd1:2379?keyspace=shop",
+            "tikv://pd0:2379, pd1:2379,?disableGC=true&keyspaceName=shop",
+            "pd0:2379,pd1:2379/?keyspaceName=sh%6Fp&keyspace=shop ,",
         ] {
             assert_eq!(parse(pd), Ok((hosts(), shop.clone())), "{pd}");
         }
-        for (pd, problem) in [
-            ("tikv://pd0:2379?disableGC=true", "disableGC=true"),
-            ("tikv://pd0:2379?keyspace", "keyspace=name"),
-            ("pd0:1?keyspace=a,pd1:1?keyspace=b", "a and b"),
-        ] {
-            let error = parse(pd).unwrap_err().to_string();
-            assert!(error.contains(problem), "{error}");
-        }
+        let error = parse("pd0:1?keyspace=a,pd1:1?keyspace=b").unwrap_err();
+        assert!(error.to_string().contains("a and b"), "{error}");
+    }
+
+    #[test]
+    fn https_needs_tls() {
+        let pd = Endpoints::from(["pd0:2379", "pd1:2379, HTTPS://pd2:2379"]);
+        let error = pd.clone().parse().unwrap_err().to_string();
+        assert!(error.contains("https://pd2:2379\" asks for TLS"), "{error}");
+        assert_eq!(pd.with_tls(true).parse().unwrap().0.len(), 3);
     }
 }

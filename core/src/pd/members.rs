@@ -24,38 +24,20 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// Begins with the endpoints that the user gave, with or without a scheme.
+    /// Begins with the endpoints that the user gave, with or without a scheme. `Endpoints` has checked their syntax.
     pub(crate) fn new(endpoints: impl IntoIterator<Item = String>, tls: bool) -> Result<Self> {
         let scheme = if tls { "https" } else { "http" };
         let mut urls: Vec<Arc<str>> = Vec::new();
         for endpoint in endpoints {
-            let given = endpoint.split_once("://").map(|(scheme, _)| scheme.trim());
-            match given.map(str::to_ascii_lowercase).as_deref() {
-                None | Some("http") => {}
-                Some("https") if tls => {}
-                Some("https") => {
-                    return Err(Error::invalid_argument(format!(
-                        "PD endpoint {endpoint:?} asks for TLS: configure certificates (Config::with_tls)"
-                    )));
-                }
-                Some(_) => {
-                    return Err(Error::invalid_argument(format!(
-                        "PD endpoint {endpoint:?} must begin with http://, https:// or the host"
-                    )));
-                }
-            }
             let url = with_scheme(scheme, &endpoint);
-            if !has_host_and_port(&url) {
-                return Err(Error::invalid_argument(format!(
-                    "PD endpoint {endpoint:?} is not host:port; PD listens on port 2379 by default"
-                )));
-            }
             if !urls.contains(&url) {
                 urls.push(url);
             }
         }
         if urls.is_empty() {
-            return Err(Error::invalid_argument("no PD endpoint was given"));
+            return Err(Error::invalid_argument(
+                "no PD endpoint was given; pass host:port, as in 127.0.0.1:2379",
+            ));
         }
         Ok(Members {
             cluster_id: 0,
@@ -168,17 +150,6 @@ fn with_scheme(scheme: &str, endpoint: &str) -> Arc<str> {
     format!("{scheme}://{bare}").into()
 }
 
-fn has_host_and_port(url: &str) -> bool {
-    let address = url.split_once("://").map_or(url, |(_, address)| address);
-    address.rsplit_once(':').is_some_and(|(host, port)| {
-        let is_ipv6 = host.starts_with('[') && host.ends_with(']');
-        !host.is_empty()
-            && !host.contains(char::is_whitespace)
-            && (is_ipv6 || !host.contains(':'))
-            && port.parse::<u16>().is_ok()
-    })
-}
-
 /// Whether the words of an error mean that the asked member does not lead (any more).
 pub(crate) fn means_leader_changed(message: &str) -> bool {
     [
@@ -238,28 +209,9 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_can_be_none_is_refused_with_a_hint() {
-        let refused = |endpoints: &[&str]| {
-            let endpoints = endpoints.iter().map(|endpoint| endpoint.to_string());
-            Members::new(endpoints, false).unwrap_err().to_string()
-        };
-        assert!(refused(&[]).contains("no PD endpoint"));
-        for endpoint in [
-            "",
-            "a b:1",
-            "pd0",
-            "pd0:",
-            "pd0:port",
-            "::1",
-            ":2379",
-            "http://pd0",
-        ] {
-            assert!(refused(&[endpoint]).contains("2379"), "{endpoint}");
-        }
-        // Plain text where encryption was asked for would be worse than an error.
-        assert!(refused(&["pd0:2379", "https://pd1:2379"]).contains("TLS"));
-        assert!(refused(&["HTTPS://pd0:2379"]).contains("TLS"));
-        assert!(refused(&["ftp://pd0:2379"]).contains("http"));
+    fn an_empty_list_is_refused() {
+        let error = Members::new([], false).unwrap_err().to_string();
+        assert!(error.contains("no PD endpoint"), "{error}");
     }
 
     #[test]
