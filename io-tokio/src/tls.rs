@@ -3,7 +3,7 @@
 #[cfg(feature = "tls")]
 use std::borrow::Cow;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// TLS: which authorities are trusted, and the certificate of the client. All of it in PEM. (client-go: `Security`)
 ///
@@ -34,30 +34,94 @@ enum Pem {
     File(PathBuf),
 }
 
+/// The purpose of a file.
 #[cfg(feature = "tls")]
-impl Pem {
-    fn read(&self) -> Result<Cow<'_, [u8]>, String> {
-        let pem: Cow<'_, [u8]> = match self {
-            Pem::Bytes(bytes) => bytes.into(),
-            Pem::File(path) => std::fs::read(path)
-                .map_err(|error| format!("can't read {}: {error}", path.display()))?
-                .into(),
-        };
-        let is_pem = pem.windows(PEM_BEGIN.len()).any(|part| part == PEM_BEGIN);
-        match (is_pem, self) {
-            (true, _) => Ok(pem),
-            (false, Pem::File(path)) => Err(format!("{} is not in PEM", path.display())),
-            (false, Pem::Bytes(_)) => Err(
-                "a certificate or key is not in PEM; pass the contents of the file; `Tls::ca_file` and \
-                 `Tls::identity_files` take paths"
-                    .into(),
-            ),
-        }
-    }
+#[derive(Clone, Copy)]
+enum Role {
+    Ca,
+    Certificate,
+    Key,
 }
 
 #[cfg(feature = "tls")]
-const PEM_BEGIN: &[u8] = b"-----BEGIN ";
+impl Pem {
+    /// Reads the data, and checks that it has a section for its role. An error repeats none of it.
+    fn read(&self, role: Role) -> Result<Vec<u8>, String> {
+        let refused = |problem: &str| Err(format!("{} {problem}", self.name(role)));
+        let pem: Cow<'_, [u8]> = match self {
+            Pem::Bytes(bytes) => bytes.into(),
+            Pem::File(path) => match std::fs::read(path) {
+                Ok(bytes) => bytes.into(),
+                Err(_) if is_contents(path) => {
+                    return refused(
+                        "is given as its contents instead of a path; pass the path of a file, or use `Tls::ca_pem` and \
+                         `Tls::identity_pem`",
+                    );
+                }
+                Err(error) => return Err(format!("can't read {}: {error}", path.display())),
+            },
+        };
+        // Editors on Windows add a byte order mark, which would hide the first section.
+        let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
+        let text = String::from_utf8_lossy(pem);
+        let lines = text.split(['\n', '\r']).map(str::trim_end);
+        let labels: Vec<&str> = lines
+            .filter_map(|line| line.strip_prefix(PEM_BEGIN)?.strip_suffix("-----"))
+            .filter(|label| !label.contains("-----"))
+            .collect();
+        let has_certificate = labels.contains(&"CERTIFICATE");
+        let is_key =
+            |label: &&str| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED");
+        let has_key = labels.iter().any(is_key) && !text.contains("Proc-Type: 4,ENCRYPTED");
+        match role {
+            _ if !text.contains(PEM_BEGIN) => refused(match self {
+                Pem::File(_) => "is not in PEM; convert it to text that begins with -----BEGIN",
+                Pem::Bytes(_) => {
+                    "is not in PEM; pass the contents of the file; `Tls::ca_file` and `Tls::identity_files` take paths"
+                }
+            }),
+            _ if labels.is_empty() => refused(
+                "has no -----BEGIN line of its own; keep the line breaks, and remove indentation and quotes",
+            ),
+            // Otherwise no authority would be trusted, and the error would blame the server's certificate.
+            Role::Ca if !has_certificate => {
+                refused("has no certificate; pass the CA certificate in PEM format, not a key")
+            }
+            Role::Certificate if !has_certificate => refused(
+                "has no certificate; check that the certificate and the key are not swapped",
+            ),
+            Role::Key if !has_key && text.contains("ENCRYPTED") => {
+                refused("is encrypted; decrypt it, for example with `openssl pkey`")
+            }
+            Role::Key if !has_key => {
+                refused("has no private key; pass the key of the client certificate")
+            }
+            Role::Ca | Role::Certificate | Role::Key => Ok(pem.to_vec()),
+        }
+    }
+
+    fn name(&self, role: Role) -> String {
+        let role = match role {
+            Role::Ca => "the CA file or data",
+            Role::Certificate => "the client certificate",
+            Role::Key => "the client key",
+        };
+        format!("{role} ({self:?})")
+    }
+}
+
+/// Whether a supposed path is probably the contents of a file: PEM, its Base64 encoding, or its body alone.
+fn is_contents(path: &Path) -> bool {
+    let text = path.to_string_lossy();
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/= ".contains(c);
+    // These are the first characters of `-----` and of any DER sequence in Base64.
+    let is_encoded = text.starts_with("LS0tLS")
+        || text.starts_with('M') && text.len() >= 64 && text.chars().all(is_base64);
+    text.contains("-----") || text.trim_end().contains('\n') || is_encoded
+}
+
+#[cfg(feature = "tls")]
+const PEM_BEGIN: &str = "-----BEGIN ";
 
 impl Tls {
     fn new(ca: Pem) -> Self {
@@ -107,11 +171,35 @@ impl Tls {
         self
     }
 
-    /// Reads all there is, and says what is wrong with it.
+    /// Reads all files, and names the first part that is wrong.
     #[cfg(feature = "tls")]
     pub(crate) fn check(&self) -> Result<(), String> {
-        let anywhere = tonic::transport::Endpoint::from_static("https://localhost");
-        self.secure(anywhere).map(drop)
+        // The errors of rustls do not name the part, so the parts are added one by one.
+        let mut partial = Tls::new(self.ca.clone());
+        let check = |tls: &Tls, next_step: String| {
+            let anywhere = tonic::transport::Endpoint::from_static("https://localhost");
+            match anywhere.tls_config(tls.load()?) {
+                Ok(_) => Ok(()),
+                Err(error) => Err(format!("{}; {next_step}", crate::status::chain(&error))),
+            }
+        };
+        let ca = self.ca.name(Role::Ca);
+        check(&partial, format!("check that {ca} is complete"))?;
+        if let Some((certificate, key)) = &self.identity {
+            partial.identity.clone_from(&self.identity);
+            let key = key.name(Role::Key);
+            let next_step = format!(
+                "check that {key} belongs to the certificate ({certificate:?}), and that both are complete"
+            );
+            check(&partial, next_step)?;
+        }
+        if self.server_name.is_some() {
+            check(
+                self,
+                "`server_name` must be a host, without a scheme or port".into(),
+            )?;
+        }
+        Ok(())
     }
 
     #[cfg(not(feature = "tls"))]
@@ -125,25 +213,24 @@ impl Tls {
         &self,
         endpoint: tonic::transport::Endpoint,
     ) -> Result<tonic::transport::Endpoint, String> {
+        let secured = endpoint.tls_config(self.load()?);
+        secured.map_err(|error| crate::status::chain(&error).to_string())
+    }
+
+    #[cfg(feature = "tls")]
+    fn load(&self) -> Result<tonic::transport::ClientTlsConfig, String> {
         use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-        let ca = self.ca.read()?;
-        // Otherwise no authority would be trusted, and the error would blame the server's certificate.
-        if !String::from_utf8_lossy(&ca).contains("-----BEGIN CERTIFICATE-----") {
-            return Err(format!(
-                "the CA file or data ({:?}) has no certificate; pass the CA certificate in PEM format, not a key",
-                self.ca
-            ));
-        }
-        let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
+        let ca = Certificate::from_pem(self.ca.read(Role::Ca)?);
+        let mut tls = ClientTlsConfig::new().ca_certificate(ca);
         if let Some((certificate, key)) = &self.identity {
-            tls = tls.identity(Identity::from_pem(certificate.read()?, key.read()?));
+            let (certificate, key) = (certificate.read(Role::Certificate)?, key.read(Role::Key)?);
+            tls = tls.identity(Identity::from_pem(certificate, key));
         }
         if let Some(name) = &self.server_name {
             tls = tls.domain_name(name);
         }
-        let secured = endpoint.tls_config(tls);
-        secured.map_err(|error| crate::status::chain(&error).to_string())
+        Ok(tls)
     }
 
     #[cfg(not(feature = "tls"))]
@@ -160,6 +247,7 @@ impl fmt::Debug for Pem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Pem::Bytes(bytes) => write!(f, "{} bytes", bytes.len()),
+            Pem::File(path) if is_contents(path) => f.write_str("not shown"),
             Pem::File(path) => write!(f, "{}", path.display()),
         }
     }

@@ -40,6 +40,73 @@ async fn an_endpoint_that_can_never_be_pd_fails_at_once_and_says_what_to_check()
     tikv::connect(pd).await.unwrap();
 }
 
+#[tokio::test]
+async fn addresses_are_accepted_as_people_write_them() {
+    let cluster = serve().await;
+    let pd = cluster.pd_address();
+    for list in [
+        format!("{pd},"),
+        format!(" {pd} , {pd}\r\n"),
+        format!("{pd} {pd}"),
+        format!("tikv://{pd}/?disableGC=TRUE&keyspaceName="),
+    ] {
+        tikv::connect(&list).await.expect(&list);
+    }
+}
+
+#[tokio::test]
+async fn an_address_error_names_the_wrong_part_and_no_secret() {
+    let cluster = serve().await;
+    let pd = cluster.pd_address();
+    for (list, part) in [
+        (format!("tikv://ann:hunter2@{pd}"), "password"),
+        (format!("tikv://{pd}/vol"), "the path \"/vol\""),
+        (format!("tikv://{pd}/vol?key=hunter2"), "Config::with_tls"),
+    ] {
+        let error = tikv::connect(&list).await.unwrap_err();
+        assert!(error.to_string().contains(part), "{error}");
+        let shown = format!("{error} {error:?} {:?}", tikv::Endpoints::from(list));
+        assert!(!shown.contains("hunter2"), "{shown}");
+    }
+}
+
+#[cfg(feature = "tls")]
+#[test]
+fn a_tls_error_names_the_wrong_part_and_no_secret() {
+    use tikv::Tls;
+
+    let pem = |label: &str| format!("-----BEGIN {label}-----\nhunter22\n-----END {label}-----\n");
+    let key = pem("PRIVATE KEY");
+    let ca = || Tls::ca_pem(CERTIFICATE);
+    let with_key = |key: String| ca().identity_pem(CERTIFICATE, key);
+    let as_path = |key: String| ca().identity_files(&key, &key);
+    for (tls, part) in [
+        (as_path(key.clone()), "contents instead of a path"),
+        (as_path(key.replace('\n', "\\n")), "contents instead"),
+        (
+            as_path("LS0tLS1CRUdJTiBhunter22".into()),
+            "contents instead",
+        ),
+        (as_path(format!("MIG{}", "hunter22".repeat(8))), "contents"),
+        (Tls::ca_file(&key), "contents instead of a path"),
+        (ca().identity_pem(&*key, CERTIFICATE), "swapped"),
+        (with_key(CERTIFICATE.into()), "has no private key"),
+        (with_key(pem("ENCRYPTED PRIVATE KEY")), "decrypt"),
+        (with_key(key.replace('\n', " ")), "line breaks"),
+        (with_key("hunter22".into()), "the client key"),
+        (with_key(key.clone()), "belongs to the certificate"),
+        (ca().server_name("pd0:2379"), "`server_name`"),
+        // The byte order mark is accepted.
+        (Tls::ca_pem(format!("\u{feff}{key}")), "has no certificate"),
+    ] {
+        let config = tikv::Config::default().with_tls(tls);
+        let error = config.validate().unwrap_err();
+        let shown = format!("{error} {config:?}");
+        assert!(!shown.contains("hunter2"), "{shown}");
+        assert!(error.to_string().contains(part), "{part}: {error}");
+    }
+}
+
 /// Where clients and servers start together, names are often known only after the server has started.
 #[tokio::test]
 async fn an_unknown_host_is_looked_up_until_the_timeout() {
