@@ -341,7 +341,7 @@ mod tests {
                 "key prefixes. It also has the parameter",
             ),
             ("a:1?cert=secret", "`cert`; remove it, and configure TLS"),
-            ("a:1?key=/home/ann@secret/key.pem", "configure TLS"),
+            ("a:1?key=keys/ann@secret.pem", "configure TLS"),
             ("a:1?verify-cn=secret", "configure TLS"),
             ("a:1?sslmode=secret", "configure TLS"),
             ("a:1?password=secret,secret", "unknown parameter `password`"),
