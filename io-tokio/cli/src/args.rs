@@ -3,21 +3,26 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::RangedU64ValueParser;
 use clap::{Parser, Subcommand};
 use tikv::{Config, Key, KeyRange, RawClient, Tls, TransactionClient};
 
-use crate::key::parse;
+use crate::failure::{note, warn};
+use crate::key::{ESCAPES, parse};
 
 /// Reads and writes keys of a TiKV cluster, shows its regions and locks, collects garbage, and measures.
 ///
-/// Keys are text, in which \xNN stands for a byte.
+/// The exit status is 0 after success, 1 after a failure or for a missing key, 2 for a syntax error, and 3 if a write may
+/// or may not have been applied.
 #[derive(Debug, Parser)]
-#[command(name = "tikv", version)]
+#[command(name = "tikv", version, after_long_help = ESCAPES)]
 pub(crate) struct Args {
     /// Addresses of PD, separated by commas.
     #[arg(
         long,
         env = "PD_ADDRS",
+        // A mistaken address may contain a password.
+        hide_env_values = true,
         default_value = "127.0.0.1:2379",
         global = true
     )]
@@ -49,27 +54,26 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Print the values of keys.
+    /// Print the values of keys. Fails if one is missing.
+    #[command(after_long_help = ESCAPES)]
     Get {
         #[arg(required = true, value_parser = parse)]
         keys: Vec<Key>,
+        /// Print nothing for a missing key, and do not fail.
+        #[arg(long)]
+        allow_missing: bool,
     },
     /// Write a value.
-    Put {
-        #[arg(value_parser = parse)]
-        key: Key,
-        #[arg(value_parser = parse)]
-        value: Key,
-        /// After which time the value disappears. Needs --raw, and TTL enabled in TiKV.
-        #[arg(long, value_parser = humantime::parse_duration)]
-        ttl: Option<Duration>,
-    },
+    #[command(after_long_help = ESCAPES)]
+    Put(PutArgs),
     /// Delete keys.
+    #[command(after_long_help = ESCAPES)]
     Delete {
         #[arg(required = true, value_parser = parse)]
         keys: Vec<Key>,
     },
     /// Print the rows of a range.
+    #[command(after_long_help = ESCAPES)]
     Scan(ScanArgs),
     /// Print the stores of the cluster.
     Stores,
@@ -91,14 +95,42 @@ pub(crate) enum Command {
     },
     /// Remove old versions, once. Takes at least 100 s.
     ///
-    /// Irreversible. Transactions older than --keep are rolled back. Do not use it on a cluster of TiDB.
-    Gc {
-        /// How old the versions are that are kept.
-        #[arg(long, default_value = "10m", value_parser = humantime::parse_duration)]
-        keep: Duration,
-    },
+    /// Irreversible: the safe point of the whole cluster advances at once, and an interruption undoes nothing.
+    /// Transactions older than --keep are rolled back. Do not use it on a cluster of TiDB.
+    ///
+    /// On a terminal and without --keep, it shows the safe point and asks first.
+    Gc(GcArgs),
     /// Measure reads and writes. Writes keys that begin with `tikv-bench/`, and deletes them at the end.
     Bench(BenchArgs),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct PutArgs {
+    #[arg(value_parser = parse)]
+    pub(crate) key: Key,
+    /// The value, in which a backslash begins an escape. For JSON and other data, use --value-file.
+    #[arg(value_parser = parse, required_unless_present = "value_file")]
+    pub(crate) value: Option<Key>,
+    /// Write the bytes of this file as they are, with any final newline; `-` is standard input.
+    #[arg(long, value_name = "FILE", conflicts_with = "value")]
+    pub(crate) value_file: Option<PathBuf>,
+    /// After which time the value disappears, or up to a second earlier. Needs --raw, and TTL enabled in TiKV.
+    #[arg(long, value_parser = humantime::parse_duration)]
+    pub(crate) ttl: Option<Duration>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct GcArgs {
+    // The default is applied later, since only a retention time that the user has not chosen needs confirmation.
+    #[arg(
+        long,
+        value_parser = humantime::parse_duration,
+        help = "How old the versions are that are kept [default: 10m]"
+    )]
+    pub(crate) keep: Option<Duration>,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 /// Which keys a command is about. All, if nothing is given.
@@ -107,7 +139,7 @@ pub(crate) struct RangeArgs {
     /// Keys that begin like this.
     #[arg(long, value_parser = parse, conflicts_with_all = ["from", "to"])]
     prefix: Option<Key>,
-    /// The first key.
+    /// The lowest key, also in a reverse scan.
     #[arg(long, value_parser = parse)]
     from: Option<Key>,
     /// The end, which is not included.
@@ -116,11 +148,23 @@ pub(crate) struct RangeArgs {
 }
 
 impl RangeArgs {
+    /// The range. Warns if no key can be in it.
     pub(crate) fn range(&self) -> KeyRange {
-        match &self.prefix {
+        let range = match &self.prefix {
             Some(prefix) => KeyRange::prefix(prefix),
             None => KeyRange::new(self.from.clone().unwrap_or_default(), self.to.clone()),
+        };
+        if let Some(end) = range.end().filter(|_| range.is_empty()) {
+            let reason = if end.is_empty() {
+                "`--to` is empty; leave it out for a range without an end"
+            } else if end == range.start() {
+                "`--to` equals `--from`, and is not included"
+            } else {
+                "`--from` is after `--to`; swap them, also for a reverse scan"
+            };
+            warn(format_args!("the range is empty: {reason}"));
         }
+        range
     }
 }
 
@@ -142,10 +186,10 @@ pub(crate) struct ScanArgs {
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct BenchArgs {
     /// How many callers there are at the same time.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) callers: u32,
     /// For how long.
-    #[arg(long, default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "10s", value_parser = bench_time)]
     pub(crate) time: Duration,
     /// How many of a hundred calls read.
     #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(..=100))]
@@ -154,14 +198,23 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) keys: u32,
     /// How long the values are, in bytes.
-    #[arg(long, default_value_t = 64)]
+    #[arg(long, default_value_t = 64, value_parser = RangedU64ValueParser::<usize>::new().range(..=1 << 30))]
     pub(crate) value_bytes: usize,
+}
+
+/// Parses a duration that can be added to the clock.
+fn bench_time(text: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    match time <= Duration::from_secs(100 * 366 * 24 * 3600) {
+        true => Ok(time),
+        false => Err("the maximum is 100 years".into()),
+    }
 }
 
 impl Args {
     /// Checks options that need others. Clap's `requires` does not see those on the other side of the command.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        if matches!(self.command, Command::Put { ttl: Some(_), .. }) && !self.raw {
+        if matches!(self.command, Command::Put(PutArgs { ttl: Some(_), .. })) && !self.raw {
             return Err("`--ttl` needs `--raw`");
         }
         if self.cert.is_some() != self.client_key.is_some() {
@@ -207,7 +260,11 @@ impl Args {
         match tokio::time::timeout(Duration::from_secs(1), connecting.as_mut()).await {
             Ok(connected) => connected,
             Err(_) => {
-                anstream::eprintln!("waiting for PD at {} (`--pd` names another)", self.pd);
+                // The client has accepted the addresses by now, so they contain no secret.
+                note(format_args!(
+                    "waiting for PD at {} (`--pd` names another)",
+                    self.pd
+                ));
                 connecting.await
             }
         }

@@ -8,8 +8,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tikv::{KeyRange, RawClient, TransactionClient};
 
-use crate::Failure;
 use crate::args::{Args, BenchArgs};
+use crate::failure::{Failure, ignore_closed_pipe};
 use crate::output::Output;
 
 const PREFIX: &str = "tikv-bench/";
@@ -91,7 +91,7 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
     if let Client::Transactions(client) = client {
         client.close(args.timeout).await;
     }
-    measured.and(deleted.map_err(Into::into))
+    ignore_closed_pipe(measured).and(deleted.map_err(Into::into))
 }
 
 async fn measure(client: &Client, out: Output, bench: &BenchArgs) -> Result<(), Failure> {

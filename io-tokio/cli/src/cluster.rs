@@ -1,14 +1,14 @@
-//! Shows stores, regions and locks, and collects garbage.
+//! Shows stores, regions and locks.
 
 use std::time::{Duration, SystemTime};
 
-use indicatif::ProgressBar;
 use serde_json::json;
 use tikv::{KeyRange, Timestamp};
 
-use crate::Failure;
 use crate::args::{Args, RangeArgs};
-use crate::output::Output;
+use crate::failure::Failure;
+use crate::key::word;
+use crate::output::{Output, with_strings};
 
 pub(crate) async fn stores(args: &Args, out: Output) -> Result<(), Failure> {
     for store in args.client().await?.regions().stores().await? {
@@ -29,7 +29,7 @@ pub(crate) async fn stores(args: &Args, out: Output) -> Result<(), Failure> {
             "engine": format!("{:?}", store.engine),
             "labels": store.labels,
         });
-        out.line(store.id, text, &json)?;
+        out.line(store.id, text, &with_strings(json, &["id"]))?;
     }
     Ok(())
 }
@@ -55,6 +55,7 @@ pub(crate) async fn regions(args: &Args, out: Output, range: &RangeArgs) -> Resu
             "leader": leader,
             "stores": stores,
         });
+        let json = with_strings(json, &["id", "leader", "stores"]);
         out.line(region.id, text, &json)?;
     }
     Ok(())
@@ -111,33 +112,8 @@ pub(crate) async fn locks(
             "ttl_ms": lock.ttl().as_millis() as u64,
             "pessimistic": lock.is_pessimistic(),
         });
-        out.line(lock.key(), text, &json)?;
+        let json = with_strings(json, &["held_by", "ttl_ms"]);
+        out.line(word(lock.key()), text, &json)?;
     }
-    Ok(())
-}
-
-pub(crate) async fn gc(args: &Args, out: Output, keep: Duration) -> Result<(), Failure> {
-    let client = args.client().await?;
-    let progress =
-        ProgressBar::new_spinner().with_message("until all clients know the new safe point");
-    progress.enable_steady_tick(Duration::from_millis(200));
-    let report = client.gc().run(keep).await;
-    progress.finish_and_clear();
-    let report = report?;
-    let kept = match &report.blocker {
-        Some(blocker) => format!(", kept lower by {blocker}"),
-        None => String::new(),
-    };
-    let text = format!(
-        "is the safe point{kept}; {} locks removed in {} regions",
-        report.resolved_locks, report.regions
-    );
-    let json = json!({
-        "safe_point": report.safe_point.as_u64(),
-        "blocker": report.blocker,
-        "resolved_locks": report.resolved_locks,
-        "regions": report.regions,
-    });
-    out.line(report.safe_point, text, &json)?;
     Ok(())
 }

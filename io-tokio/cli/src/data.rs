@@ -1,15 +1,22 @@
 //! Reads and writes keys.
 
-use std::time::Duration;
+use std::io::{self, Read};
+use std::path::Path;
 
 use serde_json::json;
-use tikv::{Key, Scan};
+use tikv::{Key, Scan, Value};
 
-use crate::Failure;
-use crate::args::{Args, ScanArgs};
+use crate::args::{Args, PutArgs, ScanArgs};
+use crate::failure::{Failure, ignore_closed_pipe, note, of_raw_write};
+use crate::key::word;
 use crate::output::Output;
 
-pub(crate) async fn get(args: &Args, out: Output, keys: &[Key]) -> Result<(), Failure> {
+pub(crate) async fn get(
+    args: &Args,
+    out: Output,
+    keys: &[Key],
+    allow_missing: bool,
+) -> Result<(), Failure> {
     let found = match args.raw {
         true => args.raw_client().await?.batch_get(keys).await?,
         false => {
@@ -21,47 +28,56 @@ pub(crate) async fn get(args: &Args, out: Output, keys: &[Key]) -> Result<(), Fa
                 .await?
         }
     };
-    let mut missing = Vec::new();
+    let (mut missing, mut printed) = (Vec::new(), Ok(()));
     for (key, value) in keys.iter().zip(found) {
         match value {
-            Some(value) => print_row(out, key, &value.into())?,
-            None => missing.push(key.to_string()),
+            Some(value) => printed = printed.and_then(|()| print_row(out, key, &value.into())),
+            None => missing.push(word(key)),
         }
     }
-    match missing.is_empty() {
+    ignore_closed_pipe(printed.map_err(Into::into))?;
+    match allow_missing || missing.is_empty() {
         true => Ok(()),
         false => Err(format!("not found: {}", missing.join(", ")).into()),
     }
 }
 
-pub(crate) async fn put(
-    args: &Args,
-    key: &Key,
-    value: &Key,
-    ttl: Option<Duration>,
-) -> Result<(), Failure> {
-    let value = value.as_bytes().clone();
-    match (args.raw, ttl) {
-        (true, Some(ttl)) => {
-            args.raw_client()
-                .await?
-                .put_with_ttl(key, value, ttl)
-                .await?
-        }
-        (true, None) => args.raw_client().await?.put(key, value).await?,
-        (false, _) => {
-            let write = async |txn: tikv::Transaction| txn.put(key, value.clone()).await;
-            args.with_client(async |client| client.transact(write).await)
-                .await?;
-        }
+pub(crate) async fn put(args: &Args, put: &PutArgs) -> Result<(), Failure> {
+    let key = &put.key;
+    let value: Value = match &put.value_file {
+        Some(path) => read_value(path)?.into(),
+        None => put.value.clone().unwrap_or_default().into_bytes().into(),
+    };
+    if args.raw {
+        let client = args.raw_client().await?;
+        let written = match put.ttl {
+            Some(ttl) => client.put_with_ttl(key, value, ttl).await,
+            None => client.put(key, value).await,
+        };
+        return written.map_err(of_raw_write);
     }
+    let write = async |txn: tikv::Transaction| txn.put(key, value.clone()).await;
+    args.with_client(async |client| client.transact(write).await)
+        .await?;
     Ok(())
+}
+
+fn read_value(path: &Path) -> Result<Vec<u8>, String> {
+    if path != Path::new("-") {
+        return std::fs::read(path)
+            .map_err(|error| format!("can't read {}: {error}", path.display()));
+    }
+    let mut value = Vec::new();
+    match io::stdin().read_to_end(&mut value) {
+        Ok(_) => Ok(value),
+        Err(error) => Err(format!("can't read standard input: {error}")),
+    }
 }
 
 pub(crate) async fn delete(args: &Args, keys: &[Key]) -> Result<(), Failure> {
     if args.raw {
-        args.raw_client().await?.batch_delete(keys).await?;
-        return Ok(());
+        let client = args.raw_client().await?;
+        return client.batch_delete(keys).await.map_err(of_raw_write);
     }
     let delete = async |txn: tikv::Transaction| txn.batch_delete(keys).await;
     args.with_client(async |client| client.transact(delete).await)
@@ -86,17 +102,17 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
     while let Some(row) = rows.try_next().await? {
         count += 1;
         match wanted.keys_only {
-            true => out.line(row.key(), "", &json!({ "key": row.key().to_string() }))?,
+            true => out.name(word(row.key()), &json!({ "key": row.key().to_string() }))?,
             false => print_row(out, row.key(), &row.value().clone().into())?,
         }
     }
     if count == wanted.limit {
-        anstream::eprintln!("{count} rows; there may be more (`--limit`)");
+        note(format_args!("{count} rows; there may be more (`--limit`)"));
     }
     Ok(())
 }
 
-fn print_row(out: Output, key: &Key, value: &Key) -> std::io::Result<()> {
+fn print_row(out: Output, key: &Key, value: &Key) -> io::Result<()> {
     let json = json!({ "key": key.to_string(), "value": value.to_string() });
-    out.line(key, value, &json)
+    out.line(word(key), value, &json)
 }

@@ -6,9 +6,7 @@ use anstyle::{AnsiColor, Style};
 use serde_json::Value;
 
 /// The style of keys and names.
-pub(crate) const NAME: Style = AnsiColor::Cyan.on_default();
-/// The style of failures.
-pub(crate) const ERROR: Style = AnsiColor::Red.on_default().bold();
+const NAME: Style = AnsiColor::Cyan.on_default();
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
@@ -25,11 +23,32 @@ impl Output {
     ) -> io::Result<()> {
         match self.json {
             true => writeln!(anstream::stdout(), "{json}"),
-            false => writeln!(
-                anstream::stdout(),
-                "{NAME}{name}{}  {rest}",
-                NAME.render_reset()
-            ),
+            false => writeln!(anstream::stdout(), "{NAME}{name}{NAME:#}  {rest}"),
         }
+    }
+
+    /// Prints one line: only its name, or the JSON.
+    pub(crate) fn name(self, name: impl std::fmt::Display, json: &Value) -> io::Result<()> {
+        match self.json {
+            true => writeln!(anstream::stdout(), "{json}"),
+            false => writeln!(anstream::stdout(), "{NAME}{name}{NAME:#}"),
+        }
+    }
+}
+
+/// Adds a field `NAME_str` for each of these fields, with its numbers as strings. Many readers of JSON round numbers
+/// above 2^53.
+pub(crate) fn with_strings(mut json: Value, names: &[&str]) -> Value {
+    for name in names {
+        json[format!("{name}_str")] = as_strings(&json[name]);
+    }
+    json
+}
+
+fn as_strings(value: &Value) -> Value {
+    match value {
+        Value::Number(number) => number.to_string().into(),
+        Value::Array(values) => values.iter().map(as_strings).collect(),
+        other => other.clone(),
     }
 }

@@ -131,5 +131,6 @@ async fn gc_reports_the_safe_point() {
     let end = "; 1 locks removed in 1 regions\n";
     assert!(out.starts_with(&start) && out.ends_with(end), "{out}");
     let (ended, at) = json;
-    ended.json(&[json!({ "safe_point": at, "blocker": null, "resolved_locks": 1, "regions": 1 })]);
+    let report = json!({ "safe_point": at, "blocker": null, "resolved_locks": 1, "regions": 1 });
+    assert_eq!(ended.json(&[report])[0]["safe_point_str"], at.to_string());
 }

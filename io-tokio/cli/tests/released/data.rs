@@ -58,7 +58,7 @@ async fn ranges_are_scanned() {
             ("scan --from b/2", "b/2  3\nc  4\n"),
             ("scan --to b/1", "a  1\n"),
             ("scan --from b/1 --to c --reverse", "b/2  3\nb/1  2\n"),
-            ("scan --prefix b/ --keys-only", "b/1  \nb/2  \n"),
+            ("scan --prefix b/ --keys-only", "b/1\nb/2\n"),
             ("scan --prefix missing", ""),
         ] {
             assert_eq!(run(line).await.ok(), expected, "{line}");
