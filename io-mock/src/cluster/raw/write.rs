@@ -99,8 +99,11 @@ impl ClusterState {
     }
 
     /// The TTL of each pair. As in TiKV, a store without TTL only checks that all of them are 0,
-    /// and not their number.
+    /// and not their number. The API version is checked before that.
     fn batch_ttls(&self, request: &RawBatchPutRequest) -> Result<Vec<u64>, CommandError> {
+        let context = cleanup_context(request.context.clone());
+        self.raw_check(&context, "raw_batch_put")
+            .keys(request.pairs.iter().map(|pair| pair.key.as_ref()))?;
         let count = request.pairs.len();
         let ttls = match request.ttls.as_slice() {
             [] => vec![0; count],
