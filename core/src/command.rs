@@ -9,6 +9,7 @@
 mod decoding;
 mod keys;
 mod pd;
+mod refusals;
 mod rows;
 mod timeouts;
 

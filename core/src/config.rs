@@ -181,7 +181,8 @@ pub struct RegionConfig {
 pub struct StoreConfig {
     /// How many requests of this client to the regions of one store may wait for a response at once. More
     /// fail with [`Error::TooManyRequests`]. The limit does not apply to pessimistic lock requests, commits, rollbacks,
-    /// lock status checks and heartbeats. Default none (client-go: `store-limit`).
+    /// lock status checks and heartbeats. A call that sends many requests lowers its own concurrency to this limit.
+    /// Default none (client-go: `store-limit`).
     pub max_in_flight: Option<NonZeroU32>,
     /// The timeout of a health check of a store that may be unreachable. Default 1 s
     /// (client-go: `store-liveness-timeout`).

@@ -6,6 +6,7 @@
 //! the wire is in it. It is cheap to clone and one cache line long: rare contents are boxed.
 
 mod conflict;
+pub(crate) mod refusal;
 mod unsupported;
 
 use std::fmt;
@@ -56,11 +57,15 @@ pub enum Error {
     /// TiKV rejected the request with an error that is not retryable.
     #[error("TiKV rejected the request: {message}")]
     Aborted {
-        /// The reason, with TiKV's name for it if there is one.
+        /// The reason, TiKV's name for it if there is one, and the next step.
         message: Arc<str>,
     },
-    /// The outcome is unknown: the response to the commit was lost, and the transaction may be committed.
-    /// Read the data before you repeat the transaction. The same holds for atomic raw writes.
+    /// The outcome is unknown: the response to a commit or to an atomic raw write was lost. It may have taken effect,
+    /// or may still do so, so a retry may apply the writes twice, and a read right afterwards does not settle it.
+    ///
+    /// Store a request id with the writes, and let the retry check for it under a lock
+    /// ([`get_for_update`](crate::Transaction::get_for_update)). To learn the outcome without a retry, wait until the
+    /// transaction's locks have expired, and then read a value that only it could have written.
     #[error("{0}")]
     Undetermined(Box<Undetermined>),
     /// A region, a store or PD could not serve the call until its retries were used up.
@@ -157,9 +162,11 @@ pub enum Error {
         /// Bytes allowed.
         limit: usize,
     },
-    /// The value is empty. Transactions cannot store empty values.
+    /// A pipelined transaction was given an empty value. TiKV cannot tell a flushed empty value from a deletion. All
+    /// other transactions store empty values.
     #[error(
-        "the value of key {key} is empty, which a transaction can't store; write at least one byte, or delete the key"
+        "the value of key {key} is empty, which a pipelined transaction can't store; store at least one byte, or use \
+         an ordinary transaction"
     )]
     EmptyValue {
         /// The key.
@@ -439,7 +446,11 @@ impl fmt::Display for Undetermined {
         if !commit_ts.is_zero() {
             write!(f, " at {commit_ts}")?;
         }
-        write!(f, "; read the data before doing it again ({})", self.cause)
+        write!(
+            f,
+            "; repeat it only if that is safe, since it may still take effect after a read ({})",
+            self.cause
+        )
     }
 }
 
@@ -724,10 +735,10 @@ impl fmt::Display for RegionRefusal {
             f,
             "store {store} refused the request for region {region}: {error}"
         )?;
-        match message.is_empty() || **message == **error {
-            true => Ok(()),
-            false => write!(f, " ({message})"),
+        if !message.is_empty() && **message != **error {
+            write!(f, " ({message})")?;
         }
+        refusal::step_after_region_error(error).map_or(Ok(()), |step| write!(f, "; {step}"))
     }
 }
 

@@ -19,8 +19,9 @@ static ABOVE_ALL: [u8; 8 * 1024 + 1] = [0xFF; 8 * 1024 + 1];
 pub(crate) static LAST: [u8; 7279] = [0xFF; 7279];
 
 /// Whether a bound on the wire stands for the end of all keys, where an empty one would mean something else.
+/// Other bounds of `0xFF` are the caller's keys.
 pub(crate) fn is_end_of_all(bound: &[u8]) -> bool {
-    bound.len() >= LAST.len() && bound.iter().all(|byte| *byte == 0xFF)
+    [LAST.len(), ABOVE_ALL.len()].contains(&bound.len()) && bound.iter().all(|byte| *byte == 0xFF)
 }
 
 pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
@@ -165,7 +166,7 @@ pub fn redact_keys(on: bool) {
 static IS_REDACTED: AtomicBool = AtomicBool::new(false);
 const REDACTED: &str = "?";
 
-fn are_redacted() -> bool {
+pub(crate) fn are_redacted() -> bool {
     IS_REDACTED.load(Ordering::Relaxed)
 }
 
@@ -277,6 +278,9 @@ impl fmt::Debug for KvPair {
 ///
 /// Built from every Rust range of things that become keys, and by [`KeyRange::prefix`].
 ///
+/// Take care with calls that delete. `KeyRange::default()` and the prefix `""` are **all keys**. An empty end, as in
+/// `"a"..""`, gives **no keys**; in client-go and `tikv-client` it means "no end", which is `"a"..` here.
+///
 /// ```
 /// use tikv_core::{Key, KeyRange};
 ///
@@ -285,6 +289,9 @@ impl fmt::Debug for KvPair {
 /// assert!(KeyRange::prefix("user/").contains(&Key::from("user/7")));
 /// assert!(!KeyRange::prefix("user/").contains(&Key::from("user0")));
 /// assert!(KeyRange::from("c".."a").is_empty());
+/// assert!(KeyRange::from("a".."").is_empty());
+/// assert_eq!(KeyRange::prefix(""), KeyRange::all());
+/// assert_eq!(KeyRange::default(), KeyRange::all());
 /// ```
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct KeyRange {
@@ -306,7 +313,20 @@ impl KeyRange {
         KeyRange::default()
     }
 
-    /// Every key that begins with `prefix`.
+    /// No key. Neither bound is the empty key, so the range stays empty in formats where an empty end means "no end".
+    ///
+    /// ```
+    /// let nothing = tikv_core::KeyRange::empty();
+    /// assert!(nothing.is_empty() && !nothing.wire_end().is_empty());
+    /// ```
+    pub const fn empty() -> Self {
+        KeyRange {
+            start: Key::from_static(b"\0"),
+            end: Some(Key::from_static(b"\0")),
+        }
+    }
+
+    /// Every key that begins with `prefix`. **All keys** begin with the empty prefix.
     pub fn prefix(prefix: impl Into<Key>) -> Self {
         let start = prefix.into();
         let end = start.prefix_end();

@@ -13,10 +13,6 @@ use bytes::{Buf, Bytes};
 use crate::codec;
 use crate::key::{Key, KeyRange};
 
-/// Appended to errors of stores that have another API version than the client.
-pub(crate) const API_VERSION_HINT: &str =
-    " (set `Config::keyspace` if storage.api-version is 2, and leave it unset otherwise)";
-
 /// A keyspace: a part of a cluster whose keys are its own, for clusters that several applications share.
 ///
 /// TiKV has keyspaces with API version 2 (`storage.api-version = 2`).

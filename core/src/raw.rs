@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,14 +16,14 @@ use crate::call::Call;
 use crate::cluster::{Cluster, Place};
 use crate::command::{Command, Response};
 use crate::config::ProtocolConfig;
+use crate::error::refusal::refused;
 use crate::error::{Error, Result, Undetermined};
-use crate::key::{Key, KvPair, Value};
-use crate::keyspace::API_VERSION_HINT;
+use crate::key::{Key, KeyRange, KvPair, Value};
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
 use crate::request::{
-    Failed, KeyWork, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, index_of, key_of,
-    response_to, send_to, to_bytes,
+    Failed, KeyWork, Kind, Need, Options, Page, Policy, Probe, ScanCursor, Work, fan_out, index_of,
+    key_of, require, response_to, send_to, to_bytes,
 };
 use crate::sync::Mutex;
 use crate::time::Timestamp;
@@ -62,7 +61,7 @@ impl fmt::Debug for Swap {
 pub enum Ttl {
     /// It does not expire.
     Never,
-    /// It expires after this time, which TiKV counts in whole seconds.
+    /// It expires after this time, or up to a second earlier: TiKV counts whole seconds.
     In(Duration),
 }
 
@@ -86,7 +85,7 @@ pub struct Checksum {
 impl Checksum {
     /// What a region answered.
     pub(crate) fn of(reply: kvrpcpb::RawChecksumResponse) -> Result<Self> {
-        refused(reply.error)?;
+        refused(&reply.error)?;
         Ok(Checksum {
             crc64_xor: reply.checksum,
             keys: reply.total_kvs,
@@ -158,7 +157,7 @@ impl Raw<'_> {
         };
         let options = Options::new(Kind::Get);
         let (_, reply) = send_to(self.cluster, call, Place::At(key), &options, request).await?;
-        refused(reply.error)?;
+        refused(&reply.error)?;
         Ok((!reply.not_found).then_some(reply.value))
     }
 
@@ -184,7 +183,7 @@ impl Raw<'_> {
             return Ok(());
         }
         let (_, reply) = sent.map_err(|failed| self.write_failed(failed))?;
-        refused(reply.error)
+        refused(&reply.error)
     }
 
     pub(crate) async fn delete(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
@@ -198,7 +197,7 @@ impl Raw<'_> {
         let options = self.write_options();
         let sent = send_to(self.cluster, call, Place::At(key), &options, request).await;
         let (_, reply) = sent.map_err(|failed| self.write_failed(failed))?;
-        refused(reply.error)
+        refused(&reply.error)
     }
 
     /// Atomic writes are sent once: repeated after a lost response, they could overwrite what a
@@ -217,18 +216,23 @@ impl Raw<'_> {
         }
     }
 
-    /// How long a key will live, `None` if it is not there. `has_ttl` says whether TiKV is known to keep times
-    /// to live.
-    pub(crate) async fn ttl(
-        &self,
-        call: &mut Call<'_>,
-        key: &Key,
-        has_ttl: &AtomicBool,
-    ) -> Result<Option<Ttl>> {
-        if !has_ttl.load(Ordering::Relaxed) {
-            self.check_has_ttl(call, key).await?;
-            has_ttl.store(true, Ordering::Relaxed);
+    /// How long a key will live, `None` if it is not there.
+    pub(crate) async fn ttl(&self, call: &mut Call<'_>, key: &Key) -> Result<Option<Ttl>> {
+        require(self.cluster, call, Need::Ttl, Probe::LeaderOf(key)).await?;
+        let ttl = self.reported_ttl(call, key).await?;
+        // API v2 keeps a tombstone for a deleted key, which TiKV reports as a value that never expires.
+        let has_tombstones = self.cluster.pd.codec().keyspace().is_some();
+        if ttl != Some(Ttl::Never) || !has_tombstones {
+            return Ok(ttl);
         }
+        match self.get(call, key).await? {
+            // The value may have replaced a tombstone since, with a TTL of its own.
+            Some(_) => self.reported_ttl(call, key).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn reported_ttl(&self, call: &mut Call<'_>, key: &Key) -> Result<Option<Ttl>> {
         let request = |_: &Region| kvrpcpb::RawGetKeyTtlRequest {
             key: key.as_bytes().clone(),
             cf: self.cf(),
@@ -236,7 +240,7 @@ impl Raw<'_> {
         };
         let options = Options::new(Kind::Get);
         let (_, reply) = send_to(self.cluster, call, Place::At(key), &options, request).await?;
-        refused(reply.error)?;
+        refused(&reply.error)?;
         let ttl = match reply.ttl {
             0 => Ttl::Never,
             secs => Ttl::In(Duration::from_secs(secs)),
@@ -244,32 +248,15 @@ impl Raw<'_> {
         Ok((!reply.not_found).then_some(ttl))
     }
 
-    /// A TiKV that keeps no times to live panics when it is asked for one. So it is first sent a write that it
-    /// refuses in any case: it has two times to live and no pairs. The error shows whether TiKV keeps times to live.
-    async fn check_has_ttl(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
-        let request = |_: &Region| kvrpcpb::RawBatchPutRequest {
-            ttls: vec![1, 1],
-            cf: self.cf(),
-            ..Default::default()
-        };
-        let options = Options::new(Kind::Write);
-        let (_, reply) = send_to(self.cluster, call, Place::At(key), &options, request).await?;
-        if reply.error.contains("length of ttls") {
-            return Ok(());
-        }
-        refused(reply.error)?;
-        Err(Error::protocol(
-            "TiKV accepted a RawBatchPut with TTLs but without pairs",
-        ))
-    }
-
-    /// Writes the value `new` if the key holds `previous`, or deletes the key if there is none.
+    /// Writes the value `new` for so many seconds, for ever if zero, if the key holds `previous`. Deletes the key if
+    /// there is no new value.
     pub(crate) async fn swap(
         &self,
         call: &mut Call<'_>,
         key: &Key,
         previous: Option<Value>,
         new: Option<Value>,
+        ttl_secs: u64,
     ) -> Result<Swap> {
         if !self.options.atomic {
             return Err(Error::invalid_argument(
@@ -289,13 +276,14 @@ impl Raw<'_> {
             previous_not_exist: previous.is_none(),
             previous_value: previous_value.clone(),
             delete: new.is_none(),
+            ttl: ttl_secs,
             cf: self.cf(),
             ..Default::default()
         };
         let options = self.write_options();
         let sent = send_to(self.cluster, call, Place::At(key), &options, request).await;
         let (_, reply) = sent.map_err(|failed| self.write_failed(failed))?;
-        refused(reply.error)?;
+        refused(&reply.error)?;
         Ok(Swap {
             swapped: reply.succeed,
             previous: (!reply.previous_not_exist).then_some(reply.previous_value),
@@ -356,7 +344,7 @@ impl Raw<'_> {
                 for_cas: self.options.atomic,
                 ..Default::default()
             },
-            on_answer: |_, reply: kvrpcpb::RawBatchPutResponse| refused(reply.error),
+            on_answer: |_, reply: kvrpcpb::RawBatchPutResponse| refused(&reply.error),
         };
         let done = self.in_batches(call, &work, pairs.len(), BATCH_BYTES).await;
         done.map_err(|failed| self.write_failed(failed))
@@ -379,7 +367,7 @@ impl Raw<'_> {
                 for_cas: self.options.atomic,
                 ..Default::default()
             },
-            on_answer: |_, reply: kvrpcpb::RawBatchDeleteResponse| refused(reply.error),
+            on_answer: |_, reply: kvrpcpb::RawBatchDeleteResponse| refused(&reply.error),
         };
         let done = self.in_batches(call, &work, keys.len(), BATCH_KEYS).await;
         done.map_err(|failed| self.write_failed(failed))
@@ -450,12 +438,47 @@ impl Raw<'_> {
 }
 
 /// TiKV refuses longer keys with a text that names no setting.
-pub(crate) fn check_key(config: &ProtocolConfig, key: &Key) -> Result<()> {
+fn check_key(config: &ProtocolConfig, key: &Key) -> Result<()> {
     let (size, limit) = (key.len(), config.requests.max_key_bytes);
     match size > limit {
         true => Err(Error::KeyTooLarge { size, limit }),
         false => Ok(()),
     }
+}
+
+/// The range to delete, with bounds that TiKV accepts, and a last key that needs a deletion of its own.
+///
+/// An excluded start and an included end are kept as their key and a zero byte. For the longest keys, that is one byte
+/// more than TiKV accepts as a bound.
+pub(crate) fn deletable(
+    config: &ProtocolConfig,
+    range: KeyRange,
+) -> Result<(KeyRange, Option<Key>)> {
+    let longest_key_before = |bound: &Key| match bound.split_last() {
+        Some((0, key)) if key.len() == config.requests.max_key_bytes => Ok(Some(Key::from(key))),
+        _ => check_key(config, bound).map(|()| None),
+    };
+    let excluded = longest_key_before(range.start())?;
+    let included = range.end().map_or(Ok(None), longest_key_before)?;
+    let start = match excluded.map(|key| key.prefix_end()) {
+        None => range.start().clone(),
+        // No longer key begins with the excluded one.
+        Some(Some(next)) => next,
+        Some(None) => return Ok((KeyRange::empty(), None)),
+    };
+    let end = included.clone().or(range.end().cloned());
+    let last = included.filter(|key| range.contains(key));
+    Ok((KeyRange::new(start, end), last))
+}
+
+/// The time to live as TiKV takes it, which counts in seconds and reads zero as "for ever".
+pub(crate) fn whole_seconds(ttl: Duration) -> Result<u64> {
+    if ttl.is_zero() {
+        let message = "the time to live is zero; for a value that never expires, use the call without `_with_ttl`";
+        return Err(Error::invalid_argument(message));
+    }
+    let begun = u64::from(ttl.subsec_nanos() > 0);
+    Ok(ttl.as_secs().saturating_add(begun))
 }
 
 /// The error of a raw operation of which nobody knows whether it took effect.
@@ -482,23 +505,16 @@ impl Pair {
     }
 }
 
-/// Raw commands report failures as a text.
-pub(crate) fn refused(error: String) -> Result<()> {
-    if error.is_empty() {
-        Ok(())
-    } else {
-        let text = error.to_lowercase();
-        let hints = [
-            ("ttl is not enabled", " (set storage.enable-ttl in TiKV)"),
-            ("api version in request does not match", API_VERSION_HINT),
-            ("apiversionnotmatched", API_VERSION_HINT),
-        ];
-        let hint = hints
-            .iter()
-            .find(|(cause, _)| text.contains(cause))
-            .map_or("", |(_, hint)| hint);
-        Err(Error::Aborted {
-            message: (error + hint).into(),
-        })
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_to_live_is_sent_in_whole_seconds_rounded_up() {
+        for (millis, secs) in [(1, 1), (999, 1), (1_000, 1), (1_001, 2), (60_000, 60)] {
+            assert_eq!(whole_seconds(Duration::from_millis(millis)), Ok(secs));
+        }
+        assert_eq!(whole_seconds(Duration::MAX), Ok(u64::MAX));
+        assert!(whole_seconds(Duration::ZERO).is_err());
     }
 }

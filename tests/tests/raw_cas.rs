@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, abortable, pending, select};
 use tikv_core::wire::proto::kvrpcpb;
 use tikv_core::{Error, ErrorKind, RawClient, Result};
 use tikv_mock::Cluster;
@@ -47,14 +47,14 @@ fn test_compare_and_swap() -> Result<()> {
 }
 
 // ANCHOR: lead
-/// Does the work as the leader. Returns `false` if there is another leader.
+/// Does the work as the leader, which must take less than 29 s. Returns `false` if there is another leader.
 async fn lead(raw: &RawClient, me: &str, work: impl Future<Output = ()>) -> Result<bool> {
-    let raw = raw.with_atomic();
-    // The key is absent before the first leader, and `nobody` between two.
+    // If the leader crashes, its lease expires.
+    let (raw, ttl) = (raw.with_atomic(), Duration::from_secs(30));
+    // The key is `nobody` after a leader has finished, and absent after a lease has expired.
     let free = raw.get("leader").await?.map(|_| "nobody");
-    let swap = raw.compare_and_swap("leader", free, me).await?;
-    if !swap.swapped {
-        println!("{:?} leads", swap.previous);
+    let swap = raw.compare_and_swap_with_ttl("leader", free, me, ttl);
+    if !swap.await?.swapped {
         return Ok(false);
     }
     work.await;
@@ -66,7 +66,7 @@ async fn lead(raw: &RawClient, me: &str, work: impl Future<Output = ()>) -> Resu
 
 #[test]
 fn one_of_two_leads() -> Result<()> {
-    let cluster = Cluster::builder().server_version("8.5.0").start();
+    let cluster = Cluster::builder().server_version("8.5.0").raw_ttl().start();
     pollster::block_on(async {
         let raw = cluster.raw_client().await?;
         let led = lead(&raw, "ann", async {
@@ -75,6 +75,25 @@ fn one_of_two_leads() -> Result<()> {
         assert!(led.await?);
         assert!(lead(&raw, "bob", async {}).await?);
         assert_eq!(raw.get("leader").await?, Some("nobody".into()));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_leader_that_crashes_is_replaced() -> Result<()> {
+    let cluster = Cluster::builder().raw_ttl().start();
+    pollster::block_on(async {
+        let raw = cluster.raw_client().await?;
+        // The call is dropped during its work.
+        let (crashed, crash) = abortable(pending::<()>());
+        let work = async {
+            crash.abort();
+            pending().await
+        };
+        select(Box::pin(lead(&raw, "ann", work)), crashed).await;
+        assert!(!lead(&raw, "bob", async {}).await?);
+        cluster.advance_time(Duration::from_secs(30));
+        assert!(lead(&raw, "bob", async {}).await?);
         Ok(())
     })
 }

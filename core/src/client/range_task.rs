@@ -17,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::flight::until;
 use crate::key::{Key, KeyRange};
 use crate::region::remaining;
+use crate::request::concurrency;
 use crate::why::Why;
 
 /// What is done to a part of the range.
@@ -31,9 +32,20 @@ pub(super) type OnProgress<'t> = Box<dyn FnMut(&Progress) + Send + Sync + 't>;
 pub struct Progress {
     /// How many regions are done.
     pub regions: usize,
-    /// The keys from the first part that is not done; `None` if all are. Run the task on this range to resume it.
-    /// Parts end in any order, so some of these keys may be done already.
+    /// The keys from the first part that is not done; `None` if all are. Parts end in any order, so some of these
+    /// keys may be done already.
+    ///
+    /// To resume, use [`checkpoint`](Self::checkpoint). `remaining.unwrap_or_default()` would turn a finished task into
+    /// one on **all keys**.
     pub remaining: Option<KeyRange>,
+}
+
+impl Progress {
+    /// The range on which to run the task to resume it: [`remaining`](Self::remaining), or [`KeyRange::empty`] if all
+    /// parts are done. See [`RangeTask::on_progress`] for an example.
+    pub fn checkpoint(&self) -> KeyRange {
+        self.remaining.clone().unwrap_or_else(KeyRange::empty)
+    }
 }
 
 /// Runs a task on each part of a range, from [`Regions::for_each`]. It begins when it is awaited, and
@@ -87,7 +99,8 @@ impl<'t> RangeTask<'t> {
         }
     }
 
-    /// How many tasks may run at once. Default 8.
+    /// How many tasks may run at once. Default 8; at most `stores.max_in_flight`, which suffices if each task has one
+    /// request in flight. If tasks make calls that send several at once, choose fewer tasks.
     pub fn concurrency(mut self, tasks: usize) -> Self {
         self.concurrency = tasks;
         self
@@ -105,10 +118,10 @@ impl<'t> RangeTask<'t> {
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// # use tikv_core::KeyRange;
-    /// let mut rest = Some(KeyRange::prefix("log/"));
-    /// while let Some(range) = rest.clone() {
-    ///     let delete = client.gc().delete_range(range);
-    ///     match delete.on_progress(|progress| rest = progress.remaining.clone()).await {
+    /// let mut rest = KeyRange::prefix("log/");
+    /// while !rest.is_empty() {
+    ///     let delete = client.gc().delete_range(rest.clone());
+    ///     match delete.on_progress(|progress| rest = progress.checkpoint()).await {
     ///         Err(error) if error.is_temporary() => continue,
     ///         ended => return ended.map(drop),
     ///     }
@@ -136,7 +149,8 @@ impl<'t> RangeTask<'t> {
         };
         let parts = stream::try_unfold(range, |rest| next_part(regions.clone(), rest, limit));
         let tasks = parts.map_ok(|part| (self.task)(part.range.clone()).map_ok(move |()| part));
-        let mut done = pin!(tasks.try_buffer_unordered(self.concurrency));
+        let at_once = concurrency(&regions.profile.config, self.concurrency);
+        let mut done = pin!(tasks.try_buffer_unordered(at_once));
         let count = async {
             // Parts that have ended before an earlier one, by their start.
             let mut ahead: BTreeMap<Key, KeyRange> = BTreeMap::new();

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,13 +28,17 @@ use crate::io::Io;
 use crate::key::{Key, KeyRange, Value};
 use crate::keyspace::KeyMode;
 use crate::per_thread::LocalArc;
-use crate::raw::{Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, check_key, refused};
+use crate::raw::{
+    Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, deletable, whole_seconds,
+};
 use crate::txn::resolver::LockResolver;
 
 /// A client of raw key-value (client-go: `rawkv.Client`).
 ///
-/// Every operation stands by itself; there are no transactions, and a cluster's raw data is not
-/// visible to transactions. Cheap to clone.
+/// Every operation stands by itself; there are no transactions. Cheap to clone.
+///
+/// Only [keyspaces](crate::Keyspace) separate raw from transactional data. With API v1, a cluster must hold just one of
+/// the two: range deletions of either kind remove data of the other kind, too.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -60,8 +63,6 @@ pub struct RawClient {
     cluster: Arc<Cluster>,
     options: RawOptions,
     profile: Arc<Profile>,
-    /// Whether TiKV is known to keep times to live.
-    has_ttl: Arc<AtomicBool>,
 }
 
 impl RawClient {
@@ -92,14 +93,11 @@ impl RawClient {
         config: ProtocolConfig,
     ) -> Result<Self> {
         let cluster = connect(&driver, pd.into(), KeyMode::Raw, config).await?;
-        // API version 2 always does.
-        let has_ttl = cluster.pd.codec().keyspace().is_some();
         Ok(RawClient {
             driver,
             profile: cluster.profile.clone(),
             cluster,
             options: RawOptions::default(),
-            has_ttl: Arc::new(has_ttl.into()),
         })
     }
 
@@ -174,6 +172,8 @@ impl RawClient {
     /// How long a key will live, `None` if it is not there (client-go: `GetKeyTTL`).
     ///
     /// The first call sends two requests: TiKV panics if TTL is not enabled, so the client checks that first.
+    /// In a keyspace, TiKV reports a deleted key as one that never expires, so the client confirms that result with
+    /// two more requests. It can still be wrong for a key that is written and deleted during the call.
     ///
     /// ```
     /// # use tikv_core::{RawClient, Result, Ttl};
@@ -212,8 +212,11 @@ impl RawClient {
         self.put_for(key.into(), value.into(), 0).await
     }
 
-    /// Writes a value that disappears after a time. TiKV counts whole seconds, so the time is
-    /// rounded up. TiKV refuses it unless it runs with `storage.enable-ttl`, or with API version 2.
+    /// Writes a value that disappears after a time. TiKV refuses it unless it runs with `storage.enable-ttl`, or with
+    /// API version 2.
+    ///
+    /// **The value can expire up to a second early.** The client rounds `ttl` up to whole seconds, but TiKV adds it to
+    /// its clock rounded down. Add a second if the value must last for the whole time.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -267,7 +270,7 @@ impl RawClient {
     }
 
     /// Writes many values that each disappear after a time of their own
-    /// (client-go: `BatchPutWithTTL`). See [`put_with_ttl`](Self::put_with_ttl).
+    /// (client-go: `BatchPutWithTTL`). Each can expire up to a second early; see [`put_with_ttl`](Self::put_with_ttl).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -303,7 +306,8 @@ impl RawClient {
     }
 
     /// Writes a value if the key holds `previous` at that moment; `None` means that the key must not exist. A key with
-    /// an empty value exists. The new value has no time to live. (client-go: `CompareAndSwap`)
+    /// an empty value exists. The new value has no time to live, even if the old one had; see
+    /// [`compare_and_swap_with_ttl`](Self::compare_and_swap_with_ttl). (client-go: `CompareAndSwap`)
     ///
     /// Only atomic writers may change such keys: the client must be one of
     /// [`with_atomic`](Self::with_atomic).
@@ -337,7 +341,43 @@ impl RawClient {
         value: V,
     ) -> Result<Swap> {
         let (previous, value) = (previous.map(Into::into), Some(value.into()));
-        self.swap(key.into(), previous, value).await
+        self.swap(key.into(), previous, value, 0).await
+    }
+
+    /// As [`compare_and_swap`](Self::compare_and_swap), but the new value disappears after `ttl`, which makes it a
+    /// lease. An expired value counts as absent. A swap that fails leaves the old value and its time to live.
+    ///
+    /// **The value can expire up to a second early**; see [`put_with_ttl`](Self::put_with_ttl). So the holder of a lease
+    /// must stop relying on it a second before `ttl` has passed since the call began.
+    ///
+    /// ```
+    /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// let (raw, ttl) = (raw.with_atomic(), std::time::Duration::from_secs(30));
+    /// if raw.compare_and_swap_with_ttl("leader", None, "me", ttl).await?.swapped {
+    ///     // Renews the lease, unless it has expired.
+    ///     raw.compare_and_swap_with_ttl("leader", Some("me"), "me", ttl).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The time is zero, or TTL is not enabled; else as [`compare_and_swap`](Self::compare_and_swap).
+    ///
+    /// # Dropping the future
+    ///
+    /// The value may or may not be written.
+    pub async fn compare_and_swap_with_ttl<V: Into<Value>>(
+        &self,
+        key: impl Into<Key>,
+        previous: Option<V>,
+        value: V,
+        ttl: Duration,
+    ) -> Result<Swap> {
+        let ttl_secs = whole_seconds(ttl)?;
+        let (previous, value) = (previous.map(Into::into), Some(value.into()));
+        self.swap(key.into(), previous, value, ttl_secs).await
     }
 
     /// Deletes a key if it holds `previous` at that moment. Otherwise as
@@ -366,7 +406,7 @@ impl RawClient {
         key: impl Into<Key>,
         previous: impl Into<Value>,
     ) -> Result<Swap> {
-        self.swap(key.into(), Some(previous.into()), None).await
+        self.swap(key.into(), Some(previous.into()), None, 0).await
     }
 
     /// Deletes a key, whether it is there or not.
@@ -402,6 +442,10 @@ impl RawClient {
     /// Deletes every key of a range, several regions at once
     /// ([`raw_concurrency`](crate::config::RequestConfig::raw_concurrency)). Not atomic, also not with
     /// compare-and-swap.
+    ///
+    /// **`KeyRange::prefix("")` and `KeyRange::default()` delete all keys**, so check a prefix that comes from a variable.
+    /// `"a"..""` deletes nothing; write `"a"..` for a range without an end. With API v1, it can also remove values of
+    /// transactions that are stored in the range.
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -494,7 +538,7 @@ impl RawClient {
     ///
     /// let request = RawGetRequest { key: "user/7".into(), ..Default::default() };
     /// let reply = client.send(request).to_key("user/7").await?;
-    /// assert_eq!(reply.message.error, "", "errors in the message are the caller's to handle");
+    /// assert_eq!(reply.refusal, None, "errors in the message are the caller's to handle");
     /// println!("{:?} from {}", reply.message.value, reply.address);
     /// # Ok(())
     /// # }
@@ -567,7 +611,7 @@ impl RawClient {
     fn ttl_of(&self, key: Key) -> BoxFuture<'_, Result<Option<Ttl>>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_ttl")?;
-            raw.ttl(&mut self.call(&io), &key, &self.has_ttl).await
+            raw.ttl(&mut self.call(&io), &key).await
         })
     }
 
@@ -586,16 +630,17 @@ impl RawClient {
         })
     }
 
-    /// Writes the value `new` if the key holds `previous`, or deletes the key if there is none.
     fn swap(
         &self,
         key: Key,
         previous: Option<Value>,
         new: Option<Value>,
+        ttl_secs: u64,
     ) -> BoxFuture<'_, Result<Swap>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_compare_and_swap")?;
-            raw.swap(&mut self.call(&io), &key, previous, new).await
+            raw.swap(&mut self.call(&io), &key, previous, new, ttl_secs)
+                .await
         })
     }
 
@@ -615,19 +660,21 @@ impl RawClient {
 
     fn delete_all(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
-            check_key(&self.profile.config, range.start())?;
-            range
-                .end()
-                .map_or(Ok(()), |end| check_key(&self.profile.config, end))?;
+            let (range, last) = deletable(&self.profile.config, range)?;
+            let mut client = self.with_one_deadline();
+            client.options.atomic = false;
             let request = kvrpcpb::RawDeleteRangeRequest {
                 cf: self.options.column_family.name(),
                 ..Default::default()
             };
-            let mut replies = self.over("raw_delete_range", request, range);
+            let mut replies = client.over("raw_delete_range", request, range);
             while let Some(reply) = replies.try_next().await? {
-                refused(reply.message.error)?;
+                reply.refusal.map_or(Ok(()), Err)?;
             }
-            Ok(())
+            match last {
+                Some(key) => client.delete_key(key).await,
+                None => Ok(()),
+            }
         })
     }
 
@@ -641,7 +688,9 @@ impl RawClient {
                 algorithm: kvrpcpb::ChecksumAlgorithm::Crc64Xor.into(),
                 ..Default::default()
             };
-            let mut replies = self.over("raw_checksum", request, range);
+            let mut replies = self
+                .with_one_deadline()
+                .over("raw_checksum", request, range);
             let mut sum = Checksum::default();
             while let Some(reply) = replies.try_next().await? {
                 sum += Checksum::of(reply.message)?;
@@ -650,17 +699,21 @@ impl RawClient {
         })
     }
 
-    /// Sends a request to each region of a range. The client's timeout covers them all.
+    /// A client whose calls share one timeout, which begins now.
+    fn with_one_deadline(&self) -> Self {
+        let mut client = self.clone();
+        Arc::make_mut(&mut client.profile).until = self.profile.deadline(self.driver.now());
+        client
+    }
+
+    /// Sends a request to each region of a range.
     fn over<M: TikvRequest>(
         &self,
         call: &'static str,
         message: M,
         range: KeyRange,
     ) -> Replies<M::Response> {
-        let mut client = self.clone();
-        let until = self.profile.deadline(self.driver.now());
-        Arc::make_mut(&mut client.profile).until = until;
-        let request = client.send(message).of_call(call).over([range]);
+        let request = self.send(message).of_call(call).over([range]);
         let concurrency = self.profile.config.requests.raw_concurrency;
         request.concurrency(concurrency).stream()
     }
@@ -679,29 +732,5 @@ impl fmt::Debug for RawClient {
         f.debug_struct("RawClient")
             .field("cluster_id", &cluster)
             .finish_non_exhaustive()
-    }
-}
-
-/// The time to live as TiKV takes it, which counts in seconds and reads zero as "for ever".
-fn whole_seconds(ttl: Duration) -> Result<u64> {
-    if ttl.is_zero() {
-        let message = "the time to live is zero; to store a value that never expires, use `put`";
-        return Err(Error::invalid_argument(message));
-    }
-    let begun = u64::from(ttl.subsec_nanos() > 0);
-    Ok(ttl.as_secs().saturating_add(begun))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_live_at_least_as_long_as_was_asked_for() {
-        for (millis, secs) in [(1, 1), (999, 1), (1_000, 1), (1_001, 2), (60_000, 60)] {
-            assert_eq!(whole_seconds(Duration::from_millis(millis)), Ok(secs));
-        }
-        assert_eq!(whole_seconds(Duration::MAX), Ok(u64::MAX));
-        assert!(whole_seconds(Duration::ZERO).is_err());
     }
 }

@@ -4,6 +4,7 @@
 //! What is sent is a [`Command`], so the code is compiled once for all messages.
 
 mod destination;
+mod hazards;
 mod properties;
 mod ranges;
 mod reads;
@@ -24,6 +25,7 @@ use prost::Message;
 use tikv_proto::{kvrpcpb, metapb};
 
 use self::destination::{Destination, check};
+use self::hazards::{check_content, need_of};
 use self::properties::{kind_of, newest_of, undetermined_of, version_of};
 use self::ranges::{ranges_max, take, with_ranges};
 use super::regions::{Peer, Region, Regions};
@@ -32,12 +34,13 @@ use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Place;
 use crate::command::{Command, Response, TikvRequest};
+use crate::error::refusal::rejection;
 use crate::error::{Error, Result, Undetermined};
 use crate::flight::until;
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
 use crate::region::{self, RegionError, in_order};
-use crate::request::{Failed, Options, Outcome, send, send_to};
+use crate::request::{Failed, Options, Outcome, concurrency, require, send, send_to};
 use crate::time::Timestamp;
 use crate::txn::lock::verdict::Caller;
 use crate::txn::lock::{Lock, locked};
@@ -75,13 +78,17 @@ use crate::why::{BackoffKind, Why};
 /// # Errors
 ///
 /// - the region was not available within the budget, or refused;
-/// - the destination does not fit the message, or a timestamp in it is in the future: nothing was sent;
+/// - the destination does not fit the message, or the message would stop TiKV, as a timestamp in the future does:
+///   nothing was sent;
+/// - [`Error::Aborted`] for `UnsafeDestroyRange` or a flashback outside TiDB's keys, from a client without a keyspace in
+///   a cluster with API v2; and for `RawGetKeyTtl` in a cluster without TTLs. TiKV checks neither, so the client asks
+///   the store first, and does not send the message;
 /// - [`Error::SnapshotTooOld`]: the read timestamp is below the GC safe point;
 /// - [undetermined](Error::is_undetermined) if no response arrived for a commit, a prewrite with async or one-phase
 ///   commit, a compare-and-swap, a raw write with `for_cas`, or a raw coprocessor request. Other writes may be
 ///   applied despite any error.
 ///
-/// An error inside the response, such as a key error, does not fail the call.
+/// An error inside the response, such as a key error, does not fail the call. See [`Reply::refusal`].
 ///
 /// # Dropping the future
 ///
@@ -106,6 +113,9 @@ pub struct Reply<T> {
     pub address: Arc<str>,
     /// The number of requests sent, without those that resolved locks.
     pub attempts: u32,
+    /// The error that other calls return for the refusal in `message`, if it has one. Locks, conflicts and other key
+    /// errors with a field of their own are only in `message`.
+    pub refusal: Option<Error>,
 }
 
 /// The responses to a [`Request`], as they come. After an error there are no more.
@@ -119,7 +129,7 @@ pub struct Reply<T> {
 ///
 /// let mut replies = client.send(RawChecksumRequest::default()).over(["a".."z"]).stream();
 /// while let Some(reply) = replies.try_next().await? {
-///     assert_eq!(reply.message.error, "");
+///     reply.refusal.map_or(Ok(()), Err)?;
 ///     println!("region {:?} has {} keys", reply.region, reply.message.total_kvs);
 /// }
 /// # Ok(())
@@ -241,6 +251,9 @@ impl<M: TikvRequest> Request<M> {
     /// For messages that have ranges: coprocessor requests, checksums, deletions of ranges and flashbacks.
     /// A coprocessor request with paging or `max_keys_read` is refused, as a response
     /// does not cover what it was sent for.
+    ///
+    /// These ranges replace those in the message. If it has any, reaching beyond them is
+    /// [invalid](Error::InvalidArgument). Before a deletion, read the warning at [`KeyRange`].
     pub fn over<R: Into<KeyRange>>(self, ranges: impl IntoIterator<Item = R>) -> Self {
         let ranges = ranges.into_iter().map(Into::into).collect();
         self.to(Destination::Ranges(ranges))
@@ -253,8 +266,8 @@ impl<M: TikvRequest> Request<M> {
         self
     }
 
-    /// How many requests of [`over`](Self::over) may be under way at once. Default 16. With one, responses
-    /// come in the order of the keys.
+    /// How many requests of [`over`](Self::over) may be in flight at once. Default 16; at most
+    /// `stores.max_in_flight`. With one, responses come in the order of the keys.
     pub fn concurrency(mut self, requests: usize) -> Self {
         self.sender.concurrency = requests;
         self
@@ -342,6 +355,7 @@ impl Reply<Response> {
             store: self.store,
             address: self.address,
             attempts: self.attempts,
+            refusal: self.refusal,
         })
     }
 }
@@ -366,6 +380,8 @@ impl Sender {
     /// Checks the request, and moves what its context says to the options of the call.
     fn prepare(mut self, as_stream: bool) -> Result<Self> {
         check(&self.command, &self.to, as_stream)?;
+        let has_keyspace = self.regions.cluster.regions.codec().keyspace().is_some();
+        check_content(&self.command, has_keyspace)?;
         self.check_read_options()?;
         if self.concurrency == 0 {
             return Err(Error::invalid_argument(
@@ -375,7 +391,7 @@ impl Sender {
         if let Some(mut context) = self.command.take_context() {
             (context.region_id, context.cluster_id) = (0, 0);
             (context.region_epoch, context.peer) = (None, None);
-            if self.regions.cluster.regions.codec().keyspace().is_some() {
+            if has_keyspace {
                 context.api_version = 0;
                 context.keyspace = None;
                 context.keyspace_name.clear();
@@ -404,6 +420,7 @@ impl Sender {
             let sender = self.prepare(false)?;
             let io = sender.regions.io(sender.call)?;
             let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
+            sender.check_store(&call).await?;
             let exact;
             let to = match &sender.to {
                 Destination::Key(key) => To::RegionOf(key),
@@ -434,7 +451,7 @@ impl Sender {
 
     /// Sends the request to each region of its ranges.
     fn over(self) -> BoxStream<'static, Result<Reply<Response>>> {
-        let concurrency = self.concurrency;
+        let at_once = concurrency(&self.regions.profile.config, self.concurrency);
         // The call ends with the stream.
         let call = Io::owned(self.regions.driver.clone(), self.call);
         let sender = Arc::new(self);
@@ -444,7 +461,7 @@ impl Sender {
             let (sender, _call) = (sender.clone(), &call);
             async move { sender.ask_part(part).await }
         });
-        let replies = replies.try_buffer_unordered(concurrency);
+        let replies = replies.try_buffer_unordered(at_once);
         let replies = replies.map_ok(|replies| stream::iter(replies).map(Ok));
         replies.try_flatten().boxed()
     }
@@ -457,6 +474,7 @@ impl Sender {
         let ranges = in_order(ranges.clone())?;
         let io = self.regions.unmeasured_io(self.call)?;
         let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+        self.check_store(&call).await?;
         let regions = self.regions.cluster.regions.cover(&mut call, &ranges);
         let (regions, mut rest) = (regions.await?, VecDeque::from(ranges));
         let parts = regions.iter().map(|region| region.end());
@@ -531,6 +549,16 @@ impl Sender {
             let reply = self.reply(call, Some(region.id()), message);
             return Ok((region, reply));
         }
+    }
+
+    /// Checks that the store is one on which the request does no harm.
+    async fn check_store(&self, call: &Call<'_>) -> Result<()> {
+        let Some((need, probe)) = need_of(&self.command, &self.to).zip(self.to.probe()) else {
+            return Ok(());
+        };
+        // A call of its own, so that the attempts of the reply are those of the caller's request.
+        let mut call = call.step(budget::READ_MS);
+        boxed(require(&self.regions.cluster, &mut call, need, probe)).await
     }
 
     /// Checks that GC has not passed the version that was read. TiKV does not check it.
@@ -691,6 +719,7 @@ impl Sender {
             },
         );
         Ok(responses.map_ok(move |message| Reply {
+            refusal: message.refusal_text().map(rejection),
             message,
             region: None,
             store: id,
@@ -703,6 +732,7 @@ impl Sender {
         let store = call.last_store();
         let known = self.regions.cluster.stores.table.get(store);
         Reply {
+            refusal: message.refusal_text().map(rejection),
             message,
             region,
             store,

@@ -25,6 +25,7 @@ mod stores;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use crate::call::Profile;
 use crate::pd::Pd;
@@ -47,6 +48,8 @@ pub(crate) struct Cluster {
     pub(crate) regions: Arc<Regions>,
     pub(crate) resource_groups: Arc<ResourceGroups>,
     pub(crate) background: Arc<Background>,
+    /// Whether a store has shown that it keeps the TTLs of raw values.
+    pub(crate) keeps_ttls: AtomicBool,
 }
 
 impl Cluster {
@@ -60,6 +63,7 @@ impl Cluster {
             regions: Arc::new(Regions::new(pd.clone(), stores.clone(), profile.clone())),
             resource_groups: Arc::new(ResourceGroups::new(pd.clone(), profile.clone())),
             background: Arc::default(),
+            keeps_ttls: AtomicBool::new(false),
             pd,
             stores,
             profile,

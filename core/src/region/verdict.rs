@@ -11,6 +11,7 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 use tikv_proto::{errorpb, metapb};
 
+use crate::error::refusal::summary;
 use crate::error::{ENTRY_TOO_LARGE, Error, RegionRefusal, TransportError};
 use crate::key::{Key, KeyRange};
 use crate::planted_bug::{Bug, planted};
@@ -263,18 +264,18 @@ impl RegionError {
     /// The error as the cause of a pause, or as what the caller gets.
     pub(crate) fn to_error(&self, region: u64, store: u64) -> Error {
         let message: Arc<str> = match self {
-            RegionError::UndeterminedResult { message }
-            | RegionError::DiskFull { message }
+            // These texts may contain keys as they are stored.
+            RegionError::UndeterminedResult { message } | RegionError::Unknown { message } => {
+                summary(message).into()
+            }
+            RegionError::DiskFull { message }
             | RegionError::KeyNotInRegion { message }
             | RegionError::DeadlineExceeded { message }
             | RegionError::InvalidMaxTsUpdate { message }
-            | RegionError::Unknown { message }
+            | RegionError::RaftEntryTooLarge { message }
             | RegionError::ServerIsBusy {
                 reason: message, ..
             } => message.clone(),
-            RegionError::RaftEntryTooLarge { message } => {
-                format!("{message}; the limit is TiKV's raftstore.raft-entry-max-size; write less in one request").into()
-            }
             RegionError::NotLeader { leader: Some(peer) } => {
                 format!("the leader is peer {} on store {}", peer.id, peer.store_id).into()
             }

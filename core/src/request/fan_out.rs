@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
 use super::batch::cut;
+use super::concurrency::concurrency;
 use super::place::Failed;
 use super::region::{Options, Outcome, send};
 use crate::boxed::boxed;
@@ -152,15 +153,12 @@ impl<W: Work> FanOut<'_, W> {
         first = first.filter(|item| to_front(&mut queue, *item));
         let mut sent = FuturesUnordered::new();
         let mut failure = None;
-        // A single call must not exceed the limit of a store.
-        let limit = call.config().stores.max_in_flight;
-        let limit = limit.map_or(usize::MAX, |limit| limit.get() as usize);
         loop {
-            let concurrency = match first {
+            let at_once = match first {
                 Some(_) => 1,
-                None => self.policy.concurrency.clamp(1, limit),
+                None => concurrency(call.config(), self.policy.concurrency),
             };
-            while sent.len() < concurrency
+            while sent.len() < at_once
                 && let Some((part, batch)) = queue.pop_front()
             {
                 sent.push(self.finish(part, batch));

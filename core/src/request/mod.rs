@@ -5,6 +5,8 @@
 //! | `region` | one request, until a replica of one region answers |
 //! | `place` | one request, until the region at a place answers |
 //! | `fan_out` | requests to all regions that hold some keys |
+//! | `concurrency` | how many requests of one call may be in flight |
+//! | `storage` | whether a store has the API version and the TTLs that a request needs |
 //! | `commit_point` | whether a caller who leaves can still forbid a commit |
 //! | `batch` | which keys travel in one request |
 //! | `cursor` | how far a range has been gone through |
@@ -13,15 +15,18 @@
 
 mod batch;
 mod commit_point;
+mod concurrency;
 mod cursor;
 mod fan_out;
 mod page;
 mod place;
 mod region;
 mod split;
+mod storage;
 
 pub(crate) use batch::cut;
-pub(crate) use commit_point::{CommitParts, CommitPoint, ResendCheck};
+pub(crate) use commit_point::{CommitParts, CommitPoint, PrewriteCheck};
+pub(crate) use concurrency::concurrency;
 pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{
     Answer, Batch, KeyWork, Policy, Work, fan_out, index_of, key_of, to_bytes,
@@ -30,3 +35,4 @@ pub use page::{Page, PageIter};
 pub(crate) use place::{Failed, send_to};
 pub(crate) use region::{Kind, Options, Outcome, response_to, send};
 pub(crate) use split::{presplit, split, until_scattered};
+pub(crate) use storage::{Need, Probe, require};

@@ -12,6 +12,7 @@ use super::region::{Kind, Options};
 use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::Cluster;
+use crate::error::refusal::summary;
 use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::key::Key;
@@ -172,14 +173,15 @@ impl Work for SplitWork<'_> {
         answer: kvrpcpb::SplitRegionResponse,
     ) -> Result<Answer<Infallible>> {
         if let Some(error) = answer.errors.first() {
+            let reason = summary(match error.abort.is_empty() {
+                true => &error.retryable,
+                false => &error.abort,
+            });
+            let region = batch.region.id();
+            let message =
+                format!("region {region} was not split: {reason}; TiKV's log has the details");
             return Err(Error::Aborted {
-                message: format!(
-                    "region {} was not split: {}{}",
-                    batch.region.id(),
-                    error.abort,
-                    error.retryable
-                )
-                .into(),
+                message: message.into(),
             });
         }
         let parts = answer.regions.iter().map(|region| region.id);

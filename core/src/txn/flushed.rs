@@ -18,7 +18,7 @@ use crate::error::Result;
 use crate::io::Io;
 use crate::key::KeyRange;
 use crate::region::Region;
-use crate::request::{Kind, Options, send_to};
+use crate::request::{Kind, Options, concurrency, send_to};
 use crate::sync::Mutex;
 use crate::time::Timestamp;
 
@@ -75,7 +75,8 @@ impl FlushedLocks {
             .map(|region| region.range().intersect(&self.range));
         let parts = Mutex::new(parts.collect());
         let worker = |_| self.end_parts(io, cluster, profile, ending, &parts);
-        try_join_all((0..self.concurrency.min(regions.len())).map(worker)).await?;
+        let workers = concurrency(&profile.config, self.concurrency);
+        try_join_all((0..workers.min(regions.len())).map(worker)).await?;
         Ok(())
     }
 

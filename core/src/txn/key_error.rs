@@ -7,9 +7,9 @@ use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 
 use super::lock::Lock;
 use crate::codec;
+use crate::error::refusal::{Refusal, locks_lost, rejection, summary};
 use crate::error::{AssertionFailed, ConflictReason, Deadlock, Error, WaitFor, WriteConflict};
 use crate::key::Key;
-use crate::keyspace::API_VERSION_HINT;
 use crate::time::Timestamp;
 
 /// One key's failure.
@@ -88,41 +88,9 @@ impl KeyFailure {
     }
 }
 
-/// TiKV's names for errors of a pessimistic transaction that has lost its locks: they had expired, or were
-/// lost with the leader that kept them in memory.
-const LOST_LOCKS: [&str; 2] = ["PessimisticLockNotFound", "PessimisticLockRolledBack"];
-
-/// TiKV's names for errors of a client with another API version.
-const OTHER_API_VERSION: [&str; 3] = [
-    "InvalidKeyMode",
-    "InvalidKeyRangeMode",
-    "ApiVersionNotMatched",
-];
-
-/// The name of the innermost error in a text of TiKV's, without its fields, which contain keys as they are stored.
-fn names(text: &str) -> &str {
-    match text.split_once(" {") {
-        Some((nested, _)) => nested.rsplit('(').next().unwrap_or(nested),
-        None => text,
-    }
-}
-
 /// Whether a commit has found neither its lock nor its record. Released servers say so only in the text.
 pub(crate) fn is_lock_not_found(error: &kvrpcpb::KeyError) -> bool {
-    error.txn_lock_not_found.is_some() || names(&error.retryable) == "TxnLockNotFound"
-}
-
-/// As [`names`], with a sentence for the errors that applications can cause.
-fn explain(abort: &str) -> String {
-    match names(abort) {
-        "KeyTooLarge" => {
-            // Its fields are two numbers.
-            let fields = abort.split(['{', '}']).nth(1).unwrap_or_default().trim();
-            format!("a key exceeds TiKV's storage.max-key-size (KeyTooLarge, {fields})")
-        }
-        "Committed" => "the transaction is committed already (Committed)".into(),
-        name => name.into(),
-    }
+    error.txn_lock_not_found.is_some() || Refusal::of(&error.retryable) == Refusal::LockNotFound
 }
 
 /// Decodes the user key from an MVCC key (encoded key and timestamp). TiKV names such a key if a read finds a
@@ -169,11 +137,10 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
         )));
     }
     if !error.retryable.is_empty() {
-        let text = names(&error.retryable);
-        let message = match is_lock_not_found(&error) {
-            true => format!("its locks expired or were lost ({text})").into(),
-            false => text.into(),
-        };
+        if is_lock_not_found(&error) {
+            return locks_lost(&error.retryable);
+        }
+        let message = summary(&error.retryable).into();
         return Error::Restart { message };
     }
     if let Some(failed) = error.assertion_failed {
@@ -186,21 +153,7 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
         }));
     }
     if !error.abort.is_empty() {
-        let text = names(&error.abort);
-        let is_lost = LOST_LOCKS.iter().any(|name| text.contains(name));
-        let is_other_version = OTHER_API_VERSION.iter().any(|name| text.contains(name));
-        let message = match is_other_version {
-            true => format!(
-                "{text}{API_VERSION_HINT}; transactions need API v2, or API v1 without storage.enable-ttl"
-            )
-            .into(),
-            false if is_lost => format!("its locks expired or were lost ({text})").into(),
-            false => explain(&error.abort).into(),
-        };
-        return match is_lost {
-            true => Error::Restart { message },
-            false => Error::Aborted { message },
-        };
+        return rejection(&error.abort);
     }
     if let Some(lost) = error.shared_lock_lost {
         let key = Key::from(lost.key);
@@ -209,7 +162,10 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
         };
     }
     if let Some(too_large) = error.commit_ts_too_large {
-        let message = format!("commit timestamp {} is too large", too_large.commit_ts);
+        let message = format!(
+            "commit timestamp {} is too large for an async commit; turn `async_commit` off",
+            too_large.commit_ts
+        );
         return Error::Aborted {
             message: message.into(),
         };
@@ -342,17 +298,14 @@ mod tests {
                 "Committed",
                 "the transaction is committed already (Committed)",
             ),
-            (
-                "InvalidReqRange",
-                "TiKV rejected the request: InvalidReqRange",
-            ),
+            ("Newer", "TiKV rejected the request: Newer"),
         ] {
             let abort = format!("Error(Txn(Error({name} {{ key: [1] }})))");
             let error = fatal(KeyError {
                 abort,
                 ..Default::default()
             });
-            assert!(error.to_string().ends_with(text), "{error}");
+            assert!(error.to_string().contains(text), "{error}");
         }
     }
 }

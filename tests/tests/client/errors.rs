@@ -170,7 +170,7 @@ fn limits_of_tikv_are_named() {
         let start =
             "TiKV rejected the request: a key exceeds TiKV's storage.max-key-size (KeyTooLarge, size: ";
         assert!(text.starts_with(start), "{text}");
-        assert!(text.ends_with(", limit: 8192)"), "{text}");
+        assert!(text.contains(", limit: 8192); use a shorter key"), "{text}");
 
         refuse(&sim, "RawPut", entry_too_large(1, 9 << 20));
         let error = sim.raw_client().await?.put("k", "v").await.unwrap_err();

@@ -506,3 +506,34 @@ fn a_transaction_at_the_safe_point_can_read_but_not_commit() {
         Ok(())
     });
 }
+
+#[test]
+fn a_barrier_that_is_left_has_its_whole_time_to_live() {
+    calm(&[]).run(async |sim| {
+        let (first, second) = (sim.client().await?, sim.client().await?);
+        let at = first.current_timestamp().await?;
+        let barrier = first.gc().barrier("export", at, HOUR).await?;
+        // Just before its first renewal.
+        sim.sleep(19 * MINUTE).await;
+        barrier.leave();
+        first.close(MINUTE).await;
+        sim.sleep(55 * MINUTE).await;
+        assert!(second.gc().run(MINUTE).await?.safe_point < at);
+        sim.sleep(5 * MINUTE).await;
+        assert!(second.gc().run(MINUTE).await?.safe_point > at);
+        Ok(())
+    });
+}
+
+/// The documentation warns of this.
+#[test]
+fn range_deletions_remove_raw_data_without_keyspaces() {
+    calm(&[]).run(async |sim| {
+        let (gc, raw) = (sim.client().await?.gc(), sim.raw_client().await?);
+        raw.batch_put([("dir/a", "1"), ("tmp/a", "1")]).await?;
+        gc.delete_range(KeyRange::prefix("dir/")).await?;
+        gc.unsafe_destroy_range(KeyRange::prefix("tmp/")).await?;
+        assert_eq!(raw.batch_get(["dir/a", "tmp/a"]).await?, [None, None]);
+        Ok(())
+    });
+}

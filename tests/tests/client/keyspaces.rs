@@ -556,3 +556,60 @@ fn a_raw_write_with_the_wrong_api_version_names_the_option() {
         Ok(())
     });
 }
+
+/// TiKV does not check the API version of these requests.
+#[test]
+fn a_client_without_a_keyspace_destroys_no_keyspace() {
+    calm_shop().run(async |sim| {
+        let (shop, cache) = (sim.client().await?, sim.raw_client().await?);
+        put_all(&shop, "1").await?;
+        cache.put("session", "ann").await?;
+        let client = client_with(&sim, |_| ()).await?;
+        let names_the_option = |result: Result<()>| {
+            let error = result.unwrap_err();
+            assert!(matches!(error, Error::Aborted { .. }), "{error}");
+            assert!(error.to_string().contains("Config::keyspace"), "{error}");
+        };
+        for range in [
+            KeyRange::all(),
+            ("log/"..).into(),
+            ("t".."y").into(),
+            KeyRange::prefix("r"),
+            KeyRange::prefix("x"),
+            // No keyspace is stored here, but the caller's data is not there either.
+            KeyRange::prefix("a"),
+        ] {
+            names_the_option(client.gc().unsafe_destroy_range(range).await);
+        }
+
+        let destroy = kvrpcpb::UnsafeDestroyRangeRequest {
+            start_key: "a".into(),
+            end_key: "z".into(),
+            ..Default::default()
+        };
+        names_the_option(client.send(destroy.clone()).to_store(1).await.map(drop));
+        names_the_option(client.send(destroy).to_key("a").await.map(drop));
+        let prepare = client.send(kvrpcpb::PrepareFlashbackToVersionRequest::default());
+        names_the_option(prepare.over([..]).stream().try_next().await.map(drop));
+        let region = client.regions().locate("x").await?;
+        let flashback = client.send(kvrpcpb::FlashbackToVersionRequest::default());
+        names_the_option(flashback.to_region(&region).await.map(drop));
+
+        // TiDB's data has no keyspace.
+        let txn = writing(&client, &["t7/a"]).await?;
+        txn.commit().await?;
+        let tables = KeyRange::prefix("t");
+        client.gc().unsafe_destroy_range(tables).await?;
+        assert_eq!(client.snapshot().await?.get("t7/a").await?, None);
+
+        assert_eq!(shop.snapshot().await?.scan(..).into_vec().await?, rows("1"));
+        assert_eq!(cache.get("session").await?, Some("ann".into()));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_range_is_destroyed_in_a_cluster_with_times_to_live() -> Result<()> {
+    let cluster = Cluster::builder().raw_ttl().start();
+    pollster::block_on(async { cluster.client().await?.gc().unsafe_destroy_range(..).await })
+}

@@ -484,3 +484,55 @@ fn no_stream_is_opened_at_a_future_timestamp() {
         Ok(())
     });
 }
+
+#[test]
+fn bounds_in_a_message_are_not_widened() {
+    calm(&[]).run(async |sim| {
+        let raw = sim.raw_client().await?;
+        raw.batch_put([("log/1", "old"), ("user/7", "ann")]).await?;
+        let request = kvrpcpb::RawDeleteRangeRequest {
+            start_key: "log/".into(),
+            end_key: "log0".into(),
+            ..Default::default()
+        };
+        let mut wider = raw.send(request.clone()).over([..]).stream();
+        let refused = wider.try_next().await;
+        assert!(
+            matches!(refused, Err(Error::InvalidArgument { .. })),
+            "{refused:?}"
+        );
+        let mut same = raw.send(request).over([KeyRange::prefix("log/")]).stream();
+        while same.try_next().await?.is_some() {}
+        let left = raw.batch_get(["log/1", "user/7"]).await?;
+        assert_eq!(left, [None, Some("ann".into())]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_request_on_which_tikv_stops_is_not_sent() {
+    let requests = Requests::default();
+    calm(&[]).event_log(requests.clone()).run(async |sim| {
+        let client = sim.client().await?;
+        for (start, end) in [("a", ""), ("", "z"), ("", "")] {
+            let request = kvrpcpb::UnsafeDestroyRangeRequest {
+                start_key: start.into(),
+                end_key: end.into(),
+                ..Default::default()
+            };
+            let refused = client.send(request).to_store(1).await;
+            assert!(
+                matches!(refused, Err(Error::InvalidArgument { .. })),
+                "{refused:?}"
+            );
+        }
+        let ttl = || client.send(kvrpcpb::RawGetKeyTtlRequest::default());
+        for refused in [ttl().to_key("").await, ttl().to_store(1).await] {
+            let error = refused.unwrap_err();
+            assert!(error.to_string().contains("storage.enable-ttl"), "{error}");
+        }
+        assert_eq!(requests.count(&[" UnsafeDestroyRange"]), 0);
+        assert_eq!(requests.count(&[" RawGetKeyTtl"]), 0);
+        Ok(())
+    });
+}

@@ -35,6 +35,7 @@ async fn the_longest_key_is_stored() -> Result<()> {
     }
     client.put(key.clone(), "1").await?;
     assert_eq!(client.get(key.clone()).await?, Some("1".into()));
-    client.delete(key).await?;
+    client.delete_range(key.clone()..=key.clone()).await?;
+    assert_eq!(client.get(key).await?, None);
     Ok(())
 }

@@ -187,7 +187,8 @@ impl Barrier {
         self.at
     }
 
-    /// Leaves the barrier in PD until its time to live is over.
+    /// Renews the barrier a last time, and leaves it in PD until its time to live is over. The renewal runs in the
+    /// background, and closing the client waits for it. If it fails, the time counts from the renewal before.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -309,7 +310,8 @@ impl Gc {
         pd.set_gc_barrier(&mut call, name, at, ttl).await
     }
 
-    /// Renews a barrier no longer, and removes it unless it is left. Does nothing if another one has replaced it.
+    /// Ends the renewals of a barrier: removes it, or renews it once more if it is left. Does nothing if another one has
+    /// replaced it.
     async fn end_barrier(&self, name: &str, renewals: &AbortHandle, is_left: bool) -> Result<()> {
         let barriers = &self.client.shared().barriers;
         let turn = barriers.turns.enter(name.into());
@@ -320,7 +322,15 @@ impl Gc {
         renewals.abort();
         let ended = barriers.renewals.lock().remove(name);
         if is_left {
-            return Ok(());
+            let Some(Renewal { at, ttl, .. }) = ended else {
+                return Ok(());
+            };
+            let regions = self.client.regions();
+            // The client may be closed by now.
+            let io = Io::new(&regions.driver, "set_gc_barrier");
+            let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
+            let pd = &regions.cluster.pd;
+            return pd.set_gc_barrier(&mut call, name, at, ttl).await;
         }
         self.delete_barrier(name).await?;
         match ended.filter(|ended| ended.has_guard) {

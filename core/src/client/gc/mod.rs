@@ -30,7 +30,6 @@ use crate::key::{Key, KeyRange};
 use crate::keyspace::{KeyMode, Keyspace};
 use crate::pd::{Advanced, GcAdvance, GcState};
 use crate::planted_bug::{Bug, planted};
-use crate::raw::refused;
 use crate::store::Engine;
 use crate::time::Timestamp;
 
@@ -194,6 +193,10 @@ impl Gc {
     /// open transactions do not notice; so this is for data that nobody uses any more. It returns the number of regions
     /// in the range (client-go: `DeleteRange`).
     ///
+    /// **`KeyRange::prefix("")` and `KeyRange::default()` delete all keys**, so check a prefix that comes from a variable.
+    /// `"a"..""` deletes nothing; write `"a"..` for a range without an end. **With API v1, raw data in the range is
+    /// removed, too**: only keyspaces separate the two kinds.
+    ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// # use tikv_core::KeyRange;
@@ -210,7 +213,7 @@ impl Gc {
             let mut replies = request.over([part]).concurrency(1).stream();
             async move {
                 while let Some(reply) = replies.try_next().await? {
-                    refused(reply.message.error)?;
+                    reply.refusal.map_or(Ok(()), Err)?;
                 }
                 Ok(())
             }
@@ -220,6 +223,10 @@ impl Gc {
     /// As [`delete_range`](Self::delete_range), but on all stores at once and bypassing Raft: it is much faster, and
     /// frees the disk at once. Replicas may differ afterwards, so the range must never be read or written
     /// again (client-go: `UnsafeDestroyRange`). Without a keyspace, the empty key is not removed.
+    ///
+    /// **`KeyRange::prefix("")` and `KeyRange::default()` destroy all keys**, so check a prefix that comes from a variable.
+    /// `"a"..""` destroys nothing; write `"a"..` for a range without an end. **With API v1, raw data in the range is
+    /// removed, too**: only keyspaces separate the two kinds.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -232,7 +239,9 @@ impl Gc {
     ///
     /// # Errors
     ///
-    /// A store did not do it; the others may have. It can be repeated.
+    /// - [`Error::Aborted`]: the cluster has API v2, the client has no keyspace, and the range has other keys than
+    ///   TiDB's, which begin with `m` or `t`. Nothing was destroyed.
+    /// - A store did not do it; the others may have. It can be repeated.
     ///
     /// # Dropping the future
     ///
@@ -274,7 +283,7 @@ impl Gc {
                     ..Default::default()
                 });
                 let request = request.to_store(store.id);
-                async move { refused(request.await?.message.error) }
+                async move { request.await?.refusal.map_or(Ok(()), Err) }
             });
             join_all(destroyed).await.into_iter().collect()
         })
@@ -467,7 +476,8 @@ pub struct GcRun {
 }
 
 impl GcRun {
-    /// In how many parts of the key space locks are resolved at the same time. Default 8.
+    /// In how many parts of the key space locks are resolved at the same time. Default 8; at most
+    /// `stores.max_in_flight`.
     pub fn concurrency(mut self, parts: usize) -> Self {
         self.concurrency = parts;
         self

@@ -1,11 +1,12 @@
 //! Where a request goes, and which requests can go there.
 
 use super::properties::is_paged;
-use super::ranges::ranges_max;
+use super::ranges::{ranges_max, would_widen};
 use crate::client::regions::Region;
 use crate::command::Command;
 use crate::error::{Error, Result};
 use crate::key::{Key, KeyRange};
+use crate::request::Probe;
 
 /// Where a request goes.
 #[derive(Clone, Debug)]
@@ -15,6 +16,19 @@ pub(super) enum Destination {
     Region(Box<Region>),
     Store(u64),
     Ranges(Vec<KeyRange>),
+}
+
+impl Destination {
+    /// A store that the request reaches, `None` if it reaches none.
+    pub(super) fn probe(&self) -> Option<Probe<'_>> {
+        match self {
+            Destination::Missing => None,
+            Destination::Key(key) => Some(Probe::LeaderOf(key)),
+            Destination::Region(region) => Some(Probe::LeaderOf(region.range.start())),
+            Destination::Store(store) => Some(Probe::Store(*store)),
+            Destination::Ranges(ranges) => Some(Probe::LeaderOf(ranges.first()?.start())),
+        }
+    }
 }
 
 /// Checks that the command supports the destination, and a single or a streamed response.
@@ -38,6 +52,9 @@ pub(super) fn check(command: &Command, to: &Destination, as_stream: bool) -> Res
         }
         Destination::Ranges(_) if is_paged(command) => {
             "can't have `paging_size`, `paging_size_bytes` or `max_keys_read` over ranges"
+        }
+        Destination::Ranges(ranges) if would_widen(command, ranges) => {
+            "has bounds of its own, which `over` would widen: remove them, or pass them to `over`"
         }
         _ => return Ok(()),
     };

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use tikv_proto::{coprocessor, kvrpcpb};
 
 use crate::command::Command;
@@ -52,6 +53,46 @@ pub(super) fn with_ranges(mut command: Command, ranges: &VecDeque<KeyRange>) -> 
         _ => {}
     }
     command
+}
+
+/// The ranges that the caller has written into a message. An empty end counts as no end.
+pub(super) fn ranges_in(command: &Command) -> Vec<KeyRange> {
+    let range = |start: &Bytes, end: &Bytes| KeyRange::from_wire(start.clone(), end.clone());
+    let raw = |ranges: &[kvrpcpb::KeyRange]| {
+        let ranges = ranges.iter();
+        ranges.map(|it| range(&it.start_key, &it.end_key)).collect()
+    };
+    match command {
+        Command::Coprocessor(request) => {
+            let ranges = request.ranges.iter();
+            ranges.map(|it| range(&it.start, &it.end)).collect()
+        }
+        Command::RawCoprocessor(request) => raw(&request.ranges),
+        Command::RawChecksum(request) => raw(&request.ranges),
+        Command::DeleteRange(it) => vec![range(&it.start_key, &it.end_key)],
+        Command::RawDeleteRange(it) => vec![range(&it.start_key, &it.end_key)],
+        Command::UnsafeDestroyRange(it) => vec![range(&it.start_key, &it.end_key)],
+        Command::PrepareFlashbackToVersion(it) => vec![range(&it.start_key, &it.end_key)],
+        Command::FlashbackToVersion(it) => vec![range(&it.start_key, &it.end_key)],
+        _ => Vec::new(),
+    }
+}
+
+/// Whether [`with_ranges`] would make a message apply to keys outside the ranges that it has.
+pub(super) fn would_widen(command: &Command, ranges: &[KeyRange]) -> bool {
+    let mut own = ranges_in(command);
+    own.sort_by(|a, b| a.start().cmp(b.start()));
+    let is_covered = |range: &KeyRange| {
+        let mut rest = range.clone();
+        for part in &own {
+            if part.contains(rest.start()) {
+                let Some(end) = part.end() else { return true };
+                rest = KeyRange::new(end, rest.end().cloned());
+            }
+        }
+        rest.is_empty()
+    };
+    !own.is_empty() && !ranges.iter().all(is_covered)
 }
 
 /// Takes off the front what comes before `end`, `None` being the end of all keys: `max` ranges at most.
@@ -129,6 +170,25 @@ mod tests {
     }
 
     #[test]
+    fn the_ranges_of_a_message_may_only_be_narrowed() {
+        for (own, over, is_wider) in [
+            ("", "-", false),
+            ("b-d", "-", true),
+            ("b-d", "a-c", true),
+            ("b-d", "c-", true),
+            ("b-", "c-", false),
+            ("d-f b-d", "c-e", false),
+            ("b-c d-f", "b-f", true),
+            ("b-c d-f", "b-c e-f x-x", false),
+        ] {
+            let message = kvrpcpb::RawChecksumRequest::default().into();
+            let message = with_ranges(message, &ranges(own).into());
+            let found = would_widen(&message, &ranges(over));
+            assert_eq!(found, is_wider, "{own} over {over}");
+        }
+    }
+
+    #[test]
     fn what_can_have_ranges_is_given_them() {
         let given = VecDeque::from(ranges("a-c e-"));
         for command in [
@@ -142,6 +202,10 @@ mod tests {
         ] {
             assert!(ranges_max(&command) > 0);
             assert_ne!(with_ranges(command.clone(), &given), command);
+            assert!(!would_widen(&command, &ranges("-")));
+            let bounded = with_ranges(command, &ranges("b-d").into());
+            assert!(!would_widen(&bounded, &ranges("b-c c-d")));
+            assert!(would_widen(&bounded, &ranges("b-e")));
         }
         let get = Command::from(kvrpcpb::GetRequest::default());
         assert_eq!(

@@ -249,3 +249,37 @@ fn a_deletion_that_failed_is_continued_by_the_same_call() {
         Ok(())
     });
 }
+
+#[test]
+fn a_bound_may_be_the_longest_key() {
+    use std::ops::Bound::{Excluded, Included, Unbounded};
+
+    for (run, len) in [
+        (calm_raw(&[]), 8192),
+        (calm_raw(&[]).keyspace("shop"), 8188),
+    ] {
+        run.run(async |sim| {
+            let raw = sim.raw_client().await?;
+            let (middle, last) = (vec![b'k'; len], vec![0xFF; len]);
+            let keys = [&b"a"[..], &middle, b"l", &last];
+            for (start, end, left) in [
+                (Included(keys[0]), Included(keys[1]), &[2, 3][..]),
+                (Included(keys[1]), Included(keys[1]), &[0, 2, 3]),
+                (Included(keys[2]), Included(keys[1]), &[0, 1, 2, 3]),
+                (Excluded(keys[1]), Included(keys[1]), &[0, 1, 2, 3]),
+                (Excluded(keys[1]), Included(keys[3]), &[0, 1]),
+                (Excluded(keys[1]), Excluded(keys[3]), &[0, 1, 3]),
+                (Excluded(keys[3]), Unbounded, &[0, 1, 2, 3]),
+            ] {
+                raw.batch_put(keys.map(|key| (key, "v"))).await?;
+                raw.delete_range((start, end)).await?;
+                let found = raw.batch_get(keys).await?;
+                let found: Vec<_> = (0..4).filter(|at| found[*at].is_some()).collect();
+                assert_eq!(found, left);
+            }
+            let too_long = raw.delete_range(..vec![b'k'; len + 1]).await;
+            assert_eq!(too_long.unwrap_err().kind(), tikv_core::ErrorKind::TooLarge);
+            Ok(())
+        });
+    }
+}

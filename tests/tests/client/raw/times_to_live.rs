@@ -6,7 +6,7 @@ use tikv_core::{Error, Result, Ttl};
 use tikv_mock::Cluster;
 
 use super::calm_raw;
-use crate::Requests;
+use crate::{Requests, WAY};
 
 const fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
@@ -84,4 +84,65 @@ fn a_cluster_without_times_to_live_is_not_asked_for_one() {
         assert_eq!(raw.get("key").await?.as_deref(), Some(&b"value"[..]));
         Ok(())
     });
+}
+
+/// TiKV reports the tombstone of API v2 as a value that never expires.
+#[test]
+fn a_deleted_key_has_no_time_to_live() {
+    calm_raw(&[]).keyspace("cache").run(async |sim| {
+        let raw = sim.raw_client().await?;
+        raw.put_with_ttl("session", "ann", secs(60)).await?;
+        raw.delete("session").await?;
+        assert_eq!(raw.ttl("session").await?, None);
+        raw.put("session", "").await?;
+        assert_eq!(raw.ttl("session").await?, Some(Ttl::Never));
+        Ok(())
+    });
+}
+
+/// TiKV adds the time to live to its clock in whole seconds.
+#[test]
+fn a_value_expires_up_to_a_second_early() {
+    calm_raw(&[]).keyspace("cache").run(async |sim| {
+        let raw = sim.raw_client().await?;
+        let mut lifetimes = Vec::new();
+        for pause_ms in [0, 0, 400, 800] {
+            sim.sleep(Duration::from_millis(pause_ms)).await;
+            let began = sim.now();
+            raw.put_with_ttl("lease", "ann", secs(3)).await?;
+            while raw.get("lease").await?.is_some() {}
+            lifetimes.push(sim.now() - began);
+        }
+        let possible = secs(2)..secs(3) + 10 * WAY;
+        let is_possible = |time| possible.contains(time);
+        assert!(lifetimes.iter().all(is_possible), "{lifetimes:?}");
+        assert!(lifetimes[3] < Duration::from_millis(2_500), "{lifetimes:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_swap_sets_the_time_to_live_only_if_it_succeeds() -> Result<()> {
+    let with_keyspace = Cluster::builder().keyspace("cache").start();
+    for cluster in [Cluster::builder().raw_ttl().start(), with_keyspace] {
+        pollster::block_on(async {
+            let raw = cluster.raw_client().await?.with_atomic();
+            let swap = async |previous, value, ttl| {
+                let swap = raw.compare_and_swap_with_ttl("lease", previous, value, secs(ttl));
+                swap.await.map(|swap| swap.swapped)
+            };
+            let zero = swap(None, "ann", 0).await;
+            assert!(matches!(zero, Err(Error::InvalidArgument { .. })));
+            assert!(swap(None, "ann", 100).await?);
+            assert!(!swap(None, "bob", 900).await?);
+            assert!(is_about(raw.ttl("lease").await?, 100));
+            assert!(swap(Some("ann"), "ann", 200).await?);
+            assert!(is_about(raw.ttl("lease").await?, 200));
+            cluster.advance_time(secs(200));
+            assert!(!swap(Some("ann"), "ann", 200).await?);
+            assert!(swap(None, "bob", 200).await?);
+            Ok::<_, Error>(())
+        })?;
+    }
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Regions and stores: how requests find them.
 
+mod concurrency;
 mod look_ups;
 mod range_tasks;
 mod raw_bounds;

@@ -181,3 +181,23 @@ fn progress_names_the_first_part_that_is_not_done() {
         Ok(())
     });
 }
+
+#[test]
+fn resuming_a_finished_deletion_deletes_nothing() {
+    calm(&["log/5"]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = crate::writing(&client, &["log/1", "log/7", "user/7"]).await?;
+        txn.commit().await?;
+        let mut rest = KeyRange::prefix("log/");
+        for regions in [2, 0] {
+            let delete = client.gc().delete_range(rest.clone()).regions_per_task(1);
+            let delete = delete.on_progress(|progress| rest = progress.checkpoint());
+            assert_eq!(delete.await?, regions);
+            // As stored by a job for which an empty end means "no end".
+            let end = Some(rest.wire_end()).filter(|end| !end.is_empty());
+            rest = KeyRange::new(rest.start(), end);
+        }
+        assert_eq!(client.snapshot().await?.scan(..).count().await?, 1);
+        Ok(())
+    });
+}

@@ -53,6 +53,8 @@ fn transactions_work_where_raw_data_has_split_regions() {
                 let began = sim.now();
                 let reverse = snapshot.scan(KeyRange::all()).reverse().into_vec().await;
                 assert!(matches!(reverse, Err(Error::Aborted { .. })), "{reverse:?}");
+                let text = reverse.unwrap_err().to_string();
+                assert!(text.contains("raw data has split"), "{text}");
                 assert!(sim.now() - began < Duration::from_secs(1));
             }
             Ok(())

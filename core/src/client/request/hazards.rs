@@ -1,0 +1,144 @@
+//! Requests that TiKV executes without a check, although they stop its process or destroy the data of keyspaces.
+//!
+//! TiKV checks the API version of reads, writes, pessimistic locks and range deletions. It does not check that of
+//! `UnsafeDestroyRange` and of flashbacks, so the client does. Nor does it check the requests that list and resolve
+//! locks; those are left alone, since GC needs them for all keyspaces and they remove no committed data.
+//! Timestamps in the future, on which TiKV stops too, are in `properties`.
+
+use tikv_proto::kvrpcpb::{Mutation, Op};
+
+use super::destination::Destination;
+use super::ranges::ranges_in;
+use crate::command::Command;
+use crate::error::{Error, Result};
+use crate::key::KeyRange;
+use crate::request::Need;
+
+/// Refuses a message whose content alone would stop TiKV's process.
+pub(super) fn check_content(command: &Command, has_keyspace: bool) -> Result<()> {
+    let is_lock =
+        |it: &Mutation| matches!(it.op(), Op::PessimisticLock | Op::SharedPessimisticLock);
+    let is_no_write = |it: &Mutation| is_lock(it) || it.op() == Op::Rollback;
+    let problem = match command {
+        // The prefix of a keyspace makes both bounds non-empty.
+        Command::UnsafeDestroyRange(request)
+            if !has_keyspace && (request.start_key.is_empty() || request.end_key.is_empty()) =>
+        {
+            "has an empty bound; set both `start_key` and `end_key`"
+        }
+        Command::Prewrite(request) if request.mutations.iter().any(is_no_write) => NO_WRITE,
+        Command::Flush(request) if request.mutations.iter().any(is_no_write) => NO_WRITE,
+        Command::PessimisticLock(request) if !request.mutations.iter().all(is_lock) => {
+            "has a mutation that is no lock; set its `op` to `PessimisticLock`"
+        }
+        Command::ResolveLock(request) if !request.keys.is_empty() && request.start_version == 0 => {
+            "has keys but no transaction; set `start_version`"
+        }
+        _ => return Ok(()),
+    };
+    let message = format!("{} would stop TiKV: it {problem}", command.label());
+    Err(Error::invalid_argument(message))
+}
+
+const NO_WRITE: &str =
+    "has a pessimistic lock or a rollback as a mutation; set its `op` to a write or to `Lock`";
+
+/// The property that the store must have for this request to be harmless.
+pub(super) fn need_of(command: &Command, to: &Destination) -> Option<Need> {
+    match command {
+        Command::RawGetKeyTtl(_) => Some(Need::Ttl),
+        Command::UnsafeDestroyRange(_)
+        | Command::PrepareFlashbackToVersion(_)
+        | Command::FlashbackToVersion(_) => {
+            let is_harmless = match to {
+                Destination::Ranges(ranges) => ranges.iter().all(is_tidbs),
+                _ => ranges_in(command).iter().all(is_tidbs),
+            };
+            (!is_harmless).then_some(Need::ApiVersion)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a range has only keys of TiDB, which needs no keyspace for them with API v2.
+fn is_tidbs(range: &KeyRange) -> bool {
+    let is_within = |prefix| range.intersect(&KeyRange::prefix(prefix)) == *range;
+    is_within("m") || is_within("t")
+}
+
+#[cfg(test)]
+mod tests {
+    use tikv_proto::kvrpcpb;
+
+    use super::*;
+
+    fn destroy(start: &'static str, end: &'static str) -> Command {
+        Command::from(kvrpcpb::UnsafeDestroyRangeRequest {
+            start_key: start.into(),
+            end_key: end.into(),
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn only_the_ranges_of_tidb_are_destroyed_without_a_check() {
+        for (start, end, need) in [
+            ("t1", "t2", None),
+            ("t", "u", None),
+            ("m", "n", None),
+            ("m", "u", Some(Need::ApiVersion)),
+            ("t", "u0", Some(Need::ApiVersion)),
+            ("t", "", Some(Need::ApiVersion)),
+            ("a", "b", Some(Need::ApiVersion)),
+        ] {
+            let found = need_of(&destroy(start, end), &Destination::Store(1));
+            assert_eq!(found, need, "{start}..{end}");
+        }
+    }
+
+    #[test]
+    fn messages_on_which_tikv_stops_are_refused() {
+        let mutations = |op: Op| {
+            let op = op.into();
+            vec![Mutation {
+                op,
+                ..Default::default()
+            }]
+        };
+        let prewrite = |op| {
+            Command::from(kvrpcpb::PrewriteRequest {
+                mutations: mutations(op),
+                ..Default::default()
+            })
+        };
+        let lock = |op| {
+            Command::from(kvrpcpb::PessimisticLockRequest {
+                mutations: mutations(op),
+                ..Default::default()
+            })
+        };
+        let resolve = |start_version| {
+            Command::from(kvrpcpb::ResolveLockRequest {
+                start_version,
+                keys: vec!["k".into()],
+                ..Default::default()
+            })
+        };
+        for (command, has_keyspace, is_valid) in [
+            (destroy("a", "b"), false, true),
+            (destroy("a", ""), false, false),
+            (destroy("", "b"), false, false),
+            (destroy("", ""), true, true),
+            (prewrite(Op::Insert), false, true),
+            (prewrite(Op::Rollback), false, false),
+            (prewrite(Op::PessimisticLock), true, false),
+            (lock(Op::SharedPessimisticLock), false, true),
+            (lock(Op::Put), false, false),
+            (resolve(7), false, true),
+            (resolve(0), false, false),
+        ] {
+            let checked = check_content(&command, has_keyspace);
+            assert_eq!(checked.is_ok(), is_valid, "{command:?}");
+        }
+    }
+}
