@@ -1,6 +1,8 @@
 //! What travels with a call: the options of its client, the driver, and how long it may go on.
 
+mod late;
 mod observe;
+mod pending;
 mod source;
 mod trace;
 
@@ -8,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either};
 use prost::Message;
 use tikv_proto::kvrpcpb;
 
@@ -16,7 +18,7 @@ use crate::action::{Action, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::backoff::Backoffer;
 use crate::batch_commands::mux::PRIORITY_HIGH;
 use crate::boxed::boxed;
-use crate::command::{Decoding, Response};
+use crate::command::{Command, Decoding, Response};
 use crate::config::{Priority, ProtocolConfig};
 use crate::error::{Error, Result, TransportError, Unavailable};
 use crate::flight::until;
@@ -27,8 +29,10 @@ use crate::stats::measure::Measure;
 use crate::time::{Instant, Timestamp};
 use crate::why::{BackoffKind, Why};
 
+pub(crate) use self::late::LateRequests;
 pub use self::observe::Interceptor;
 pub(crate) use self::observe::Observers;
+pub(crate) use self::pending::{Pending, PendingCalls};
 pub use self::source::RequestSource;
 pub(crate) use self::source::{ReadTarget, label_of_read};
 pub use self::trace::TraceContext;
@@ -44,6 +48,8 @@ pub(crate) struct Profile {
     pub(crate) timeout: Option<Duration>,
     /// When all of them must have ended.
     pub(crate) until: Option<Instant>,
+    /// Set by `transact`, which waits for these calls at `until`.
+    pub(crate) pending: Option<PendingCalls>,
     /// What reads want. Nothing else looks at it.
     pub(crate) reads: ReadOptions,
     /// The source of reads, which are also labelled with the replica that is asked. Other requests have it
@@ -65,6 +71,7 @@ impl Profile {
             random: Arc::new(Random::new(seed)),
             timeout: None,
             until: None,
+            pending: None,
             reads: ReadOptions::default(),
             source: None,
             priority: Priority::Normal,
@@ -86,6 +93,11 @@ impl Profile {
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let own = self.timeout.map(|timeout| now + timeout);
         own.into_iter().chain(self.until).min()
+    }
+
+    /// Counts a call of the application as pending until the result is dropped.
+    pub(crate) fn enter(&self) -> Option<Pending> {
+        self.pending.as_ref().map(PendingCalls::enter)
     }
 
     pub(crate) fn set_priority(&mut self, priority: Priority) {
@@ -155,6 +167,8 @@ pub(crate) struct Call<'a> {
     ended_at: Instant,
     /// The store that got the last request, 0 for PD.
     last_store: u64,
+    /// Takes the lock requests that time out.
+    late: Option<&'a LateRequests>,
     /// Dropped when the call ends.
     kept: Option<Box<dyn Send + Sync>>,
 }
@@ -176,6 +190,7 @@ impl<'a> Call<'a> {
             },
             ended_at: io.began(),
             last_store: 0,
+            late: None,
             kept: None,
         }
     }
@@ -192,6 +207,12 @@ impl<'a> Call<'a> {
 
     pub(crate) fn with_deadline(mut self, deadline: Option<Instant>) -> Self {
         self.backoff = self.backoff.with_deadline(deadline);
+        self
+    }
+
+    /// The same call, whose lock requests stay open in `late` when they time out.
+    pub(crate) fn with_late_requests(mut self, late: &'a LateRequests) -> Self {
+        self.late = Some(late);
         self
     }
 
@@ -317,8 +338,20 @@ impl<'a> Call<'a> {
             if let Some(observers) = self.observers() {
                 return boxed(self.send_observed(observers, rpc)).await;
             }
-            let reply = self.io.perform(Action::Send(rpc)).await;
+            let reply = self.perform(rpc).await;
             self.on_reply(&rpc, reply)
+        }
+    }
+
+    /// Hands a request to the driver, and waits for the reply.
+    fn perform<'r>(&self, rpc: Rpc<'r>) -> impl Future<Output = Option<Reply>> + Send + use<'a, 'r>
+    where
+        'a: 'r,
+    {
+        let io: &'r Io<'r> = self.io;
+        match (self.late, rpc.command) {
+            (Some(late), Command::PessimisticLock(_)) => Either::Left(boxed(late.send(io, rpc))),
+            _ => Either::Right(io.perform(Action::Send(rpc))),
         }
     }
 

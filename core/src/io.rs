@@ -372,6 +372,16 @@ enum Stage<'a> {
     Ended,
 }
 
+impl Perform<'_, '_> {
+    /// Stops waiting without cancelling the action. Returns its reply, if it has started and not ended.
+    pub(crate) fn detach(&mut self) -> Option<Arc<Wait>> {
+        match std::mem::replace(&mut self.stage, Stage::Ended) {
+            Stage::Started(wait, _) => Some(wait),
+            Stage::New(_) | Stage::Ended => None,
+        }
+    }
+}
+
 impl Future for Perform<'_, '_> {
     type Output = Option<Reply>;
 

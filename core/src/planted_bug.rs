@@ -124,6 +124,8 @@ planted_bugs! {
     RepeatSwaps = "repeat-swaps",
     /// Takes the answer of a replica that is not ready for a stale read for an empty one.
     NotReadyIsEmpty = "not-ready-is-empty",
+    /// Sends a stale read to the leader, which then does not note its version.
+    StaleReadToLeader = "stale-read-to-leader",
     /// Keeps what a read past all locks has seen for later reads of the snapshot.
     KeepUncheckedReads = "keep-unchecked-reads",
     /// Never gives a replica more time than the timeout of an attempt, though none has answered in it.
@@ -150,4 +152,14 @@ planted_bugs! {
     TrustLateBarrier = "trust-late-barrier",
     /// Sends a shared lock whatever the versions of the stores.
     SharedLockToOldStore = "shared-lock-to-old-store",
+    /// Clears the conflicts of the running statement when a dropped one is cancelled.
+    ForgetKeptConflicts = "forget-kept-conflicts",
+    /// Caches the results of stale reads for the other reads of a transaction.
+    CacheStaleReads = "cache-stale-reads",
+    /// Returns the error of a pessimistic `transact` closure without checking that its locks were held.
+    TrustFailedBody = "trust-failed-body",
+    /// Rolls back a lock request that timed out only once, before it may arrive.
+    UndoBeforeResponse = "undo-before-response",
+    /// Returns rows from `scan_for_update` that were read before a rollback to a savepoint.
+    LockScanKeepsOwnWrites = "lock-scan-keeps-own-writes",
 }

@@ -31,6 +31,7 @@ pub fn if_supported<T>(result: Result<T>) -> Result<Option<T>> {
 pub async fn transactions(client: &TransactionClient) -> Result<()> {
     client.ready(Duration::from_secs(10)).await?;
     reads_and_writes(client).await?;
+    empty_values(client).await?;
     conflicts(client).await?;
     inserts(client).await?;
     scans(client).await?;
@@ -248,12 +249,39 @@ async fn reads_and_writes(client: &TransactionClient) -> Result<()> {
         .begin_with(TransactionOptions::optimistic().start_ts(start_ts))
         .await?;
     assert_eq!(past.get("rw/a").await?, None);
-    let empty = past.put("rw/empty", "").await;
-    assert!(matches!(empty, Err(Error::EmptyValue { .. })), "{empty:?}");
     let huge = past.put("rw/huge", vec![0; 7 << 20]).await;
     assert!(matches!(huge, Err(Error::EntryTooLarge { .. })), "{huge:?}");
     let key = past.put(vec![b'k'; 70_000], "v").await;
     assert!(matches!(key, Err(Error::KeyTooLarge { .. })), "{key:?}");
+    Ok(())
+}
+
+/// TiKV tells an empty value from a missing key in every response.
+async fn empty_values(client: &TransactionClient) -> Result<()> {
+    let (key, missing, empty) = ("rw/empty/1", "rw/empty/2", Some(bytes::Bytes::new()));
+    let both = [empty.clone(), None];
+    client.transact(async |txn| txn.put(key, "").await).await?;
+    assert_eq!(client.snapshot().await?.get(key).await?, empty);
+    let snapshot = client.snapshot().await?;
+    assert_eq!(snapshot.batch_get([key, missing]).await?, both);
+    assert_eq!(
+        snapshot.scan(KeyRange::prefix("rw/empty/")).count().await?,
+        1
+    );
+
+    let txn = client.begin_pessimistic().await?;
+    assert_eq!(txn.batch_get_for_update([key, missing]).await?, both);
+    txn.rollback().await?;
+    let txn = client.begin_pessimistic().await?;
+    let inserted = txn.insert(key, "").await;
+    assert!(
+        matches!(inserted, Err(Error::KeyExists { .. })),
+        "{inserted:?}"
+    );
+    assert_eq!(txn.get_for_update(key).await?, empty);
+    txn.delete(key).await?;
+    txn.commit().await?;
+    assert_eq!(client.snapshot().await?.get(key).await?, None);
     Ok(())
 }
 

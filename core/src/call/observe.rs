@@ -14,7 +14,7 @@ use tikv_proto::kvrpcpb;
 
 use super::source::is_internal;
 use super::{Call, queued};
-use crate::action::{Action, ResponseStream, Rpc};
+use crate::action::{ResponseStream, Rpc};
 use crate::command::{Command, RegionResponse, RequestEncoder, Response};
 use crate::context::RequestContext;
 use crate::error::{Result, TransportError};
@@ -240,7 +240,7 @@ impl<'a> Call<'a> {
             None => None,
         };
         let context = changed.as_ref().or(rpc.context);
-        let reply = self.io.perform(Action::Send(Rpc { context, ..rpc })).await;
+        let reply = self.perform(Rpc { context, ..rpc }).await;
         let queued = queued(reply.as_ref());
         let sent = self.on_reply(&rpc, reply);
         let time = self.ended_at.since(began);

@@ -426,7 +426,7 @@ async fn read_locks(
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
 /// # use tikv_core::{KeyRange, Timestamp};
-/// // Ends transactions that hold locks and began more than an hour ago, even if they are still running.
+/// // Removes the locks of transactions that began more than an hour ago, even if they are still running.
 /// let now = client.current_timestamp().await?;
 /// let hour_ago = Timestamp::new(now.physical_ms() - 3_600_000, 0);
 /// let resolve = client.locks().resolve(KeyRange::prefix("order/")).started_before(hour_ago);
@@ -458,6 +458,9 @@ impl ResolveLocks {
 
     /// Also rolls back transactions that have **not** expired. One with async commit whose keys are all locked is
     /// committed already, and stays so.
+    ///
+    /// A pessimistic transaction that has not begun its commit only loses its locks. It can still commit, unless another
+    /// transaction writes one of those keys first or the GC safe point passes its start.
     ///
     /// Prewrites of these transactions may still arrive. So before garbage is collected up to their start, wait for
     /// as long as `Config::txn.safe_window` says.

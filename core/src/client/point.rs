@@ -24,7 +24,7 @@ pub(super) fn get<'a>(
     wanted: Wanted,
 ) -> impl Future<Output = Result<Option<Found>>> + Send {
     async move {
-        let io = Io::new(driver, "get");
+        let (io, _pending) = (Io::new(driver, "get"), profile.enter());
         let mut call = Call::new(&io, profile, budget::READ_MS);
         reads.get(&mut call, &key, wanted).await
     }
@@ -39,6 +39,7 @@ pub(super) fn batch_get<'a>(
     wanted: Wanted,
 ) -> BoxFuture<'a, Result<Vec<Option<Found>>>> {
     boxed(async move {
+        let _pending = profile.enter();
         let mut call = Call::new(&io, profile, budget::READ_MS);
         let (distinct, indexes) = keys.into_distinct();
         let found = reads.batch_get(&mut call, &distinct, wanted).await?;

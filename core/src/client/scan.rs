@@ -1,6 +1,7 @@
 //! The rows of a range as a stream: the next page is fetched when the last row of the one before
 //! has been taken, or ahead of that.
 
+mod own_writes;
 mod page_size;
 
 use std::collections::VecDeque;
@@ -9,16 +10,19 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
 
+pub(super) use self::own_writes::after;
+use self::own_writes::{Rewind, overlay};
 use self::page_size::PageSize;
 use super::conflict::Conflict;
 use super::runtime::Runtime;
 use crate::backoff::budget;
 use crate::boxed::boxed;
-use crate::call::{Call, Profile};
+use crate::call::{Call, Pending, Profile};
 use crate::cluster::Cluster;
 use crate::driver::Driver;
 use crate::error::{Error, Result};
@@ -29,9 +33,11 @@ use crate::raw::{Raw, RawOptions};
 use crate::request::{Page, ScanCursor};
 use crate::sync::Mutex;
 use crate::time::Instant;
-use crate::txn::buffer::merge::merge;
-use crate::txn::buffer::{Buffered, Direction, MemBuffer};
-use crate::txn::snapshot::SnapshotReader;
+use crate::txn::buffer::{MemBuffer, UndoMark};
+use crate::txn::snapshot::{LockedRows, SnapshotReader};
+
+/// A stream that is polled this long after its deadline was not being awaited.
+const UNPOLLED: Duration = Duration::from_millis(100);
 
 /// The rows of a range.
 ///
@@ -70,6 +76,8 @@ pub struct Scan {
     profile: Arc<Profile>,
     /// The start time of the current call, for its deadline.
     began: Option<Instant>,
+    /// The deadline of the call that the current one is part of.
+    until: Option<Instant>,
     /// Whether all rows are fetched by one call.
     is_one_call: bool,
     /// The rows that are fetched and not yet taken. No page is empty.
@@ -81,12 +89,20 @@ pub struct Scan {
     prefetch_error: Option<Box<Error>>,
     /// Whether the stream has returned an error that would only be repeated.
     has_failed: bool,
+    /// Whether the stream has restarted the timeout of the next row.
+    is_resumed: bool,
+    /// Set while the stream's next row is pending.
+    pending: Option<Pending>,
+    /// Set once a page had writes of the transaction.
+    rewind: Option<Box<Rewind>>,
 }
 
 /// A page request in flight.
 struct Fetch {
     /// Whether it was begun before its rows were needed.
     is_prefetch: bool,
+    /// Whether it has the deadline of an earlier call, which was dropped.
+    is_left: bool,
     result: BoxFuture<'static, Result<Fetched>>,
 }
 
@@ -96,6 +112,8 @@ struct Fetched {
     cursor: ScanCursor,
     /// How many more rows the transaction's deletions have hidden.
     hidden: usize,
+    /// Set if writes of the transaction were merged into the page.
+    mark: Option<UndoMark>,
 }
 
 /// Where rows come from.
@@ -108,6 +126,7 @@ pub(super) enum Source {
         reads: Arc<SnapshotReader>,
         buffer: Arc<Mutex<MemBuffer>>,
         conflict: Conflict,
+        locked_rows: LockedRows,
     },
     /// A pipelined transaction, which cannot scan its own writes.
     Pipelined,
@@ -134,12 +153,16 @@ impl Scan {
             pages_ahead: 0,
             profile,
             began: None,
+            until: None,
             is_one_call: false,
             pages: VecDeque::new(),
             buffered: 0,
             fetch: None,
             prefetch_error: None,
             has_failed: false,
+            is_resumed: false,
+            pending: None,
+            rewind: None,
         }
     }
 
@@ -208,6 +231,11 @@ impl Scan {
     /// # }
     /// ```
     pub fn remaining(&self) -> KeyRange {
+        if let Some(rewind) = &self.rewind
+            && self.source.is_undone(rewind.mark)
+        {
+            return rewind.rest.clone();
+        }
         let rest = &self.cursor.rest;
         let next = self.pages.front().and_then(|page| page.key(0));
         match (next, self.cursor.reverse) {
@@ -228,9 +256,27 @@ impl Scan {
     ///
     /// # Dropping the future
     ///
-    /// Loses no row.
+    /// Loses no row. The next call has a new timeout.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
+        self.begin_call();
+        let _pending = self.profile.enter();
         poll_fn(|cx| self.poll_take(cx, Scan::take_row)).await
+    }
+
+    /// As [`try_next`](Self::try_next), as part of a call that has this deadline.
+    pub(super) async fn next_until(&mut self, until: Option<Instant>) -> Result<Option<KvPair>> {
+        self.until = until;
+        self.try_next().await
+    }
+
+    /// Starts a new timeout, also if the last call was dropped.
+    #[inline]
+    fn begin_call(&mut self) {
+        if self.began.take().is_some()
+            && let Some(fetch) = &mut self.fetch
+        {
+            fetch.is_left = true;
+        }
     }
 
     /// The next rows, `None` after the last. This is the fastest way to read many rows: see [`Page`].
@@ -247,6 +293,10 @@ impl Scan {
     ///
     /// Loses no row.
     pub async fn next_page(&mut self) -> Result<Option<Page>> {
+        if !self.is_one_call {
+            self.begin_call();
+        }
+        let _pending = self.profile.enter();
         poll_fn(|cx| self.poll_take(cx, Scan::take_page)).await
     }
 
@@ -261,6 +311,7 @@ impl Scan {
     ///
     /// Ends the scan.
     pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
+        self.begin_call();
         self.is_one_call = true;
         let mut rows = Vec::new();
         while let Some(page) = self.next_page().await? {
@@ -282,6 +333,7 @@ impl Scan {
     ///
     /// Ends the scan.
     pub async fn count(mut self) -> Result<u64> {
+        self.begin_call();
         self.is_one_call = true;
         self.cursor.keys_only = true;
         let mut rows = 0;
@@ -301,16 +353,53 @@ impl Scan {
         if self.left == 0 {
             return Poll::Ready(Ok(None));
         }
-        while self.buffered == 0 && !self.cursor.done {
+        loop {
+            if self.rewind.is_some() {
+                self.rewind_if_undone();
+            }
+            if self.buffered > 0 || self.cursor.done {
+                break;
+            }
             self.began.get_or_insert_with(|| self.driver.now());
             ready!(self.poll_fetch(cx, false))?;
         }
+        if !self.is_one_call {
+            self.began = None;
+        }
         let taken = take(self);
+        if taken.is_none() {
+            // A scan that has ended stays so.
+            self.rewind = None;
+        }
         if self.wants_prefetch() {
             // A prefetch returns no error, so the rows just taken are not lost.
             let _ = self.poll_fetch(cx, true);
         }
         Poll::Ready(Ok(taken))
+    }
+
+    /// Discards the fetched rows if the transaction has undone writes that were merged into them.
+    fn rewind_if_undone(&mut self) {
+        let is_undone = |rewind: &mut Box<Rewind>| self.source.is_undone(rewind.mark);
+        if let Some(rewind) = self.rewind.take_if(is_undone) {
+            self.pages.clear();
+            (self.buffered, self.fetch) = (0, None);
+            self.cursor.done = rewind.rest.is_empty();
+            self.cursor.rest = rewind.rest;
+        }
+    }
+
+    /// Notes that the next page has writes of the transaction.
+    fn watch_undos(&mut self, mark: UndoMark) {
+        match &mut self.rewind {
+            // An undo that came first is still to be handled.
+            Some(rewind) if self.source.is_undone(rewind.mark) => {}
+            Some(rewind) => rewind.mark = mark,
+            None => {
+                let rest = self.remaining();
+                self.rewind = Some(Box::new(Rewind { mark, rest }));
+            }
+        }
     }
 
     #[inline]
@@ -322,6 +411,9 @@ impl Scan {
         }
         self.buffered -= 1;
         self.left -= 1;
+        if let (Some(rewind), Some(row)) = (&mut self.rewind, &row) {
+            rewind.rest = after(&rewind.rest, row.key(), self.cursor.reverse);
+        }
         row
     }
 
@@ -334,13 +426,18 @@ impl Scan {
         let page = self.pages.pop_front()?;
         self.buffered -= page.len();
         self.left -= page.len();
+        if let Some(rewind) = &mut self.rewind
+            && let Some(key) = page.last_key()
+        {
+            rewind.rest = after(&rewind.rest, &key, self.cursor.reverse);
+        }
         Some(page)
     }
 
     /// The request for the next page. It works on a copy of the cursor, so an error leaves the scan where it was.
     fn next_fetch(&self) -> BoxFuture<'static, Result<Fetched>> {
         let began = self.began.unwrap_or_else(|| self.driver.now());
-        let deadline = self.profile.deadline(began);
+        let deadline = self.until.or_else(|| self.profile.deadline(began));
         let left = self.left.saturating_sub(self.buffered);
         let limit = self.page_size.limit(left, self.is_one_call);
         let (driver, profile) = (self.driver.clone(), self.profile.clone());
@@ -366,6 +463,7 @@ impl Scan {
         let is_new = self.fetch.is_none();
         let mut fetch = self.fetch.take().unwrap_or_else(|| Fetch {
             is_prefetch,
+            is_left: false,
             result: self.next_fetch(),
         });
         let Poll::Ready(fetched) = fetch.result.as_mut().poll(cx) else {
@@ -382,7 +480,11 @@ impl Scan {
                 page,
                 cursor,
                 hidden,
+                mark,
             }) => {
+                if let Some(mark) = mark {
+                    self.watch_undos(mark);
+                }
                 self.cursor = cursor;
                 self.prefetch_error = None;
                 self.page_size.on_page(page.len(), page.size());
@@ -390,6 +492,7 @@ impl Scan {
                 self.buffered += page.len();
                 self.pages.extend((!page.is_empty()).then_some(page));
             }
+            Err(Error::DeadlineExceeded(_)) if fetch.is_left => {}
             Err(error) if fetch.is_prefetch => {
                 self.page_size.on_error();
                 self.prefetch_error = Some(Box::new(error));
@@ -406,9 +509,6 @@ impl Scan {
                     .map_or(error, |it| *it)));
             }
         }
-        if self.buffered > 0 && !self.is_one_call {
-            self.began = None;
-        }
         Poll::Ready(Ok(()))
     }
 }
@@ -422,6 +522,11 @@ impl Source {
         }
     }
 
+    /// Whether the transaction has undone a write from before the mark.
+    fn is_undone(&self, mark: UndoMark) -> bool {
+        matches!(self, Source::Transaction { buffer, .. } if buffer.lock().is_undone(mark))
+    }
+
     /// The next rows: at most `limit` from TiKV, and `wanted` in all.
     async fn page(
         &self,
@@ -430,7 +535,7 @@ impl Source {
         limit: u32,
         wanted: usize,
     ) -> Result<Fetched> {
-        let mut hidden = 0;
+        let (mut hidden, mut mark) = (0, None);
         let mut page = match self {
             Source::Pipelined => {
                 return Err(Error::invalid_argument(
@@ -442,7 +547,10 @@ impl Source {
                     "only scans of snapshots can be sampled",
                 ));
             }
-            Source::Snapshot(reads) => reads.scan_page(call, &mut cursor, limit).await?,
+            Source::Snapshot(reads) => {
+                let page = reads.scan_page(call, &mut cursor, limit, LockedRows::Read);
+                page.await?
+            }
             Source::Raw { cluster, options } => {
                 Raw { cluster, options }
                     .scan_page(call, &mut cursor, limit)
@@ -452,11 +560,14 @@ impl Source {
                 reads,
                 buffer,
                 conflict,
+                locked_rows,
             } => {
                 let before = cursor.clone();
-                let page = conflict.note(reads.scan_page(call, &mut cursor, limit).await)?;
+                let page = reads.scan_page(call, &mut cursor, limit, *locked_rows);
+                let page = conflict.note(page.await)?;
                 let fetched = page.len();
-                let visible = overlay(buffer, &before, &mut cursor, page, wanted);
+                let visible;
+                (visible, mark) = overlay(buffer, &before, &mut cursor, page, wanted);
                 hidden = fetched.saturating_sub(visible.len());
                 visible
             }
@@ -468,51 +579,8 @@ impl Source {
             page,
             cursor,
             hidden,
+            mark,
         })
-    }
-}
-
-/// Merges the transaction's buffered writes into a page.
-fn overlay(
-    buffer: &Mutex<MemBuffer>,
-    before: &ScanCursor,
-    after: &mut ScanCursor,
-    mut page: Page,
-    wanted: usize,
-) -> Page {
-    let (buffer, covered) = (buffer.lock(), covered(before, after));
-    let written = buffer.iter(covered.clone()).filter_map(|entry| {
-        Some(Buffered {
-            key: entry.to_key(),
-            value: entry.to_value()?,
-        })
-    });
-    if buffer.iter(covered.clone()).next().is_some() {
-        page = Page::owned(match before.reverse {
-            true => merge(written.rev(), page, Direction::Reverse)
-                .take(wanted)
-                .collect(),
-            false => merge(written, page, Direction::Forward)
-                .take(wanted)
-                .collect(),
-        });
-    }
-    if page.len() >= wanted {
-        // Rows may have been left out.
-        page.truncate(wanted);
-        *after = before.clone();
-        after.advance(&covered, page.last_key(), true);
-    }
-    page
-}
-
-/// The key range that a page covered.
-fn covered(before: &ScanCursor, after: &ScanCursor) -> KeyRange {
-    let (start, end) = (before.rest.start().clone(), before.rest.end().cloned());
-    match (after.done, before.reverse) {
-        (true, _) => KeyRange::new(start, end),
-        (false, false) => KeyRange::new(start, Some(after.rest.start().clone())),
-        (false, true) => KeyRange::new(after.rest.wire_end(), end),
     }
 }
 
@@ -526,7 +594,18 @@ impl Stream for Scan {
         if self.has_failed {
             return Poll::Ready(None);
         }
-        let row = ready!(self.poll_take(cx, Scan::take_row)).transpose();
+        // A stream can't see that its consumer has stopped waiting. Once for each row, so that the wait has a bound.
+        let deadline = self.began.and_then(|began| self.profile.deadline(began));
+        if !self.is_resumed && deadline.is_some_and(|at| self.driver.now().since(at) > UNPOLLED) {
+            self.is_resumed = true;
+            self.begin_call();
+        }
+        let Poll::Ready(row) = self.poll_take(cx, Scan::take_row) else {
+            self.pending = self.profile.enter();
+            return Poll::Pending;
+        };
+        (self.is_resumed, self.pending) = (false, None);
+        let row = row.transpose();
         self.has_failed = matches!(&row, Some(Err(error)) if !error.is_temporary());
         Poll::Ready(row)
     }
@@ -535,45 +614,5 @@ impl Stream for Scan {
 impl fmt::Debug for Scan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Scan({:?} left)", self.cursor.rest)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_page_covers_what_it_took_off_the_rest() {
-        let before = |reverse| ScanCursor::new(KeyRange::from("b".."y"), reverse, false);
-        let after = |rest: KeyRange, reverse, done| ScanCursor {
-            rest,
-            done,
-            ..before(reverse)
-        };
-        for (reverse, rest, done, expected) in [
-            (
-                false,
-                KeyRange::from("m".."y"),
-                false,
-                KeyRange::from("b".."m"),
-            ),
-            (
-                true,
-                KeyRange::from("b".."m"),
-                false,
-                KeyRange::from("m".."y"),
-            ),
-            (
-                false,
-                KeyRange::from("y".."y"),
-                true,
-                KeyRange::from("b".."y"),
-            ),
-        ] {
-            assert_eq!(
-                covered(&before(reverse), &after(rest, reverse, done)),
-                expected
-            );
-        }
     }
 }

@@ -5,12 +5,16 @@ use std::fmt;
 
 use futures_util::future::BoxFuture;
 
-use super::scan::Scan;
+use super::scan::{Scan, after};
 use super::transaction::Transaction;
 use crate::boxed::boxed;
 use crate::error::{Error, Result};
 use crate::key::{Key, KeyRange, KvPair};
-use crate::txn::buffer::merge::{Overlay, overlay};
+use crate::planted_bug::{Bug, planted};
+use crate::time::Instant;
+use crate::txn::buffer::UndoMark;
+use crate::txn::buffer::merge::Overlay;
+use crate::txn::snapshot::LockedRows;
 
 /// How many rows are locked by one call, so that a caller who stops early has not locked many in vain.
 const ROWS_PER_CALL: usize = 32;
@@ -43,16 +47,19 @@ const ROWS_PER_CALL: usize = 32;
 #[must_use = "nothing is read before rows are taken from it"]
 pub struct ScanForUpdate {
     txn: Transaction,
+    /// The range after the last row that was returned.
     range: KeyRange,
     left: usize,
     reverse: bool,
     skip_locked: bool,
     /// Begins with the first row, at the newest version.
     scan: Option<Scan>,
-    /// Rows that were read and are not locked.
-    found: VecDeque<KvPair>,
+    /// Keys that may have a row, and are not locked.
+    found: VecDeque<Key>,
     /// Rows to be returned.
     locked: VecDeque<KvPair>,
+    /// The transaction's writes that `found` and `locked` depend on.
+    mark: Option<UndoMark>,
 }
 
 impl ScanForUpdate {
@@ -66,6 +73,7 @@ impl ScanForUpdate {
             scan: None,
             found: VecDeque::new(),
             locked: VecDeque::new(),
+            mark: None,
         }
     }
 
@@ -81,14 +89,14 @@ impl ScanForUpdate {
         self
     }
 
-    /// Leaves out rows that another transaction has locked, instead of waiting for it. For pessimistic
-    /// transactions.
+    /// Leaves out rows that another transaction has locked, instead of waiting for it. That includes rows
+    /// that another transaction is still committing. For pessimistic transactions.
     pub fn skip_locked(mut self) -> Self {
         self.skip_locked = true;
         self
     }
 
-    /// The next row; `None` after the last one.
+    /// The next row; `None` after the last one. A timeout covers the whole call, however many rows it skips.
     ///
     /// # Errors
     ///
@@ -99,10 +107,10 @@ impl ScanForUpdate {
     ///
     /// As after an error. Rows may be locked already.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
-        self.next().await
+        self.next(self.txn.deadline()).await
     }
 
-    /// All rows that are left.
+    /// All rows that are left. This is one call: a timeout covers all rows.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -122,97 +130,132 @@ impl ScanForUpdate {
     ///
     /// Rows may stay locked until the transaction ends.
     pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
-        let mut rows = Vec::new();
-        while let Some(row) = self.next().await? {
+        let (mut rows, deadline) = (Vec::new(), self.txn.deadline());
+        while let Some(row) = self.next(deadline).await? {
             rows.push(row);
         }
         Ok(rows)
     }
 
     /// Boxed, so that it is compiled once.
-    fn next(&mut self) -> BoxFuture<'_, Result<Option<KvPair>>> {
+    fn next(&mut self, deadline: Option<Instant>) -> BoxFuture<'_, Result<Option<KvPair>>> {
         boxed(async move {
-            if self.left == 0 {
-                return Ok(None);
-            }
-            loop {
-                while let Some(row) = self.locked.pop_front() {
-                    let (key, value) = row.into_parts();
-                    // The transaction may have written the row since it was locked.
-                    let value = match overlay(self.txn.buffer().get(&key)?) {
-                        Overlay::Value(own) => own,
-                        Overlay::Deleted => continue,
-                        Overlay::Unknown => value,
-                    };
-                    self.left -= 1;
-                    return Ok(Some(KvPair::new(key, value)));
+            let mut is_exhausted = false;
+            while self.left > 0 {
+                let is_restarted = self.restart_if_undone();
+                if let Some(row) = self.take_locked()? {
+                    return Ok(Some(row));
                 }
+                if is_exhausted && !is_restarted {
+                    // A scan that has ended stays so.
+                    self.left = 0;
+                    break;
+                }
+                // What is read below may be written, and undone, by concurrent calls.
+                self.mark = self.mark.map(UndoMark::with_later_writes);
                 if self.found.is_empty() {
-                    self.find().await?;
+                    self.find(deadline).await?;
                 }
-                if self.found.is_empty() {
-                    return Ok(None);
-                }
+                is_exhausted = self.found.is_empty();
                 match self.skip_locked {
-                    true => self.lock_free().await?,
-                    false => self.lock_all().await?,
+                    _ if is_exhausted => {}
+                    true => self.lock_free(deadline).await?,
+                    false => self.lock_all(deadline).await?,
                 }
             }
+            Ok(None)
         })
     }
 
-    /// Reads the next rows.
-    async fn find(&mut self) -> Result<()> {
+    /// Discards what was read ahead if it may contain writes that were undone since. Returns whether it did.
+    fn restart_if_undone(&mut self) -> bool {
+        let buffer = self.txn.buffer();
+        let mark = self.mark.replace(buffer.undo_mark());
+        let is_undone = mark.is_some_and(|mark| buffer.is_undone(mark))
+            && !planted(Bug::LockScanKeepsOwnWrites);
+        drop(buffer);
+        if is_undone {
+            self.scan = None;
+            self.found.clear();
+            self.locked.clear();
+        }
+        is_undone
+    }
+
+    /// The next row that is locked already.
+    fn take_locked(&mut self) -> Result<Option<KvPair>> {
+        while let Some(row) = self.locked.pop_front() {
+            let (key, value) = row.into_parts();
+            // The transaction may have written the row since it was locked.
+            let value = match self.txn.buffer().lookup(&key)? {
+                Overlay::Value(own) => own,
+                Overlay::Deleted => continue,
+                Overlay::Unknown => value,
+            };
+            self.left -= 1;
+            self.range = after(&self.range, &key, self.reverse);
+            return Ok(Some(KvPair::new(key, value)));
+        }
+        Ok(None)
+    }
+
+    /// Reads the next keys.
+    async fn find(&mut self, deadline: Option<Instant>) -> Result<()> {
         if self.skip_locked && !self.txn.is_pessimistic() {
             return Err(Error::invalid_argument(
                 "`skip_locked` has an effect in pessimistic transactions only",
             ));
         }
         if self.scan.is_none() {
-            let scan = self.txn.scan_newest(self.range.clone()).await?;
+            // Only lock requests wait for others: `lock_timeout` and the deadlock detector apply to them.
+            let locked_rows = match self.skip_locked {
+                true => LockedRows::Unread,
+                false => LockedRows::CheckOnce,
+            };
+            let txn = self.txn.with_deadline(deadline);
+            let scan = txn.scan_newest(self.range.clone(), locked_rows).await?;
+            let scan = scan.keys_only();
             self.scan = Some(if self.reverse { scan.reverse() } else { scan });
         }
         while let Some(scan) = &mut self.scan
             && self.found.len() < self.left.min(ROWS_PER_CALL)
-            && let Some(row) = scan.try_next().await?
+            && let Some(row) = scan.next_until(deadline).await?
         {
-            self.found.push_back(row);
+            self.found.push_back(row.into_parts().0);
         }
         Ok(())
     }
 
-    /// Locks all rows that were found, and keeps those that are still there.
-    async fn lock_all(&mut self) -> Result<()> {
-        let keys: Vec<Key> = self.found.iter().map(|row| row.key().clone()).collect();
-        let values = self.txn.batch_get_for_update(keys).await?;
-        for (row, value) in self.found.drain(..).zip(values) {
-            let row = value.map(|value| KvPair::new(row.into_parts().0, value));
-            self.locked.extend(row);
+    /// Locks all keys that were found, and keeps those that have a row.
+    async fn lock_all(&mut self, deadline: Option<Instant>) -> Result<()> {
+        let txn = self.txn.with_deadline(deadline);
+        let keys: Vec<Key> = self.found.iter().cloned().collect();
+        let values = txn.batch_get_for_update(keys).await?;
+        for (key, value) in self.found.drain(..).zip(values) {
+            self.locked
+                .extend(value.map(|value| KvPair::new(key, value)));
         }
         Ok(())
     }
 
     /// Locks the first row that nobody has locked.
-    async fn lock_free(&mut self) -> Result<()> {
-        while let Some(row) = self.found.front() {
-            let key = row.key().clone();
-            let own = self.txn.buffer().get(&key)?;
-            let value = match overlay(own) {
+    async fn lock_free(&mut self, deadline: Option<Instant>) -> Result<()> {
+        let txn = self.txn.with_deadline(deadline);
+        while let Some(key) = self.found.front().cloned() {
+            let own = txn.buffer().lookup(&key)?;
+            let locking = txn.lock_permanently([&key]).no_wait();
+            let locked = match own {
                 // It is locked already, unless it was written through `buffer()`.
-                Overlay::Value(value) => match self.txn.lock_permanently([&key]).no_wait().await {
-                    Ok(_) => Some(value),
-                    Err(Error::Locked(_)) => None,
-                    Err(error) => return Err(error),
-                },
-                Overlay::Deleted => None,
+                Overlay::Value(value) => locking.await.map(|_| Some(value)),
+                Overlay::Deleted => Ok(None),
                 Overlay::Unknown => {
-                    let locking = self.txn.lock_permanently([&key]).no_wait().only_if_exists();
-                    match locking.await {
-                        Ok(locked) => locked.into_value(&key),
-                        Err(Error::Locked(_)) => None,
-                        Err(error) => return Err(error),
-                    }
+                    let locked = locking.only_if_exists().await;
+                    locked.map(|locked| locked.into_value(&key))
                 }
+            };
+            let value = match locked {
+                Err(Error::Locked(_)) => None,
+                locked => locked?,
             };
             self.found.pop_front();
             if let Some(value) = value {

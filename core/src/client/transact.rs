@@ -1,13 +1,20 @@
 //! Transactions that are done again after a conflict.
 
+use std::borrow::Cow;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use super::transaction::{Mode, Transaction};
 use super::transactions::{TransactionClient, TransactionOptions};
+use crate::call::PendingCalls;
 use crate::error::{DeadlineExceeded, Error, Result};
 use crate::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::flight::until;
 use crate::io::Io;
+use crate::planted_bug::{Bug, planted};
 use crate::time::Instant;
 use crate::turns::Turn;
 use crate::why::{BackoffKind, Why};
@@ -17,6 +24,10 @@ const TURN_MAX: Duration = Duration::from_secs(1);
 /// The pause after a conflict with another client is up to as long as the attempt took, but no longer than
 /// this. It does not grow: the one that has failed most often would be the slowest.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// How long after the deadline a pending call of the closure may take to return. It has the same deadline, so it only
+/// needs to be scheduled.
+const PENDING_CALL_GRACE: Duration = Duration::from_millis(20);
 
 const LABEL: &str = "transact";
 
@@ -123,7 +134,7 @@ impl TransactionClient {
     /// # Errors
     ///
     /// The error of [`begin`](Self::begin), of `body` or of the commit. [`Error::DeadlineExceeded`] if the timeout
-    /// passes: the future of `body` is then dropped wherever it waits.
+    /// passes: a call that `body` waits for returns that error, and if `body` waits for anything else, it is dropped.
     ///
     /// # Dropping the future
     ///
@@ -139,7 +150,9 @@ impl TransactionClient {
     }
 
     /// As [`transact`](Self::transact), in any kind of transaction. A pessimistic one is repeated after a
-    /// deadlock, and if its locks were lost.
+    /// deadlock, and if its locks were lost. That is also checked if `body` fails, with one more round trip: its error
+    /// may come from a value that a lost lock did not protect. If the check itself fails, its error is returned
+    /// instead, unless the last call of `body` had failed with a [temporary](Error::is_temporary) error.
     ///
     /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every value that the
     /// decisions of `body` depend on, such as whether an earlier call has done the work already.
@@ -201,7 +214,7 @@ impl TransactionClient {
             let txn = begun
                 .map_err(|error| conflicts.with_conflict(error))?
                 .managed();
-            let ended = until(&io, client.deadline(), Why::Application, body(txn.clone())).await;
+            let ended = client.run_body(&io, body(txn.clone())).await;
             let (failed, cause) = match ended {
                 Err(late) => {
                     txn.abandon();
@@ -228,10 +241,10 @@ impl TransactionClient {
                         }
                     }
                 }
-                Ok(Err(failed)) => {
-                    txn.abandon();
-                    (failed, txn.retryable())
-                }
+                Ok(Err(failed)) => match end_failed(&txn).await {
+                    Ok(cause) => (failed, cause),
+                    Err(error) => return Err(conflicts.with_conflict(error).into()),
+                },
             };
             let Some(cause) = cause else {
                 return Err(failed);
@@ -266,18 +279,65 @@ impl TransactionClient {
         }
     }
 
+    /// The same client, all of whose calls end at `until` at the latest, and are counted while they are pending.
+    fn until(&self, until: Option<Instant>) -> Cow<'_, Self> {
+        let mut client = Cow::Borrowed(self);
+        if until != self.profile.until {
+            let profile = Arc::make_mut(&mut client.to_mut().profile);
+            (profile.until, profile.pending) = (until, Some(PendingCalls::default()));
+        }
+        client
+    }
+
+    /// Runs one attempt of the closure until the deadline.
+    async fn run_body<F: Future>(&self, io: &Io<'_>, body: F) -> Result<F::Output> {
+        let mut body = pin!(body);
+        let late = match until(io, self.deadline(), Why::Application, body.as_mut()).await {
+            Err(late @ Error::DeadlineExceeded(_)) => late,
+            ended => return ended,
+        };
+        // The error of a pending call says which server it was waiting for.
+        let pending = self.profile.pending.as_ref();
+        let returned = poll_fn(|cx| match body.as_mut().poll(cx) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending if pending.is_some_and(|calls| !calls.is_empty()) => Poll::Pending,
+            Poll::Pending => Poll::Ready(None),
+        });
+        let grace = Some(io.now() + PENDING_CALL_GRACE);
+        let returned = until(io, grace, Why::Application, returned).await;
+        returned.ok().flatten().ok_or(late)
+    }
+
     /// Waits a little after a conflict in an attempt that took so long.
     async fn pause(&self, io: &Io<'_>, took: Duration) -> Result<()> {
         let micros = took.min(PAUSE_MAX).as_micros() as u64;
         let micros = micros / 10 + self.random().below(micros.max(1));
         let why = Why::Backoff(BackoffKind::TxnLockFast);
         let end = io.now() + Duration::from_micros(micros);
-        if self.deadline().is_some_and(|deadline| deadline <= end) {
-            let exceeded = DeadlineExceeded::new(why, 0, None);
-            return Err(Error::DeadlineExceeded(Box::new(exceeded)));
-        }
-        io.sleep_until(end, why).await;
-        Ok(())
+        until(io, self.deadline(), why, io.sleep_until(end, why)).await
+    }
+}
+
+/// Ends an attempt whose closure has failed. Returns the error for which it is to be repeated, if any.
+///
+/// # Errors
+///
+/// It is unknown whether the transaction had kept its locks.
+async fn end_failed(txn: &Transaction) -> Result<Option<Error>> {
+    let cause = txn.retryable();
+    if cause.is_some() || !txn.is_pessimistic() || planted(Bug::TrustFailedBody) {
+        txn.abandon();
+        return Ok(cause);
+    }
+    let is_outage = txn.has_failed_temporarily();
+    match txn.roll_back_checked().await {
+        Ok(_) => Ok(None),
+        Err(error) if error.is_retryable() => Ok(Some(error)),
+        // The closure has probably returned the first error of the same outage, which says more.
+        Err(_) if is_outage => Ok(None),
+        // The closure has left a statement open.
+        Err(Error::InvalidArgument { .. }) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

@@ -2,9 +2,10 @@
 
 mod commit;
 mod fair_locking;
+mod locking;
 mod written;
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 pub use self::fair_locking::FairLocking;
@@ -25,22 +25,18 @@ use super::scan_for_update::ScanForUpdate;
 use super::shared::Shared;
 use super::snapshot::Snapshot;
 use super::transactions::TransactionOptions;
-use crate::backoff::budget;
-use crate::call::{Call, Profile};
+use crate::call::Profile;
 use crate::driver::Driver;
 use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::key::{Key, KeyRange, Value};
 use crate::per_thread::LocalArc;
-use crate::planted_bug::{Bug, planted};
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::{Instant, Timestamp};
-use crate::txn::buffer::merge::{Overlay, overlay, overlay_batch};
-use crate::txn::buffer::{Checkpoint, FlagOp, MemBuffer};
+use crate::txn::buffer::merge::Overlay;
+use crate::txn::buffer::{Checkpoint, MemBuffer};
 use crate::txn::commit::CommitAfter;
-use crate::txn::pessimistic::{LockOptions, LockedKey};
-use crate::txn::pipelined::LOCKS_IN_PIPELINE;
-use crate::txn::snapshot::{SnapshotReader, Wanted};
+use crate::txn::snapshot::{LockedRows, SnapshotReader, Wanted};
 
 /// A transaction (client-go: `KVTxn`).
 ///
@@ -98,6 +94,8 @@ pub struct Transaction {
     inner: Arc<Inner>,
     /// Whether `transact` ends it.
     managed: bool,
+    /// The deadline of the call that this handle's calls are part of.
+    until: Option<Instant>,
 }
 
 /// What the clones of a transaction share.
@@ -193,6 +191,9 @@ impl Transaction {
             Mode::Optimistic | Mode::Pessimistic => config.txn.max_bytes,
         };
         buffer.set_limits(config.txn.max_entry_bytes, max_bytes);
+        if options.mode == Mode::Pipelined {
+            buffer.refuse_empty_values();
+        }
         let codec = shared.cluster.regions.codec();
         buffer.set_key_limit(codec.key_len_max(config.requests.max_key_bytes));
         let (reads, began) = (shared.reads(start_ts), driver.now());
@@ -214,6 +215,7 @@ impl Transaction {
         Transaction {
             inner: Arc::new(inner),
             managed: false,
+            until: None,
         }
     }
 
@@ -268,7 +270,32 @@ impl Transaction {
     }
 
     fn profile(&self) -> Arc<Profile> {
-        self.inner.profile.lock().clone()
+        let mut profile = self.inner.profile.lock().clone();
+        if self.until.is_some() {
+            let until = self.until.into_iter().chain(profile.until).min();
+            Arc::make_mut(&mut profile).until = until;
+        }
+        profile
+    }
+
+    /// The deadline of a call that begins now.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let own = self.inner.profile.lock().deadline(self.inner.driver.now());
+        own.into_iter().chain(self.until).min()
+    }
+
+    /// A handle for the parts of one call, which share its deadline.
+    pub(super) fn with_deadline(&self, until: Option<Instant>) -> Cow<'_, Self> {
+        let mut txn = Cow::Borrowed(self);
+        if until.is_some() {
+            txn.to_mut().until = until;
+        }
+        txn
+    }
+
+    /// As [`with_deadline`](Self::with_deadline), for a call that only has several parts if the transaction is pipelined.
+    fn with_deadline_if_pipelined(&self) -> Cow<'_, Self> {
+        self.with_deadline(self.inner.written.pipeline().and_then(|_| self.deadline()))
     }
 
     async fn read(&self, key: Key) -> Result<Option<Bytes>> {
@@ -281,6 +308,11 @@ impl Transaction {
     /// The error because of which this transaction should be done again, if a read met one.
     pub(super) fn retryable(&self) -> Option<Error> {
         self.inner.conflict.get()
+    }
+
+    /// Whether the last call failed with a temporary error.
+    pub(super) fn has_failed_temporarily(&self) -> bool {
+        self.inner.conflict.has_failed_temporarily()
     }
 
     /// Whether a key is to be written or locked.
@@ -320,12 +352,12 @@ impl Transaction {
     /// Harmless, as for every read.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         let key = key.into();
-        let own = self.own_write(&key).await?;
-        match overlay(own) {
+        let txn = self.with_deadline_if_pipelined();
+        match txn.own_write(&key).await? {
             Overlay::Value(value) => Ok(Some(value)),
             Overlay::Deleted => Ok(None),
             Overlay::Unknown => {
-                let found = self.read(key).await;
+                let found = txn.read(key).await;
                 self.inner.conflict.note(found)
             }
         }
@@ -390,28 +422,6 @@ impl Transaction {
         }
     }
 
-    /// The newest versions of keys, which are locked then.
-    fn lock_and_read(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
-        Box::pin(async move {
-            let buffered = self.lock().batch_get(&keys)?;
-            let (own, ask) = overlay_batch(&keys, buffered);
-            let locked = self.lock_permanently(ask).return_values().await?;
-            if planted(Bug::ReadBeforeLock) {
-                return self.batch_get(keys).await;
-            }
-            if own.iter().any(|own| *own != Overlay::Unknown) {
-                // Buffered keys are already locked, unless they were written through `buffer()`.
-                self.lock_permanently(&keys).await?;
-            }
-            let visible = |(key, own)| match own {
-                Overlay::Value(value) => Some(value),
-                Overlay::Deleted => None,
-                Overlay::Unknown => locked.get(key)?.value.clone(),
-            };
-            Ok(keys.iter().zip(own).map(visible).collect())
-        })
-    }
-
     /// Whether a key has a value.
     ///
     /// # Errors
@@ -439,16 +449,12 @@ impl Transaction {
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Bytes>>> {
         let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
-        let own: Vec<Overlay> = self
-            .own_writes(&keys)
-            .await?
-            .into_iter()
-            .map(overlay)
-            .collect();
+        let txn = self.with_deadline_if_pipelined();
+        let own = txn.own_writes(&keys).await?;
         let unknown = keys.into_iter().zip(&own);
         let unknown = unknown.filter_map(|(key, own)| (*own == Overlay::Unknown).then_some(key));
         let unknown = unknown.collect();
-        let (inner, profile) = (&self.inner, self.profile());
+        let (inner, profile) = (&self.inner, txn.profile());
         let io = Io::new(&inner.driver, "batch_get");
         let read = batch_get(io, &inner.reads, &profile, unknown, Wanted::Value).await;
         // In the order asked, also if a key is there twice.
@@ -462,21 +468,30 @@ impl Transaction {
     }
 
     /// The rows of a range, in order: a stream that fetches page by page. Writes that the transaction makes during the
-    /// scan are visible only in pages that have not been fetched yet. In a pipelined transaction the scan fails.
+    /// scan are visible only in pages that have not been fetched yet. A write that was [undone](Self::rollback_to) is not
+    /// returned. In a pipelined transaction the scan fails.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
-        self.scan_of(self.inner.reads.clone(), range.into())
+        self.scan_of(self.inner.reads.clone(), range.into(), LockedRows::Read)
     }
 
-    fn scan_of(&self, reads: Arc<SnapshotReader>, range: KeyRange) -> Scan {
+    fn scan_of(
+        &self,
+        reads: Arc<SnapshotReader>,
+        range: KeyRange,
+        locked_rows: LockedRows,
+    ) -> Scan {
         let source = match self.mode() {
             Mode::Pipelined => Source::Pipelined,
             Mode::Optimistic | Mode::Pessimistic => Source::Transaction {
                 reads,
                 buffer: self.inner.buffer.clone(),
                 conflict: self.inner.conflict.clone(),
+                locked_rows,
             },
         };
-        Scan::new(self.inner.driver.clone(), source, range, self.profile())
+        // Not `self.profile()`: the scan outlives the call that makes it.
+        let profile = self.inner.profile.lock().clone();
+        Scan::new(self.inner.driver.clone(), source, range, profile)
     }
 
     /// The rows of a range that this transaction is about to change. See [`ScanForUpdate`], also for job queues.
@@ -484,31 +499,17 @@ impl Transaction {
         ScanForUpdate::new(self.clone(), range.into())
     }
 
-    /// A scan of what can be locked: the newest version, or that of the start if the transaction is optimistic.
-    pub(super) async fn scan_newest(&self, range: KeyRange) -> Result<Scan> {
-        let Some(locks) = self.inner.written.locks() else {
-            return Ok(self.scan(range));
-        };
-        let (io, profile) = (
-            Io::unmeasured(&self.inner.driver, "scan_for_update"),
-            self.profile(),
-        );
-        let mut call = Call::new(&io, &profile, budget::TSO_MS);
-        let oracle = &self.inner.shared.cluster.oracle;
-        let newest = oracle.timestamp(&mut call).await?;
-        // What the scan sees is no conflict.
-        locks.raise_for_update_ts(newest);
-        Ok(self.scan_of(Arc::new(self.inner.shared.reads(newest)), range))
-    }
-
     /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it is
     /// locked already.
     ///
+    /// The value may be empty, unless the transaction is pipelined. Point reads of client-go report a key with an empty
+    /// value as missing.
+    ///
     /// # Errors
     ///
-    /// The value is empty, or too large; the transaction is too large, or has ended. If it is pessimistic, as
+    /// The value is too large; the transaction is too large, or has ended. If it is pessimistic, as
     /// [`LockKeys`]: nothing is written then. If it is pipelined, the call may wait for a flush, and returns the
-    /// error of an earlier one, as [`flush`](Self::flush).
+    /// error of an earlier one, as [`flush`](Self::flush); an empty value is [`Error::EmptyValue`].
     ///
     /// # Dropping the future
     ///
@@ -574,14 +575,14 @@ impl Transaction {
     pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
         let (key, value) = (key.into(), value.into());
         if self.is_pessimistic() {
-            let own = overlay(self.lock().get(&key)?);
+            let own = self.lock().lookup(&key)?;
             self.lock().check_put(&key, value.as_bytes())?;
             match own {
                 Overlay::Value(_) => return Err(Error::KeyExists { key }),
                 Overlay::Deleted => self.lock_permanently([&key]).await?,
                 Overlay::Unknown => self.lock_permanently([&key]).must_not_exist().await?,
             };
-            return self.write(|buffer| match overlay(buffer.get(&key)?) {
+            return self.write(|buffer| match buffer.lookup(&key)? {
                 // Another insertion of this transaction came first.
                 Overlay::Value(_) => Err(Error::KeyExists { key: key.clone() }),
                 Overlay::Deleted | Overlay::Unknown => {
@@ -589,7 +590,8 @@ impl Transaction {
                 }
             });
         }
-        self.insert_unlocked(&key, value.as_bytes()).await
+        let txn = self.with_deadline_if_pipelined();
+        txn.insert_unlocked(&key, value.as_bytes()).await
     }
 
     /// Deletes a key, whether it has a value or not. A pessimistic transaction locks it first.
@@ -631,78 +633,6 @@ impl Transaction {
     /// writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
     pub fn lock_keys<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> LockKeys {
         LockKeys::new(self.clone(), keys.into_iter().map(Into::into).collect())
-    }
-
-    /// As [`lock_keys`](Self::lock_keys), for what the transaction writes or has shown to its caller: the locks do
-    /// not belong to a statement with fair locking.
-    pub(super) fn lock_permanently<K: Into<Key>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> LockKeys {
-        self.lock_keys(keys).permanent()
-    }
-
-    /// Locks keys: now if the transaction is pessimistic, else when it commits.
-    pub(super) async fn lock_now(
-        &self,
-        keys: &[Key],
-        options: LockOptions,
-    ) -> Result<BTreeMap<Key, LockedKey>> {
-        let Some(locks) = self.inner.written.locks() else {
-            self.lock_at_commit(keys)?;
-            return Ok(BTreeMap::new());
-        };
-        self.check_open()?;
-        {
-            let buffer = self.lock();
-            keys.iter().try_for_each(|key| buffer.check_key(key))?;
-        }
-        let (io, profile) = (Io::new(&self.inner.driver, "lock_keys"), self.profile());
-        let locked = locks.lock(&io, &profile, keys, options).await;
-        // After a read before the transaction, another attempt would only fail again.
-        let is_old = |at: Timestamp| at < self.start_timestamp();
-        let mut locked = match options.for_update_ts.is_some_and(is_old) {
-            true => locked?,
-            false => self.inner.conflict.note(locked)?,
-        };
-        if options.return_values {
-            self.read_locked(&mut locked, locks.for_update_ts()).await?;
-        }
-        Ok(locked)
-    }
-
-    /// Reads the values of keys that were locked before. They are not locked again, which would hide from the
-    /// commit that a lock was lost.
-    async fn read_locked(
-        &self,
-        locked: &mut BTreeMap<Key, LockedKey>,
-        at: Timestamp,
-    ) -> Result<()> {
-        let keys = locked.iter().filter(|(_, key)| key.already_locked);
-        let keys: Vec<Key> = keys.map(|(key, _)| key.clone()).collect();
-        if keys.is_empty() {
-            return Ok(());
-        }
-        let (reads, profile) = (self.inner.shared.reads(at), self.profile());
-        let io = Io::unmeasured(&self.inner.driver, "lock_keys");
-        let found = batch_get(io, &reads, &profile, keys.iter().collect(), Wanted::Value).await?;
-        for (key, found) in keys.iter().zip(found) {
-            if let Some(locked) = locked.get_mut(key) {
-                locked.value = found.map(|found| found.value);
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes the commit fail if another transaction writes one of these keys in the meantime.
-    fn lock_at_commit(&self, keys: &[Key]) -> Result<()> {
-        if self.mode() == Mode::Pipelined {
-            return Err(Error::invalid_argument(LOCKS_IN_PIPELINE));
-        }
-        self.change(|buffer| {
-            let mut lock = |key: &Key| buffer.update_flags(key, &[FlagOp::SetKeyLocked]);
-            keys.iter().try_for_each(&mut lock)
-        })
     }
 
     fn check_open(&self) -> Result<()> {

@@ -1,6 +1,5 @@
 //! The client of transactional data: begins transactions and snapshots.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -296,7 +295,7 @@ impl TransactionOptions {
     }
 
     /// Asks `is_sent` for each write, when the transaction commits, whether it is sent to TiKV: for databases that
-    /// know from the flags which writes change nothing. The value of a deletion is empty. Keys that are locked
+    /// know from the flags which writes change nothing. A deletion is passed as an empty value. Keys that are locked
     /// stay locked until the commit. `is_sent` must not use the transaction. Not for pipelined transactions
     /// (client-go: `SetKVFilter`, where `true` means that it is not sent).
     ///
@@ -429,15 +428,6 @@ impl TransactionClient {
     fn handles(&self) -> &Handles {
         self.handles
             .get_or_init(|| Handles::new(&self.driver, &self.shared))
-    }
-
-    /// The same client, all of whose calls end at `until` at the latest.
-    pub(super) fn until(&self, until: Option<Instant>) -> Cow<'_, Self> {
-        let mut client = Cow::Borrowed(self);
-        if until != self.profile.until {
-            Arc::make_mut(&mut client.to_mut().profile).until = until;
-        }
-        client
     }
 
     fn check_open(&self) -> Result<()> {

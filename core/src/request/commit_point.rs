@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::planted_bug::{Bug, planted};
 use crate::store::StoreTable;
 use crate::sync::Mutex;
-use crate::time::Timestamp;
+use crate::time::{Instant, Timestamp};
 
 /// What has to be executed until a transaction is committed: the commit of its primary, or, with async
 /// commit and one-phase commit, the prewrites of all its mutations.
@@ -20,11 +20,14 @@ use crate::time::Timestamp;
 /// been executed, or the caller forbids the missing ones and knows that nothing is committed.
 pub(crate) struct CommitPoint {
     state: Mutex<State>,
-    resend_check: Option<Arc<dyn ResendCheck>>,
+    prewrite_check: Option<Arc<dyn PrewriteCheck>>,
 }
 
-/// Decides whether a prewrite may be sent again after an attempt that may have committed the transaction.
-pub(crate) trait ResendCheck: Send + Sync {
+/// Decides whether a prewrite that may commit the transaction can still be sent.
+pub(crate) trait PrewriteCheck: Send + Sync {
+    /// Whether the next attempt needs the check. `is_resend`: an earlier one may have been executed.
+    fn is_due(&self, now: Instant, is_resend: bool) -> bool;
+
     fn check<'a>(&'a self, call: &'a Call<'_>) -> BoxFuture<'a, Result<()>>;
 }
 
@@ -70,15 +73,15 @@ impl Default for CommitPoint {
                 commit_ts: Timestamp::ZERO,
                 asked: None,
             }),
-            resend_check: None,
+            prewrite_check: None,
         }
     }
 }
 
 impl CommitPoint {
-    pub(crate) fn new(resend_check: Arc<dyn ResendCheck>) -> Self {
+    pub(crate) fn new(prewrite_check: Arc<dyn PrewriteCheck>) -> Self {
         CommitPoint {
-            resend_check: Some(resend_check),
+            prewrite_check: Some(prewrite_check),
             ..Self::default()
         }
     }
@@ -165,10 +168,10 @@ pub(crate) struct CommitParts {
 }
 
 impl CommitParts {
-    /// The check that the next attempt has to pass, if it repeats a prewrite that may have been executed.
-    pub(super) fn resend_check(&self) -> Option<&dyn ResendCheck> {
-        let is_due = *self.parts != [PRIMARY] && self.may_be_applied();
-        self.point.resend_check.as_deref().filter(|_| is_due)
+    /// The check that the next attempt has to pass, if any.
+    pub(super) fn prewrite_check(&self, now: Instant) -> Option<&dyn PrewriteCheck> {
+        let check = self.point.prewrite_check.as_deref()?;
+        (*self.parts != [PRIMARY] && check.is_due(now, self.may_be_applied())).then_some(check)
     }
 
     /// To be called before each attempt, with the store that it goes to. `false`: it must not be sent.

@@ -284,13 +284,10 @@ impl<'a> Attempts<'a> {
                 now = call.now();
             }
             // After all other waits, so that the result still holds when the request is sent.
-            if let Some(resend) = self
-                .options
-                .commits
-                .as_ref()
-                .and_then(CommitParts::resend_check)
+            if let Some(commits) = &self.options.commits
+                && let Some(check) = commits.prewrite_check(now)
             {
-                resend.check(call).await?;
+                check.check(call).await?;
                 now = call.now();
             }
             let timeout = self.timeout(call);
@@ -416,7 +413,7 @@ impl<'a> Attempts<'a> {
             replica_read: target.replica_read,
             // A leader may serve a stale read above its safe timestamp without noting the version, and a later
             // async commit could then appear below it. An ordinary read is noted.
-            stale_read: target.stale_read && !is_leader,
+            stale_read: target.stale_read && (!is_leader || planted(Bug::StaleReadToLeader)),
             busy_threshold_ms: target.busy_threshold_ms,
             is_retry_request: options.is_retry || self.sends > 1,
             max_execution_duration_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),

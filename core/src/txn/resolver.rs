@@ -4,6 +4,7 @@
 //! What is decided stands in `verdict`. A reader's clean-up runs in the background, a writer waits
 //! for its own. (client-go: `LockResolver`)
 
+mod async_commit;
 mod status;
 mod waits;
 
@@ -22,8 +23,8 @@ use crate::boxed::boxed;
 use crate::call::Call;
 use crate::cluster::{Cluster, Place};
 use crate::command::{RegionResponse, TikvRequest};
-use crate::error::{Error, Result};
-use crate::flight::{Flights, until};
+use crate::error::Result;
+use crate::flight::Flights;
 use crate::io::Io;
 use crate::key::Key;
 use crate::region::Region;
@@ -48,7 +49,7 @@ pub(crate) struct LockResolver {
     /// Requests that remove all locks of a transaction from a region, by transaction, region and `is_async`.
     regions: Arc<RegionsResolved>,
     /// Requests to the secondaries of a transaction with async commit, by transaction and
-    /// [interval](SHARED_MS). `None`: its primary decides after all.
+    /// interval. `None`: its primary decides after all.
     secondaries: Arc<SecondariesAsked>,
     waits: Arc<LockWaits>,
 }
@@ -136,9 +137,6 @@ struct Cleanups {
 /// A live transaction may end long before its locks expire, so it is looked at again after so long.
 /// (client-go: the pause grows to 3 s)
 const LOOK_AGAIN_MS: u64 = 1_000;
-/// Callers share requests if they come in the same interval of so many milliseconds, and wait no longer for them:
-/// one lost response does not hold up everybody.
-const SHARED_MS: u64 = 2_000;
 /// How many bytes of keys one request names. TiKV writes them in one Raft entry.
 const BATCH_BYTES: usize = 64 * 1024;
 /// How many requests of one clean-up may be under way at once.
@@ -352,106 +350,6 @@ impl LockResolver {
         Ok(passage)
     }
 
-    /// Finds out how a transaction with async commit ended whose primary has expired: by its secondaries.
-    /// Callers that ask at the same time share the requests. All its keys are cleaned up in the background.
-    async fn end_async_commit(
-        self: &Arc<Self>,
-        call: &mut Call<'_>,
-        lock: &Lock,
-        status: &TxnStatus,
-        caller: Caller,
-    ) -> Result<TxnStatus> {
-        let TxnStatus::Alive {
-            primary: Some(primary),
-            ..
-        } = status
-        else {
-            return Ok(status.clone());
-        };
-        // The timeout grows: a fallback to two-phase commit is not cached, so a slow check could always time out.
-        let mut timeout = Duration::from_millis(SHARED_MS);
-        loop {
-            if let Some(status) = self.ended().get(lock.txn) {
-                return Ok(status.clone());
-            }
-            let (resolver, primary) = (self.clone(), primary.clone());
-            let work = move |io| async move { resolver.end_by_secondaries(&io, &primary).await };
-            let (io, now) = (call.io(), call.now());
-            let key = (lock.txn, now.as_millis() / SHARED_MS);
-            let asked = self.secondaries.join(io, "check_secondaries", key, work);
-            let limit = Some(now + timeout);
-            timeout = (timeout * 2).min(Duration::from_millis(4 * SHARED_MS));
-            let asked = until(io, limit, Why::Response, asked);
-            return match call.wait(Why::Response, asked).await? {
-                Err(Error::DeadlineExceeded(_)) => {
-                    let cause = locked(std::slice::from_ref(lock));
-                    call.back_off(BackoffKind::TxnLock, cause).await?;
-                    continue;
-                }
-                Err(error) => Err(error),
-                Ok(asked) => match asked?? {
-                    Some(status) => Ok(status),
-                    // A secondary was prewritten without async commit, so the primary decides after all.
-                    None => self.status_of(call, lock, caller, true).await,
-                },
-            };
-        }
-    }
-
-    /// Asks the secondaries of `primary` how their transaction ended, and cleans up all its keys in the
-    /// background. `None`: the primary decides after all.
-    async fn end_by_secondaries(
-        self: &Arc<Self>,
-        io: &Io<'_>,
-        primary: &Lock,
-    ) -> Result<Option<TxnStatus>> {
-        let mut call = Call::new(io, &self.cluster.profile, budget::ASYNC_RESOLVE_MS);
-        let Some((ending, keys)) = self.ask_secondaries(&mut call, primary).await? else {
-            return Ok(None);
-        };
-        let status = ending.status();
-        self.ended().put(primary.txn, &status)?;
-        let mut cleanups = Cleanups::default();
-        for key in keys.into_iter().chain([primary.key.clone()]) {
-            cleanups.add_key(primary.txn, ending, key);
-        }
-        self.clean_up_later(&call, cleanups);
-        Ok(Some(status))
-    }
-
-    /// How the secondaries of `primary` say that their transaction ended, with the keys that are
-    /// still locked. `None` if one of them knows nothing of async commit.
-    async fn ask_secondaries(
-        &self,
-        call: &mut Call<'_>,
-        primary: &Lock,
-    ) -> Result<Option<(TxnOutcome, Vec<Key>)>> {
-        let secondaries = Mutex::new(Some(Secondaries::new(primary.min_commit_ts)));
-        let mut keys = primary.secondaries.clone();
-        keys.sort();
-        let request = |keys: Vec<&Key>| kvrpcpb::CheckSecondaryLocksRequest {
-            keys: to_bytes(keys),
-            start_version: primary.txn.as_u64(),
-            ..Default::default()
-        };
-        let on_answer = |asked, reply: kvrpcpb::CheckSecondaryLocksResponse| {
-            if let Some(error) = reply.error {
-                return Err(KeyFailure::from(*error).into_error());
-            }
-            let locks = reply.locks.into_iter().map(Lock::from).collect();
-            let mut secondaries = secondaries.lock();
-            if let Some(known) = &mut *secondaries
-                && !known.add(primary.txn, asked, locks, reply.commit_ts.into())?
-            {
-                *secondaries = None;
-            }
-            Ok(())
-        };
-        self.for_each_region(call, &keys, request, on_answer)
-            .await?;
-        Ok(secondaries.into_inner().map(Secondaries::end))
-    }
-
     /// Sends a request to each region that holds some of the keys, which are sorted.
     async fn for_each_region<C>(
         &self,
@@ -551,7 +449,8 @@ impl LockResolver {
                 rolled_back(self.send(&mut call, &lock.key, request).await?)
             }));
         }
-        let mut work = stream::iter(work).buffer_unordered(CLEANUP_CONCURRENCY);
+        let at_once = crate::request::concurrency(call.config(), CLEANUP_CONCURRENCY);
+        let mut work = stream::iter(work).buffer_unordered(at_once);
         while let Some(ended) = work.next().await {
             ended?;
         }
@@ -629,144 +528,5 @@ pub(super) fn resolved(reply: kvrpcpb::ResolveLockResponse) -> Result<()> {
     match reply.error {
         Some(error) => Err(KeyFailure::from(*error).into_error()),
         None => Ok(()),
-    }
-}
-
-/// What the secondaries of an async commit have said so far.
-/// (client-go: `asyncResolveData`)
-struct Secondaries {
-    commit_ts: Timestamp,
-    /// Set once a lock was missing: from then on the answer is settled, and all must agree.
-    missing: bool,
-    locked: Vec<Key>,
-}
-
-impl Secondaries {
-    fn new(min_commit_ts: Timestamp) -> Self {
-        Secondaries {
-            commit_ts: min_commit_ts,
-            missing: false,
-            locked: Vec::new(),
-        }
-    }
-
-    /// Takes in the answer about `asked` keys. `false`: a lock is not of an async commit.
-    fn add(
-        &mut self,
-        txn: Timestamp,
-        asked: usize,
-        locks: Vec<Lock>,
-        commit_ts: Timestamp,
-    ) -> Result<bool> {
-        if locks.len() < asked {
-            if self.missing && self.commit_ts != commit_ts {
-                return Err(Error::protocol(format!(
-                    "secondaries of transaction {txn} disagree: committed at {} and at {commit_ts}",
-                    self.commit_ts
-                )));
-            }
-            if !commit_ts.is_zero() && commit_ts < self.commit_ts && !self.missing {
-                return Err(Error::protocol(format!(
-                    "transaction {txn} committed at {commit_ts}, below its lowest possible {}",
-                    self.commit_ts
-                )));
-            }
-            self.missing = true;
-            self.commit_ts = commit_ts;
-            return Ok(true);
-        }
-        for lock in locks {
-            if lock.txn != txn {
-                return Err(Error::protocol(format!(
-                    "asked for the locks of transaction {txn}, got one of {}",
-                    lock.txn
-                )));
-            }
-            if !lock.use_async_commit {
-                return Ok(false);
-            }
-            if !self.missing {
-                self.commit_ts = self.commit_ts.max(lock.min_commit_ts);
-            }
-            self.locked.push(lock.key);
-        }
-        Ok(true)
-    }
-
-    fn end(self) -> (TxnOutcome, Vec<Key>) {
-        let ending = if self.commit_ts.is_zero() {
-            TxnOutcome::RolledBack
-        } else {
-            TxnOutcome::Committed(self.commit_ts)
-        };
-        (ending, self.locked)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn lock(key: &str, min_commit_ts: u64, use_async_commit: bool) -> Lock {
-        Lock {
-            key: key.into(),
-            primary: "p".into(),
-            txn: 5.into(),
-            ttl_ms: 1,
-            txn_size: 1,
-            kind: LockKind::Prewrite,
-            use_async_commit,
-            for_update_ts: Timestamp::ZERO,
-            min_commit_ts: min_commit_ts.into(),
-            secondaries: vec![],
-        }
-    }
-
-    #[test]
-    fn all_locks_there_commit_at_the_highest_minimum() {
-        let mut said = Secondaries::new(7.into());
-        let locks = vec![lock("a", 6, true), lock("b", 9, true)];
-        assert_eq!(said.add(5.into(), 2, locks, Timestamp::ZERO), Ok(true));
-        assert_eq!(
-            said.end(),
-            (
-                TxnOutcome::Committed(9.into()),
-                vec!["a".into(), "b".into()]
-            )
-        );
-    }
-
-    #[test]
-    fn a_missing_lock_settles_it_and_the_others_must_agree() {
-        for (commit_ts, ending) in [
-            (8, TxnOutcome::Committed(8.into())),
-            (0, TxnOutcome::RolledBack),
-        ] {
-            let mut said = Secondaries::new(7.into());
-            assert_eq!(
-                said.add(5.into(), 2, vec![lock("a", 99, true)], commit_ts.into()),
-                Ok(true)
-            );
-            assert_eq!(
-                said.add(5.into(), 1, vec![lock("b", 99, true)], 0.into()),
-                Ok(true)
-            );
-            assert!(said.add(5.into(), 1, vec![], 77.into()).is_err());
-            assert_eq!(said.end(), (ending, vec!["b".into()]));
-        }
-        let mut said = Secondaries::new(7.into());
-        assert!(said.add(5.into(), 1, vec![], 6.into()).is_err());
-    }
-
-    #[test]
-    fn a_plain_lock_among_them_leaves_it_to_the_primary() {
-        let mut said = Secondaries::new(7.into());
-        assert_eq!(
-            said.add(5.into(), 1, vec![lock("a", 0, false)], 0.into()),
-            Ok(false)
-        );
-        let mut other = lock("a", 0, true);
-        other.txn = 6.into();
-        assert!(said.add(5.into(), 1, vec![other], 0.into()).is_err());
     }
 }

@@ -5,7 +5,7 @@
 //! are kept, so that a key is read once.
 //! (client-go: `KVSnapshot`, `Scanner`)
 
-mod resend;
+mod prewrite_check;
 mod values;
 
 use std::collections::BTreeSet;
@@ -66,6 +66,17 @@ pub(crate) struct SnapshotReader {
     checked_until: AtomicU64,
     /// Whether PD's time is known to have reached this version.
     is_reached: AtomicBool,
+}
+
+/// How a scan treats rows that another transaction is committing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockedRows {
+    /// Waits until they can be read.
+    Read,
+    /// Passes the locks that need no wait, and returns the other rows as for [`Unread`](Self::Unread).
+    CheckOnce,
+    /// Returns their keys, whether they have a value or not. For callers that lock the rows next.
+    Unread,
 }
 
 /// Transactions whose locks are known not to matter to this version.
@@ -181,10 +192,17 @@ impl SnapshotReader {
         Ok(())
     }
 
-    /// Whether what a call reads never changes, and is kept.
-    fn keeps(&self, call: &Call<'_>) -> bool {
+    /// Whether a call can use values from the cache: its version never changes.
+    fn uses_cache(&self, call: &Call<'_>) -> bool {
         let is_exact = call.profile().reads.isolation == Isolation::Snapshot;
         self.version != Timestamp::MAX && (is_exact || planted(Bug::KeepUncheckedReads))
+    }
+
+    /// Whether the values that a call reads are cached. A stale read may miss a commit, and the reads of a transaction
+    /// share this cache.
+    fn fills_cache(&self, call: &Call<'_>) -> bool {
+        let is_stale = call.profile().reads.stale_read && !planted(Bug::CacheStaleReads);
+        self.uses_cache(call) && !is_stale
     }
 
     /// Checks, after a read, that garbage collection had not reached this version.
@@ -228,8 +246,9 @@ impl SnapshotReader {
         wanted: Wanted,
     ) -> Result<Option<Found>> {
         self.check(call)?;
-        let is_kept = self.keeps(call);
-        if is_kept && let Some(found) = self.cache().find(key, wanted) {
+        if self.uses_cache(call)
+            && let Some(found) = self.cache().find(key, wanted)
+        {
             return Ok(found);
         }
         self.check_reached(call).await?;
@@ -253,8 +272,11 @@ impl SnapshotReader {
             let (_, reply) = sent?;
             let Some(error) = reply.error else {
                 self.check_safe_point(call, call.ended_at()).await?;
-                let found = wanted.check(reply.value, reply.commit_ts)?;
-                if is_kept {
+                let found = match reply.not_found {
+                    true => None,
+                    false => Some(wanted.check(reply.value, reply.commit_ts)?),
+                };
+                if self.fills_cache(call) {
                     self.cache().insert(key, found.as_ref());
                 }
                 return Ok(found);
@@ -274,7 +296,6 @@ impl SnapshotReader {
     ) -> Result<()> {
         let first = locks.first().map_or(Timestamp::ZERO, |lock| lock.txn);
         let first = *met.first.get_or_insert(first);
-        let before = met.sent;
         if self.version == Timestamp::MAX && lite {
             // A read of the latest version of one key is delayed by the first transaction it meets.
             // Others that lock the key later have not committed before the read began.
@@ -284,18 +305,9 @@ impl SnapshotReader {
             });
             locks.retain(|lock| lock.txn == first);
         }
-        let caller = Caller::Reader {
-            ts: self.version,
-            lite,
-        };
         let cause = locked(&locks);
-        let resolved = self.shared.resolver.resolve(call, caller, locks).await?;
-        let learned = self.with_known(met, |known| {
-            known.ignore.extend(resolved.ignore);
-            known.access.extend(resolved.access);
-            known.count() > before
-        });
-        let cap = match resolved.wait_ms {
+        let (learned, wait_ms) = self.resolve(call, met, locks, lite).await?;
+        let cap = match wait_ms {
             Some(ms) => Some(Duration::from_millis(ms)),
             None if learned => return Ok(()),
             // The store knows already what was learned, and it has not helped. The lock is about to
@@ -306,6 +318,26 @@ impl SnapshotReader {
             .await
     }
 
+    /// Checks the transactions of locks once. Returns whether the next request can pass more locks than the last one,
+    /// and how many milliseconds to wait for the others.
+    async fn resolve(
+        &self,
+        call: &mut Call<'_>,
+        met: &mut EncounteredLocks,
+        locks: Vec<Lock>,
+        lite: bool,
+    ) -> Result<(bool, Option<u64>)> {
+        let (ts, before) = (self.version, met.sent);
+        let caller = Caller::Reader { ts, lite };
+        let resolved = self.shared.resolver.resolve(call, caller, locks).await?;
+        let learned = self.with_known(met, |known| {
+            known.ignore.extend(resolved.ignore);
+            known.access.extend(resolved.access);
+            known.count() > before
+        });
+        Ok((learned, resolved.wait_ms))
+    }
+
     /// The values of `keys`, which are sorted and distinct.
     pub(crate) async fn batch_get(
         &self,
@@ -314,10 +346,9 @@ impl SnapshotReader {
         wanted: Wanted,
     ) -> Result<Vec<Option<Found>>> {
         self.check(call)?;
-        let is_kept = self.keeps(call);
         let mut found = vec![None; keys.len()];
         let mut missing: Vec<usize> = (0..keys.len()).collect();
-        if is_kept
+        if self.uses_cache(call)
             && let cache = self.cache()
             && !cache.is_empty()
         {
@@ -347,7 +378,7 @@ impl SnapshotReader {
         fan_out(&self.shared.cluster, call, &work, missing.clone(), policy).await?;
         self.check_safe_point(call, call.now()).await?;
         let found = work.found.into_inner();
-        if is_kept {
+        if self.fills_cache(call) {
             let mut cache = self.cache();
             let rows = missing
                 .iter()
@@ -367,6 +398,7 @@ impl SnapshotReader {
         call: &mut Call<'_>,
         cursor: &mut ScanCursor,
         limit: u32,
+        mut locked_rows: LockedRows,
     ) -> Result<Page> {
         self.check(call)?;
         self.check_reached(call).await?;
@@ -416,9 +448,16 @@ impl SnapshotReader {
                     rows_of(reply.pairs)?
                 }
             };
+            if locked_rows == LockedRows::CheckOnce && !locked.is_empty() {
+                locked_rows = LockedRows::Unread;
+                let locks = locked.into_iter().flat_map(|(_, locks)| locks).collect();
+                boxed(self.resolve(call, &mut met, locks, false)).await?;
+                continue;
+            }
             self.check_safe_point(call, call.ended_at()).await?;
             cursor.accept(&page, region.range(), limit)?;
-            if !locked.is_empty() {
+            if locked_rows == LockedRows::Read && !locked.is_empty() {
+                let locked = locked.into_iter().map(|(key, _)| key).collect();
                 page = boxed(self.read_locked(call, page, locked)).await?;
             }
             return Ok(page);
@@ -445,8 +484,11 @@ impl SnapshotReader {
     }
 }
 
-/// The rows of a page, and the keys of those that are locked.
-fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Page, Vec<Key>)> {
+/// The key of a row, and the locks on it.
+type LockedRow = (Key, Vec<Lock>);
+
+/// The rows of a page, and those among them that are locked.
+fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Page, Vec<LockedRow>)> {
     let mut locked = Vec::new();
     for pair in &mut pairs {
         if let Some(error) = pair.error.take() {
@@ -454,7 +496,7 @@ fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Page, Vec<Key>)> {
             if let Some(lock) = locks.first().filter(|_| pair.key.is_empty()) {
                 pair.key = lock.key.as_bytes().clone();
             }
-            locked.push(pair.key.clone().into());
+            locked.push((pair.key.clone().into(), locks));
         }
     }
     // Collected in place.
@@ -517,7 +559,7 @@ impl Work for BatchGet<'_> {
             match pair.error {
                 None => {
                     let item = index_of(self.keys, &pair.key, next)?;
-                    found[item] = self.wanted.check(pair.value, pair.commit_ts)?;
+                    found[item] = Some(self.wanted.check(pair.value, pair.commit_ts)?);
                     next = item + 1;
                 }
                 Some(error) => locks.extend(locks_of(KeyFailure::from(*error))?),

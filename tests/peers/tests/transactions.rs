@@ -368,3 +368,39 @@ async fn a_range_is_destroyed() {
     assert_eq!(get(&client, "k14").await, None);
     assert_eq!(get(&client, "k15").await.as_deref(), Some("v"));
 }
+
+/// Runs on the cluster of `PD_ADDRS` if that is set.
+#[tokio::test(flavor = "multi_thread")]
+async fn both_clients_read_each_others_empty_values() {
+    let mock = cluster(&[]).await;
+    let pd = match std::env::var("PD_ADDRS") {
+        Ok(addresses) => addresses.split(',').map(str::to_owned).collect(),
+        Err(_) => mock.pd_endpoints(),
+    };
+    let theirs = TransactionClient::new(pd.clone()).await.unwrap();
+    let ours = tikv::connect(pd).await.unwrap();
+    let written = ["empty/ours", "empty/theirs"];
+
+    let put = ours.transact(async |txn| txn.put(written[0], "").await);
+    put.await.unwrap();
+    let mut txn = theirs.begin_with_options(optimistic()).await.unwrap();
+    txn.put(written[1].to_owned(), Vec::new()).await.unwrap();
+    txn.commit().await.unwrap();
+
+    for key in written {
+        assert_eq!(get(&theirs, key).await.as_deref(), Some(""), "{key}");
+        let found = ours.snapshot().await.unwrap().get(key).await.unwrap();
+        assert_eq!(found, Some("".into()), "{key}");
+    }
+    let mut txn = theirs.begin_with_options(optimistic()).await.unwrap();
+    let range = "empty/".to_owned().."empty0".to_owned();
+    assert_eq!(keys(txn.scan_keys(range, 10).await.unwrap()), written);
+    let found = txn.batch_get(written.map(str::to_owned)).await.unwrap();
+    assert_eq!(found.filter(|pair| pair.value().is_empty()).count(), 2);
+    txn.rollback().await.unwrap();
+    let snapshot = ours.snapshot().await.unwrap();
+    let found = snapshot.batch_get(written).await.unwrap();
+    assert_eq!(found, [Some("".into()), Some("".into())]);
+    let delete = ours.transact(async |txn| txn.batch_delete(written).await);
+    delete.await.unwrap();
+}

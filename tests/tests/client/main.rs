@@ -3,6 +3,7 @@
 
 mod closing;
 mod commits;
+mod composite_deadlines;
 mod deadlines;
 mod errors;
 mod gc;
@@ -12,6 +13,7 @@ mod next_gen;
 mod pd;
 mod raw;
 mod reads;
+mod refusals;
 mod requests;
 mod resource_control;
 mod routing;

@@ -219,8 +219,11 @@ impl Drop for Barrier {
 }
 
 /// Renews a barrier until this is aborted, the barrier lost, or the client closed.
-async fn renew(gc: Gc, name: String, at: Timestamp, ttl: Duration) {
+async fn renew(mut gc: Gc, name: String, at: Timestamp, ttl: Duration) {
     let interval = ttl.max(TTL_MIN) / 3;
+    // A lost request must leave time for another one.
+    let config = &mut Arc::make_mut(&mut gc.client.profile).config;
+    Arc::make_mut(config).pd.timeout = config.pd.timeout.min(interval);
     let mut pause = interval;
     loop {
         gc.client.runtime().sleep(pause).await;

@@ -176,9 +176,10 @@ impl Gc {
     ///
     /// PD may keep the barrier until `ttl` is over.
     pub async fn barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Barrier> {
-        let set = Barrier::set(self.clone(), name, at, ttl).await;
+        let gc = self.with_one_deadline();
+        let set = Barrier::set(gc.clone(), name, at, ttl).await;
         if let Err(Error::Pd { .. }) = set
-            && let Ok(safe_point) = self.safe_point().await
+            && let Ok(safe_point) = gc.safe_point().await
             && safe_point > at
         {
             return Err(Error::SnapshotTooOld {
@@ -260,6 +261,13 @@ impl Gc {
         self
     }
 
+    /// For a call with several steps, which share one timeout. It begins now.
+    fn with_one_deadline(&self) -> Self {
+        let mut gc = self.clone();
+        Arc::make_mut(&mut gc.client.profile).until = self.client.deadline();
+        gc
+    }
+
     fn destroy(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             // TiKV stops if one of the two bounds is empty. In a keyspace none is.
@@ -270,9 +278,9 @@ impl Gc {
             if range.is_empty() {
                 return Ok(());
             }
-            let stores = self.client.regions().stores().await?;
+            let mut client = self.with_one_deadline().client;
+            let stores = client.regions().stores().await?;
             let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
-            let mut client = self.client.clone();
             let config = &mut Arc::make_mut(&mut client.profile).config;
             Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
             let destroyed = stores.map(|store| {

@@ -14,7 +14,7 @@ use crate::io::{Io, spawn};
 use crate::stats::measure::Measure;
 use crate::sync::Mutex;
 use crate::time::Timestamp;
-use crate::txn::commit::{AllowedModes, CommitInput, Mutations, commit};
+use crate::txn::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit};
 use crate::txn::latch::Latched;
 use crate::txn::pessimistic::HandedOver;
 use crate::why::Why;
@@ -28,7 +28,8 @@ impl Transaction {
     /// match txn.commit().await {
     ///     Ok(committed) => println!("committed at {:?}", committed.commit_ts),
     ///     Err(error) if error.is_undetermined() => {
-    ///         eprintln!("order 7 may be paid: read it before paying again");
+    ///         // It may still take effect, even after a read has not found it.
+    ///         eprintln!("order 7 may be paid, now or later");
     ///         return Err(error);
     ///     }
     ///     // Nothing is written. `transact` would begin again after a conflict.
@@ -38,11 +39,16 @@ impl Transaction {
     /// # }
     /// ```
     ///
+    /// A commit that waits for another transaction's lock can fail with a retryable error after a few seconds, so that its
+    /// own locks do not block others for long.
+    ///
     /// # Errors
     ///
     /// - [retryable](Error::is_retryable): another transaction was in the way; begin again;
-    /// - [undetermined](Error::is_undetermined): it may be committed. The answer was lost, or the
-    ///   timeout passed or the client was closed while the commit was being decided;
+    /// - [undetermined](Error::is_undetermined): it may be committed now, later or never. The response was lost, or
+    ///   the timeout passed or the client was closed while the commit was being decided. A read right afterwards does
+    ///   not settle it, because the commit continues in the background. To retry safely, store a request id with the
+    ///   writes, and read it with [`get_for_update`](Self::get_for_update) first;
     /// - [`Error::TransactionEnded`]: it has ended already. A clone may have committed it, or be committing it;
     /// - [`Error::InvalidArgument`] inside [`transact`](crate::TransactionClient::transact), which commits the
     ///   transaction itself if its closure returns `Ok`;
@@ -68,16 +74,30 @@ impl Transaction {
 
     /// Commits, also if `transact` manages the transaction.
     pub(in crate::client) fn commit_now(&self) -> BoxFuture<'_, Result<Committed>> {
-        boxed(self.commit_shared())
+        boxed(self.end(Purpose::Commit))
     }
 
-    async fn commit_shared(&self) -> Result<Committed> {
+    /// Ends a pessimistic transaction without writing anything.
+    ///
+    /// # Errors
+    ///
+    /// A [retryable](Error::is_retryable) one if another transaction may have written a key while this one relied on
+    /// its lock. Otherwise as [`commit`](Self::commit).
+    pub(in crate::client) fn roll_back_checked(&self) -> BoxFuture<'_, Result<Committed>> {
+        boxed(self.end(Purpose::CheckLocks))
+    }
+
+    async fn end(&self, purpose: Purpose) -> Result<Committed> {
         if self.inner.ended.swap(true, Ordering::AcqRel) {
             return Err(Error::TransactionEnded);
         }
-        let io = Io::new(&self.inner.driver, "commit");
+        let label = match purpose {
+            Purpose::Commit => "commit",
+            Purpose::CheckLocks => "rollback",
+        };
+        let io = Io::new(&self.inner.driver, label);
         let dropped = RollBackOnDrop(Some(&self.inner));
-        let input = self.commit_input(&io).await;
+        let input = self.commit_input(&io, purpose).await;
         dropped.disarm();
         // A commit takes care of the locks from here on. Without one they are not needed.
         match input {
@@ -115,7 +135,7 @@ impl Transaction {
     }
 
     /// What there is to commit, if anything.
-    async fn commit_input(&self, io: &Io<'_>) -> Result<Option<CommitInput>> {
+    async fn commit_input(&self, io: &Io<'_>, purpose: Purpose) -> Result<Option<CommitInput>> {
         let (profile, options) = (self.profile(), &self.inner.options);
         let flushed = match self.inner.written.pipeline() {
             Some(pipeline) => pipeline.finish(io, &profile).await?,
@@ -134,6 +154,7 @@ impl Transaction {
         let primary = locks.and_then(|locks| locks.primary());
         let (mutations, flushed) = match flushed {
             Some(all) => (Some(Mutations::of_primary(all.primary)), Some(all.locks)),
+            None if purpose == Purpose::CheckLocks => (Mutations::of_locks(&self.lock()), None),
             None => {
                 let mut buffer = self.lock();
                 buffer.seal();
@@ -162,20 +183,27 @@ impl Transaction {
             for_update_ts,
             locked_at,
             heartbeats,
+            turn: late_locks,
         } = handed_over.unwrap_or_default();
         mutations.set_locked_at(locked_at);
         drop(turn);
         let config = &profile.config.txn;
+        let modes = match purpose {
+            Purpose::Commit => AllowedModes {
+                async_commit: options.async_commit.unwrap_or(config.async_commit),
+                one_phase: options.one_pc.unwrap_or(config.one_pc),
+            },
+            Purpose::CheckLocks => AllowedModes::NONE,
+        };
         Ok(Some(CommitInput {
+            purpose,
             assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,
             flushed,
             for_update_ts,
             heartbeats: Mutex::new(heartbeats),
-            modes: AllowedModes {
-                async_commit: options.async_commit.unwrap_or(config.async_commit),
-                one_phase: options.one_pc.unwrap_or(config.one_pc),
-            },
+            _turn: late_locks,
+            modes,
             causal_consistency: options.causal_consistency,
             locks_conflict: options.locks_conflict,
             check: options.hooks.commit_check.clone(),

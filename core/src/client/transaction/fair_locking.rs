@@ -105,6 +105,7 @@ impl FairLocking {
     /// As after an error, or the next attempt has begun.
     pub async fn retry(&self) -> Result<()> {
         let (io, profile) = (self.io(), self.txn.profile());
+        let _pending = profile.enter();
         boxed(self.locks.retry_statement(&io, &profile)).await
     }
 
@@ -120,6 +121,7 @@ impl FairLocking {
     /// The statement is finished or cancelled.
     pub async fn finish(mut self) -> Result<()> {
         let (io, profile) = (self.io(), self.txn.profile());
+        let _pending = profile.enter();
         boxed(self.locks.finish_statement(&io, &profile)).await?;
         drop(io);
         self.is_finished = true;

@@ -101,31 +101,39 @@ impl Written {
 }
 
 impl Transaction {
-    /// What this transaction has written to a key: nothing, a value, or a deletion, which is empty.
-    pub(super) async fn own_write(&self, key: &Key) -> Result<Option<Bytes>> {
-        let buffered = self.lock().get(key)?;
+    /// What this transaction has written to a key.
+    pub(super) async fn own_write(&self, key: &Key) -> Result<Overlay> {
+        let buffered = self.lock().lookup(key)?;
         match self.inner.written.pipeline() {
-            Some(_) if buffered.is_none() => {
+            Some(_) if buffered == Overlay::Unknown => {
                 let own = boxed(self.own_writes(std::slice::from_ref(key))).await?;
-                Ok(own.into_iter().next().flatten())
+                Ok(own.into_iter().next().unwrap_or(Overlay::Unknown))
             }
             _ => Ok(buffered),
         }
     }
 
     /// As [`own_write`](Self::own_write), for many keys.
-    pub(super) async fn own_writes(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>> {
-        let buffered = self.lock().batch_get(keys)?;
+    pub(super) async fn own_writes(&self, keys: &[Key]) -> Result<Vec<Overlay>> {
+        let buffered = self.buffered(keys)?;
         let Some(pipeline) = self.inner.written.pipeline() else {
             return Ok(buffered);
         };
         let (io, profile) = (Io::unmeasured(&self.inner.driver, "get"), self.profile());
+        let _pending = profile.enter();
         let flushed = boxed(pipeline.read(&io, &profile, keys)).await;
         let flushed = self.inner.conflict.note(flushed)?;
-        let newest = buffered.into_iter().zip(flushed);
-        Ok(newest
-            .map(|(buffered, flushed)| buffered.or(flushed))
+        // A pipelined transaction has no empty values.
+        let both = buffered.into_iter().zip(flushed.into_iter().map(overlay));
+        Ok(both
+            .map(|(buffered, flushed)| newest(buffered, flushed))
             .collect())
+    }
+
+    /// What the buffer has of these keys.
+    pub(super) fn buffered(&self, keys: &[Key]) -> Result<Vec<Overlay>> {
+        let buffer = self.lock();
+        keys.iter().map(|key| buffer.lookup(key)).collect()
     }
 
     /// Sends the writes of a pipelined transaction to TiKV now, and waits until they are locked there. Writes do
@@ -157,6 +165,7 @@ impl Transaction {
             return Ok(());
         };
         let (io, profile) = (Io::new(&self.inner.driver, "flush"), self.profile());
+        let _pending = profile.enter();
         let flushed = boxed(pipeline.flush_all(&io, &profile)).await;
         self.inner.conflict.note(flushed)
     }
@@ -167,6 +176,7 @@ impl Transaction {
             return Ok(());
         };
         let (io, profile) = (Io::unmeasured(&self.inner.driver, "flush"), self.profile());
+        let _pending = profile.enter();
         let flushed = boxed(pipeline.flush_if_needed(&io, &profile)).await;
         self.inner.conflict.note(flushed)
     }
@@ -179,7 +189,7 @@ impl Transaction {
             let flushed = match self.inner.written.pipeline() {
                 // Of a value that was flushed TiKV knows. A deletion it would not take into account.
                 Some(pipeline) if pipeline.has_deletions() => self.own_write(key).await?,
-                _ => None,
+                _ => Overlay::Unknown,
             };
             let mut buffer = self.lock();
             self.check_open()?;
@@ -187,7 +197,7 @@ impl Transaction {
                 // What was written meanwhile may have been flushed.
                 continue;
             }
-            match overlay(buffer.get(key)?.or(flushed)) {
+            match newest(buffer.lookup(key)?, flushed) {
                 Overlay::Value(_) => return Err(Error::KeyExists { key: key.clone() }),
                 // Whatever the cluster has of the key, this transaction has deleted it.
                 Overlay::Deleted => buffer.try_put_shared(key, value, &[])?,
@@ -198,5 +208,12 @@ impl Transaction {
             drop(buffer);
             return self.check_memory();
         }
+    }
+}
+
+fn newest(buffered: Overlay, flushed: Overlay) -> Overlay {
+    match buffered {
+        Overlay::Unknown => flushed,
+        written => written,
     }
 }

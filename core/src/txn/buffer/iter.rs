@@ -61,13 +61,23 @@ impl MemBuffer {
         Cursor::new(range.into(), direction, View::Before(*snapshot))
     }
 
+    /// As [`next_writes`](Self::next_writes), for buffers without empty values: [`Buffered`] takes one for a deletion.
+    pub fn page(&self, cursor: &mut Cursor, limit: usize) -> Result<Vec<Buffered>> {
+        let buffered = |Write { key, value }| Buffered {
+            key,
+            value: value.unwrap_or_default(),
+        };
+        let writes = self.next_writes(cursor, limit)?;
+        Ok(writes.into_iter().map(buffered).collect())
+    }
+
     /// The next at most `limit` (at least one) values and deletions of a cursor. Fewer mean that
     /// it is [finished](Cursor::is_finished).
     ///
     /// Fails with [`Error::InvalidArgument`] when the buffer has been written since the cursor
     /// was made (for a cursor of a snapshot: when the snapshot is no longer valid), and with
     /// [`Error::TransactionEnded`] once the values are discarded.
-    pub fn page(&self, cursor: &mut Cursor, limit: usize) -> Result<Vec<Buffered>> {
+    pub fn next_writes(&self, cursor: &mut Cursor, limit: usize) -> Result<Vec<Write>> {
         self.check_values()?;
         let position = match cursor.view {
             View::Now(write_seq) if write_seq == self.write_seq => None,
@@ -97,9 +107,9 @@ impl MemBuffer {
                 None => self.table.slot(id).head(),
                 Some(position) => self.record_at(id, position),
             };
-            if let Some(value) = head.and_then(|at| self.log.value_bytes(at)) {
-                let key = self.key_of(id);
-                page.push(Buffered { key, value });
+            if let Some(at) = head {
+                let (key, value) = (self.key_of(id), self.log.written(at));
+                page.push(Write { key, value });
                 last = Some(id);
             }
         }
@@ -143,7 +153,7 @@ impl<'a> Entry<'a> {
         self.buffer.key_of(self.id)
     }
 
-    /// The newest value, empty for a deletion. `None` if the key has only flags, or if the values
+    /// The newest value, also empty for a [deletion](Self::is_delete). `None` if the key has only flags, or if the values
     /// are discarded.
     pub fn value(&self) -> Option<&'a [u8]> {
         self.buffer.log.value(self.head()?)
@@ -166,7 +176,17 @@ impl<'a> Entry<'a> {
 
     /// Whether the key is deleted.
     pub fn is_delete(&self) -> bool {
-        self.has_value() && self.value_len() == 0
+        self.head()
+            .is_some_and(|at| self.buffer.log.record(at).is_deletion())
+    }
+
+    /// The newest write, if the key has more than flags.
+    pub(crate) fn to_write(self) -> Option<Write> {
+        let value = self.to_value()?;
+        Some(Write {
+            key: self.to_key(),
+            value: (!self.is_delete()).then_some(value),
+        })
     }
 
     /// The flags of the key (client-go: `Flags`).
@@ -263,6 +283,22 @@ impl DoubleEndedIterator for Iter<'_> {
 }
 
 /// A value or a deletion, taken out of the buffer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
+    /// The key.
+    pub key: Key,
+    /// The value, `None` for a deletion.
+    pub value: Option<Bytes>,
+}
+
+impl From<Buffered> for Write {
+    fn from(Buffered { key, value }: Buffered) -> Self {
+        let value = (!value.is_empty()).then_some(value);
+        Write { key, value }
+    }
+}
+
+/// A [`Write`] in client-go's form, where an empty value is a deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Buffered {
     /// The key.

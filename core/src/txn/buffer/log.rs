@@ -20,14 +20,32 @@ pub(super) struct ValueLog {
     discarded: bool,
 }
 
-/// One write of a value; a deletion if `len` is zero.
+/// One write of a value, or a deletion.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record {
     /// The record it replaced, or `NO_RECORD`.
     pub(super) prev: Position,
     pub(super) entry: EntryId,
-    pub(super) len: u32,
+    /// Bytes of the value, or [`DELETION`].
+    len: u32,
     place: Place,
+}
+
+/// The `len` of a deletion. No value is that long.
+const DELETION: u32 = u32::MAX;
+
+impl Record {
+    pub(super) fn is_deletion(&self) -> bool {
+        self.len == DELETION
+    }
+
+    /// Bytes of the value; zero for a deletion.
+    pub(super) fn value_len(&self) -> usize {
+        match self.len {
+            DELETION => 0,
+            len => len as usize,
+        }
+    }
 }
 
 impl ValueLog {
@@ -36,13 +54,17 @@ impl ValueLog {
         self.records.len() as Position
     }
 
-    /// Appends a record of `value`, empty for a deletion.
-    pub(super) fn push(&mut self, prev: Position, entry: EntryId, value: Source<'_>) -> Position {
-        let len = value.as_slice().len();
-        let place = if len == 0 {
-            Place::default()
-        } else {
-            self.values.push(value)
+    /// Appends a record of `value`, `None` for a deletion.
+    pub(super) fn push(
+        &mut self,
+        prev: Position,
+        entry: EntryId,
+        value: Option<Source<'_>>,
+    ) -> Position {
+        let len = value.as_ref().map(|value| value.as_slice().len());
+        let place = match value {
+            Some(value) if len != Some(0) => self.values.push(value),
+            _ => Place::default(),
         };
         if self.records.is_empty() {
             self.records.reserve(FIRST_CAPACITY);
@@ -51,10 +73,10 @@ impl ValueLog {
         self.records.push(Record {
             prev,
             entry,
-            len: len as u32,
+            len: len.map_or(DELETION, |len| len as u32),
             place,
         });
-        self.value_bytes += len;
+        self.value_bytes += len.unwrap_or(0);
         position
     }
 
@@ -68,8 +90,8 @@ impl ValueLog {
     pub(super) fn pop(&mut self) -> Option<Record> {
         let record = self.records.pop()?;
         self.sealed = self.sealed.min(self.records.len() as Position);
-        self.value_bytes -= record.len as usize;
-        if record.len > 0 {
+        self.value_bytes -= record.value_len();
+        if record.value_len() > 0 {
             self.values.pop(record.place);
         }
         Some(record)
@@ -81,13 +103,13 @@ impl ValueLog {
 
     /// The length of the value at `at`.
     pub(super) fn len_at(&self, at: Position) -> usize {
-        self.record(at).len as usize
+        self.record(at).value_len()
     }
 
     /// The value at `at`, empty for a deletion; `None` once the values are discarded.
     pub(super) fn value(&self, at: Position) -> Option<&[u8]> {
         let record = self.record(at);
-        match (self.discarded, record.len as usize) {
+        match (self.discarded, record.value_len()) {
             (true, _) => None,
             (false, 0) => Some(&[]),
             (false, len) => Some(self.values.slice(record.place, len)),
@@ -97,10 +119,18 @@ impl ValueLog {
     /// As [`ValueLog::value`], to keep.
     pub(super) fn value_bytes(&self, at: Position) -> Option<Bytes> {
         let record = self.record(at);
-        match (self.discarded, record.len as usize) {
+        match (self.discarded, record.value_len()) {
             (true, _) => None,
             (false, 0) => Some(Bytes::new()),
             (false, len) => Some(self.values.bytes(record.place, len)),
+        }
+    }
+
+    /// The value at `at`, `None` for a deletion. The values must not be discarded.
+    pub(super) fn written(&self, at: Position) -> Option<Bytes> {
+        match self.record(at).is_deletion() {
+            true => None,
+            false => self.value_bytes(at),
         }
     }
 

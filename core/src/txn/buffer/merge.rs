@@ -1,16 +1,15 @@
 //! The union of a buffer and a snapshot: what a transaction reads.
 //!
-//! The buffer wins; its deletions hide rows and are not shown themselves. The rules are `judge`
-//! and [`overlay`]; the rest applies them to iterators and to batches. Pure: where the
+//! The buffer wins; its deletions hide rows and are not shown themselves. The rule is `judge`;
+//! the rest applies them to iterators and to batches. Pure: where the
 //! rows come from is the caller's business. (client-go: `KVUnionStore`, `UnionIter`)
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::iter::{Buffered, Direction};
+use super::iter::{Buffered, Direction, Write};
 use crate::key::{Key, KvPair};
-use crate::planted_bug::{Bug, planted};
 
 /// What the buffer says of a key that is read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,10 +22,10 @@ pub enum Overlay {
     Unknown,
 }
 
-/// Judges the buffer's answer to a [get](super::MemBuffer::get).
+/// Interprets the result of [`get`](super::MemBuffer::get), where an empty value is a deletion. For buffers with empty
+/// values, use [`lookup`](super::MemBuffer::lookup).
 pub fn overlay(buffered: Option<Bytes>) -> Overlay {
     match buffered {
-        Some(_) if planted(Bug::BlindToOwnWrites) => Overlay::Unknown,
         Some(value) if value.is_empty() => Overlay::Deleted,
         Some(value) => Overlay::Value(value),
         None => Overlay::Unknown,
@@ -38,14 +37,18 @@ pub fn overlay(buffered: Option<Bytes>) -> Overlay {
 /// (client-go: `BufferBatchGetter`).
 pub fn overlay_batch(keys: &[Key], buffered: Vec<Option<Bytes>>) -> (Vec<Overlay>, Vec<Key>) {
     let verdicts: Vec<Overlay> = buffered.into_iter().map(overlay).collect();
+    let ask = unwritten(keys, &verdicts);
+    (verdicts, ask)
+}
+
+/// The keys that the transaction has not written, each once, in the order given.
+pub(crate) fn unwritten(keys: &[Key], verdicts: &[Overlay]) -> Vec<Key> {
     let mut seen = BTreeSet::new();
-    let ask = keys
-        .iter()
-        .zip(&verdicts)
+    keys.iter()
+        .zip(verdicts)
         .filter(|(key, verdict)| **verdict == Overlay::Unknown && seen.insert(*key))
         .map(|(key, _)| key.clone())
-        .collect();
-    (verdicts, ask)
+        .collect()
 }
 
 /// What to do with the first buffered entry and the first row of the snapshot.
@@ -92,9 +95,18 @@ pub(super) fn judge(
     }
 }
 
-/// Merges buffered entries and rows of a snapshot, both in `direction`, into what is visible.
+/// As [`merge_writes`], for entries where an empty value is a deletion.
 pub fn merge(
     buffered: impl IntoIterator<Item = Buffered>,
+    rows: impl IntoIterator<Item = KvPair>,
+    direction: Direction,
+) -> impl Iterator<Item = KvPair> {
+    merge_writes(buffered.into_iter().map(Write::from), rows, direction)
+}
+
+/// Merges buffered writes and rows of a snapshot, both in `direction`, into what is visible.
+pub fn merge_writes(
+    buffered: impl IntoIterator<Item = Write>,
     rows: impl IntoIterator<Item = KvPair>,
     direction: Direction,
 ) -> impl Iterator<Item = KvPair> {
@@ -104,7 +116,7 @@ pub fn merge(
         loop {
             let entry = buffered
                 .peek()
-                .map(|entry| (&*entry.key, entry.is_delete()));
+                .map(|entry| (&*entry.key, entry.value.is_none()));
             let verdict = judge(entry, rows.peek().map(|row| &**row.key()), direction);
             if matches!(verdict, Verdict::ReplaceRow | Verdict::DropBoth) {
                 rows.next();
@@ -113,8 +125,8 @@ pub fn merge(
                 Verdict::Finished => return None,
                 Verdict::ShowRow => return rows.next(),
                 Verdict::ShowBuffered | Verdict::ReplaceRow => {
-                    let Buffered { key, value } = buffered.next()?;
-                    return Some(KvPair::new(key, value));
+                    let Write { key, value } = buffered.next()?;
+                    return Some(KvPair::new(key, value.unwrap_or_default()));
                 }
                 Verdict::DropDeletion | Verdict::DropBoth => {
                     buffered.next();

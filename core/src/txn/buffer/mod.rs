@@ -12,6 +12,7 @@
 //! | `mod` | the buffer: reads, sizes, memory |
 //! | `write` | sets, deletions, flag updates, limits |
 //! | `stages` | stages, checkpoints, history, the end of the values |
+//! | `undos` | whether writes were undone after a reader copied them |
 //! | `iter` | iterators that borrow, cursors that do not |
 //! | `before` | the view from before the first open stage |
 //! | `merge` | the union of buffer and snapshot |
@@ -29,6 +30,7 @@ mod log;
 pub mod merge;
 mod stages;
 mod table;
+mod undos;
 mod write;
 
 #[cfg(test)]
@@ -41,20 +43,25 @@ use bytes::Bytes;
 
 pub use before::{BufferSnapshot, IterAt};
 pub use flags::{Assertion, FlagOp, KeyFlags};
-pub use iter::{Buffered, Cursor, Direction, Entry, Handle, Iter};
+pub use iter::{Buffered, Cursor, Direction, Entry, Handle, Iter, Write};
 pub use stages::{Checkpoint, History, StageEntries, StageHandle};
+pub(crate) use undos::UndoMark;
 pub use write::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 
 use crate::error::{Error, Result};
 use crate::key::Key;
+use crate::planted_bug::{Bug, planted};
 use index::Index;
 use log::ValueLog;
+use merge::Overlay;
 use table::{EntryId, Position, Table};
+use undos::Undos;
 
 /// The writes of a transaction (client-go: `MemBuffer`).
 ///
-/// An empty value is a deletion. It is not the same as no value: the buffer knows nothing of a
-/// key until it is written or flagged.
+/// A key has a value, which may be empty, or a deletion, or neither. [`lookup`](Self::lookup),
+/// [`lookup_at`](Self::lookup_at), [`next_writes`](Self::next_writes) and [`Entry::is_delete`] tell an empty value from
+/// a deletion. The other reads follow client-go and return empty bytes for both.
 ///
 /// ```
 /// use tikv_core::txn::buffer::{FlagOp, MemBuffer};
@@ -88,6 +95,8 @@ pub struct MemBuffer {
     dirty: bool,
     /// Whether a key was ever deleted.
     has_deletions: bool,
+    refuses_empty_values: bool,
+    undos: Undos,
     /// Grows with every write; cursors are bound to it.
     write_seq: u64,
     /// Grows with every change of the view from before the first stage.
@@ -112,14 +121,47 @@ impl MemBuffer {
             total_limit: usize::MAX,
             dirty: false,
             has_deletions: false,
+            refuses_empty_values: false,
+            undos: Undos::default(),
             write_seq: 0,
             snapshot_seq: 0,
             last: LastEntry::default(),
         }
     }
 
-    /// The newest value of `key`: empty if it is deleted, `None` if the buffer has neither value
-    /// nor deletion for it (client-go: `Get`, `GetLocal`).
+    /// The newest write of `key`: a value, a deletion or none.
+    ///
+    /// ```
+    /// use tikv_core::txn::buffer::{MemBuffer, merge::Overlay};
+    ///
+    /// let mut buffer = MemBuffer::new();
+    /// buffer.put(b"a", b"")?;
+    /// buffer.delete(b"b")?;
+    /// assert_eq!(buffer.lookup(b"a")?, Overlay::Value("".into()));
+    /// assert_eq!(buffer.lookup(b"b")?, Overlay::Deleted);
+    /// assert_eq!(buffer.lookup(b"c")?, Overlay::Unknown);
+    /// # Ok::<(), tikv_core::Error>(())
+    /// ```
+    ///
+    /// Fails with [`Error::TransactionEnded`] once the values are [discarded](MemBuffer::discard_values).
+    pub fn lookup(&self, key: &[u8]) -> Result<Overlay> {
+        self.check_values()?;
+        Ok(self.overlay_of(self.find_head(key)))
+    }
+
+    fn overlay_of(&self, record: Option<Position>) -> Overlay {
+        match record {
+            Some(_) if planted(Bug::BlindToOwnWrites) => Overlay::Unknown,
+            Some(at) => self
+                .log
+                .written(at)
+                .map_or(Overlay::Deleted, Overlay::Value),
+            None => Overlay::Unknown,
+        }
+    }
+
+    /// The newest value of `key`, `None` if the buffer has neither value nor deletion for it. A deletion is
+    /// returned as an empty value: see [`lookup`](Self::lookup). (client-go: `Get`, `GetLocal`)
     ///
     /// Fails with [`Error::TransactionEnded`] once the values are
     /// [discarded](MemBuffer::discard_values).

@@ -216,9 +216,12 @@ impl MemBuffer {
         if self.log.is_discarded() {
             return;
         }
+        if self.log.end() > position {
+            self.undos.record(position);
+        }
         while self.log.end() > position {
             let Some(record) = self.log.pop() else { break };
-            self.size -= record.len as usize;
+            self.size -= record.value_len();
             let slot = self.table.slot_mut(record.entry);
             slot.head = record.prev;
             match slot.head() {

@@ -28,10 +28,20 @@ impl MemBuffer {
         self.key_limit = bytes.min(KEY_SIZE_MAX);
     }
 
+    /// Refuses empty values from now on. TiKV returns a flushed deletion as an empty value, so a pipelined transaction
+    /// could not read one back.
+    pub(crate) fn refuse_empty_values(&mut self) {
+        self.refuses_empty_values = true;
+    }
+
     /// Takes out everything that was written, to be flushed. The limits stay, and earlier checkpoints, cursors
     /// and snapshots become invalid.
     pub(crate) fn take_writes(&mut self) -> MemBuffer {
+        let mut undos = std::mem::take(&mut self.undos);
+        undos.record(0);
         let empty = MemBuffer {
+            undos,
+            refuses_empty_values: self.refuses_empty_values,
             key_limit: self.key_limit,
             entry_limit: self.entry_limit,
             total_limit: self.total_limit,
@@ -44,7 +54,7 @@ impl MemBuffer {
         std::mem::replace(self, empty)
     }
 
-    /// Writes a value (client-go: `Set`).
+    /// Writes a value, which may be empty unless the transaction is pipelined (client-go: `Set`).
     ///
     /// # Errors
     ///
@@ -175,8 +185,8 @@ impl MemBuffer {
         }
 
         match change {
-            Change::Value(value) => self.write_value(id, value),
-            Change::Deletion => self.write_value(id, Source::Borrowed(&[])),
+            Change::Value(value) => self.write_value(id, Some(value)),
+            Change::Deletion => self.write_value(id, None),
             Change::FlagsOnly => return Ok(()),
         }
         if self.size > self.total_limit {
@@ -190,7 +200,7 @@ impl MemBuffer {
 
     fn check_write(&self, key: &[u8], change: &Change<'_>) -> Result<()> {
         let value_len = match change {
-            Change::Value(value) if value.as_slice().is_empty() => {
+            Change::Value(value) if self.refuses_empty_values && value.as_slice().is_empty() => {
                 return Err(Error::EmptyValue { key: key.into() });
             }
             Change::Value(value) => Some(value.as_slice().len()),
@@ -266,16 +276,17 @@ impl MemBuffer {
         id
     }
 
-    fn write_value(&mut self, id: EntryId, value: Source<'_>) {
-        let len = value.as_slice().len();
+    /// Writes a value, or for `None` a deletion.
+    fn write_value(&mut self, id: EntryId, value: Option<Source<'_>>) {
+        let len = value.as_ref().map_or(0, |value| value.as_slice().len());
         let slot = self.table.slot(id);
         let old = slot.head();
         let old_len = old.map_or(0, |at| self.log.len_at(at));
-        match old {
-            Some(at) if len > 0 && len == old_len && at >= self.in_place_from() => {
+        match (old, value) {
+            (Some(at), Some(value)) if len > 0 && len == old_len && at >= self.in_place_from() => {
                 self.log.overwrite(at, value);
             }
-            _ => {
+            (_, value) => {
                 let at = self.log.push(slot.head, id, value);
                 self.table.slot_mut(id).head = at;
                 self.size = self.size - old_len + len;

@@ -15,7 +15,9 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use tikv_proto::kvrpcpb;
 
+use super::commit_after::CommitAfter;
 use super::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
+use super::lock_wait::LockWaits;
 use super::mode::AllowedModes;
 use super::mutation::Mutations;
 use super::phase::{self, Event, Phase, Proof, Step};
@@ -38,6 +40,7 @@ use crate::stats::measure::Measure;
 use crate::support::has_shared_lock;
 use crate::sync::Mutex;
 use crate::time::{Instant, Timestamp};
+use crate::turns::Turn;
 use crate::txn::flushed::FlushedLocks;
 use crate::txn::hooks::CommitCheck;
 use crate::txn::key_error::KeyFailure;
@@ -49,6 +52,7 @@ use crate::why::{BackoffKind, Why};
 
 /// What a commit is given.
 pub(crate) struct CommitInput {
+    pub(crate) purpose: Purpose,
     pub(crate) profile: Arc<Profile>,
     /// What is to be committed; only the primary if all was flushed.
     pub(crate) mutations: Mutations,
@@ -58,6 +62,8 @@ pub(crate) struct CommitInput {
     pub(crate) for_update_ts: Timestamp,
     /// Those of the pessimistic locks, until the commit sends its own.
     pub(crate) heartbeats: Mutex<Option<Heartbeats>>,
+    /// Holds back the removal of locks that late requests have taken.
+    pub(crate) _turn: Option<Turn>,
     /// The transaction's reads, which are at its start timestamp.
     pub(crate) reads: Arc<SnapshotReader>,
     /// When the transaction began, on the driver's clock.
@@ -73,6 +79,14 @@ pub(crate) struct CommitInput {
     pub(crate) commit_after: CommitAfter,
 }
 
+/// What the prewrites are sent for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Commit,
+    /// They only check that no pessimistic lock was lost, and are rolled back.
+    CheckLocks,
+}
+
 impl CommitInput {
     fn cluster(&self) -> &Arc<Cluster> {
         &self.reads.services().cluster
@@ -80,32 +94,6 @@ impl CommitInput {
 
     fn resolver(&self) -> &Arc<LockResolver> {
         &self.reads.services().resolver
-    }
-}
-
-/// Another transaction, perhaps of another cluster, after which this one must be committed.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CommitAfter {
-    pub(crate) commit_ts: Timestamp,
-    /// By how much PD's time may be before it.
-    pub(crate) max_lag: Duration,
-}
-
-impl CommitAfter {
-    /// Checks that it is worth waiting for PD's time, which is at `now`.
-    fn check_lag(self, now: Timestamp) -> Result<()> {
-        let lag_ms = self
-            .commit_ts
-            .physical_ms()
-            .saturating_sub(now.physical_ms());
-        let lag = Duration::from_millis(lag_ms);
-        if now > self.commit_ts || (lag <= self.max_lag && !self.max_lag.is_zero()) {
-            return Ok(());
-        }
-        Err(Error::CommitTsLag {
-            commit_ts: now,
-            wanted: self.commit_ts,
-        })
     }
 }
 
@@ -139,13 +127,16 @@ pub(crate) async fn commit(
         start_ts,
         deadline,
         point: point.clone(),
+        lock_waits: LockWaits::default(),
     });
     let mut work = pin!(detached(io, "commit", move |io| async move {
         let _running = running;
         let ended = committer.execute(&io).await;
         let mode = ended.as_ref().ok().map(|committed| committed.mode);
         let call = Call::new(&io, &committer.input.profile, 0);
-        call.record(&Measure::Commit { mode });
+        if committer.input.purpose == Purpose::Commit {
+            call.record(&Measure::Commit { mode });
+        }
         if let Some(latched) = latched
             && let Ok(Committed {
                 commit_ts: Some(commit_ts),
@@ -184,6 +175,7 @@ struct Committer {
     /// Until when the caller waits.
     deadline: Option<Instant>,
     point: Arc<CommitPoint>,
+    lock_waits: LockWaits,
 }
 
 impl Committer {
@@ -234,7 +226,8 @@ impl Committer {
         let (primary, due) = self.first_heartbeat(&call, ttl_left);
         drop(self.input.heartbeats.lock().take());
         let alive = async {
-            keep_alive(&call, self.input.cluster(), primary, due).await;
+            let may_send = || self.lock_waits.allow_heartbeat();
+            keep_alive(&call, self.input.cluster(), primary, due, may_send).await;
             pending().await
         };
         match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {
@@ -282,6 +275,12 @@ impl Committer {
             is_locked: is_flushed,
             raises_min_commit_ts: false,
             max_life,
+            // At least: a pipelined transaction may have half of its TTL left, the others as much again.
+            margin: if is_flushed {
+                config.lock_ttl / 2
+            } else {
+                pause
+            },
         };
         (primary, call.now() + pause)
     }
@@ -348,6 +347,10 @@ impl Committer {
             time,
         });
         let mut next = step(event)?;
+        if self.input.purpose == Purpose::CheckLocks && matches!(next, Step::FetchTimestamp(_)) {
+            self.roll_back(call.io());
+            return Ok(Committed::default());
+        }
         if to_commit.is_empty() {
             // Keys were only checked. There is nothing to commit, and locks there are none.
             return match next {

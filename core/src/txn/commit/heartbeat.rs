@@ -23,7 +23,7 @@ use crate::why::Why;
 
 /// The age at which the heartbeats of a pipelined transaction end (client-go: `maxPipelinedTxnTTL`).
 pub(crate) const MAX_LIFE_PIPELINED: Duration = Duration::from_secs(24 * 3600);
-/// The pause after a heartbeat that extended no lock.
+/// The interval between heartbeats that extend no lock.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// A primary lock that is to be kept alive.
@@ -39,10 +39,12 @@ pub(crate) struct PrimaryLock {
     pub(crate) raises_min_commit_ts: bool,
     /// How old the transaction may become: `txn.max_lock_ttl`, or [`MAX_LIFE_PIPELINED`].
     pub(crate) max_life: Duration,
+    /// How long it lives after its first heartbeat is due.
+    pub(crate) margin: Duration,
 }
 
 /// Extends a primary lock from `due` on, until it is lost or the deadline of the call has passed. Others may
-/// end the transaction once the lock has expired.
+/// end the transaction once the lock has expired. A heartbeat is postponed as long as `may_send` returns `false`.
 ///
 /// `due` is when half of the lock TTL is over, so that a short commit of any size sends none.
 /// (client-go: only for large transactions, as soon as the primary is locked)
@@ -51,36 +53,55 @@ pub(crate) async fn keep_alive(
     cluster: &Arc<Cluster>,
     mut lock: PrimaryLock,
     due: Instant,
+    may_send: impl Fn() -> bool,
 ) {
     let (io, ttl) = (call.io(), call.config().txn.lock_ttl);
-    let mut next = due;
+    let (mut next, mut expires) = (due, due + lock.margin);
     loop {
         io.sleep_until(next, Why::Heartbeat).await;
-        if call.deadline().is_some_and(|deadline| io.now() >= deadline) {
+        let began = io.now();
+        if call.deadline().is_some_and(|deadline| began >= deadline) {
             return;
         }
+        next = began + RETRY;
+        if !may_send() {
+            continue;
+        }
+        let timeout = request_timeout(expires.since(began), ttl);
         // Boxed, since it is rare and large, and a part of the future of each commit.
-        let mut heartbeat = call.step(budget::HEARTBEAT_MS).in_background();
-        let pause = match boxed(extend(&mut heartbeat, cluster, &lock, ttl)).await {
+        match boxed(extend(call, cluster, &lock, timeout)).await {
             Ok(true) => {
                 lock.is_locked = true;
-                ttl / 2
+                (next, expires) = (began + ttl / 2, began + ttl);
             }
             Ok(false) if lock.is_locked => return,
-            Ok(false) | Err(_) => RETRY,
-        };
-        next = io.now() + pause;
+            Ok(false) | Err(_) => {}
+        }
+    }
+}
+
+/// The timeout for each request of a heartbeat, if the lock expires in `left`. It leaves time for another attempt. Once
+/// the lock has expired, it is long enough for a slow network.
+fn request_timeout(left: Duration, ttl: Duration) -> Duration {
+    match left.is_zero() {
+        true => ttl.max(RETRY),
+        false => (left / 2).max(RETRY),
     }
 }
 
 /// Sends one heartbeat. `false`: there is no lock to extend, or it has reached its maximum TTL.
 async fn extend(
-    call: &mut Call<'_>,
+    call: &Call<'_>,
     cluster: &Arc<Cluster>,
     lock: &PrimaryLock,
-    ttl: Duration,
+    timeout: Duration,
 ) -> Result<bool> {
-    let now = cluster.oracle.timestamp(call).await?;
+    let step = || {
+        let step = call.step(budget::HEARTBEAT_MS).in_background();
+        step.with_deadline(Some(call.now() + timeout))
+    };
+    let ttl = call.config().txn.lock_ttl;
+    let now = cluster.oracle.timestamp(&mut step()).await?;
     let age_ms = now
         .physical_ms()
         .saturating_sub(lock.start_ts.physical_ms());
@@ -100,7 +121,8 @@ async fn extend(
         ..Default::default()
     };
     let options = Options::new(Kind::Write);
-    let (_, reply) = send_to(cluster, call, Place::At(&lock.key), &options, request).await?;
+    let place = Place::At(&lock.key);
+    let (_, reply) = send_to(cluster, &mut step(), place, &options, request).await?;
     let is_locked = reply.error.is_none();
     if is_locked && lock.raises_min_commit_ts {
         let status = kvrpcpb::TxnStatus {
@@ -133,7 +155,7 @@ impl Heartbeats {
         let noted = lost.clone();
         io.spawn("heartbeat", move |io| async move {
             let call = Call::new(&io, &profile, 0).in_background();
-            let beats = keep_alive(&call, &cluster, lock, due);
+            let beats = keep_alive(&call, &cluster, lock, due, || true);
             if Abortable::new(beats, registration).await.is_ok() {
                 noted.store(true, Ordering::Relaxed);
             }
@@ -150,5 +172,18 @@ impl Heartbeats {
 impl Drop for Heartbeats {
     fn drop(&mut self) {
         self.task.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_heartbeat_times_out_before_its_lock_expires() {
+        let ms = Duration::from_millis;
+        for (left, expected) in [(10_000, 5_000), (1_500, 750), (100, 500), (0, 20_000)] {
+            assert_eq!(request_timeout(ms(left), ms(20_000)), ms(expected));
+        }
     }
 }

@@ -6,21 +6,25 @@
 //! | `phase` | what follows from what |
 //! | `mode` | when locks alone commit |
 //! | `prewrite` | what the errors of a prewrite mean |
-//! | `mutation` `ttl` | what goes into the requests |
+//! | `lock_wait` | what a commit does with its own locks while it waits for another |
+//! | `mutation` `ttl` `commit_after` | what goes into the requests |
 //! | `committer` | sends them |
 //! | `heartbeat` | keeps the primary lock alive |
 //!
 //! (client-go: `twoPhaseCommitter`)
 
+mod commit_after;
 mod committer;
 mod heartbeat;
+mod lock_wait;
 mod mode;
 mod mutation;
 mod phase;
 mod prewrite;
 mod ttl;
 
-pub(crate) use committer::{CommitAfter, CommitInput, commit};
+pub(crate) use commit_after::CommitAfter;
+pub(crate) use committer::{CommitInput, Purpose, commit};
 pub(crate) use heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
 pub(crate) use mode::AllowedModes;
 

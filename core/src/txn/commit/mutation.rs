@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::key::Key;
 use crate::planted_bug::{Bug, planted};
 use crate::time::Timestamp;
-use crate::txn::buffer::{Assertion, KeyFlags, MemBuffer};
+use crate::txn::buffer::{Assertion, Entry, KeyFlags, MemBuffer};
 use crate::txn::hooks::MutationFilter;
 
 /// The writes of a transaction in the order of their keys.
@@ -119,6 +119,27 @@ impl Mutations {
             primary,
             size,
         }))
+    }
+
+    /// The pessimistic locks of a buffer, without its writes and assertions; `None` if it has no exclusive lock.
+    pub(crate) fn of_locks(buffer: &MemBuffer) -> Option<Mutations> {
+        let lock = |entry: Entry<'_>| {
+            Some(kvrpcpb::Mutation {
+                op: operation(None, entry.flags(), true)?.into(),
+                key: entry.to_key().into_bytes(),
+                ..Default::default()
+            })
+        };
+        let items: Vec<_> = buffer.iter_with_flags(..).filter_map(lock).collect();
+        Some(Mutations {
+            checks: vec![PessimisticAction::DoPessimisticCheck; items.len()],
+            locked_at: BTreeMap::new(),
+            refuted: None,
+            deleted_inserts: Vec::new(),
+            primary: items.iter().position(|item| item.op() == Op::Lock)?,
+            size: items.iter().map(Mutations::weight).sum(),
+            items,
+        })
     }
 
     /// The primary of a transaction whose locks are all there.

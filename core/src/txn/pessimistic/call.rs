@@ -1,8 +1,8 @@
 //! Carries out one lock call.
 //!
-//! The requests are sent in the background, so that each is answered before its locks are removed. If the
-//! caller leaves, the call ends as soon as TiKV answers: what was locked then stays locked until the
-//! transaction ends.
+//! The requests are sent in the background, so that each has ended before its locks are removed. If the caller
+//! leaves, the call ends as soon as TiKV responds: what was locked then stays locked until the transaction ends. A
+//! request that times out is rolled back at once, and again when its response arrives.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::statement::Held;
 use super::wait::LockWait;
 use crate::backoff::budget;
 use crate::boxed::boxed;
-use crate::call::{Call, Profile};
+use crate::call::{Call, LateRequests, Profile};
 use crate::error::{ConflictReason, Error, Feature, Result, WriteConflict};
 use crate::flight::detached;
 use crate::io::Io;
@@ -138,6 +138,7 @@ impl TxnLocks {
             newest: Mutex::default(),
             may_have_missed_commit: AtomicBool::new(false),
             is_cancelled: AtomicBool::new(false),
+            late: LateRequests::new(lock_ttl),
         });
         let caller = CancelOnDrop(call.clone());
         let locked = detached(io, "lock_keys", move |io| async move {
@@ -150,13 +151,9 @@ impl TxnLocks {
     }
 
     fn plan(&self, keys: &[Key], options: &LockOptions) -> Result<Plan> {
-        let (of_attempt, conflict_ts) = {
+        let of_attempt = {
             let mut state = self.state.lock();
-            let conflict_ts = state.conflict_of_attempt();
-            (
-                state.locked_by_attempt(keys, options.is_permanent),
-                conflict_ts.filter(|_| !options.is_permanent || options.shared),
-            )
+            state.locked_by_attempt(keys, options.is_permanent)
         };
         let buffer = self.buffer.lock();
         let flags = |key: &Key| match of_attempt.get(key) {
@@ -164,15 +161,19 @@ impl TxnLocks {
             None => buffer.flags(key).unwrap_or_default(),
         };
         let mut plan = plan(keys, flags, options)?;
-        let mut refuted = None;
+        let existing = plan.known.iter().filter(|(_, known)| known.exists);
+        let mut existing = existing.map(|(key, _)| key);
+        let refuted = existing
+            .rfind(|key| buffer.presumes_not_exists(key))
+            .cloned();
+        drop(buffer);
+        // After the flags: a call on another thread notes its conflict before it sets them.
+        let conflict_ts = self.state.lock().conflict_of_attempt();
+        let conflict_ts = conflict_ts.filter(|_| !options.is_permanent || options.shared);
         for (key, known) in &mut plan.known {
             let own = of_attempt.get(key).and_then(|held| held.found.conflict());
             known.conflict_ts = own.max(conflict_ts);
-            if known.exists && buffer.presumes_not_exists(key) {
-                refuted = Some(key.clone());
-            }
         }
-        drop(buffer);
         match refuted {
             Some(key) => {
                 self.presume_nothing(keys);
@@ -207,6 +208,7 @@ struct LockCall {
     may_have_missed_commit: AtomicBool,
     /// Whether the caller has left, or a part of the call has failed.
     is_cancelled: AtomicBool,
+    late: LateRequests,
 }
 
 /// Cancels a call when its caller leaves.
@@ -221,7 +223,9 @@ impl Drop for CancelOnDrop {
 impl LockCall {
     async fn run(self: Arc<Self>, io: &Io<'_>, turn: Turn) -> Result<()> {
         let call = Call::new(io, &self.profile, budget::PESSIMISTIC_LOCK_MS);
-        let mut call = call.with_deadline(self.deadline);
+        let mut call = call
+            .with_deadline(self.deadline)
+            .with_late_requests(&self.late);
         let cluster = &self.locks.cluster;
         presplit(cluster, &call, &self.keys, key_of, |key| key.len()).await;
         let reached = self.locks.reach_for_update_ts(&mut call).await;
@@ -238,6 +242,7 @@ impl LockCall {
             Ok(()) => fan_out(&self.locks.cluster, &mut call, &work, all, policy).await,
             Err(error) => Err(Failed::unsent(error)),
         };
+        self.roll_back_late_requests(io);
         let (error, may_be_applied) = match locked {
             Ok(()) => match self.finish(&mut call).await {
                 Ok(()) => return Ok(()),
@@ -273,6 +278,24 @@ impl LockCall {
         io.spawn("pessimistic_rollback", move |io| async move {
             let (_running, _turn) = (running, turn);
             call.locks.remove(&io, &call.profile, keys, up_to).await;
+        });
+    }
+
+    /// Removes the locks that late requests take, in the background.
+    fn roll_back_late_requests(self: &Arc<Self>, io: &Io<'_>) {
+        if self.late.is_empty() || planted(Bug::UndoBeforeResponse) {
+            return;
+        }
+        self.locks.state.lock().has_late_requests = true;
+        let (call, running) = (self.clone(), self.locks.cluster.background.enter());
+        io.spawn("pessimistic_rollback", move |io| async move {
+            let _running = running;
+            while let Some(has_response) = call.late.next().await {
+                if has_response {
+                    let (locks, profile) = (&call.locks, &call.profile);
+                    locks.remove_unwanted(&io, profile, &call.keys).await;
+                }
+            }
         });
     }
 
@@ -372,6 +395,11 @@ impl LockCall {
             self.record_for_statement(key, found);
             return Ok(());
         }
+        // The caller may have left, and ask for the same keys again. Or it does not know of conflicts, and a
+        // statement asks later.
+        let met = found.iter().flatten().filter_map(Found::conflict).max();
+        let met = met.unwrap_or_default().max(*self.newest.lock());
+        self.locks.state.lock().note_conflict(met);
         let mut buffer = self.locks.buffer.lock();
         for (key, found) in self.keys.iter().zip(found.iter()) {
             let exists = found.as_ref().is_some_and(|found| found.exists);
@@ -388,14 +416,7 @@ impl LockCall {
         let kept = self.keys.iter().zip(found.iter());
         let kept =
             kept.filter(|(_, found)| found.as_ref().is_some_and(|found| self.locks_key(found)));
-        {
-            let mut state = self.locks.state.lock();
-            state.keep(kept.map(|(key, _)| key));
-            // The caller may have left, and ask for the same keys again. Or it does not know of conflicts, and a
-            // statement asks later.
-            let met = found.iter().flatten().filter_map(Found::conflict).max();
-            state.note_conflict(met.unwrap_or_default().max(*self.newest.lock()));
-        }
+        self.locks.state.lock().keep(kept.map(|(key, _)| key));
         let is_locked = |found: &Option<Found>| found.as_ref().is_some_and(|found| found.exists);
         if self.is_first && self.options.only_if_exists && !found.iter().any(is_locked) {
             self.locks.unset_primary();

@@ -22,7 +22,7 @@ use crate::request::{KeyWork, Kind, Options, Policy, fan_out, key_of, to_bytes};
 use crate::sync::Mutex;
 use crate::time::{Instant, Timestamp};
 use crate::turns::{Turn, Turns};
-use crate::txn::buffer::{FlagOp, MemBuffer};
+use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
 use crate::txn::commit::{Heartbeats, PrimaryLock};
 use crate::txn::pessimistic::statement::Statement;
 use crate::txn::resolver::{LockResolver, rolled_back};
@@ -59,6 +59,8 @@ pub(super) struct State {
     heartbeats: Option<(Key, Heartbeats)>,
     /// Whether a commit or a rollback has taken over.
     has_ended: bool,
+    /// Whether a lock request may still be in flight after its call has ended.
+    pub(super) has_late_requests: bool,
 }
 
 /// What a commit has to know of the locks.
@@ -70,6 +72,13 @@ pub(crate) struct HandedOver {
     pub(crate) locked_at: BTreeMap<Key, Timestamp>,
     /// They keep the locks alive until the commit does.
     pub(crate) heartbeats: Option<Heartbeats>,
+    /// To be dropped when the commit has ended. Until then, the locks of late requests are not removed.
+    pub(crate) turn: Option<Turn>,
+}
+
+/// The queue in which the removal of late locks waits for the commit. Lock calls wait in that of the empty key.
+fn commit_queue() -> Key {
+    Key::from("commit")
 }
 
 impl TxnLocks {
@@ -96,6 +105,7 @@ impl TxnLocks {
                 statement: None,
                 heartbeats: None,
                 has_ended: false,
+                has_late_requests: false,
             }),
         }
     }
@@ -124,6 +134,7 @@ impl TxnLocks {
             for_update_ts: state.for_update_ts,
             locked_at: std::mem::take(&mut state.forced),
             heartbeats: state.heartbeats.take().map(|(_, heartbeats)| heartbeats),
+            turn: (state.has_late_requests).then(|| self.turns.enter(commit_queue())),
         }
     }
 
@@ -213,6 +224,26 @@ impl TxnLocks {
         let all = (0..keys.len()).collect();
         let removed = fan_out(&self.cluster, &mut call, &work, all, policy).await;
         io.report_cleanup(self.start_ts, removed);
+    }
+
+    /// Removes the locks that a late request may have taken on these keys, which are sorted, unless the transaction has
+    /// locked them since and still needs them.
+    pub(super) async fn remove_unwanted(&self, io: &Io<'_>, profile: &Profile, keys: &[Key]) {
+        let turn = self.turns.enter(Key::EMPTY);
+        turn.wait().await;
+        let mut keys = keys.to_vec();
+        if self.has_ended() {
+            drop(turn);
+            self.turns.enter(commit_queue()).wait().await;
+        } else {
+            if let Some(statement) = &self.state.lock().statement {
+                keys.retain(|key| statement.current(key).is_none() && !statement.was_locked(key));
+            }
+            let buffer = self.buffer.lock();
+            keys.retain(|key| !buffer.flags(key).is_some_and(KeyFlags::is_locked));
+        }
+        // A forced lock may have any `for_update_ts`.
+        self.remove(io, profile, keys, Timestamp::MAX).await;
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -317,6 +348,7 @@ impl TxnLocks {
             is_locked: true,
             raises_min_commit_ts: false,
             max_life: profile.config.txn.max_lock_ttl,
+            margin: profile.config.txn.lock_ttl / 2,
         };
         // The TTL counts from when the request was sent, which may have waited for another lock since.
         let due = sent_at + profile.config.txn.lock_ttl / 2;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::answer::Found;
 use super::plan::{LockOptions, LockedKey};
 use crate::key::Key;
+use crate::planted_bug::{Bug, planted};
 use crate::time::{Instant, Timestamp};
 use crate::txn::buffer::KeyFlags;
 
@@ -22,7 +23,7 @@ pub(super) struct Statement {
     pub(super) is_dropped: bool,
     /// How many statements were dropped whose locks are still to be released. The next one may have begun since.
     pub(super) cancellations: u32,
-    /// The newest commit that calls for several keys have met in this attempt, and that it has not read.
+    /// The newest commit that this attempt has not read, among the keys that stay locked until the transaction ends.
     pub(super) conflict_ts: Timestamp,
     /// The locks of this attempt.
     current: BTreeMap<Key, Held>,
@@ -78,6 +79,13 @@ impl Statement {
     /// Begins the first attempt.
     pub(super) fn begin(&mut self, read_ts: Timestamp) {
         (self.read_ts, self.is_retried, self.is_dropped) = (read_ts, false, false);
+        self.forget_read_conflict();
+    }
+
+    fn forget_read_conflict(&mut self) {
+        if self.conflict_ts <= self.read_ts {
+            self.conflict_ts = Timestamp::ZERO;
+        }
     }
 
     /// What this attempt has locked.
@@ -167,7 +175,15 @@ impl Statement {
 
     /// Ends the attempt.
     pub(super) fn end(&mut self, ending: Ending) -> Settled {
-        self.conflict_ts = Timestamp::ZERO;
+        if ending == Ending::Cancel && !planted(Bug::ForgetKeptConflicts) {
+            // The next statement may have begun, and read before a call of this one locked a key for good.
+            let kept = self.current.values().filter(|held| held.is_permanent);
+            let conflicts = kept.map(|held| held.found.conflict_ts);
+            self.conflict_ts = conflicts.fold(self.conflict_ts, Timestamp::max);
+            self.forget_read_conflict();
+        } else {
+            self.conflict_ts = Timestamp::ZERO;
+        }
         let previous = std::mem::take(&mut self.previous);
         let mut settled = Settled {
             released: previous.into_keys().collect(),
@@ -231,6 +247,20 @@ mod tests {
             let found = (names(settled.kept.into_keys()), names(settled.released));
             assert_eq!(found, (kept.to_owned(), released.to_owned()), "{ending:?}");
             assert_eq!(names(statement.previous.into_keys()), next, "{ending:?}");
+        }
+    }
+
+    #[test]
+    fn a_cancellation_keeps_the_conflicts_that_the_next_statement_has_not_read() {
+        for (noted, of_kept, of_released, expected) in [(7, 0, 0, 7), (0, 7, 9, 7), (5, 5, 9, 0)] {
+            let mut statement = Statement::default();
+            statement.begin(5.into());
+            statement.conflict_ts = noted.into();
+            statement.add("a".into(), held("a", 0, None, of_kept));
+            statement.add("b".into(), held("a", 0, None, of_released));
+            statement.keep(&"a".into());
+            statement.end(Ending::Cancel);
+            assert_eq!(statement.conflict_ts, expected.into());
         }
     }
 

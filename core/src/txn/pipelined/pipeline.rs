@@ -332,10 +332,11 @@ impl Pipeline {
             is_locked: false,
             raises_min_commit_ts: true,
             max_life: MAX_LIFE_PIPELINED,
+            margin: ttl / 2,
         };
         let flushed = match is_first {
             true => {
-                let alive = keep_alive(&beats, &self.cluster, lock.clone(), due);
+                let alive = keep_alive(&beats, &self.cluster, lock.clone(), due, || true);
                 match select(flushing.as_mut(), pin!(alive)).await {
                     Either::Left((flushed, _)) => flushed,
                     Either::Right(_) => flushing.await,

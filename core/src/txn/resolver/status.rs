@@ -13,11 +13,21 @@ use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::key::Key;
 use crate::region::Region;
+use crate::request::concurrency;
 use crate::time::Timestamp;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::status::TxnStatus;
 use crate::txn::lock::verdict::{Caller, Cleanup, LowResolution, TxnOutcome, judge};
 use crate::txn::lock::{Lock, LockKind};
+
+/// What the primary key has of its transaction.
+pub(super) enum PrimaryRecord {
+    Committed(Timestamp),
+    /// A lock or a rollback record.
+    NotCommitted,
+    /// No lock, and no record that TiKV reports. GC may have collected it.
+    Missing,
+}
 
 impl LockResolver {
     /// Asks how the transactions of these locks stand, each once, and all at the same time.
@@ -38,7 +48,8 @@ impl LockResolver {
             })
         };
         let asked: Vec<BoxFuture<'_, _>> = distinct.map(ask).collect();
-        let mut asked = stream::iter(asked).buffer_unordered(CLEANUP_CONCURRENCY);
+        let at_once = concurrency(call.config(), CLEANUP_CONCURRENCY);
+        let mut asked = stream::iter(asked).buffer_unordered(at_once);
         let mut statuses = Statuses::new();
         while let Some((part, lock, answer)) = asked.next().await {
             call.merge(&part);
@@ -190,16 +201,34 @@ impl LockResolver {
         primary: &Key,
         txn: Timestamp,
     ) -> Result<Option<Timestamp>> {
+        match self.primary_record(call, primary, txn).await? {
+            PrimaryRecord::Committed(commit_ts) => Ok(Some(commit_ts)),
+            PrimaryRecord::NotCommitted => Ok(None),
+            PrimaryRecord::Missing => Err(status_error(KeyFailure::TxnNotFound, txn, primary)),
+        }
+    }
+
+    /// Reads the record of a transaction on its primary key. Changes nothing.
+    pub(super) async fn primary_record(
+        &self,
+        call: &mut Call<'_>,
+        primary: &Key,
+        txn: Timestamp,
+    ) -> Result<PrimaryRecord> {
         let request = |_: &Region| kvrpcpb::CheckTxnStatusRequest {
             primary_key: primary.as_bytes().clone(),
             lock_ts: txn.as_u64(),
             ..Default::default()
         };
         let reply = self.send(call, primary, request).await?;
-        if let Some(error) = reply.error {
-            return Err(status_error(KeyFailure::from(*error), txn, primary));
+        match reply.error.map(|error| KeyFailure::from(*error)) {
+            None if reply.commit_version == 0 => Ok(PrimaryRecord::NotCommitted),
+            None => Ok(PrimaryRecord::Committed(reply.commit_version.into())),
+            Some(KeyFailure::TxnNotFound | KeyFailure::PrimaryMismatch { is_shared: true }) => {
+                Ok(PrimaryRecord::Missing)
+            }
+            Some(failure) => Err(status_error(failure, txn, primary)),
         }
-        Ok((reply.commit_version > 0).then(|| reply.commit_version.into()))
     }
 
     /// How a transaction ended, by its record on one of its keys; `None` if it has locked the key. Without a

@@ -38,20 +38,17 @@ impl Wanted {
         self == Wanted::CommitTs
     }
 
-    /// What a store answered for a key. Transactions store no empty value, so an empty one is none.
-    pub(super) fn check(self, value: Bytes, commit_ts: u64) -> Result<Option<Found>> {
-        if value.is_empty() {
-            return Ok(None);
-        }
+    /// Checks a value that a store returned.
+    pub(super) fn check(self, value: Bytes, commit_ts: u64) -> Result<Found> {
         if self.needs_commit_ts() && commit_ts == 0 {
             // A development build can report a version with the feature before it has it.
             let server = "a store that returned no commit timestamp".into();
             return Err(unsupported(Feature::ReadCommitTimestamps, server, None));
         }
-        Ok(Some(Found {
+        Ok(Found {
             value,
             commit_ts: commit_ts.into(),
-        }))
+        })
     }
 }
 

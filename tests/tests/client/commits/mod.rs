@@ -8,3 +8,5 @@ mod latches;
 mod options;
 mod pipelined;
 pub(crate) mod safe_point;
+mod slow_commits;
+mod waiting_commits;

@@ -2,10 +2,14 @@
 
 mod abandoned_locks;
 mod abandoned_pessimistic_locks;
+mod dropped_statements;
 mod fair_locking;
+mod late_requests;
 mod lock_keys;
 mod lock_waits;
 mod locks;
+mod lost_locks;
 mod pessimistic;
 mod scans_for_update;
+mod scans_past_locks;
 mod shared_locks;

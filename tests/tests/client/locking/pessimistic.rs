@@ -671,6 +671,9 @@ fn waiters_do_not_use_up_the_limit_that_the_lock_holder_needs() {
     });
 }
 
+/// More than the lock TTL, after which the client no longer waits for the response in order to remove the lock.
+const TOO_LATE_TO_UNDO: Duration = Duration::from_secs(21);
+
 #[test]
 fn a_late_lock_with_a_higher_timestamp_does_not_hide_a_conflict() {
     for is_shared in [false, true] {
@@ -687,13 +690,9 @@ fn a_late_lock_with_a_higher_timestamp_does_not_hide_a_conflict() {
                 true => txn.lock_keys(["k"]).shared(),
                 false => txn.lock_keys(["k"]),
             };
-            fail_once(
-                &sim,
-                "PessimisticLock",
-                Failure::Delay(Duration::from_secs(3)),
-            );
+            fail_once(&sim, "PessimisticLock", Failure::Delay(TOO_LATE_TO_UNDO));
             lock().for_update_ts(now).await.unwrap_err();
-            sim.sleep(Duration::from_secs(3)).await;
+            sim.sleep(TOO_LATE_TO_UNDO).await;
 
             lock().for_update_ts(txn.start_timestamp()).await?;
             assert!(txn.commit().await.unwrap_err().is_retryable());
@@ -735,11 +734,7 @@ fn a_late_forced_lock_does_not_hide_a_new_key_from_only_if_exists() {
                 .begin_pessimistic()
                 .await?;
             txn.put("a", "1").await?;
-            fail_once(
-                &sim,
-                "PessimisticLock",
-                Failure::Delay(Duration::from_secs(3)),
-            );
+            fail_once(&sim, "PessimisticLock", Failure::Delay(TOO_LATE_TO_UNDO));
             txn.lock_keys(["k"]).await.unwrap_err();
             writing(&client, &["k"]).await?.commit().await?;
             until_locked(&sim, "k").await;

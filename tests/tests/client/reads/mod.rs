@@ -1,7 +1,9 @@
 //! Reads: which replica answers, and what it may answer.
 
+mod empty_values;
 mod forwarding;
 mod latest_reads;
+mod outdated_copies;
 pub(crate) mod replica_reads;
 mod replicas_agree;
 mod safe_timestamps;

@@ -84,8 +84,10 @@ fn buffer_limit() {
 }
 
 #[test]
-fn an_empty_value_is_refused_before_anything_else() {
+fn a_buffer_that_is_flushed_refuses_an_empty_value_before_anything_else() {
     let mut buffer = MemBuffer::new();
+    buffer.refuse_empty_values();
+    buffer.reset();
     buffer.set_limits(1, 1);
     let key = vec![b'k'; KEY_SIZE_MAX + 1];
     let empty = |key: &[u8]| Err(Error::EmptyValue { key: key.into() });
@@ -93,6 +95,41 @@ fn an_empty_value_is_refused_before_anything_else() {
     buffer.discard_values();
     assert_eq!(buffer.put(b"k", b""), empty(b"k"));
     assert_eq!(buffer.put(b"k", b"v"), Err(Error::TransactionEnded));
+}
+
+#[test]
+fn an_empty_value_is_no_deletion() {
+    use crate::key::KvPair;
+    use crate::txn::buffer::Direction::Forward;
+    use crate::txn::buffer::merge::{Overlay, merge_writes};
+
+    let mut buffer = MemBuffer::new();
+    buffer.put(b"a", b"").unwrap();
+    buffer.delete(b"b").unwrap();
+    let stage = buffer.staging();
+    let before = buffer.snapshot();
+    buffer.delete(b"a").unwrap();
+    buffer.insert(b"b", b"").unwrap();
+    let empty = Ok(Overlay::Value("".into()));
+    assert_eq!(buffer.lookup(b"a"), Ok(Overlay::Deleted));
+    assert_eq!(buffer.lookup(b"b"), empty);
+    assert_eq!(buffer.lookup_at(&before, b"a"), empty);
+    assert_eq!(buffer.lookup_at(&before, b"b"), Ok(Overlay::Deleted));
+    assert_eq!(
+        buffer.insert(b"b", b"1"),
+        Err(Error::KeyExists { key: "b".into() })
+    );
+
+    buffer.cleanup(stage).unwrap();
+    assert_eq!(buffer.size(), 2);
+    let deleted: Vec<bool> = buffer.iter(..).map(|entry| entry.is_delete()).collect();
+    assert_eq!(deleted, [false, true]);
+    let writes = buffer
+        .next_writes(&mut buffer.cursor(.., Forward), 9)
+        .unwrap();
+    let rows = [KvPair::new("a", "1"), KvPair::new("b", "1")];
+    let merged: Vec<KvPair> = merge_writes(writes, rows, Forward).collect();
+    assert_eq!(merged, [KvPair::new("a", "")]);
 }
 
 /// The states of an entry, and what each read says of it.

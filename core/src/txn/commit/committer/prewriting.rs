@@ -8,9 +8,11 @@ use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::Call;
 use crate::committed::CommitMode;
-use crate::error::{Error, Result};
+use crate::error::{ConflictReason, Error, Result, WriteConflict};
 use crate::request::{Answer, Batch, CommitParts, Kind, Options, Policy, Work, fan_out};
 use crate::sync::Mutex;
+use crate::time::Instant;
+use crate::txn::commit::lock_wait::{NoHeartbeats, Rule, Waiter};
 use crate::txn::commit::mode::{Achieved, AllowedModes, Progress};
 use crate::txn::commit::mutation::Mutations;
 use crate::txn::commit::phase::Event;
@@ -135,9 +137,47 @@ struct Prewrite<'a> {
     failed_assertion: Mutex<Option<Error>>,
 }
 
-impl Prewrite<'_> {
+/// What a batch remembers of the locks that it has met.
+#[derive(Default)]
+struct Blocked<'a> {
+    /// The locks that were said to be gone after the last request.
+    cleared: Vec<Lock>,
+    /// When it first met a lock.
+    since: Option<Instant>,
+    /// Whether it has all mutations.
+    is_whole: bool,
+    no_heartbeats: Option<NoHeartbeats<'a>>,
+}
+
+impl<'c> Prewrite<'c> {
+    /// Applies the [`Rule`] for a batch that has met `lock`.
+    fn limit_wait(&self, call: &Call<'_>, blocked: &mut Blocked<'c>, lock: &Lock) -> Result<()> {
+        let (committer, now) = (self.committer, call.now());
+        let waiter = Waiter {
+            is_pessimistic: committer.is_pessimistic(),
+            // A single batch has no locks while it waits.
+            is_async: self.modes.async_commit && !blocked.is_whole,
+            bytes: committer.input.mutations.size(),
+            is_extended: committer.lock_waits.is_extended(),
+        };
+        let waited = now.since(*blocked.since.get_or_insert(now));
+        match waiter.rule() {
+            Rule::LetExpire if blocked.no_heartbeats.is_none() => {
+                blocked.no_heartbeats = Some(committer.lock_waits.hold_heartbeats());
+            }
+            Rule::GiveUp if waited >= call.config().txn.safe_window => {
+                return Err(Error::WriteConflict(Box::new(WriteConflict {
+                    reason: ConflictReason::Optimistic,
+                    ..WriteConflict::new(lock.key.clone(), committer.start_ts, lock.txn)
+                })));
+            }
+            Rule::LetExpire | Rule::GiveUp | Rule::KeepAlive => {}
+        }
+        Ok(())
+    }
+
     /// What a request for this batch contributes to the commit, if prewrites may commit the transaction.
-    fn commits(&self, batch: &Batch<Vec<Lock>>) -> Option<CommitParts> {
+    fn commits(&self, batch: &Batch<Blocked<'c>>) -> Option<CommitParts> {
         let point = &self.committer.point;
         self.modes
             .by_prewrites()
@@ -145,11 +185,10 @@ impl Prewrite<'_> {
     }
 }
 
-impl Work for Prewrite<'_> {
+impl<'c> Work for Prewrite<'c> {
     type Request = kvrpcpb::PrewriteRequest;
     type Blocker = Vec<Lock>;
-    /// The locks that were said to be gone after the last request.
-    type State = Vec<Lock>;
+    type State = Blocked<'c>;
 
     fn key(&self, item: usize) -> &[u8] {
         &self.committer.input.mutations.items()[item].key
@@ -159,7 +198,7 @@ impl Work for Prewrite<'_> {
         Mutations::weight(&self.committer.input.mutations.items()[item])
     }
 
-    fn request(&self, batch: &Batch<Vec<Lock>>) -> kvrpcpb::PrewriteRequest {
+    fn request(&self, batch: &Batch<Blocked<'c>>) -> kvrpcpb::PrewriteRequest {
         // Once its region has been split, nobody knows how many keys of the transaction a region has:
         // as many as can be.
         let txn_size = batch.region_items.map_or(u64::MAX, |items| items as u64);
@@ -169,7 +208,7 @@ impl Work for Prewrite<'_> {
         prewrite::request(mutations, &batch.items, self.params, modes, txn_size)
     }
 
-    fn options(&self, batch: &mut Batch<Vec<Lock>>) -> Options {
+    fn options(&self, batch: &mut Batch<Blocked<'c>>) -> Options {
         Options {
             is_retry: self.is_again || batch.is_retry,
             commits: self.commits(batch),
@@ -179,7 +218,7 @@ impl Work for Prewrite<'_> {
 
     fn on_answer(
         &self,
-        batch: &mut Batch<Vec<Lock>>,
+        batch: &mut Batch<Blocked<'c>>,
         answer: kvrpcpb::PrewriteResponse,
     ) -> Result<Answer<Vec<Lock>>> {
         let is_optimistic = !self.committer.is_pessimistic();
@@ -201,6 +240,7 @@ impl Work for Prewrite<'_> {
             }
             return Ok(Answer::Done);
         }
+        batch.state.is_whole = batch.items.len() == self.committer.input.mutations.len();
         if let Some(commits) = self.commits(batch) {
             commits.on_failure(false);
         }
@@ -226,11 +266,17 @@ impl Work for Prewrite<'_> {
     fn wait_for_blocker<'a>(
         &'a self,
         call: &'a mut Call<'_>,
-        cleared: &'a mut Vec<Lock>,
+        blocked: &'a mut Blocked<'c>,
         locks: Vec<Lock>,
     ) -> BoxFuture<'a, Result<()>> {
         let start_ts = self.params.start_ts;
         let (resolver, caller) = (self.committer.input.resolver(), Caller::Writer { start_ts });
-        boxed(resolver.wait_for_locks(call, caller, locks, cleared))
+        boxed(async move {
+            if let Some(lock) = locks.first() {
+                self.limit_wait(call, blocked, lock)?;
+            }
+            let cleared = &mut blocked.cleared;
+            resolver.wait_for_locks(call, caller, locks, cleared).await
+        })
     }
 }

@@ -1,0 +1,86 @@
+//! Detects that writes were undone after a reader copied them out of the buffer.
+
+use super::MemBuffer;
+use super::table::Position;
+
+/// The state of a buffer when a reader copied from it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UndoMark {
+    /// The number of undos before it.
+    undos: u64,
+    /// The copy depends on the records below this position.
+    end: Position,
+}
+
+impl UndoMark {
+    /// The same mark for a reader that may also copy later writes: every undo affects it.
+    pub(crate) fn with_later_writes(self) -> Self {
+        UndoMark {
+            end: Position::MAX,
+            ..self
+        }
+    }
+}
+
+/// The positions to which the value log was truncated.
+#[derive(Debug, Default)]
+pub(super) struct Undos {
+    /// The number of each undo and its position, both ascending. An undo replaces earlier ones that went less far back.
+    lowest: Vec<(u64, Position)>,
+}
+
+impl Undos {
+    pub(super) fn record(&mut self, position: Position) {
+        let number = self.count() + 1;
+        while self.lowest.pop_if(|(_, to)| *to >= position).is_some() {}
+        self.lowest.push((number, position));
+    }
+
+    fn count(&self) -> u64 {
+        self.lowest.last().map_or(0, |(number, _)| *number)
+    }
+}
+
+impl MemBuffer {
+    /// Marks the writes so far.
+    pub(crate) fn undo_mark(&self) -> UndoMark {
+        UndoMark {
+            undos: self.undos.count(),
+            end: self.log.end(),
+        }
+    }
+
+    /// Whether a write from before the mark has been undone since.
+    pub(crate) fn is_undone(&self, mark: UndoMark) -> bool {
+        let lowest = &self.undos.lowest;
+        let later = lowest.partition_point(|(number, _)| *number <= mark.undos);
+        lowest.get(later).is_some_and(|(_, to)| *to < mark.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_undo_of_earlier_writes_affects_a_mark() {
+        let mut buffer = MemBuffer::new();
+        let first = buffer.checkpoint();
+        buffer.put(b"a", b"1").unwrap();
+        let (second, mark) = (buffer.checkpoint(), buffer.undo_mark());
+        buffer.put(b"b", b"1").unwrap();
+        buffer.revert_to(second).unwrap();
+        assert!(!buffer.is_undone(mark));
+        assert!(buffer.is_undone(mark.with_later_writes()));
+
+        buffer.revert_to(first).unwrap();
+        // Later writes and undos do not hide it.
+        buffer.put(b"a", b"2").unwrap();
+        let (third, later) = (buffer.checkpoint(), buffer.undo_mark());
+        buffer.put(b"b", b"2").unwrap();
+        buffer.revert_to(third).unwrap();
+        assert!(buffer.is_undone(mark) && !buffer.is_undone(later));
+        buffer.reset();
+        assert!(buffer.is_undone(later));
+    }
+}

@@ -1,0 +1,252 @@
+//! Transactions that a lost heartbeat, a long wait or garbage collection overtakes.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tikv_core::driver::{Action, Driver, Instant, Responder, Task, Ticket, Why};
+use tikv_core::wire::Command;
+use tikv_core::{
+    Error, Key, ProtocolConfig, Result, Timestamp, Transaction, TransactionClient,
+    TransactionOptions,
+};
+use tikv_mock::Failure;
+use tikv_mock::sim::{SeededRun, Sim};
+
+use crate::{calm, client_with, fail_once, two_phase};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn patient(regions: &[&'static str]) -> SeededRun {
+    calm(regions).configure(|config| config.call_deadline_after_faults = HOUR)
+}
+
+#[test]
+fn one_lost_heartbeat_does_not_end_an_open_transaction() {
+    for options in [
+        TransactionOptions::pipelined,
+        TransactionOptions::pessimistic,
+    ] {
+        calm(&[]).run(async move |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            let txn = client.begin_with(options()).await?;
+            txn.put("k", "1").await?;
+            txn.flush().await?;
+            fail_once(&sim, "TxnHeartBeat", Failure::Delay(HOUR));
+            sim.sleep(25 * SECOND).await;
+            let other = client.begin_pessimistic().await?;
+            let locked = other.lock_keys(["k"]).no_wait().await;
+            assert!(matches!(locked, Err(Error::Locked(_))), "{locked:?}");
+            txn.commit().await?;
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn one_lost_heartbeat_does_not_end_a_slow_commit() {
+    calm(&["m"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let txn = client.begin_with(two_phase()).await?;
+        txn.batch_put([("a", "1"), ("z", "1")]).await?;
+        sim.cluster().fail_next("z", Failure::Delay(6 * SECOND));
+        fail_once(&sim, "TxnHeartBeat", Failure::Delay(HOUR));
+        let commit = sim.spawn(txn.commit());
+        sim.sleep(4 * SECOND).await;
+        client.snapshot().await?.get("a").await?;
+        commit.await?;
+        Ok(())
+    });
+}
+
+/// Loses the first renewal of a barrier, and notes when each request for it was sent.
+struct LosesRenewal {
+    inner: Arc<dyn Driver>,
+    sent: Mutex<Vec<Instant>>,
+}
+
+impl Driver for LosesRenewal {
+    fn start(&self, mut action: Action<'_>, reply: Responder) -> Ticket {
+        if let Action::Send(rpc) = action
+            && matches!(rpc.command, Command::SetGcBarrier(_))
+        {
+            let mut sent = self.sent.lock().unwrap();
+            sent.push(self.now());
+            if sent.len() == 2 {
+                let (until, why) = (rpc.deadline, Why::Response);
+                action = Action::Sleep { until, why };
+            }
+        }
+        self.inner.start(action, reply)
+    }
+
+    fn cancel(&self, ticket: Ticket) {
+        self.inner.cancel(ticket);
+    }
+
+    fn spawn(&self, task: Task) {
+        self.inner.spawn(task);
+    }
+
+    fn now(&self) -> Instant {
+        self.inner.now()
+    }
+
+    fn seed(&self) -> u64 {
+        self.inner.seed()
+    }
+}
+
+#[test]
+fn one_lost_renewal_does_not_end_a_short_barrier() {
+    calm(&[]).run(async |sim| {
+        let (inner, sent) = (sim.cluster().driver(), Mutex::default());
+        let driver = Arc::new(LosesRenewal { inner, sent });
+        let config = ProtocolConfig::default();
+        let client =
+            TransactionClient::connect_on(driver.clone(), sim.pd_endpoints(), config).await?;
+        let (at, ttl) = (client.current_timestamp().await?, 3 * SECOND);
+        let _barrier = client.gc().barrier("export", at, ttl).await?;
+        sim.sleep(2 * ttl).await;
+        let sent = driver.sent.lock().unwrap();
+        assert!(sent[2] - sent[0] < ttl, "{sent:?}");
+        Ok(())
+    });
+}
+
+/// A transaction that has read `k` and writes it, although another one has deleted it since.
+async fn overtaken_by_a_deletion(sim: &Sim, options: TransactionOptions) -> Result<Transaction> {
+    sim.cluster().put("k", "1");
+    let client = client_with(sim, |_| {}).await?;
+    let old = client.begin_with(options).await?;
+    assert!(old.get("k").await?.is_some());
+    old.put("k", "2").await?;
+    client.transact(async |txn| txn.delete("k").await).await?;
+    sim.sleep(590 * SECOND).await;
+    // The client loads the safe point.
+    old.get("l").await?;
+    Ok(old)
+}
+
+/// Advances the safe point to now, and collects the garbage 101 s later.
+async fn collect_garbage(sim: &Sim, safe_point: Timestamp) {
+    let safe_point = safe_point.as_u64();
+    sim.with_cluster(|cluster, now_ms| {
+        let advanced = cluster.pd_mut().advance_safe_points(now_ms, safe_point);
+        advanced.expect("no barrier is set");
+    });
+    sim.sleep(101 * SECOND).await;
+    sim.with_cluster(|cluster, _| cluster.run_gc_to(safe_point));
+}
+
+async fn assert_too_old(sim: &Sim, commit: impl Future<Output = Result<tikv_core::Committed>>) {
+    let ended = commit.await;
+    assert!(
+        matches!(ended, Err(Error::SnapshotTooOld { .. })),
+        "{ended:?}"
+    );
+    assert_eq!(sim.cluster().get("k"), None);
+}
+
+#[test]
+fn the_safe_point_is_checked_after_a_wait_for_pd() {
+    patient(&[]).run(async |sim| {
+        let other = sim.client().await?;
+        let old = overtaken_by_a_deletion(&sim, TransactionOptions::optimistic()).await?;
+        let now = other.current_timestamp().await?;
+        let (outage, waiting) = (sim.cluster().stop_pd(), sim.clone());
+        let commit = sim.spawn(async move {
+            // The cached safe point is still accepted.
+            waiting.sleep(85 * SECOND).await;
+            old.commit().await
+        });
+        collect_garbage(&sim, now).await;
+        drop(outage);
+        assert_too_old(&sim, commit).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn the_safe_point_is_checked_after_the_wait_for_commit_after() {
+    patient(&[]).run(async |sim| {
+        let other = sim.client().await?;
+        let old = overtaken_by_a_deletion(&sim, TransactionOptions::optimistic()).await?;
+        let now = other.current_timestamp().await?;
+        old.set_commit_after(Timestamp::new(now.physical_ms() + 110_000, 0), 200 * SECOND);
+        let commit = sim.spawn(old.commit());
+        sim.sleep(SECOND).await;
+        collect_garbage(&sim, now).await;
+        assert_too_old(&sim, commit).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn the_safe_point_is_checked_after_a_wait_for_a_busy_store() {
+    patient(&[]).run(async |sim| {
+        let other = sim.client().await?;
+        let options = TransactionOptions::optimistic().causal_consistency(true);
+        let old = overtaken_by_a_deletion(&sim, options).await?;
+        let now = other.current_timestamp().await?;
+        let is_busy = busy_for(&sim, "Prewrite");
+        let commit = sim.spawn(old.commit());
+        sim.sleep(SECOND).await;
+        collect_garbage(&sim, now).await;
+        is_busy.store(false, Ordering::Relaxed);
+        assert_too_old(&sim, commit).await;
+        Ok(())
+    });
+}
+
+/// Refuses these requests as long as the result is `true`.
+fn busy_for(sim: &Sim, command: &'static str) -> Arc<AtomicBool> {
+    let is_busy = Arc::new(AtomicBool::new(true));
+    let refuses = is_busy.clone();
+    sim.cluster().on_request(move |request| {
+        let is_refused = request.command == command && refuses.load(Ordering::Relaxed);
+        is_refused.then_some(Failure::ServerIsBusy)
+    });
+    is_busy
+}
+
+#[test]
+fn the_recovery_of_an_async_commit_does_not_take_a_collected_record_for_a_rollback() {
+    for overwritten in [&["m"][..], &["m", "x"]] {
+        patient(&["m", "x"]).run(async move |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            let other = client_with(&sim, |_| {}).await?;
+            let is_busy = Arc::new(AtomicBool::new(true));
+            let refuses = is_busy.clone();
+            sim.cluster()
+                .on_request(move |request| match request.command {
+                    "Commit" if request.keys() == [Key::from("a")] => {
+                        Some(Failure::Delay(10 * SECOND))
+                    }
+                    "CheckSecondaryLocks" if refuses.load(Ordering::Relaxed) => {
+                        Some(Failure::ServerIsBusy)
+                    }
+                    _ => None,
+                });
+            let all = [("a", "1"), ("m", "1"), ("x", "1")];
+            other.transact(async |txn| txn.batch_put(all).await).await?;
+            sim.sleep(SECOND).await;
+            for key in overwritten {
+                other.transact(async |txn| txn.put(*key, "2").await).await?;
+            }
+            sim.sleep(4 * SECOND).await;
+
+            // The lock on the primary has expired. It is committed five seconds later.
+            let snapshot = client.snapshot().await?;
+            let version = snapshot.timestamp();
+            let read = sim.spawn(async move { snapshot.get("a").await });
+            sim.sleep(7 * SECOND).await;
+            assert!(other.gc().run(9 * SECOND).await?.safe_point < version);
+            sim.with_cluster(|cluster, _| cluster.run_gc());
+            is_busy.store(false, Ordering::Relaxed);
+            assert_eq!(read.await, Ok(Some("1".into())));
+            Ok(())
+        });
+    }
+}

@@ -1,0 +1,104 @@
+//! A commit that holds some locks and waits for another one.
+
+use std::time::Duration;
+
+use tikv_core::{Result, Transaction, TransactionClient, TransactionOptions};
+use tikv_mock::Failure;
+use tikv_mock::sim::Sim;
+
+use crate::{calm, client_with, two_phase};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A transaction that has locked `z`, and a later one that has written `a` and `z`.
+async fn holder_and_waiter(
+    client: &TransactionClient,
+    options: TransactionOptions,
+) -> Result<(Transaction, Transaction)> {
+    let holder = client.begin_pessimistic().await?;
+    holder.lock_keys(["z"]).await?;
+    let waiter = client.begin_with(options).await?;
+    waiter.batch_put([("a", "1"), ("z", "1")]).await?;
+    Ok((holder, waiter))
+}
+
+async fn assert_readable(sim: &Sim, key: &str) -> Result<()> {
+    let (reader, began) = (client_with(sim, |_| {}).await?, sim.now());
+    assert_eq!(reader.snapshot().await?.get(key).await?, None);
+    let took = sim.now() - began;
+    assert!(took < 5 * SECOND, "{took:?}");
+    Ok(())
+}
+
+#[test]
+fn it_does_not_block_readers_of_its_other_keys() {
+    for options in [TransactionOptions::optimistic, two_phase] {
+        for (late, read_after) in [(0, 0), (0, 10), (2, 3)] {
+            calm(&["m"]).run(async move |sim| {
+                let client = client_with(&sim, |_| {}).await?;
+                let (holder, waiter) = holder_and_waiter(&client, options()).await?;
+                // If it meets the lock late, a heartbeat has extended its own.
+                sim.cluster().fail_next("z", Failure::Delay(late * SECOND));
+                let commit = sim.spawn(waiter.commit());
+                sim.sleep(read_after * SECOND + SECOND / 5).await;
+                assert_readable(&sim, "a").await?;
+                holder.rollback().await?;
+                let ended = commit.await;
+                assert!(ended.as_ref().err().is_none_or(|it| it.is_retryable()));
+                sim.sleep(SECOND).await;
+                assert_eq!(sim.cluster().get("a").is_some(), ended.is_ok());
+                Ok(())
+            });
+        }
+    }
+}
+
+#[test]
+fn a_pessimistic_one_does_not_block_readers_while_it_waits_for_an_async_commit() {
+    calm(&["m", "zz"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let holder = client.begin().await?;
+        holder.batch_put([("z", "2"), ("zz", "2")]).await?;
+        sim.cluster().fail_next("zz", Failure::Delay(25 * SECOND));
+        let _slow = sim.spawn(holder.commit());
+        let waiter = client.begin_pessimistic().await?;
+        waiter.put("a", "1").await?;
+        waiter.buffer().put(b"z", b"1")?;
+        let commit = sim.spawn(waiter.commit());
+        sim.sleep(SECOND / 5).await;
+        assert_readable(&sim, "a").await?;
+        assert!(commit.await.is_err_and(|error| error.is_retryable()));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_cycle_with_a_pessimistic_transaction_ends_within_seconds() {
+    for options in [TransactionOptions::optimistic, two_phase] {
+        calm(&["m"]).run(async move |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            let (holder, waiter) = holder_and_waiter(&client, options()).await?;
+            let commit = sim.spawn(waiter.commit());
+            sim.sleep(SECOND / 5).await;
+            let began = sim.now();
+            holder.put("a", "2").await?;
+            holder.commit().await?;
+            assert!(sim.now() - began < 5 * SECOND);
+            assert!(commit.await.is_err_and(|error| error.is_retryable()));
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn it_commits_after_a_long_wait_if_it_was_in_nobodys_way() {
+    calm(&["m"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let (holder, waiter) = holder_and_waiter(&client, TransactionOptions::optimistic()).await?;
+        let commit = sim.spawn(waiter.commit());
+        sim.sleep(30 * SECOND).await;
+        holder.rollback().await?;
+        commit.await?;
+        Ok(())
+    });
+}
