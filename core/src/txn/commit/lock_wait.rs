@@ -4,6 +4,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use super::ttl::has_long_ttl;
+
 /// Larger commits keep their heartbeats: too much work would be lost (client-go: `TTLRefreshedTxnSize`).
 const LARGE_BYTES: usize = 32 * 1024 * 1024;
 
@@ -22,7 +24,7 @@ pub(super) struct Waiter {
 pub(super) enum Rule {
     /// It sends no heartbeats. Others can roll it back within seconds; if nobody does, it goes on.
     LetExpire,
-    /// Its locks would block readers for a whole lock TTL, so it fails with a write conflict after the safe window.
+    /// Its locks would block readers for more than a few seconds, so it fails with a write conflict after the safe window.
     GiveUp,
     /// It keeps its locks alive. Readers can pass them.
     KeepAlive,
@@ -30,7 +32,7 @@ pub(super) enum Rule {
 
 impl Waiter {
     pub(super) fn rule(self) -> Rule {
-        let is_long_lived = self.is_pessimistic || self.is_extended;
+        let is_long_lived = self.is_pessimistic || self.is_extended || has_long_ttl(self.bytes);
         match (self.is_async, is_long_lived) {
             (true, true) => Rule::GiveUp,
             (false, _) if self.is_pessimistic || self.bytes > LARGE_BYTES => Rule::KeepAlive,
@@ -82,7 +84,8 @@ mod tests {
     fn the_rule_for_each_kind_of_commit() {
         for (is_pessimistic, is_async, is_extended, bytes, rule) in [
             (false, true, false, 1, Rule::LetExpire),
-            (false, true, false, LARGE_BYTES + 1, Rule::LetExpire),
+            (false, true, false, 256 * 1024, Rule::LetExpire),
+            (false, true, false, 1024 * 1024, Rule::GiveUp),
             (false, true, true, 1, Rule::GiveUp),
             (true, true, false, 1, Rule::GiveUp),
             (false, false, false, LARGE_BYTES, Rule::LetExpire),

@@ -18,6 +18,11 @@ pub(crate) fn lock_ttl_ms(size: usize, elapsed: Duration, managed: Duration) -> 
     by_size.saturating_add(millis(elapsed))
 }
 
+/// Whether the locks of a transaction of `size` bytes live longer than the minimum.
+pub(super) fn has_long_ttl(size: usize) -> bool {
+    lock_ttl_ms(size, Duration::ZERO, Duration::MAX) > MIN_TTL_MS
+}
+
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

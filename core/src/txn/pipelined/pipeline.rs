@@ -320,7 +320,8 @@ impl Pipeline {
         let policy = Policy {
             batch_limit: profile.config.txn.commit_batch_bytes,
             concurrency: self.options.flush_concurrency,
-            first: None,
+            // Readers can pass the other locks only once the primary is locked.
+            first: is_first.then(|| mutations.primary()),
             continue_on_error: false,
         };
         let all = (0..mutations.len()).collect();

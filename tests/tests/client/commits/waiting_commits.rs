@@ -54,6 +54,35 @@ fn it_does_not_block_readers_of_its_other_keys() {
 }
 
 #[test]
+fn a_large_one_does_not_block_readers_whichever_key_waits() {
+    let modes = [
+        TransactionOptions::optimistic,
+        two_phase,
+        TransactionOptions::pipelined,
+    ];
+    for options in modes {
+        for (held, read) in [("a", "z"), ("z", "a")] {
+            calm(&["m"]).run(async move |sim| {
+                let client = client_with(&sim, |_| {}).await?;
+                let holder = client.begin_pessimistic().await?;
+                holder.lock_keys([held]).await?;
+                let waiter = client.begin_with(options()).await?;
+                let value = bytes::Bytes::from(vec![1; 2 << 20]);
+                waiter
+                    .batch_put([("a", value.clone()), ("z", value)])
+                    .await?;
+                let _commit = sim.spawn(async move {
+                    waiter.flush().await?;
+                    waiter.commit().await
+                });
+                sim.sleep(SECOND / 5).await;
+                Ok(assert_readable(&sim, read).await?)
+            });
+        }
+    }
+}
+
+#[test]
 fn a_pessimistic_one_does_not_block_readers_while_it_waits_for_an_async_commit() {
     calm(&["m", "zz"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;

@@ -17,6 +17,7 @@ use crate::txn::commit::mode::{Achieved, AllowedModes, Progress};
 use crate::txn::commit::mutation::Mutations;
 use crate::txn::commit::phase::Event;
 use crate::txn::commit::prewrite::{self, LockConflicts, PrewriteParams, Verdict};
+use crate::txn::commit::ttl::has_long_ttl;
 use crate::txn::lock::Lock;
 use crate::txn::lock::verdict::{Caller, TxnOutcome};
 
@@ -30,10 +31,13 @@ impl Committer {
         modes: AllowedModes,
     ) -> (Event, CommitMode) {
         let mut call = call.step(budget::PREWRITE_MS);
+        // Readers can't pass a lock whose primary is missing. They would wait for its whole TTL if the primary waits.
+        let mutations = &self.input.mutations;
+        let is_primary_first = !self.is_pessimistic() && has_long_ttl(mutations.size());
         let policy = Policy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
-            first: None,
+            first: is_primary_first.then(|| mutations.primary()),
             continue_on_error: false,
         };
         let mut is_again = false;
