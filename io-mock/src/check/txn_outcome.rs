@@ -41,7 +41,9 @@ pub fn atomicity(history: &History, truth: &GroundTruth) -> CheckResult {
                 .find(|it| it.start_ts == transaction.start_ts);
             let matches = match (version.map(|version| &version.what), written) {
                 (Some(VersionKind::Put(value)), Some(written)) => value == *written,
-                (Some(VersionKind::Delete | VersionKind::Lock), None) => true,
+                (Some(VersionKind::Delete), None) => true,
+                // There was nothing to delete.
+                (Some(VersionKind::Lock), None) => truth.value(key, *commit_ts).is_none(),
                 (None, written) => is_pending(transaction, key, *written, truth),
                 _ => false,
             };
@@ -71,8 +73,8 @@ pub fn atomicity(history: &History, truth: &GroundTruth) -> CheckResult {
     Ok(())
 }
 
-/// Whether a committed write may have no version: its lock is not resolved yet, or it deleted a key
-/// without a value.
+/// Whether a committed write may have no version: its lock is not resolved yet, or an optimistic transaction has
+/// deleted its own insert. That only checks that the key had no value.
 fn is_pending(
     transaction: &Transaction,
     key: &Key,
@@ -80,8 +82,10 @@ fn is_pending(
     truth: &GroundTruth,
 ) -> bool {
     let locked = |lock: &LeftoverLock| lock.key == *key && lock.start_ts == transaction.start_ts;
+    let is_undone_insert =
+        written.is_none() && !transaction.is_pessimistic && transaction.inserted.contains(key);
     truth.locks.iter().any(locked)
-        || (written.is_none() && truth.value(key, transaction.start_ts).is_none())
+        || (is_undone_insert && truth.value(key, transaction.start_ts).is_none())
 }
 
 /// Checks that acknowledged commits are there, at the timestamp that was returned.
@@ -255,13 +259,31 @@ mod tests {
     }
 
     #[test]
-    fn deleting_nothing_leaves_nothing() {
+    fn only_an_optimistic_insert_is_deleted_without_a_version() {
         let mut history = history(Outcome::Unknown);
         history.transactions[0].writes.push(("c".into(), None));
         let whole = [put("a", 10, 12, "1"), put("b", 10, 12, "2")];
+        assert!(atomicity(&history, &truth(whole.clone())).is_err());
+        history.transactions[0].inserted.push("c".into());
         assert_eq!(atomicity(&history, &truth(whole.clone())), Ok(()));
+        let mut pessimistic = history.clone();
+        pessimistic.transactions[0].is_pessimistic = true;
+        assert!(atomicity(&pessimistic, &truth(whole.clone())).is_err());
         let [a, b] = whole;
         let there = truth([a, b, put("c", 3, 4, "0")]);
+        assert!(atomicity(&history, &there).is_err());
+    }
+
+    #[test]
+    fn a_lock_record_deletes_no_value() {
+        let mut history = history(Outcome::Unknown);
+        history.transactions[0].writes.push(("c".into(), None));
+        let (key, mut lock) = put("c", 10, 12, "");
+        lock.what = VersionKind::Lock;
+        let whole = [put("a", 10, 12, "1"), put("b", 10, 12, "2"), (key, lock)];
+        assert_eq!(atomicity(&history, &truth(whole.clone())), Ok(()));
+        // Written after the start, as a pessimistic transaction allows.
+        let there = truth(whole.into_iter().chain([put("c", 9, 11, "0")]));
         assert!(atomicity(&history, &there).is_err());
     }
 
