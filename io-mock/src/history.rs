@@ -231,6 +231,14 @@ impl History {
         self.transactions[id.0].writes.push((key, value));
     }
 
+    /// The last write of a transaction to a key; `Some(None)` is a deletion.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn own_write(&self, id: TxnId, key: &Key) -> Option<Option<Value>> {
+        let mut writes = self.transactions[id.0].writes.iter();
+        let last = writes.rfind(|(written, _)| written == key);
+        last.map(|(_, value)| value.clone())
+    }
+
     /// Adds a write to a key that must not have a value.
     pub fn insert(&mut self, id: TxnId, key: Key, value: Value) {
         let transaction = &mut self.transactions[id.0];

@@ -71,7 +71,6 @@ impl GroundTruth {
     /// Reads the ground truth of a cluster.
     pub fn of(cluster: &ClusterState) -> Self {
         let mut truth = GroundTruth::default();
-        let engine = cluster.engine();
         for applied in cluster.applied_writes() {
             let record = &applied.record;
             let what = match record.kind {
@@ -94,11 +93,17 @@ impl GroundTruth {
                 },
             );
         }
-        let everything = Bytes::new();
-        for (key, lock) in engine.locks(&everything, &everything) {
+        truth.locks = GroundTruth::locks_of(cluster);
+        truth
+    }
+
+    /// The locks that a cluster has now.
+    pub(crate) fn locks_of(cluster: &ClusterState) -> Vec<LeftoverLock> {
+        let (mut locks, everything) = (Vec::new(), Bytes::new());
+        for (key, lock) in cluster.engine().locks(&everything, &everything) {
             let key: Key = key.decode().into();
             let mut left = |start_ts: u64, ttl_ms, blocks_reads| {
-                truth.locks.push(LeftoverLock {
+                locks.push(LeftoverLock {
                     key: key.clone(),
                     start_ts: start_ts.into(),
                     ttl_ms,
@@ -118,7 +123,7 @@ impl GroundTruth {
                 }
             }
         }
-        truth
+        locks
     }
 
     /// Adds a version, unless it is known already.

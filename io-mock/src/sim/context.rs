@@ -25,7 +25,7 @@ use crate::sim::trace::coverage::CoveragePoint;
 /// A running simulation. Cheap to clone.
 #[derive(Clone)]
 pub struct Sim {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     cluster: Cluster,
     recorder: Recorder,
     /// Decides which of the application's calls are dropped, and when clients crash.
@@ -82,6 +82,20 @@ impl Sim {
         SimDriver::new(self.shared.clone())
     }
 
+    /// The driver as a client takes it. While [`lock_expiry`](super::lock_expiry) is checked, it stays until the run
+    /// ends: dropping it would stop the removal of locks, as a crash does.
+    pub(crate) fn share(&self, driver: &SimDriver) -> Arc<SimDriver> {
+        let shared = Arc::new(driver.clone());
+        if self.shared.lock().lock_expiry.is_some() {
+            let kept = shared.clone();
+            self.spawn(async move {
+                let _kept = kept;
+                std::future::pending::<()>().await;
+            });
+        }
+        shared
+    }
+
     /// A new client of transactions. What it does is recorded for [`check`](Sim::check).
     ///
     /// # Errors
@@ -97,7 +111,7 @@ impl Sim {
     ///
     /// PD did not answer within the time for connecting.
     pub async fn client_on(&self, driver: &SimDriver) -> Result<TransactionClient> {
-        let (driver, config) = (Arc::new(driver.clone()), self.cluster.client_config());
+        let (driver, config) = (self.share(driver), self.cluster.client_config());
         TransactionClient::connect_on(driver, self.pd_endpoints(), config).await
     }
 
@@ -117,7 +131,7 @@ impl Sim {
     ///
     /// PD did not answer within the time for connecting.
     pub async fn raw_client_on(&self, driver: &SimDriver) -> Result<RawClient> {
-        let (driver, config) = (Arc::new(driver.clone()), self.cluster.client_config());
+        let (driver, config) = (self.share(driver), self.cluster.client_config());
         RawClient::connect_on(driver, self.pd_endpoints(), config).await
     }
 
@@ -188,16 +202,6 @@ impl Sim {
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn reset_stalled_links_after_faults(&self) {
         self.shared.lock().faults.resets_stalled_links = true;
-    }
-
-    /// Whether a leader has served a stale read at this timestamp above its safe timestamp.
-    #[cfg(any(test, feature = "workloads"))]
-    pub(crate) fn was_read_stale_on_leader(&self, ts: u64) -> bool {
-        self.shared
-            .lock()
-            .faults
-            .stale_reads_on_leaders
-            .contains(&ts)
     }
 
     /// The oldest version among the stores that are not tombstones.
@@ -340,25 +344,6 @@ impl Sim {
             Poll::Pending => limit.as_mut().poll(cx).map(|()| None),
         })
         .await
-    }
-
-    /// Awaits a call with a timeout. If it takes longer, the [protocol
-    /// checks](Checker::protocol_checks) fail, except where clients are paused.
-    #[cfg_attr(not(feature = "workloads"), allow(dead_code))]
-    pub(crate) async fn within_timeout<T>(
-        &self,
-        timeout: Option<Duration>,
-        call: impl Future<Output = T>,
-    ) -> T {
-        let began = self.now();
-        let result = call.await;
-        let mut state = self.shared.lock();
-        let took = state.now.since(began);
-        let pauses = state.config.faults.intensity(Fault::ClientPause).is_some();
-        if let Some(timeout) = timeout.filter(|timeout| took > *timeout && !pauses) {
-            state.protocol_checks.on_late_call(began, timeout, took);
-        }
-        result
     }
 
     /// Records that the run has reached a state worth testing.

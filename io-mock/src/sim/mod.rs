@@ -31,6 +31,8 @@
 //! | `faults` | what goes wrong, and when |
 //! | `trace` | digest, coverage, event log, HTML timeline |
 //! | `protocol_checks` | what clients must not do to a cluster |
+//! | `lock_expiry` | locks must not expire in runs without faults |
+//! | `stale_reads` | the stale reads that TiKV itself gets wrong |
 //!
 //! # Determinism
 //!
@@ -44,6 +46,7 @@ mod config;
 mod context;
 mod corrupt;
 pub(crate) mod faults;
+mod lock_expiry;
 mod protocol_checks;
 mod report;
 mod rng;
@@ -51,10 +54,13 @@ mod runtime;
 mod seeded_run;
 mod shrink;
 mod simulation;
+mod stale_reads;
 #[cfg(test)]
 mod tests;
 mod trace;
 mod transport;
+#[cfg(any(test, feature = "workloads"))]
+mod workload_support;
 
 pub use self::config::{Latency, SimConfig};
 pub use self::context::{Checker, Sim, SpawnedTask};

@@ -7,7 +7,6 @@
 //! epoch that the client has got from PD since: PD may lag behind the stores.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use tikv_core::driver::{Instant, Rpc};
 use tikv_core::wire::Response;
@@ -115,9 +114,16 @@ impl ProtocolChecks {
     }
 
     /// A call has taken longer than its timeout.
-    pub(crate) fn on_late_call(&mut self, began: Instant, timeout: Duration, took: Duration) {
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn on_late_call(
+        &mut self,
+        method: &str,
+        began: Instant,
+        timeout: std::time::Duration,
+        took: std::time::Duration,
+    ) {
         let detail = format!(
-            "a call with a timeout of {timeout:?} took {took:?}, from {} ms on",
+            "`{method}` with a timeout of {timeout:?} took {took:?}, from {} ms on",
             began.as_millis()
         );
         let late = Violation::new("call outlived its timeout", detail);
@@ -211,8 +217,7 @@ impl ProtocolChecks {
         }
     }
 
-    /// Records a violation that a workload has found.
-    #[cfg(any(test, feature = "workloads"))]
+    /// Records a violation that was found elsewhere.
     pub(crate) fn report(&mut self, violation: Violation) {
         self.violation.get_or_insert(violation);
     }

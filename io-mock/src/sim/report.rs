@@ -1,6 +1,7 @@
 //! The result of a run.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::fmt;
 
 use tikv_core::driver::Instant;
@@ -30,6 +31,9 @@ pub struct Report {
     pub virtual_ms: u64,
     /// The states that the run has reached.
     pub coverage: Coverage,
+    /// The methods of the client that a built-in workload has called, such as `RawClient::get`. Calls that failed
+    /// do not count.
+    pub calls: BTreeSet<String>,
 }
 
 impl Report {
@@ -41,8 +45,15 @@ impl Report {
             commits: state.ground_truth().committed(),
             virtual_ms: state.now.as_millis(),
             coverage: state.recorder.coverage,
+            calls: state.recorder.calls.iter().map(method_name).collect(),
         }
     }
+}
+
+/// `Type::method`, without the path and the parameters of the type.
+fn method_name((receiver, method): &(&str, &str)) -> String {
+    let path = receiver.split('<').next().unwrap_or_default();
+    format!("{}::{method}", path.rsplit(':').next().unwrap_or_default())
 }
 
 impl fmt::Display for Report {

@@ -32,6 +32,7 @@ pub struct SeededRun {
     keyspaces: Vec<String>,
     versions: StartVersions,
     draws_versions: bool,
+    upgrades: bool,
     calm: bool,
     event_log: Option<Box<dyn Write + Send>>,
     timeline: Option<(Form, Box<dyn Write + Send>)>,
@@ -49,6 +50,7 @@ impl SeededRun {
             keyspaces: Vec::new(),
             versions: StartVersions::default(),
             draws_versions: false,
+            upgrades: true,
             calm: false,
             event_log: None,
             timeline: None,
@@ -120,7 +122,18 @@ impl SeededRun {
 
     fn draw(&self) -> Option<DrawnVersions> {
         let draws = self.draws_versions && self.versions.all.is_none();
-        draws.then(|| DrawnVersions::of(&self.config))
+        let mut drawn = draws.then(|| DrawnVersions::of(&self.config))?;
+        if !self.upgrades {
+            drawn.cancel_upgrade();
+        }
+        Some(drawn)
+    }
+
+    /// Allows no fault and no upgrade.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn fault_free(mut self) -> Self {
+        self.upgrades = false;
+        self.allow(Faults::none())
     }
 
     pub(crate) fn versions(mut self, versions: StartVersions) -> Self {

@@ -1,6 +1,6 @@
 //! Many kinds of calls on few keys: gets, batch gets, limited scans in both directions, puts,
 //! inserts and deletions, savepoints, and statements with fair locking, in transactions of all kinds and sizes.
-//! Values are short and long,
+//! Values are empty, short and long,
 //! since TiKV stores them in different places.
 
 use bytes::Bytes;
@@ -94,7 +94,7 @@ async fn write_some(client: &mut RecordedClient) -> Result<()> {
         .await?;
     for _ in 0..5 {
         let key = key(client.rng.below(KEYS));
-        txn.put(&key, some_value(&mut client.rng)).await?;
+        txn.put(&key, some_value(&txn, &mut client.rng)).await?;
     }
     txn.commit().await
 }
@@ -105,7 +105,8 @@ async fn write_beside_shared(client: &mut RecordedClient, size: Size) -> Result<
     let (own, others) = (client.rng.below(among), client.rng.range(1..=4));
     let others: Vec<Key> = (1..=others).map(|n| key((own + n) % among)).collect();
     let txn = client.begin_pessimistic().await?;
-    txn.put(&key(own), some_value(&mut client.rng)).await?;
+    txn.put(&key(own), some_value(&txn, &mut client.rng))
+        .await?;
     txn.batch_get_shared(&others).await?;
     client.think().await;
     txn.commit().await
@@ -159,13 +160,13 @@ async fn step(txn: &RecordedTransaction, rng: &mut SimRng, size: Size) -> Result
     };
     if txn.inner().mode() == Mode::Pessimistic && rng.below(3) == 0 {
         let keys: Vec<Key> = (0..rng.range(1..=3)).map(|_| some_key(rng)).collect();
-        return txn.update(&keys, &some_value(rng)).await;
+        return txn.update(&keys, &some_value(txn, rng)).await;
     }
     let is_pipelined = txn.inner().mode() == Mode::Pipelined;
     match rng.below(11) {
         // It can neither lock, nor scan, nor undo what it has flushed.
-        1 | 3 | 6 if is_pipelined => txn.put(&some_key(rng), some_value(rng)).await,
-        6 => txn.put_and_undo(&some_key(rng), some_value(rng)).await,
+        1 | 3 | 6 if is_pipelined => txn.put(&some_key(rng), some_value(txn, rng)).await,
+        6 => txn.put_and_undo(&some_key(rng), some_value(txn, rng)).await,
         0 => txn.get(&some_key(rng)).await.map(|_| ()),
         1 => {
             let keys = [some_key(rng), some_key(rng)];
@@ -188,13 +189,18 @@ async fn step(txn: &RecordedTransaction, rng: &mut SimRng, size: Size) -> Result
             txn.scan(&range, limit, rng.bool(), page).await.map(|_| ())
         }
         4 => txn.delete(&some_key(rng)).await,
-        5 => txn.insert(&some_key(rng), some_value(rng)).await,
-        _ => txn.put(&some_key(rng), some_value(rng)).await,
+        5 => txn.insert(&some_key(rng), some_value(txn, rng)).await,
+        _ => txn.put(&some_key(rng), some_value(txn, rng)).await,
     }
 }
 
-fn some_value(rng: &mut SimRng) -> Value {
-    let mut value = rng.next_u64().to_string();
+fn some_value(txn: &RecordedTransaction, rng: &mut SimRng) -> Value {
+    let number = rng.next_u64();
+    let is_empty = number.is_multiple_of(8) && txn.inner().mode() != Mode::Pipelined;
+    let mut value = match is_empty {
+        true => String::new(),
+        false => number.to_string(),
+    };
     if rng.below(6) == 0 {
         // Too long for a write record.
         value = value.repeat(rng.range(10..=40) as usize);

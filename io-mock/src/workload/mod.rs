@@ -2,6 +2,7 @@
 //!
 //! | workload | what clients do | what must hold |
 //! |---|---|---|
+//! | [`admin`] | all other calls: TTLs, range deletions, splits, lock inspection, calls to PD | results agree with the cluster; other data is untouched |
 //! | [`append`] | append to lists and read them | no forbidden cycle of dependencies |
 //! | [`bank`] | move money and count it | the total; all rules for transactions |
 //! | [`combined`] | combine all calls of transactions, also at once, dropped and with short timeouts | each result agrees with a model; calls end in time |
@@ -19,9 +20,13 @@
 //!
 //! The seed also draws the versions of the servers, and rolling upgrades. A client may refuse a
 //! feature only while a store lacks it.
+//!
+//! Seeds whose last digit is 2 run without faults and upgrades. No lock may then be left or expire.
 
+pub mod admin;
 pub mod append;
 pub mod bank;
+mod calls;
 pub mod combined;
 pub mod gc;
 pub mod mixed;
@@ -36,13 +41,14 @@ pub mod write_skew;
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::{Key, Value};
 
 pub use self::recorded_client::{BoxedWork, RecordedClient, RecordedTransaction};
 
-use crate::check::CheckResult;
+use crate::check::{CheckResult, Violation};
 use crate::cluster::version::ServerVersion;
 use crate::sim::{
     Failure, Fault, Faults, Report, RunLimits, SeededRun, Sim, SimConfig, SimRng, Simulation,
@@ -98,7 +104,14 @@ workloads! {
     ReplicaReads = replica_reads, "replica-reads";
     Gc = gc, "gc";
     Combined = combined, "combined";
+    Admin = admin, "admin";
 }
+
+/// The shortest time to live of locks in runs without faults, as a time and as a number of the slowest messages. A lock
+/// that expires there was not merely removed or renewed a little late.
+const FAULT_FREE_LOCK_TTL: (Duration, u32) = (Duration::from_secs(5), 20);
+/// Longer than a commit goes on in the background without faults.
+const CLEANUP_SECS_MAX: u32 = 120;
 
 /// Writes keys in one transaction, before faults begin.
 async fn write_first(sim: &Sim, pairs: impl IntoIterator<Item = (Key, Value)>) -> CheckResult {
@@ -132,7 +145,26 @@ where
         client.await?;
     }
     sim.stop_faults().await;
-    Ok(())
+    match sim.is_fault_free() {
+        true => owners_remove_all_locks(sim).await,
+        false => Ok(()),
+    }
+}
+
+/// Waits until the clients have removed the locks of their transactions, all of which have ended.
+async fn owners_remove_all_locks(sim: &Sim) -> CheckResult {
+    // A request that was given up may still take a lock.
+    sim.sleep(sim.config().latency.max * 4).await;
+    for _ in 0..CLEANUP_SECS_MAX {
+        if sim.held_locks().is_empty() {
+            break;
+        }
+        sim.sleep(Duration::from_secs(1)).await;
+    }
+    sim.held_locks().pop().map_or(Ok(()), |(key, start_ts)| {
+        let detail = format!("transaction {start_ts} has ended and still locks {key:?}");
+        Err(Violation::new("lock left without faults", detail))
+    })
 }
 
 impl Workload {
@@ -164,6 +196,14 @@ impl Workload {
             faults: self.survives(limits.faults),
             ..limits.clone()
         };
+        let run = match seed % 10 == 2 {
+            true => run.fault_free(),
+            false => run,
+        };
+        let run = match self {
+            Workload::Admin => admin::configure(run),
+            _ => run,
+        };
         run.limits(&limits)
             .start_without_faults()
             .split_keys(self.split_keys())
@@ -178,6 +218,8 @@ impl Workload {
             Workload::Queues => faults.without(Fault::CompetingTxns),
             // The workload collects garbage by itself.
             Workload::Gc => faults.without(Fault::Gc),
+            // The checks know every write and both safe points.
+            Workload::Admin => faults.without(Fault::CompetingTxns).without(Fault::Gc),
             _ => faults,
         }
     }
@@ -186,6 +228,11 @@ impl Workload {
     fn configure(self, config: &mut SimConfig) {
         let rng = &mut SimRng::stream(config.seed, "client options");
         (config.indirect_routes, config.latches) = (rng.below(4) == 0, rng.below(8) == 0);
+        if config.faults.faults() == Faults::none() {
+            let (time, messages) = FAULT_FREE_LOCK_TTL;
+            let shortest = time.max(config.latency.max * messages);
+            config.managed_lock_ttl = config.managed_lock_ttl.max(shortest);
+        }
         if self == Workload::Gc {
             gc::configure(config);
         }
@@ -197,7 +244,11 @@ impl Workload {
     ///
     /// The failure of the run.
     pub fn try_run(self, simulation: SeededRun) -> Result<Report, Box<Failure>> {
-        simulation.try_run(async |sim| self.work(sim).await)
+        simulation.try_run(async |sim| {
+            sim.watch_lock_expiry();
+            self.work(sim.clone()).await?;
+            sim.check_lock_expiry()
+        })
     }
 
     /// Makes the run of a seed within limits.

@@ -178,6 +178,9 @@ async fn load(client: &mut RecordedClient, keys: u64, changes: u64, name: &str) 
             }
             _ => txn.put(&key, value.into()).await?,
         }
+        if rng.below(60) == 0 {
+            txn.flush().await?;
+        }
         if rng.below(30) == 0 {
             sim.sleep(rng.duration(Duration::ZERO..=PAUSE_MAX)).await;
         }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Error, Key, KeyRange, Result, Value, codec};
+use tikv_core::{Error, Key, KeyRange, Result, Timestamp, Value, codec};
 
 use super::recorded_client::{RecordedClient, RecordedTransaction};
 use super::{resolve_for_good, under_faults, write_first};
@@ -216,11 +216,9 @@ impl Job {
             && let Some(end) = number(tail(into))
         {
             match txn.insert(&item(into, end), value.clone()).await {
-                // Valid only if the counter's lock has expired. The commit must then fail with a retryable error.
-                Err(error @ Error::KeyExists { .. })
-                    if txn.inner().mode() == tikv_core::Mode::Pessimistic =>
-                {
-                    return txn.commit().await.and(Err(error));
+                Err(error @ Error::KeyExists { .. }) => {
+                    let failed = after_lost_lock(client.sim(), txn, &tail(into), end).await;
+                    return Err(failed.unwrap_or(error));
                 }
                 inserted => inserted?,
             }
@@ -230,6 +228,35 @@ impl Job {
         note(queue_txns, queue_txn);
         txn.commit().await
     }
+}
+
+/// Checks a transaction whose insert has found its key taken. That needs a fault which has cost it the lock of the
+/// counter, and another transaction that has raised the counter from `read`. Returns the error of the commit, which
+/// must fail.
+async fn after_lost_lock(
+    sim: &Sim,
+    txn: RecordedTransaction,
+    counter: &Key,
+    read: u64,
+) -> Option<Error> {
+    let (truth, start_ts) = (sim.ground_truth(), txn.inner().start_timestamp());
+    let newest = truth.value(counter, Timestamp::MAX);
+    let mut locks = truth.locks.iter().filter(|lock| lock.key == *counter);
+    let is_raised = newest.and_then(constant_total::number) > Some(read)
+        || locks.any(|lock| lock.blocks_reads && lock.start_ts != start_ts);
+    let wrong = if sim.is_fault_free() {
+        "the run has no faults"
+    } else if !is_raised {
+        "nobody has raised the counter"
+    } else {
+        match txn.commit_or_drop().await? {
+            Err(error) => return Some(error),
+            Ok(()) => "its commit succeeded",
+        }
+    };
+    let detail = format!("transaction {start_ts} found item {read} of {counter:?}, but {wrong}");
+    sim.report(Violation::new("insert refused under a lock", detail));
+    None
 }
 
 /// Locks and reads counters, together or one by one.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_core::{Key, RawClient, Result, Value};
 
+use super::calls::{Caller, call};
 use super::refusals::checked;
 use super::under_faults;
 use crate::check::{CheckResult, Violation};
@@ -122,8 +123,9 @@ impl Client {
         Ok(())
     }
 
-    async fn raw(&mut self) -> RawClient {
-        self.connected().await.1
+    async fn raw(&mut self) -> (Caller, RawClient) {
+        let (driver, raw) = self.connected().await;
+        (Caller::new(&self.sim, &driver, self.timeout), raw)
     }
 
     async fn connected(&mut self) -> (SimDriver, RawClient) {
@@ -167,8 +169,8 @@ impl Client {
 
     /// Replaces the value of a key, or deletes it, unless another client is faster.
     async fn swap(&mut self, key: Key) -> CheckResult {
-        let raw = self.raw().await;
-        let Ok(from) = raw.get(key.clone()).await else {
+        let (caller, raw) = self.raw().await;
+        let Ok(from) = call!(caller, raw.get(key.clone())).await else {
             return Ok(());
         };
         let from = from.map(Value::from);
@@ -185,10 +187,10 @@ impl Client {
         };
         let call = async {
             match to.clone() {
-                Some(to) => raw.compare_and_swap(key, from.clone(), to).await,
+                Some(to) => call!(caller, raw.compare_and_swap(key, from.clone(), to)).await,
                 None => {
                     let from = from.clone().unwrap_or_default();
-                    raw.compare_and_delete(key, from).await
+                    call!(caller, raw.compare_and_delete(key, from)).await
                 }
             }
         };
@@ -214,13 +216,18 @@ impl Client {
 
     fn value(&mut self) -> Value {
         self.written += 1;
-        format!("{}.{}", self.number, self.written).into()
+        match (self.number, self.written) {
+            // Only once: the checks tell writes apart by their values.
+            (1, 2) => Value::default(),
+            (number, written) => format!("{number}.{written}").into(),
+        }
     }
 
     async fn get(&mut self, key: Key) -> Result<()> {
-        let raw = self.raw().await;
+        let (caller, raw) = self.raw().await;
         let invoked = self.sim.now();
-        let value = raw.get(key.clone()).await?.map(Value::from);
+        let value = call!(caller, raw.get(key.clone())).await?;
+        let value = value.map(Value::from);
         let now = self.sim.now();
         self.sim
             .history()
@@ -230,22 +237,23 @@ impl Client {
     }
 
     async fn put(&mut self, key: Key) -> Result<()> {
-        let raw = self.raw().await;
+        let (caller, raw) = self.raw().await;
         let value = self.value();
         self.write(
             vec![(key.clone(), Some(value.clone()))],
-            raw.put(key, value),
+            call!(caller, raw.put(key, value)),
         )
         .await
     }
 
     async fn delete(&mut self, key: Key) -> Result<()> {
-        let raw = self.raw().await;
-        self.write(vec![(key.clone(), None)], raw.delete(key)).await
+        let (caller, raw) = self.raw().await;
+        self.write(vec![(key.clone(), None)], call!(caller, raw.delete(key)))
+            .await
     }
 
     async fn batch_put(&mut self) -> Result<()> {
-        let raw = self.raw().await;
+        let (caller, raw) = self.raw().await;
         // Each key once: TiKV writes only the last of several values for a key.
         let first = self.rng.below(KEYS);
         let count = self.rng.range(1..=KEYS / 2);
@@ -256,7 +264,8 @@ impl Client {
             .iter()
             .map(|(key, value)| (key.clone(), Some(value.clone())))
             .collect();
-        self.write(writes, raw.batch_put(pairs)).await
+        self.write(writes, call!(caller, raw.batch_put(pairs)))
+            .await
     }
 
     /// Makes a write call and records it.

@@ -10,8 +10,10 @@ use tikv_core::{
     TransactionClient, TransactionOptions, Value,
 };
 
+use super::calls::{Caller, call, start};
 use super::refusals::checked;
 use crate::check::{CheckResult, Violation};
+use crate::cluster::key::encode;
 use crate::cluster::version::Feature;
 use crate::history::{Outcome, Query, TxnId};
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver, SimRng};
@@ -95,7 +97,8 @@ impl RecordedClient {
         self.connected().await.1
     }
 
-    async fn connected(&mut self) -> (SimDriver, TransactionClient) {
+    /// Connects if necessary and returns the client, without a timeout, and its driver.
+    pub(super) async fn connected(&mut self) -> (SimDriver, TransactionClient) {
         loop {
             if let Some((driver, client)) = &self.client
                 && driver.is_open()
@@ -169,7 +172,8 @@ impl RecordedClient {
             let options = options.async_commit(rng.bool());
             options.one_pc(rng.bool())
         });
-        let inner = checked(&self.sim, client.begin_with(options)).await?;
+        let caller = Caller::new(&self.sim, &driver, self.timeout);
+        let inner = checked(&self.sim, call!(caller, client.begin_with(options))).await?;
         self.sim.history().lock().began(id, inner.start_timestamp());
         if inner.mode() == Mode::Pessimistic {
             self.sim.history().lock().mark_pessimistic(id);
@@ -177,6 +181,7 @@ impl RecordedClient {
         Ok(RecordedTransaction {
             sim: self.sim.clone(),
             driver,
+            caller,
             id,
             inner,
         })
@@ -192,8 +197,9 @@ impl RecordedClient {
         let Some(latest) = self.latest.clone() else {
             return Ok(());
         };
+        let caller = Caller::without_timeout(&self.sim);
         for key in keys {
-            read_latest(&self.sim, self.number, &latest, key).await?;
+            read_latest(&self.sim, &caller, self.number, &latest, key).await?;
         }
         Ok(())
     }
@@ -201,8 +207,10 @@ impl RecordedClient {
     /// Waits a short time for all servers.
     pub async fn ready(&mut self) {
         let time = self.rng.duration(Duration::ZERO..=READY_MAX);
+        let (driver, client) = self.connected().await;
+        let caller = Caller::new(&self.sim, &driver, Some(time));
         // Fails in most cases while faults happen.
-        let _ = self.client().await.ready(time).await;
+        let _ = call!(caller, client.ready(time)).await;
     }
 
     /// Runs `work`, during which the client may crash or be closed. A crash drops the work. Closing
@@ -299,7 +307,8 @@ impl RecordedClient {
         if keys.is_empty() {
             return Ok(());
         }
-        let txn = self.client().await.begin_pessimistic().await?;
+        let (client, caller) = (self.client().await, Caller::without_timeout(&self.sim));
+        let txn = call!(caller, client.begin_pessimistic()).await?;
         txn.lock_keys(keys).await?;
         txn.rollback().await
     }
@@ -316,6 +325,7 @@ impl RecordedClient {
 /// Reads the latest version of a key, and records it unless a store is known to return an older one.
 pub(super) async fn read_latest(
     sim: &Sim,
+    caller: &Caller,
     client: u32,
     latest: &Snapshot,
     key: &Key,
@@ -324,12 +334,31 @@ pub(super) async fn read_latest(
     let may_be_stale = !sim
         .oldest_store_version()
         .has(Feature::LatestReadWaitsForOnePhase)
-        && sim.config().faults.intensity(Fault::AsyncApply).is_some();
+        && sim.with_cluster(|cluster, _| {
+            let region = cluster.regions().find(&encode(key));
+            region.is_some_and(|region| !region.unapplied_writes.is_empty())
+        });
     let invoked = sim.now();
-    let value = latest.get(key.clone()).await?.map(Value::from);
+    let value = call!(caller, latest.get(key.clone())).await?;
+    let value = value.map(Value::from);
     if !may_be_stale {
         let mut history = sim.history().lock();
         history.read_latest(client, invoked, key.clone(), value);
+    }
+    Ok(())
+}
+
+/// Rolls back a transaction. In a run without faults, checks that its locks are gone unless the timeout has passed.
+pub(super) async fn roll_back(sim: &Sim, caller: &Caller, txn: Transaction) -> Result<()> {
+    let (start_ts, began) = (txn.start_timestamp(), sim.now());
+    call!(caller, txn.rollback()).await?;
+    let took = sim.now().since(began);
+    if sim.is_fault_free() && caller.timeout().is_none_or(|timeout| took < timeout) {
+        let mut locks = sim.held_locks().into_iter();
+        if let Some((key, _)) = locks.find(|(_, holder)| *holder == start_ts) {
+            let detail = format!("transaction {start_ts} still locks {key:?}");
+            sim.report(Violation::new("lock left after a rollback", detail));
+        }
     }
     Ok(())
 }
@@ -355,6 +384,7 @@ async fn close_under<T>(
 pub struct RecordedTransaction {
     sim: Sim,
     driver: SimDriver,
+    caller: Caller,
     id: TxnId,
     inner: Transaction,
 }
@@ -367,9 +397,10 @@ impl RecordedTransaction {
 
     /// Writes a value and goes back to a savepoint before it. Nobody may ever see the value.
     pub(super) async fn put_and_undo(&self, key: &Key, value: Value) -> Result<()> {
-        let savepoint = self.inner.savepoint();
+        let txn = &self.inner;
+        let savepoint = txn.savepoint();
         self.will_write(key);
-        self.inner.put(key.clone(), value).await?;
+        call!(self.caller, txn.put(key.clone(), value)).await?;
         self.is_locked(key);
         self.inner.rollback_to(savepoint)
     }
@@ -384,7 +415,8 @@ impl RecordedTransaction {
     ///
     /// As [`Transaction::get`].
     pub async fn get(&self, key: &Key) -> Result<Option<Value>> {
-        let value = checked(&self.sim, self.inner.get(key.clone()))
+        let txn = &self.inner;
+        let value = checked(&self.sim, call!(self.caller, txn.get(key.clone())))
             .await?
             .map(Value::from);
         let rows = value
@@ -401,7 +433,8 @@ impl RecordedTransaction {
     ///
     /// As [`Transaction::batch_get`].
     pub async fn batch_get(&self, keys: &[Key]) -> Result<Vec<Option<Value>>> {
-        let found = self.inner.batch_get(keys.iter().cloned()).await?;
+        let txn = &self.inner;
+        let found = call!(self.caller, txn.batch_get(keys.iter().cloned())).await?;
         let values: Vec<Option<Value>> = found
             .into_iter()
             .map(|value| value.map(Value::from))
@@ -419,7 +452,8 @@ impl RecordedTransaction {
     /// As [`Transaction::batch_get_for_update`].
     pub async fn batch_get_for_update(&self, keys: &[Key]) -> Result<Vec<Option<Value>>> {
         keys.iter().for_each(|key| self.will_lock(key));
-        let found = self.inner.batch_get_for_update(keys.iter().cloned());
+        let txn = &self.inner;
+        let found = call!(self.caller, txn.batch_get_for_update(keys.iter().cloned()));
         let found = found.await?.into_iter();
         let values: Vec<Option<Value>> = found.map(|value| value.map(Value::from)).collect();
         let row = |(key, value): (&Key, &Option<Value>)| Some((key.clone(), value.clone()?));
@@ -442,8 +476,9 @@ impl RecordedTransaction {
             let mut history = self.sim.history().lock();
             history.lock_shared(self.id, key.clone());
         }
-        let locked = self.inner.lock_keys(keys.iter().cloned());
-        let locked = checked(&self.sim, locked.shared().return_values().into_future()).await?;
+        let txn = &self.inner;
+        let locked = call!(self.caller, txn.lock_keys(keys).shared().return_values());
+        let locked = checked(&self.sim, locked).await?;
         let row = |key: &Key| Some((key.clone(), locked.get(key)?.value.clone()?.into()));
         let rows = keys.iter().filter_map(row).collect();
         let ts = self.inner.for_update_timestamp();
@@ -487,17 +522,16 @@ impl RecordedTransaction {
         reverse: bool,
         page_size: u32,
     ) -> Result<Vec<(Key, Value)>> {
-        let scan = self
-            .inner
-            .scan(range.clone())
-            .limit(limit)
-            .page_size(page_size);
+        let txn = &self.inner;
+        let scan = start!(self.sim, txn.scan(range.clone()));
+        let scan = scan.limit(limit).page_size(page_size);
         let scan = if reverse { scan.reverse() } else { scan };
         let pair = |pair: KvPair| {
             let (key, value) = pair.into_parts();
             (key, Value::from(value))
         };
-        let rows: Vec<(Key, Value)> = scan.into_vec().await?.into_iter().map(pair).collect();
+        let rows = call!(self.caller, scan.into_vec()).await?;
+        let rows: Vec<(Key, Value)> = rows.into_iter().map(pair).collect();
         self.saw(
             Query::Range {
                 range: range.clone(),
@@ -516,7 +550,8 @@ impl RecordedTransaction {
     /// As [`Transaction::put`].
     pub async fn put(&self, key: &Key, value: Value) -> Result<()> {
         self.will_write(key);
-        self.inner.put(key.clone(), value.clone()).await?;
+        let txn = &self.inner;
+        call!(self.caller, txn.put(key.clone(), value.clone())).await?;
         self.is_locked(key);
         self.sim
             .history()
@@ -532,7 +567,8 @@ impl RecordedTransaction {
     /// As [`Transaction::insert`].
     pub async fn insert(&self, key: &Key, value: Value) -> Result<()> {
         self.will_write(key);
-        self.inner.insert(key.clone(), value.clone()).await?;
+        let txn = &self.inner;
+        call!(self.caller, txn.insert(key.clone(), value.clone())).await?;
         self.is_locked(key);
         self.sim
             .history()
@@ -548,7 +584,8 @@ impl RecordedTransaction {
     /// As [`Transaction::lock_keys`].
     pub async fn lock(&self, key: &Key) -> Result<()> {
         self.will_lock(key);
-        self.inner.lock_keys([key.clone()]).await?;
+        let txn = &self.inner;
+        call!(self.caller, txn.lock_keys([key])).await?;
         self.is_locked(key);
         Ok(())
     }
@@ -560,27 +597,26 @@ impl RecordedTransaction {
     ///
     /// As [`Transaction::lock_keys`] and [`FairLocking::retry`](tikv_core::FairLocking::retry).
     pub async fn update(&self, keys: &[Key], value: &Value) -> Result<()> {
-        let statement = self.inner.fair_locking()?;
+        let txn = &self.inner;
+        let statement = txn.fair_locking()?;
         let (read_ts, rows) = loop {
             let read_ts = self.inner.for_update_timestamp();
             let (mut rows, mut is_old) = (Vec::new(), false);
             for key in keys {
                 self.will_lock(key);
-                let locked = self.inner.lock_keys([key]).return_values().await?;
+                let locked = call!(self.caller, txn.lock_keys([key]).return_values()).await?;
                 is_old |= locked.max_conflict_ts().is_some();
-                let own = self.inner.buffer().get(key)?;
-                let newest = own.or_else(|| locked.into_value(key));
-                // Its own deletion is empty.
-                let newest = newest.filter(|value| !value.is_empty());
-                rows.extend(newest.map(|value| (key.clone(), Value::from(value))));
+                let own = self.sim.history().lock().own_write(self.id, key);
+                let newest = own.unwrap_or_else(|| locked.into_value(key).map(Value::from));
+                rows.extend(newest.map(|value| (key.clone(), value)));
             }
             if !is_old {
                 break (read_ts, rows);
             }
             self.sim.hit(CoveragePoint::StatementRetried);
-            statement.retry().await?;
+            call!(self.caller, statement.retry()).await?;
         };
-        statement.finish().await?;
+        call!(self.caller, statement.finish()).await?;
         {
             let mut history = self.sim.history().lock();
             history.read_for_update(self.id, read_ts, keys.to_vec(), rows);
@@ -601,10 +637,17 @@ impl RecordedTransaction {
     /// As [`Transaction::delete`].
     pub async fn delete(&self, key: &Key) -> Result<()> {
         self.will_write(key);
-        self.inner.delete(key.clone()).await?;
+        let txn = &self.inner;
+        call!(self.caller, txn.delete(key.clone())).await?;
         self.is_locked(key);
         self.sim.history().lock().write(self.id, key.clone(), None);
         Ok(())
+    }
+
+    /// Writes to TiKV what a pipelined transaction has in memory.
+    pub(super) async fn flush(&self) -> Result<()> {
+        let txn = &self.inner;
+        call!(self.caller, txn.flush()).await
     }
 
     /// Commits. The call may be dropped, which the history shows as an unknown outcome.
@@ -613,23 +656,30 @@ impl RecordedTransaction {
     ///
     /// As [`Transaction::commit`].
     pub async fn commit(self) -> Result<()> {
+        self.commit_or_drop().await.unwrap_or(Ok(()))
+    }
+
+    /// As [`commit`](Self::commit); `None` if the call was dropped.
+    pub(super) async fn commit_or_drop(self) -> Option<Result<()>> {
         let RecordedTransaction {
             sim,
             driver,
+            caller,
             id,
             inner,
         } = self;
         sim.history().lock().commit_invoked(id, sim.now());
+        let commit = checked(&sim, call!(caller, inner.commit()));
         let ended = if sim.should_inject(Fault::ClientCrash) {
             let micros = sim.draw(|rng| rng.log_uniform(CLOSED_IN_COMMIT_MICROS));
             let after = Duration::from_micros(micros);
-            Some(close_under(&sim, &driver, after, checked(&sim, inner.commit())).await)
+            Some(close_under(&sim, &driver, after, commit).await)
         } else {
-            sim.maybe_cancel(checked(&sim, inner.commit())).await
+            sim.maybe_cancel(commit).await
         };
         let Some(result) = ended else {
             sim.hit(CoveragePoint::CommitDropped);
-            return Ok(());
+            return None;
         };
         let outcome = match &result {
             Ok(committed) => Outcome::Committed(committed.commit_ts.unwrap_or_default()),
@@ -649,17 +699,23 @@ impl RecordedTransaction {
             history.mark_async_commit(id);
         }
         drop(history);
-        result.map(|_| ())
+        Some(result.map(|_| ()))
     }
 
-    /// Rolls back.
+    /// Rolls back. In a run without faults, no lock may be left unless the timeout has passed.
     ///
     /// # Errors
     ///
     /// As [`Transaction::rollback`].
     pub async fn rollback(self) -> Result<()> {
-        let RecordedTransaction { sim, id, inner, .. } = self;
-        let result = inner.rollback().await;
+        let RecordedTransaction {
+            sim,
+            caller,
+            id,
+            inner,
+            ..
+        } = self;
+        let result = roll_back(&sim, &caller, inner).await;
         sim.history().lock().commit_returned(
             id,
             sim.now(),

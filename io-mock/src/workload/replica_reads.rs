@@ -12,6 +12,7 @@ use tikv_core::{
     codec,
 };
 
+use super::calls::{Caller, call, start};
 use super::recorded_client::{RecordedClient, read_latest};
 use super::refusals::checked;
 use super::{resolve_for_good, under_faults, write_first};
@@ -89,10 +90,23 @@ pub async fn run(sim: Sim) -> CheckResult {
         auditor.resolve_all_locks(&everything()).await
     })
     .await?;
+    remove_excused_reads(&sim);
     let check = sim.check();
     check.protocol_checks()?;
     check.transactions()?;
     check.constant_total(&everything(), KEYS / 2 * AMOUNT)
+}
+
+/// Removes the reads from the history that a leader may have got wrong while the client took it for a follower.
+fn remove_excused_reads(sim: &Sim) {
+    let excused = sim.stale_reads_overtaken();
+    for transaction in &mut sim.history().lock().transactions {
+        // Stale snapshots have no start timestamp.
+        if transaction.start_ts.is_zero() {
+            let reads = &mut transaction.reads;
+            reads.retain(|read| !excused.contains(&read.ts.as_u64()));
+        }
+    }
 }
 
 fn label_stores(sim: &Sim) {
@@ -173,21 +187,21 @@ async fn move_value(client: &mut RecordedClient) -> Result<()> {
 /// Takes a snapshot, of now or of the past, and reads it several times, each time in another way.
 async fn read(client: &mut RecordedClient) -> Result<()> {
     let (sim, number) = (client.sim().clone(), client.number());
-    let source = client.client().await;
+    let (driver, source) = client.connected().await;
+    // With a source, each read says whether the client takes the replica for the leader.
+    let source = source.with_request_source("reader");
     let rng = &mut client.rng;
     let millis = rng.log_uniform(TIMEOUT_MS);
     let is_limited = rng.below(4) > 0 && sim.faults_active();
     let timeout = is_limited.then_some(Duration::from_millis(millis));
     let source = timeout.map_or(source.clone(), |timeout| source.with_timeout(timeout));
+    let caller = Caller::new(&sim, &driver, timeout);
     let (is_stale, age) = (rng.bool(), Duration::from_millis(rng.log_uniform(AGE_MS)));
 
     let id = sim.history().lock().begin(number, sim.now());
     let snapshot = match is_stale {
-        true => {
-            sim.within_timeout(timeout, source.stale_snapshot(age))
-                .await?
-        }
-        false => sim.within_timeout(timeout, source.snapshot()).await?,
+        true => call!(caller, source.stale_snapshot(age)).await?,
+        false => call!(caller, source.snapshot()).await?,
     };
     if !is_stale {
         // It must be as new as the start timestamp of a transaction.
@@ -199,18 +213,16 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
         let keys: Vec<Key> = (0..keys).map(|_| key(rng.below(KEYS))).collect();
         let recorded = RecordedSnapshot {
             sim: &sim,
+            caller: &caller,
             id,
             snapshot: way.apply(&snapshot),
         };
         let kind = rng.below(10);
-        // A timeout covers each page of a streamed scan, not all of them.
-        let is_streamed = kind == 9;
-        let timeout = timeout.filter(|_| !is_streamed);
         let call = async {
             match kind {
                 0 if !is_stale => {
                     let latest = way.apply(&source.snapshot_at(Timestamp::MAX));
-                    read_latest(&sim, number, &latest, &keys[0]).await
+                    read_latest(&sim, &caller, number, &latest, &keys[0]).await
                 }
                 // Only leaders can check, so this goes with no other option.
                 1 if !is_stale => {
@@ -225,23 +237,27 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
                 2 => recorded.read_committed(keys).await,
                 3..=5 => recorded.get(&keys[0]).await,
                 6 | 7 => recorded.batch_get(keys).await,
-                _ => recorded.scan(rng, is_streamed).await,
+                _ => recorded.scan(rng, kind == 9).await,
             }
         };
-        let call = sim.maybe_cancel(sim.within_timeout(timeout, call));
-        call.await.transpose()?;
+        sim.maybe_cancel(call).await.transpose()?;
     }
     Ok(())
 }
 
 /// Reads all of a scan, by single rows and by pages at random, with pauses.
-async fn take_rows_and_pages(sim: &Sim, mut scan: Scan, rng: &mut SimRng) -> Result<Vec<KvPair>> {
+async fn take_rows_and_pages(
+    sim: &Sim,
+    caller: &Caller,
+    mut scan: Scan,
+    rng: &mut SimRng,
+) -> Result<Vec<KvPair>> {
     let mut rows = Vec::new();
     loop {
         let taken = rows.len();
         match rng.bool() {
-            true => rows.extend(scan.try_next().await?),
-            false => rows.extend(scan.next_page().await?.into_iter().flatten()),
+            true => rows.extend(call!(caller, scan.try_next()).await?),
+            false => rows.extend(call!(caller, scan.next_page()).await?.into_iter().flatten()),
         }
         if rows.len() == taken {
             return Ok(rows);
@@ -307,23 +323,20 @@ impl Way {
 /// A snapshot whose reads are recorded.
 struct RecordedSnapshot<'a> {
     sim: &'a Sim,
+    caller: &'a Caller,
     id: TxnId,
     snapshot: Snapshot,
 }
 
 impl RecordedSnapshot<'_> {
     fn saw(&self, ts: Timestamp, query: Query, rows: Vec<(Key, Value)>) {
-        // Not recorded: a stale read on a leader does not raise `max_ts`, so it can miss an async commit. See
-        // "Isolation" in `docs/src/guarantees.md`.
-        if self.sim.was_read_stale_on_leader(ts.as_u64()) {
-            return;
-        }
         let mut history = self.sim.history().lock();
         history.read_at(self.id, ts, query, rows);
     }
 
     async fn get(&self, key: &Key) -> Result<()> {
-        let value = self.snapshot.get(key.clone()).await?;
+        let snapshot = &self.snapshot;
+        let value = call!(self.caller, snapshot.get(key.clone())).await?;
         let row = value.map(|value| (key.clone(), value.into()));
         let query = Query::Keys(vec![key.clone()]);
         self.saw(self.snapshot.timestamp(), query, row.into_iter().collect());
@@ -331,7 +344,8 @@ impl RecordedSnapshot<'_> {
     }
 
     async fn batch_get(&self, keys: Vec<Key>) -> Result<()> {
-        let values = self.snapshot.batch_get(keys.clone()).await?;
+        let snapshot = &self.snapshot;
+        let values = call!(self.caller, snapshot.batch_get(keys.clone())).await?;
         let row = |(key, value): (&Key, Option<Bytes>)| Some((key.clone(), value?.into()));
         let rows = keys.iter().zip(values).filter_map(row).collect();
         self.saw(self.snapshot.timestamp(), Query::Keys(keys), rows);
@@ -349,14 +363,15 @@ impl RecordedSnapshot<'_> {
             false => rng.log_uniform(1..=KEYS) as usize,
         };
         let reverse = rng.bool();
-        let scan = self.snapshot.scan(range.clone()).limit(limit);
+        let snapshot = &self.snapshot;
+        let scan = start!(self.sim, snapshot.scan(range.clone()).limit(limit));
         let scan = scan
             .page_size(rng.log_uniform(1..=KEYS) as u32)
             .prefetch(rng.index(3));
         let scan = if reverse { scan.reverse() } else { scan };
         let rows = match is_streamed {
-            true => take_rows_and_pages(self.sim, scan, rng).await?,
-            false => scan.into_vec().await?,
+            true => take_rows_and_pages(self.sim, self.caller, scan, rng).await?,
+            false => call!(self.caller, scan.into_vec()).await?,
         };
         let rows = rows.into_iter().map(KvPair::into_parts);
         let rows = rows.map(|(key, value)| (key, value.into())).collect();
@@ -373,7 +388,8 @@ impl RecordedSnapshot<'_> {
     /// committed.
     async fn read_committed(&self, keys: Vec<Key>) -> Result<()> {
         let snapshot = self.snapshot.with_isolation(Isolation::ReadCommitted);
-        let found = match checked(self.sim, snapshot.batch_get_with_commit_ts(keys.clone())).await {
+        let found = call!(self.caller, snapshot.batch_get_with_commit_ts(keys.clone()));
+        let found = match checked(self.sim, found).await {
             Err(Error::Unsupported(_)) => return Ok(()),
             found => found?,
         };

@@ -71,7 +71,7 @@ async fn client(mut client: RecordedClient, writes: bool, calls: u64) -> CheckRe
         .await
 }
 
-/// Writes consecutive keys, some of them deletions.
+/// Writes consecutive keys, some of them deletions and some empty values.
 async fn write(client: &mut RecordedClient) -> Result<()> {
     let (first, count) = (client.rng.below(KEYS), client.rng.range(1..=20));
     let txn = client.begin().await?;
@@ -80,7 +80,10 @@ async fn write(client: &mut RecordedClient) -> Result<()> {
         match client.rng.below(4) {
             0 => txn.delete(&key).await?,
             _ => {
-                let value = client.rng.next_u64().to_string();
+                let value = match client.rng.next_u64() {
+                    number if number.is_multiple_of(8) => String::new(),
+                    number => number.to_string(),
+                };
                 txn.put(&key, value.into()).await?;
             }
         }

@@ -99,6 +99,7 @@ impl SimState {
     /// Resumes a client, which receives all buffered replies at once.
     pub(crate) fn resume_client(&mut self, client: ClientId) {
         if let Some(replies) = self.faults.paused_clients.remove(&client) {
+            self.faults.resumed.insert(client, self.now);
             self.recorder.log(self.now, || {
                 format!("{client} resumes with {} replies", replies.len())
             });

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::wire::Command;
+use tikv_proto::kvrpcpb::ApiVersion;
 
 use crate::cluster::key;
 use crate::cluster::mvcc::engine::ColumnFamily;
@@ -284,7 +285,8 @@ impl SimState {
             return;
         };
         let (keys, raw) = describe::keys(asked.command);
-        let keys: Vec<Bytes> = if raw {
+        // API v2 encodes raw keys, too.
+        let keys: Vec<Bytes> = if raw && self.cluster.config().api_version != ApiVersion::V2 {
             keys
         } else {
             keys.iter().map(|key| key::encode(key)).collect()

@@ -12,6 +12,7 @@ use crate::cluster::region::{RegionId, StoreId};
 use crate::cluster::version::ServerVersion;
 use crate::sim::rng::SimRng;
 use crate::sim::runtime::operations::Waiter;
+use crate::sim::stale_reads::ReadOnUnknownLeader;
 use crate::sim::transport::network::ClientId;
 
 /// The unrepaired effects of faults.
@@ -30,14 +31,15 @@ pub(crate) struct FaultState {
     new_addresses: u64,
     /// The replies that paused clients will get when they resume.
     pub(crate) paused_clients: BTreeMap<ClientId, Vec<BufferedReply>>,
+    /// When each client has last resumed.
+    pub(crate) resumed: BTreeMap<ClientId, Instant>,
     pub(crate) pd: PdFaults,
     pub(crate) competing_txns: Vec<CompetingTxn>,
     /// Whether competing transactions may write new values.
     pub(crate) competing_writes_allowed: bool,
     /// Whether stalled connections are reset when faults end.
     pub(crate) resets_stalled_links: bool,
-    /// The timestamps of stale reads that a leader has served above its safe timestamp.
-    pub(crate) stale_reads_on_leaders: BTreeSet<u64>,
+    pub(crate) reads_on_unknown_leaders: Vec<ReadOnUnknownLeader>,
     /// `None` unless the seed has drawn versions.
     pub(crate) upgrade: Option<RollingUpgrade>,
 }

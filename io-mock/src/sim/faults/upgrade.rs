@@ -69,6 +69,11 @@ impl DrawnVersions {
         }
     }
 
+    /// Keeps each server on the version that it starts with.
+    pub(crate) fn cancel_upgrade(&mut self) {
+        self.upgrade.targets.clear();
+    }
+
     /// Sets the versions of a new cluster, and returns the upgrade that follows.
     pub(crate) fn apply(self, cluster: &mut ClusterState) -> RollingUpgrade {
         // PD members that join later get this one.

@@ -9,6 +9,7 @@
 //! own](crate::sim::transport::tso_stream). The [scheduler](crate::sim::faults::scheduler) injects
 //! faults.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use tikv_core::batch_commands::frame::encode_part;
 use tikv_core::driver::{Action, Instant, Reply, Responder, Rpc, Task, TransportError, Why};
 use tikv_core::wire::{Command, Response};
-use tikv_core::{Key, Timestamp};
+use tikv_core::{Key, KeyRange, Timestamp};
 
 use crate::address_book::{AddressBook, Node};
 use crate::check::{GroundTruth, RawWrite};
@@ -30,6 +31,7 @@ use crate::sim::faults::effect::FaultEffect;
 use crate::sim::faults::events::FaultEvents;
 use crate::sim::faults::list::Fault;
 use crate::sim::faults::state::FaultState;
+use crate::sim::lock_expiry::LockExpiry;
 use crate::sim::protocol_checks::ProtocolChecks;
 use crate::sim::rng::SimRng;
 use crate::sim::runtime::event_queue::EventQueue;
@@ -72,6 +74,8 @@ pub(crate) struct SimState {
     pub(crate) rng: SimRng,
     pub(crate) recorder: TraceRecorder,
     pub(crate) protocol_checks: ProtocolChecks,
+    /// `None` unless a workload runs without faults.
+    pub(crate) lock_expiry: Option<LockExpiry>,
     pub(crate) client_history: ClientHistory,
     pub(crate) fault_events: FaultEvents,
     /// Replies for the executor to hand out.
@@ -89,7 +93,7 @@ pub(crate) struct SimState {
     clients: Clients,
     spawned: Vec<Spawned>,
     /// Raw writes in the order in which they were applied.
-    raw_writes: Vec<(Key, RawWrite)>,
+    pub(crate) raw_writes: Vec<(Key, RawWrite)>,
 }
 
 /// A task to start.
@@ -161,6 +165,7 @@ impl SimState {
             rng: SimRng::stream(config.seed, "cluster"),
             recorder,
             protocol_checks: ProtocolChecks::default(),
+            lock_expiry: None,
             client_history: ClientHistory::default(),
             fault_events: FaultEvents::new(
                 config.seed,
@@ -470,14 +475,7 @@ impl SimState {
         }
         let aimed = self.draw_targeted_fault(asked);
         self.apply_targeted_fault(aimed.before, asked, true);
-        if let Some(context) = asked.context.filter(|context| context.stale_read)
-            && let Some(region) = self.cluster.region(context.region_id)
-            && let Some(leader) = region.leader.filter(|leader| Node::Store(*leader) == node)
-            && let Some(ts) = request::read_version(asked.command)
-            && !region.has_all_data_up_to(leader, ts)
-        {
-            self.faults.stale_reads_on_leaders.insert(ts);
-        }
+        self.note_stale_read(node, asked);
         let stepping = self.step_down(node, asked);
         let by_locks = matches!(asked.command, Command::Prewrite(prewrite)
             if prewrite.use_async_commit || prewrite.try_one_pc);
@@ -499,6 +497,13 @@ impl SimState {
         if let Some(stepping) = stepping {
             answer = self.finish_step_down(stepping, asked, answer);
         }
+        if let Some(lock_expiry) = &mut self.lock_expiry {
+            let response = match &answer {
+                Ok(CommandReply::Ready(response)) => Some(response),
+                _ => None,
+            };
+            lock_expiry.on_served((self.now, now_ms), client, asked.command, response);
+        }
         let result = match answer {
             Ok(CommandReply::Ready(response)) => Ok(response),
             Ok(CommandReply::Waiting(ticket)) => {
@@ -511,7 +516,7 @@ impl SimState {
         self.recorder.served(self.now, client, node, asked, &result);
         if matches!(
             asked.command,
-            Command::SplitRegion(_) | Command::SplitRegions(_)
+            Command::SplitRegion(_) | Command::SplitRegions(_) | Command::ScatterRegion(_)
         ) {
             let regions: Vec<_> = self.cluster.regions().ids().collect();
             self.after_region_change(&regions);
@@ -543,7 +548,19 @@ impl SimState {
     }
 
     fn note_raw_writes(&mut self, command: &Command, response: &Response) {
-        for (key, value) in describe::raw_writes(command, response) {
+        let mut writes = describe::raw_writes(command, response);
+        if let (Command::RawDeleteRange(delete), Response::RawDeleteRange(reply)) =
+            (command, response)
+            && reply.region_error.is_none()
+            && reply.error.is_empty()
+        {
+            let end = Some(delete.end_key.clone().into()).filter(|end: &Key| !end.is_empty());
+            let range = KeyRange::new(delete.start_key.clone(), end);
+            let known = self.raw_writes.iter().map(|(key, _)| key);
+            let deleted: BTreeSet<&Key> = known.filter(|key| range.contains(key)).collect();
+            writes.extend(deleted.into_iter().map(|key| (key.clone(), None)));
+        }
+        for (key, value) in writes {
             let at = self.now;
             self.raw_writes.push((key, RawWrite { at, value }));
         }

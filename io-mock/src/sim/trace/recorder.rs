@@ -1,6 +1,7 @@
 //! Records a run: digest, counts, coverage and, if requested, the event log and the timeline.
 //! Recording does not influence the run.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::Write;
 
@@ -30,6 +31,8 @@ pub(crate) struct TraceRecorder {
     pub(crate) digest: Digest,
     pub(crate) stats: Stats,
     pub(crate) coverage: Coverage,
+    /// The types and methods that a workload has called.
+    pub(crate) calls: BTreeSet<(&'static str, &'static str)>,
     pub(crate) timeline: Option<HtmlTimeline>,
     trace: Option<Box<dyn Write + Send>>,
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_core::{Barrier, Error, Key, KeyRange, Result, codec};
 
+use super::calls::{Caller, call, start};
 use super::recorded_client::{RecordedClient, RecordedTransaction};
 use super::refusals::checked;
 use super::{resolve_for_good, under_faults, write_first};
@@ -165,7 +166,7 @@ async fn worker(mut client: RecordedClient, keep: Duration) -> CheckResult {
                 // It may fail. The next round does what this one has left.
                 0 => drop(sim.maybe_cancel(gc.run(keep).into_future()).await),
                 _ => {
-                    let _worker = gc.worker(keep);
+                    let _worker = start!(sim, gc.worker(keep));
                     sim.sleep(client.rng.duration(SHIFT)).await;
                 }
             }
@@ -180,11 +181,12 @@ async fn worker(mut client: RecordedClient, keep: Duration) -> CheckResult {
 async fn whole_round(client: &mut RecordedClient) -> CheckResult {
     let sim = client.sim().clone();
     sim.sleep(BARRIER_TTL).await;
-    let report = client.client().await.gc().run(Duration::ZERO).await?;
+    let (gc, caller) = (client.client().await.gc(), Caller::without_timeout(&sim));
+    let report = call!(caller, gc.run(Duration::ZERO)).await?;
     if let Some(blocker) = report.blocker {
         return Err(Violation::new("garbage is kept for ever", blocker));
     }
-    let collected = client.client().await.gc().collected_safe_point().await?;
+    let collected = call!(caller, gc.collected_safe_point()).await?;
     if collected < report.safe_point {
         let detail = format!(
             "TiKV may collect up to {collected}, not {}",

@@ -1,0 +1,109 @@
+//! The parts of a [`Sim`] that only the built-in workloads use for their checks.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tikv_core::driver::Instant;
+use tikv_core::{Key, ProtocolConfig, Timestamp, Value};
+
+use crate::check::{CheckResult, GroundTruth};
+use crate::sim::context::Sim;
+use crate::sim::faults::list::Faults;
+use crate::sim::lock_expiry::LockExpiry;
+use crate::sim::transport::network::ClientId;
+
+/// A lock is resolved within so many messages.
+const MESSAGES_TO_RESOLVE: u32 = 8;
+
+impl Sim {
+    /// Whether the run has neither faults nor upgrades.
+    pub(crate) fn is_fault_free(&self) -> bool {
+        let state = self.shared.lock();
+        let upgrade = state.faults.upgrade.as_ref();
+        state.config.faults.faults() == Faults::none()
+            && upgrade.is_none_or(|upgrade| upgrade.targets.is_empty())
+    }
+
+    /// Watches for expired locks from now on, if the run is [fault-free](Self::is_fault_free). New clients then stay
+    /// open until the run ends.
+    pub(crate) fn watch_lock_expiry(&self) {
+        if self.is_fault_free() {
+            let mut state = self.shared.lock();
+            let margin = state.config.latency.max * MESSAGES_TO_RESOLVE;
+            state.lock_expiry = Some(LockExpiry::new(margin));
+        }
+    }
+
+    /// Fails if a call has waited for a lock to expire.
+    pub(crate) fn check_lock_expiry(&self) -> CheckResult {
+        let state = self.shared.lock();
+        let lock_expiry = state.lock_expiry.as_ref();
+        lock_expiry.map_or(Ok(()), LockExpiry::result)
+    }
+
+    /// The locked keys with the start timestamps of their transactions, also those in the memory of leaders.
+    pub(crate) fn held_locks(&self) -> Vec<(Key, Timestamp)> {
+        let cluster = &self.shared.lock().cluster;
+        let stored = GroundTruth::locks_of(cluster).into_iter();
+        let regions = cluster.regions().iter();
+        let in_memory = regions.flat_map(|region| region.memory_locks.iter());
+        let in_memory = in_memory.map(|(key, lock)| (key.decode().into(), lock.start_ts.into()));
+        let stored = stored.map(|lock| (lock.key, lock.start_ts));
+        stored.chain(in_memory).collect()
+    }
+
+    /// Records that a method of a type was called.
+    pub(crate) fn note_call(&self, method: (&'static str, &'static str)) {
+        self.shared.lock().recorder.calls.insert(method);
+    }
+
+    /// Makes the protocol checks fail if a call that ends now is late. A paused client gets its timers when it resumes.
+    pub(crate) fn check_timeout(
+        &self,
+        client: ClientId,
+        method: &str,
+        began: Instant,
+        timeout: Duration,
+    ) {
+        let mut state = self.shared.lock();
+        let took = state.now.since(began);
+        let was_paused = state.faults.paused_clients.contains_key(&client)
+            || state.faults.resumed.get(&client) == Some(&state.now);
+        if took > timeout && !was_paused {
+            let checks = &mut state.protocol_checks;
+            checks.on_late_call(method, began, timeout, took);
+        }
+    }
+
+    /// Whether a leader that the client took for a follower has served a stale read at this timestamp, above its safe
+    /// timestamp.
+    pub(crate) fn was_read_stale_on_leader(&self, ts: u64) -> bool {
+        let state = self.shared.lock();
+        let mut reads = state.faults.reads_on_unknown_leaders.iter();
+        reads.any(|read| read.ts == ts)
+    }
+
+    /// The timestamps of stale reads that may have missed a commit through no fault of the client.
+    pub(crate) fn stale_reads_overtaken(&self) -> BTreeSet<u64> {
+        self.shared.lock().stale_reads_overtaken()
+    }
+
+    /// The number of raw writes that were applied so far.
+    pub(crate) fn raw_write_count(&self) -> usize {
+        self.shared.lock().raw_writes.len()
+    }
+
+    /// The raw writes after the first `count`, with their keys as stores have them.
+    pub(crate) fn raw_writes_after(&self, count: usize) -> Vec<(Key, Option<Value>)> {
+        let state = self.shared.lock();
+        let writes = state.raw_writes[count..].iter();
+        writes
+            .map(|(key, write)| (key.clone(), write.value.clone()))
+            .collect()
+    }
+
+    /// The configuration of new clients.
+    pub(crate) fn client_config(&self) -> ProtocolConfig {
+        self.cluster().client_config()
+    }
+}

@@ -1,0 +1,161 @@
+//! Inspects and resolves the locks of a transaction that the client runs itself, by `send`.
+
+use bytes::Bytes;
+use tikv_core::{Key, Lock, Result, Timestamp, TransactionClient, TxnStatus};
+use tikv_proto::kvrpcpb::{CommitRequest, Mutation, Op, PrewriteRequest};
+
+use super::client::Admin;
+use super::data::Table;
+use crate::workload::calls::{call, start};
+
+/// No lock expires during a run.
+const TTL_MS: u64 = 7 * 24 * 3_600 * 1_000;
+const VALUE: Bytes = Bytes::from_static(b"done");
+
+/// Locks of earlier tasks may be left in it.
+fn table(admin: &Admin) -> Table {
+    Table("job", admin.number)
+}
+
+/// Locks new keys, looks at the locks, and has them committed or rolled back.
+pub(super) async fn inspect(admin: &mut Admin) -> Result<()> {
+    let (client, caller) = (admin.transactions().await?, admin.caller());
+    let (locks, steps, range) = (
+        client.locks(),
+        admin.caller_of_steps(),
+        table(admin).range(),
+    );
+    let round = format!("/{}", admin.round);
+    let keys = table(admin).some_keys(&mut admin.rng).into_iter().take(4);
+    let mut keys: Vec<Key> = keys
+        .map(|key| [&*key, round.as_bytes()].concat().into())
+        .collect();
+    keys.sort();
+    keys.dedup();
+    let start_ts = prewrite(admin, &client, &keys).await?;
+
+    if admin.rng.bool() {
+        // It leaves open transactions alone.
+        call!(steps, locks.resolve(range.clone())).await?;
+    }
+    let found = scan(admin, &client, start_ts).await?;
+    let locked: Vec<Key> = found.iter().map(|lock| lock.key().clone()).collect();
+    admin.expect("a scan of locks", &locked, &keys);
+    let Some(last) = found.last() else {
+        return Ok(());
+    };
+    admin.expect("the primary of a lock", last.primary(), &keys[0]);
+    let status = call!(caller, locks.status(last)).await?;
+    admin.expect("`status` of an open transaction", status, TxnStatus::Open);
+    let now = call!(caller, client.current_timestamp()).await?;
+    let open = call!(caller, locks.resolve_for_read(now, found.clone())).await?;
+    let is_handled = open.wait.is_some() || open.ignore.contains(&start_ts);
+    admin.require(is_handled && open.access.is_empty(), || {
+        format!("`resolve_for_read` of an open transaction gave {open:?}")
+    });
+
+    let expected = match admin.rng.bool() {
+        true => {
+            let commit_ts = commit_primary(admin, &client, start_ts, &keys[0]).await?;
+            if admin.rng.bool() {
+                let met = call!(caller, locks.resolve_for_read(commit_ts, [last.clone()])).await?;
+                let met = (met.wait, met.access);
+                admin.expect(
+                    "`resolve_for_read` of a commit",
+                    met,
+                    (None, vec![start_ts]),
+                );
+            }
+            call!(steps, locks.resolve(range)).await?;
+            TxnStatus::Committed(commit_ts)
+        }
+        false => {
+            call!(steps, locks.resolve(range).roll_back_open()).await?;
+            TxnStatus::RolledBack
+        }
+    };
+    let mut held = admin.sim.held_locks();
+    held.retain(|(_, holder)| *holder == start_ts);
+    admin.expect("the locks after `resolve`", held, Vec::new());
+    for key in &keys {
+        let value = (expected != TxnStatus::RolledBack).then_some(VALUE);
+        admin.expect("a resolved key", admin.sim.cluster().get(key), value);
+    }
+    let status = call!(caller, locks.status(last)).await?;
+    admin.expect("`status` of an ended transaction", status, expected);
+    Ok(())
+}
+
+/// Removes the locks that failed tasks have left.
+pub(super) async fn remove_all(admin: &mut Admin) -> Result<()> {
+    let (locks, caller) = (admin.transactions().await?.locks(), admin.caller_of_steps());
+    // A prewrite that was given up may still be in flight.
+    admin.sim.sleep(admin.sim.config().latency.max * 4).await;
+    call!(caller, locks.resolve(table(admin).range()).roll_back_open()).await?;
+    Ok(())
+}
+
+/// Locks the keys, the primary first. Returns the start timestamp.
+async fn prewrite(
+    admin: &mut Admin,
+    client: &TransactionClient,
+    keys: &[Key],
+) -> Result<Timestamp> {
+    let caller = admin.caller();
+    let start_ts = call!(caller, client.current_timestamp()).await?;
+    // Readers can only push a lock that has this field.
+    let min_commit_ts = admin.rng.below(2) * start_ts.next().as_u64();
+    for key in keys {
+        let mutation = Mutation {
+            op: Op::Put.into(),
+            key: key.as_bytes().clone(),
+            value: VALUE,
+            ..Default::default()
+        };
+        let request = PrewriteRequest {
+            mutations: vec![mutation],
+            primary_lock: keys[0].as_bytes().clone(),
+            start_version: start_ts.as_u64(),
+            lock_ttl: TTL_MS,
+            txn_size: 1,
+            min_commit_ts,
+            ..Default::default()
+        };
+        let reply = call!(caller, client.send(request).to_key(key)).await?;
+        admin.expect("`Prewrite`", reply.message.errors, Vec::new());
+    }
+    Ok(start_ts)
+}
+
+async fn commit_primary(
+    admin: &Admin,
+    client: &TransactionClient,
+    start_ts: Timestamp,
+    primary: &Key,
+) -> Result<Timestamp> {
+    let caller = admin.caller();
+    let commit_ts = call!(caller, client.current_timestamp()).await?;
+    let request = CommitRequest {
+        start_version: start_ts.as_u64(),
+        commit_version: commit_ts.as_u64(),
+        keys: vec![primary.as_bytes().clone()],
+        ..Default::default()
+    };
+    let reply = call!(caller, client.send(request).to_key(primary)).await?;
+    admin.expect("`Commit`", reply.message.error, None);
+    Ok(commit_ts)
+}
+
+/// The locks of one transaction.
+async fn scan(admin: &Admin, client: &TransactionClient, start_ts: Timestamp) -> Result<Vec<Lock>> {
+    let (locks, caller) = (client.locks(), admin.caller_of_steps());
+    let (mut scan, mut found) = (
+        start!(admin.sim, locks.scan(table(admin).range())),
+        Vec::new(),
+    );
+    while let Some(lock) = call!(caller, scan.try_next()).await? {
+        found.push(lock);
+    }
+    found.retain(|lock| lock.held_by() == start_ts);
+    Ok(found)
+}

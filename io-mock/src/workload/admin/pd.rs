@@ -1,0 +1,159 @@
+//! Calls that only PD serves: keyspaces, resource groups, timestamps, safe points and barriers.
+
+use std::time::Duration;
+
+use tikv_core::{Error, KeyMode, ResourceGroup, Result};
+use tikv_proto::pdpb::AllocIdRequest;
+
+use super::client::Admin;
+use super::data::{Layout, OTHER, OWN, Table};
+use crate::workload::calls::{call, start};
+
+const BARRIER_TTL_SECS: u64 = 60;
+/// Shorter than the interval of a barrier's renewals.
+const HOLD_MAX: Duration = Duration::from_secs(5);
+
+/// Lists the keyspaces, allocates an id, or adds and deletes a resource group.
+pub(super) async fn manage(admin: &mut Admin) -> Result<()> {
+    // Before PD `master`, only such a client can change resource groups.
+    let (pd, caller) = (admin.without_keyspace().await?.pd(), admin.caller());
+    match admin.rng.below(3) {
+        0 => {
+            let found = call!(caller, pd.keyspaces()).await?;
+            let has = |name| found.iter().any(|it| it.name == name && it.is_enabled);
+            let expected = admin.data.layout == Layout::Keyspaces;
+            admin.expect("`keyspaces`", [OWN, OTHER].map(has), [expected; 2]);
+        }
+        1 => {
+            let id = call!(caller, pd.send(AllocIdRequest::default())).await?.id;
+            let is_new = id != 0 && admin.data.state().ids.insert(id);
+            admin.require(is_new, || format!("`AllocID` gave {id}"));
+        }
+        _ => {
+            let name = format!("group-{}-{}", admin.number, admin.round);
+            let group = ResourceGroup::new(&name, admin.rng.log_uniform(1..=100_000));
+            let find = |all: Vec<ResourceGroup>| all.into_iter().find(|it| it.name == name);
+            call!(caller, pd.put_resource_group(group.clone())).await?;
+            let found = find(call!(caller, pd.resource_groups()).await?);
+            admin.expect("`resource_groups`", found, Some(group));
+            call!(caller, pd.delete_resource_group(&name)).await?;
+            let found = find(call!(caller, pd.resource_groups()).await?);
+            // With faults, the request that added it may arrive once more.
+            if admin.sim.is_fault_free() {
+                admin.expect("`resource_groups` after a deletion", found, None);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Gets a timestamp of the oracle or a safe point, between two new timestamps.
+pub(super) async fn timestamps(admin: &mut Admin) -> Result<()> {
+    let (client, caller) = (admin.transactions().await?, admin.caller());
+    let (oracle, gc) = (client.oracle(), client.gc());
+    let before = call!(caller, client.current_timestamp()).await?;
+    let (what, found, least) = match admin.rng.below(5) {
+        0 => {
+            let found = call!(caller, oracle.low_resolution()).await?;
+            ("`low_resolution`", found, before)
+        }
+        1 => {
+            let found = call!(caller, oracle.min_of_keyspace_groups()).await?;
+            ("`min_of_keyspace_groups`", found, before)
+        }
+        2 => {
+            match call!(caller, oracle.set_external(before)).await {
+                // Another client has set a later one.
+                Ok(()) | Err(Error::Pd { .. }) => {}
+                Err(error) => return Err(error),
+            }
+            (
+                "`external`",
+                call!(caller, oracle.external()).await?,
+                before,
+            )
+        }
+        3 => {
+            admin.sim.with_cluster(|cluster, now_ms| {
+                let regions: Vec<_> = cluster.regions().ids().collect();
+                for region in regions {
+                    cluster.advance_safe_ts(now_ms, region);
+                }
+            });
+            let found = call!(caller, oracle.safe_timestamp(None)).await?;
+            // The locks of failed tasks hold these regions back.
+            let keys = Table("job", admin.number).keys();
+            let bounds = keys.map(|key| admin.data.bound(KeyMode::Txn, &key));
+            let behind = admin.sim.with_cluster(|cluster, _| {
+                let mut regions = bounds.filter_map(|bound| cluster.regions().find(&bound));
+                let behind = regions.find(|region| (1..found.as_u64()).contains(&region.safe_ts));
+                behind.map(|region| region.meta.id)
+            });
+            // With faults, a region may have no replica on the stores that PD has listed.
+            if admin.sim.is_fault_free() {
+                admin.expect("the region behind `safe_timestamp`", behind, None);
+            }
+            ("`safe_timestamp`", found, Default::default())
+        }
+        _ => {
+            let found = call!(caller, gc.safe_point()).await?;
+            admin.expect("`safe_point`", found, admin.data.safe_point);
+            let found = call!(caller, gc.collected_safe_point()).await?;
+            admin.expect("`collected_safe_point`", found, admin.data.safe_point);
+            return Ok(());
+        }
+    };
+    let after = call!(caller, client.current_timestamp()).await?;
+    admin.require((least..after).contains(&found), || {
+        format!("{what} gave {found}, which is not in {least}..{after}")
+    });
+    Ok(())
+}
+
+/// Sets a barrier, and leaves or drops it after some time.
+pub(super) async fn barrier(admin: &mut Admin) -> Result<()> {
+    let (client, caller, sim) = (
+        admin.transactions().await?,
+        admin.caller(),
+        admin.sim.clone(),
+    );
+    let (gc, name) = (
+        client.gc(),
+        format!("admin {}.{}", admin.number, admin.round),
+    );
+    let ttl = Duration::from_secs(BARRIER_TTL_SECS);
+    let at = call!(caller, client.current_timestamp()).await?;
+    let barrier = call!(caller, gc.barrier(&name, at, ttl)).await?;
+    sim.sleep(admin.rng.duration(Duration::ZERO..=HOLD_MAX))
+        .await;
+    let leaves = admin.rng.bool();
+    let ended_secs = sim.with_cluster(|_, now_ms| now_ms / 1_000);
+    match leaves {
+        true => start!(sim, barrier.leave()),
+        false => drop(barrier),
+    }
+    sim.sleep(sim.config().latency.max * 8).await;
+    let (stored, now_secs) = sim.with_cluster(|cluster, now_ms| {
+        let pd = cluster.pd();
+        let mut stored = pd.service_safe_points().into_iter();
+        // In a keyspace, its id follows the name.
+        let is_named = |id: &str| id.split('@').next() == Some(&name);
+        let stored = stored.find(|(id, ts, _)| is_named(id) && *ts <= at.as_u64());
+        let expires = stored.map(|(_, _, expires)| expires as u64);
+        (expires, (pd.tso_upper_bound(now_ms) >> 18) / 1_000)
+    });
+    // With faults, the request that renews or removes it may fail, so only the first time to live is certain.
+    let is_right = match (leaves, sim.is_fault_free()) {
+        (true, true) => stored >= Some(ended_secs + BARRIER_TTL_SECS),
+        (true, false) => {
+            stored.is_some() || now_secs >= at.physical_ms() / 1_000 + BARRIER_TTL_SECS
+        }
+        (false, true) => stored.is_none(),
+        (false, false) => true,
+    };
+    admin.require(is_right, || {
+        let what = if leaves { "left" } else { "dropped" };
+        format!("{name:?} was {what} in second {ended_secs}, and expires at {stored:?}")
+    });
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! Looks up and splits regions. They change at any time, so most checks are about the shape of a result.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tikv_core::{Key, KeyMode, KeyRange, Regions, Result};
+
+use super::client::Admin;
+use super::data::Table;
+use crate::sim::Fault;
+use crate::workload::calls::call;
+
+const SCATTER_MAX: Duration = Duration::from_secs(60);
+
+fn table(admin: &Admin, mode: KeyMode) -> Table {
+    match mode {
+        KeyMode::Raw => Table("raw", admin.number),
+        KeyMode::Txn => Table("row", admin.number),
+    }
+}
+
+/// Makes one kind of look-up.
+pub(super) async fn locate(admin: &mut Admin) -> Result<()> {
+    let ((mode, regions), caller) = (admin.regions().await?, admin.caller());
+    let range = table(admin, mode).some_range(&mut admin.rng);
+    match admin.rng.below(6) {
+        0 => {
+            let region = call!(caller, regions.locate(range.start())).await?;
+            admin.require(region.range.contains(range.start()), || {
+                format!("`locate` of {:?} gave {region:?}", range.start())
+            });
+            regions.invalidate(&region);
+            let found = call!(caller, regions.locate_id(region.id)).await?;
+            // It may have been merged into another one.
+            if found.is_some() || admin.sim.is_fault_free() {
+                admin.expect("`locate_id`", found.map(|it| it.id), Some(region.id));
+            }
+        }
+        1 => {
+            let found = call!(caller, regions.locate_range(range.clone())).await?;
+            let parts = found.into_iter().map(|region| region.range).collect();
+            check_cover(admin, "`locate_range`", &range, parts);
+        }
+        2 => {
+            let ranges = [Table("job", admin.number).range(), range];
+            let found = call!(caller, regions.locate_ranges(ranges.clone())).await?;
+            for range in &ranges {
+                let parts = found.iter().map(|region| region.range.clone());
+                let parts = parts.filter(|part| !part.intersect(range).is_empty());
+                check_cover(admin, "`locate_ranges`", range, parts.collect());
+            }
+        }
+        3 => {
+            let count = call!(caller, regions.warm_up(range)).await?;
+            admin.require(count > 0, || "`warm_up` has loaded no region".to_owned());
+        }
+        4 => return list_stores(admin, &regions).await,
+        _ => {
+            let parts = Mutex::new(Vec::new());
+            let task = |part| {
+                let mut parts = parts.lock().unwrap_or_else(PoisonError::into_inner);
+                parts.push(part);
+                std::future::ready(Ok(()))
+            };
+            let size = admin.rng.range(1..=3) as usize;
+            let whole = range.clone();
+            call!(caller, regions.for_each(whole, task).regions_per_task(size)).await?;
+            let parts = parts.into_inner().unwrap_or_else(PoisonError::into_inner);
+            let is_inside = parts.iter().all(|part| part.intersect(&range) == *part);
+            admin.require(is_inside, || format!("{parts:?} exceed {range:?}"));
+            check_cover(admin, "`for_each`", &range, parts);
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the parts cover a range, and that each begins where the one before ends.
+fn check_cover(admin: &Admin, what: &str, range: &KeyRange, parts: Vec<KeyRange>) {
+    let is_chain = parts
+        .windows(2)
+        .all(|two| two[0].end() == Some(two[1].start()));
+    let covers = parts
+        .first()
+        .zip(parts.last())
+        .is_some_and(|(first, last)| {
+            let all = KeyRange::new(first.start().clone(), last.end().cloned());
+            all.intersect(range) == *range
+        });
+    admin.require(is_chain && covers, || {
+        format!("{what} of {range:?} gave {parts:?}")
+    });
+}
+
+async fn list_stores(admin: &Admin, regions: &Regions) -> Result<()> {
+    let caller = admin.caller();
+    let stores = call!(caller, regions.stores()).await?;
+    let found: Vec<u64> = stores.iter().map(|store| store.id).collect();
+    if !has_fault(admin, Fault::AddRemoveStore) {
+        let all = admin
+            .sim
+            .with_cluster(|cluster, _| cluster.store_ids().collect());
+        admin.expect("`stores`", found, all);
+    }
+    Ok(())
+}
+
+/// Splits regions, and may scatter the new ones.
+pub(super) async fn split(admin: &mut Admin) -> Result<()> {
+    let ((mode, regions), caller) = (admin.regions().await?, admin.caller());
+    let mut keys: Vec<Key> = table(admin, mode).some_keys(&mut admin.rng);
+    keys.truncate(3);
+    let waits = admin.rng.bool();
+    let new = match waits {
+        true => call!(caller, regions.split_at(&keys).wait(SCATTER_MAX)).await?,
+        false => call!(caller, regions.split_at(&keys)).await?,
+    };
+    let distinct: BTreeSet<&u64> = new.iter().collect();
+    admin.require(
+        distinct.len() == new.len() && new.len() <= keys.len(),
+        || format!("a split at {keys:?} gave the regions {new:?}"),
+    );
+    for key in keys.iter().filter(|_| !has_fault(admin, Fault::Merge)) {
+        let bound = admin.data.bound(mode, key);
+        let is_bound = admin.sim.with_cluster(|cluster, _| {
+            let region = cluster.regions().find(&bound);
+            region.is_some_and(|region| region.meta.start_key == bound)
+        });
+        admin.require(is_bound, || format!("no region begins at {key:?}"));
+    }
+    if let Some(region) = new.first() {
+        let is_scattering = call!(caller, regions.is_scattering(*region)).await?;
+        // With faults, the request to scatter it may arrive once more.
+        if !waits || admin.sim.is_fault_free() {
+            admin.expect("`is_scattering`", is_scattering, false);
+        }
+    }
+    Ok(())
+}
+
+fn has_fault(admin: &Admin, fault: Fault) -> bool {
+    admin.sim.config().faults.intensity(fault).is_some()
+}
