@@ -1,0 +1,177 @@
+//! Every public method of the client that sends requests is called by some workload of the simulator.
+//!
+//! The methods are read from the source of `tikv-core`, so a new one fails this test until a workload calls it with
+//! `call!` or `start!` (`io-mock/src/workload/calls.rs`). The calls are observed in runs without faults.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use tikv_mock::sim::RunLimits;
+use tikv_mock::workload::Workload;
+use tikv_mock::{Faults, ServerVersion};
+
+/// Methods that start requests in the background, which their signatures do not show.
+const IN_BACKGROUND: [&str; 2] = ["Barrier::leave", "Gc::worker"];
+/// Types whose futures send no request.
+const WITHOUT_REQUESTS: [&str; 1] = ["Runtime"];
+/// The search ends earlier once every method was called.
+const SEEDS: u64 = 60;
+
+/// A public method.
+struct Method {
+    receiver: String,
+    name: String,
+    is_async: bool,
+    /// The words of its return type.
+    returns: Vec<String>,
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    words.filter(|word| !word.is_empty())
+}
+
+/// The text without what is between angle brackets.
+fn without_generics(text: &str) -> String {
+    let mut depth = 0;
+    let is_outside = |c: &char| {
+        depth += i32::from(*c == '<');
+        let is_outside = depth == 0;
+        depth -= i32::from(*c == '>');
+        is_outside
+    };
+    text.replace("->", "").chars().filter(is_outside).collect()
+}
+
+/// The methods of a source that `rustfmt` has formatted, and the types that can be awaited or streamed.
+fn parse(source: &str) -> (Vec<Method>, BTreeSet<String>) {
+    let (mut methods, mut lazy) = (Vec::new(), BTreeSet::new());
+    for (at, _) in source.match_indices("\nimpl") {
+        let (head, body) = source[at..].split_once('{').expect("a block");
+        let head = without_generics(head);
+        let receiver = match words(&head).collect::<Vec<_>>()[..] {
+            [.., "Future" | "IntoFuture" | "Stream", "for", receiver] => {
+                lazy.insert(receiver.to_owned());
+                continue;
+            }
+            ["impl", receiver] | ["impl", receiver, "where", ..] => receiver,
+            _ => continue,
+        };
+        let body = body.split("\n}").next().unwrap_or_default();
+        for item in body.split("\n    pub ").skip(1) {
+            let signature = item.split('{').next().unwrap_or_default();
+            let Some((qualifiers, rest)) = signature.split_once("fn ") else {
+                continue;
+            };
+            let rest = rest.split("\n    where").next().unwrap_or_default();
+            let returns = rest.rsplit_once(") -> ").map_or("", |(_, returns)| returns);
+            let name = words(rest).next().expect("a name");
+            if name == "try_next" {
+                lazy.insert(receiver.to_owned());
+            }
+            methods.push(Method {
+                receiver: receiver.to_owned(),
+                name: name.to_owned(),
+                is_async: qualifiers.contains("async"),
+                returns: words(returns).map(str::to_owned).collect(),
+            });
+        }
+    }
+    (methods, lazy)
+}
+
+/// The methods that are async, or return a future, a stream, or a builder of one. The options of a builder do not
+/// count.
+fn sending_methods(source: &str) -> BTreeSet<String> {
+    let (methods, lazy) = parse(source);
+    let sends = |method: &&Method| {
+        let is_lazy = |word: &String| {
+            let is_future = word.ends_with("Future") || word.ends_with("Stream");
+            is_future || (lazy.contains(word) && *word != method.receiver)
+        };
+        (method.is_async || method.returns.iter().any(is_lazy))
+            && !WITHOUT_REQUESTS.contains(&method.receiver.as_str())
+    };
+    let name = |method: &Method| format!("{}::{}", method.receiver, method.name);
+    methods.iter().filter(sends).map(name).collect()
+}
+
+/// All Rust files of a folder as one text.
+fn read_all(folder: &Path) -> String {
+    let read = |entry: std::io::Result<fs::DirEntry>| match entry.unwrap().path() {
+        path if path.is_dir() => read_all(&path),
+        path if path.extension().is_some_and(|it| it == "rs") => fs::read_to_string(path).unwrap(),
+        _ => String::new(),
+    };
+    fs::read_dir(folder).unwrap().map(read).collect()
+}
+
+#[test]
+fn every_method_that_sends_requests_is_called_by_a_workload() {
+    let source = read_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src"));
+    let mut missing = sending_methods(&source);
+    // Drivers use it to perform the client's actions.
+    missing.retain(|method| !method.starts_with("Io::"));
+    assert!(
+        missing.len() > 80,
+        "the source was not understood: {missing:?}"
+    );
+    missing.extend(IN_BACKGROUND.map(str::to_owned));
+    let limits = RunLimits {
+        clients: Some(2),
+        ..RunLimits::faults(Faults::none())
+    };
+    // A workload that has found nothing new for a while skips most seeds.
+    let mut idle_seeds = vec![0; Workload::ALL.len()];
+    for seed in 0..SEEDS {
+        for (workload, idle) in Workload::ALL.iter().zip(&mut idle_seeds) {
+            let has_most_calls = matches!(workload, Workload::Admin | Workload::Combined);
+            let is_skipped = *idle >= 2 && !has_most_calls && seed % 10 != 9;
+            if missing.is_empty() || is_skipped {
+                continue;
+            }
+            let run = workload.simulation_on(Some(ServerVersion::MASTER), seed, &limits);
+            let report = workload.try_run(run);
+            let calls = report.unwrap_or_else(|failure| panic!("{failure}")).calls;
+            *idle = if missing.is_disjoint(&calls) {
+                *idle + 1
+            } else {
+                0
+            };
+            missing.retain(|method| !calls.contains(method));
+        }
+    }
+    assert!(missing.is_empty(), "no workload has called {missing:#?}");
+}
+
+#[test]
+fn methods_are_found_in_every_form() {
+    let source = "
+impl<M: Into<Key>> Client<M> {
+    pub async fn get(&self) -> Result<()> {}
+    pub fn boxed(&self) -> BoxFuture<'_, ()> {}
+    pub fn opaque(
+        &self,
+    ) -> impl Future<Output = ()> {}
+    pub fn split<F>(&self, task: F) -> Split<'_>
+    where
+        F: Fn() -> bool,
+    {}
+    pub fn scan(&self) -> Rows {}
+    pub fn name(&self) -> String {}
+    pub(crate) async fn inner(&self) {}
+}
+impl<'t> Split<'t> {
+    pub fn wait(self) -> Split<'t> {}
+}
+impl<'t> IntoFuture for Split<'t> {
+}
+impl Rows {
+    pub async fn try_next(&mut self) {}
+}
+";
+    let expected = ["boxed", "get", "opaque", "scan", "split"].map(|it| format!("Client::{it}"));
+    let expected = expected.into_iter().chain(["Rows::try_next".to_owned()]);
+    assert_eq!(sending_methods(source), expected.collect());
+}
