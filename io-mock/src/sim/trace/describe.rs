@@ -415,6 +415,7 @@ fn describe(f: &mut fmt::Formatter<'_>, response: &Response) -> fmt::Result {
             Ok(())
         }
         Response::Prewrite(kvrpcpb::PrewriteResponse { errors, .. })
+        | Response::Flush(kvrpcpb::FlushResponse { errors, .. })
         | Response::PessimisticLock(kvrpcpb::PessimisticLockResponse { errors, .. }) => {
             match errors.as_slice() {
                 [] => f.write_str("locked"),
