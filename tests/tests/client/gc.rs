@@ -509,18 +509,68 @@ fn a_transaction_at_the_safe_point_can_read_but_not_commit() {
 
 #[test]
 fn a_barrier_that_is_left_has_its_whole_time_to_live() {
-    calm(&[]).run(async |sim| {
-        let (first, second) = (sim.client().await?, sim.client().await?);
-        let at = first.current_timestamp().await?;
-        let barrier = first.gc().barrier("export", at, HOUR).await?;
-        // Just before its first renewal.
-        sim.sleep(19 * MINUTE).await;
+    for version in ["8.5.7", "master"] {
+        // Just before its first renewal, and before its second.
+        for held in [19 * MINUTE, 39 * MINUTE] {
+            calm(&[]).server_version(version).run(async |sim| {
+                let (first, second) = (sim.client().await?, sim.client().await?);
+                let at = first.current_timestamp().await?;
+                let barrier = first.gc().barrier("export", at, HOUR).await?;
+                sim.sleep(held).await;
+                barrier.leave();
+                first.close(MINUTE).await;
+                sim.sleep(59 * MINUTE).await;
+                assert!(second.gc().run(MINUTE).await?.safe_point < at);
+                sim.sleep(3 * MINUTE).await;
+                assert!(second.gc().run(MINUTE).await?.safe_point > at);
+                Ok(())
+            });
+        }
+    }
+}
+
+#[test]
+fn a_barrier_that_is_left_does_not_change_that_of_its_successor() {
+    for version in ["8.5.7", "master"] {
+        calm(&[]).server_version(version).run(async |sim| {
+            let (first, second) = (sim.client().await?, sim.client().await?);
+            let stored = || sim.with_cluster(|cluster, _| cluster.pd().service_safe_points());
+            let early = first.current_timestamp().await?;
+            let at = first.current_timestamp().await?;
+            // The successor has a longer time to live, an earlier timestamp, or has ended already.
+            for (name, from, has_ended) in [("a", at, false), ("b", early, false), ("c", at, true)]
+            {
+                let old = first.gc().barrier(name, at, MINUTE).await?;
+                let new = second.gc().barrier(name, from, HOUR).await?;
+                let _new = (!has_ended).then_some(new);
+                sim.sleep(2 * SECOND).await;
+                let before = stored();
+                old.leave();
+                sim.sleep(30 * SECOND).await;
+                assert_eq!(stored(), before, "{name} on {version}");
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_barrier_that_is_left_retries_no_renewal_and_does_not_delay_closing() {
+    let requests = Requests::default();
+    calm(&[]).event_log(requests.clone()).run(async |sim| {
+        let client = sim.client().await?;
+        let at = client.current_timestamp().await?;
+        let barrier = client.gc().barrier("export", at, MINUTE).await?;
+        sim.cluster().on_request(|request| {
+            (request.command == "SetGcBarrier").then_some(Failure::LoseReply)
+        });
+        // Its first renewal is in flight.
+        sim.sleep(21 * SECOND).await;
+        let before = requests.count(&[" SetGcBarrier"]);
         barrier.leave();
-        first.close(MINUTE).await;
-        sim.sleep(55 * MINUTE).await;
-        assert!(second.gc().run(MINUTE).await?.safe_point < at);
-        sim.sleep(5 * MINUTE).await;
-        assert!(second.gc().run(MINUTE).await?.safe_point > at);
+        assert_eq!(client.close(SECOND).await.left, 0);
+        sim.sleep(MINUTE).await;
+        assert_eq!(requests.count(&[" SetGcBarrier"]), before);
         Ok(())
     });
 }

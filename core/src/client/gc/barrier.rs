@@ -31,8 +31,10 @@ const RETRY: Duration = Duration::from_secs(1);
 /// A transaction that has to stay open for longer than the GC retention time needs a barrier at its
 /// [start](crate::Transaction::start_timestamp): without one, it is rolled back.
 ///
-/// It is renewed in the background, and removed when it is dropped; if this process ends otherwise, PD removes
-/// it when its time to live is over. To continue in another process, [`leave`](Self::leave) it, and set one
+/// It is renewed in the background, and removed when it is dropped. If this process ends otherwise, PD keeps it for
+/// its time to live, and up to a third longer: each renewal also covers the time until the next one.
+///
+/// To continue in another process, [`leave`](Self::leave) it, and set one
 /// with the same name there. If two processes hold the same name, dropping either barrier removes it for both until
 /// the next renewal. An early return with `?` drops it, too.
 ///
@@ -64,7 +66,8 @@ pub struct Barrier {
     at: Timestamp,
     /// Aborted once another barrier has replaced this one.
     renewals: AbortHandle,
-    is_left: bool,
+    /// Aborted once it is left, which stops the renewals too.
+    held: AbortHandle,
 }
 
 /// The barriers of one client. PD knows a barrier by its name only, so the requests for a name are sent one after
@@ -89,6 +92,20 @@ struct Renewal {
 /// executed all the same, even after the request that undoes it; and PD 8.5 may refuse to undo it.
 fn guard_name(name: &str, at: Timestamp) -> String {
     format!("{name} (moving from {at})")
+}
+
+fn renewal_interval(ttl: Duration) -> Duration {
+    ttl.max(TTL_MIN) / 3
+}
+
+/// The time to live that PD gets. It includes the time until the next renewal, so a barrier can be left at any moment
+/// without a request. PD has no conditional write, so such a request could replace the barrier of a successor.
+fn stored_ttl(ttl: Duration) -> Duration {
+    match ttl.is_zero() {
+        // Invalid, and has to stay so.
+        true => ttl,
+        false => ttl.saturating_add(renewal_interval(ttl)),
+    }
 }
 
 impl Barriers {
@@ -169,7 +186,8 @@ impl Barrier {
                 let _ = gc.delete_barrier(&guard).await;
             });
         }
-        let renew = renew(gc.clone(), name.to_owned(), at, ttl);
+        let (held, until_left) = AbortHandle::new_pair();
+        let renew = Abortable::new(renew(gc.clone(), name.to_owned(), at, ttl), until_left);
         gc.client
             .runtime()
             .spawn(Abortable::new(renew, registration));
@@ -178,7 +196,7 @@ impl Barrier {
             name: name.to_owned(),
             at,
             renewals,
-            is_left: false,
+            held,
         })
     }
 
@@ -187,8 +205,10 @@ impl Barrier {
         self.at
     }
 
-    /// Renews the barrier a last time, and leaves it in PD until its time to live is over. The renewal runs in the
-    /// background, and closing the client waits for it. If it fails, the time counts from the renewal before.
+    /// Stops the renewals, and leaves the barrier in PD for its time to live from now, and up to a third longer. If
+    /// renewals have been failing, the time counts from the first one that failed.
+    ///
+    /// It sends no request, so it does not change a barrier that another process has set under the same name.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -199,15 +219,15 @@ impl Barrier {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn leave(mut self) {
-        self.is_left = true;
+    pub fn leave(self) {
+        self.held.abort();
     }
 }
 
 impl Drop for Barrier {
     fn drop(&mut self) {
         let (gc, name) = (self.gc.clone(), std::mem::take(&mut self.name));
-        let (renewals, is_left) = (self.renewals.clone(), self.is_left);
+        let (renewals, is_left) = (self.renewals.clone(), self.held.is_aborted());
         // Closing the client waits for this.
         let running = gc.client.shared().cluster.background.enter();
         self.gc.client.runtime().spawn(async move {
@@ -220,7 +240,7 @@ impl Drop for Barrier {
 
 /// Renews a barrier until this is aborted, the barrier lost, or the client closed.
 async fn renew(mut gc: Gc, name: String, at: Timestamp, ttl: Duration) {
-    let interval = ttl.max(TTL_MIN) / 3;
+    let interval = renewal_interval(ttl);
     // A lost request must leave time for another one.
     let config = &mut Arc::make_mut(&mut gc.client.profile).config;
     Arc::make_mut(config).pd.timeout = config.pd.timeout.min(interval);
@@ -268,7 +288,7 @@ impl Gc {
             .begin_move(name, safe_point..at)
         {
             match pd
-                .set_gc_barrier(&mut call, &guard_name(name, from), from, ttl)
+                .set_gc_barrier(&mut call, &guard_name(name, from), from, stored_ttl(ttl))
                 .await
             {
                 // The earlier barrier is lost already.
@@ -276,7 +296,8 @@ impl Gc {
                 set => set?,
             }
         }
-        pd.set_gc_barrier(&mut call, name, at, ttl).await?;
+        pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
+            .await?;
         Ok(turn)
     }
 
@@ -310,11 +331,11 @@ impl Gc {
         let io = regions.io("set_gc_barrier")?;
         let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
         let pd = &regions.cluster.pd;
-        pd.set_gc_barrier(&mut call, name, at, ttl).await
+        pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
+            .await
     }
 
-    /// Ends the renewals of a barrier: removes it, or renews it once more if it is left. Does nothing if another one has
-    /// replaced it.
+    /// Ends the renewals of a barrier, and removes it unless it is left. Does nothing if another one has replaced it.
     async fn end_barrier(&self, name: &str, renewals: &AbortHandle, is_left: bool) -> Result<()> {
         let barriers = &self.client.shared().barriers;
         let turn = barriers.turns.enter(name.into());
@@ -325,15 +346,7 @@ impl Gc {
         renewals.abort();
         let ended = barriers.renewals.lock().remove(name);
         if is_left {
-            let Some(Renewal { at, ttl, .. }) = ended else {
-                return Ok(());
-            };
-            let regions = self.client.regions();
-            // The client may be closed by now.
-            let io = Io::new(&regions.driver, "set_gc_barrier");
-            let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
-            let pd = &regions.cluster.pd;
-            return pd.set_gc_barrier(&mut call, name, at, ttl).await;
+            return Ok(());
         }
         self.delete_barrier(name).await?;
         match ended.filter(|ended| ended.has_guard) {

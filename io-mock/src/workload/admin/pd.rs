@@ -110,7 +110,7 @@ pub(super) async fn timestamps(admin: &mut Admin) -> Result<()> {
     Ok(())
 }
 
-/// Sets a barrier, and leaves or drops it after some time.
+/// Sets a barrier, and leaves or drops it after some time. Another client may have taken its name over by then.
 pub(super) async fn barrier(admin: &mut Admin) -> Result<()> {
     let (client, caller, sim) = (
         admin.transactions().await?,
@@ -128,6 +128,16 @@ pub(super) async fn barrier(admin: &mut Admin) -> Result<()> {
         .await;
     let leaves = admin.rng.bool();
     let ended_secs = sim.with_cluster(|_, now_ms| now_ms / 1_000);
+    // In a keyspace, the two clients would store different names.
+    let is_taken_over = leaves && admin.data.layout != Layout::Keyspaces && admin.rng.bool();
+    let (_successor, ttl_secs) = match is_taken_over {
+        true => {
+            let gc = admin.without_keyspace().await?.gc();
+            let successor = call!(caller, gc.barrier(&name, at, ttl * 2)).await?;
+            (Some(successor), BARRIER_TTL_SECS * 2)
+        }
+        false => (None, BARRIER_TTL_SECS),
+    };
     match leaves {
         true => start!(sim, barrier.leave()),
         false => drop(barrier),
@@ -142,9 +152,9 @@ pub(super) async fn barrier(admin: &mut Admin) -> Result<()> {
         let expires = stored.map(|(_, _, expires)| expires as u64);
         (expires, (pd.tso_upper_bound(now_ms) >> 18) / 1_000)
     });
-    // With faults, the request that renews or removes it may fail, so only the first time to live is certain.
+    // With faults, a request that renews or removes it may fail, so only the first time to live is certain.
     let is_right = match (leaves, sim.is_fault_free()) {
-        (true, true) => stored >= Some(ended_secs + BARRIER_TTL_SECS),
+        (true, true) => stored >= Some(ended_secs + ttl_secs),
         (true, false) => {
             stored.is_some() || now_secs >= at.physical_ms() / 1_000 + BARRIER_TTL_SECS
         }

@@ -180,7 +180,8 @@ async fn worker(mut client: RecordedClient, keep: Duration) -> CheckResult {
 /// Without barriers and faults, nothing is in the way of a round, and the newest versions stay.
 async fn whole_round(client: &mut RecordedClient) -> CheckResult {
     let sim = client.sim().clone();
-    sim.sleep(BARRIER_TTL).await;
+    // PD keeps a barrier for up to a third longer.
+    sim.sleep(BARRIER_TTL * 4 / 3).await;
     let (gc, caller) = (client.client().await.gc(), Caller::without_timeout(&sim));
     let report = call!(caller, gc.run(Duration::ZERO)).await?;
     if let Some(blocker) = report.blocker {
