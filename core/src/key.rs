@@ -18,10 +18,10 @@ static ABOVE_ALL: [u8; 8 * 1024 + 1] = [0xFF; 8 * 1024 + 1];
 /// The longest keys that TiKV takes as an argument, and the last of all keys but for longer ones.
 pub(crate) static LAST: [u8; 7279] = [0xFF; 7279];
 
-/// Whether a bound on the wire stands for the end of all keys, where an empty one would mean something else.
-/// Other bounds of `0xFF` are the caller's keys.
+/// Whether the client has written this bound for the end of all keys, where an empty one would mean something else.
+/// It compares addresses: a bound of the caller's with the same bytes is a key.
 pub(crate) fn is_end_of_all(bound: &[u8]) -> bool {
-    [LAST.len(), ABOVE_ALL.len()].contains(&bound.len()) && bound.iter().all(|byte| *byte == 0xFF)
+    std::ptr::eq(bound, &LAST[..]) || std::ptr::eq(bound, &ABOVE_ALL[..])
 }
 
 pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {

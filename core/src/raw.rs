@@ -450,7 +450,7 @@ fn check_key(config: &ProtocolConfig, key: &Key) -> Result<()> {
 ///
 /// An excluded start and an included end are kept as their key and a zero byte. For the longest keys, that is one byte
 /// more than TiKV accepts as a bound.
-pub(crate) fn deletable(
+pub(crate) fn split_delete_range(
     config: &ProtocolConfig,
     range: KeyRange,
 ) -> Result<(KeyRange, Option<Key>)> {

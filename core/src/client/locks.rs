@@ -336,7 +336,7 @@ impl LockScan {
             let before = match self.started_before {
                 Some(before) if oracle.has_reached(before) => before,
                 before => {
-                    // TiKV stops its process if it is sent a timestamp that PD has not granted yet.
+                    // TiKV crashes if it is sent a timestamp that PD has not granted yet.
                     let now = oracle.timestamp(&mut call).await?;
                     before.map_or(now, |before| before.min(now))
                 }

@@ -29,7 +29,7 @@ use crate::key::{Key, KeyRange, Value};
 use crate::keyspace::KeyMode;
 use crate::per_thread::LocalArc;
 use crate::raw::{
-    Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, deletable, whole_seconds,
+    Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, split_delete_range, whole_seconds,
 };
 use crate::txn::resolver::LockResolver;
 
@@ -660,7 +660,7 @@ impl RawClient {
 
     fn delete_all(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
-            let (range, last) = deletable(&self.profile.config, range)?;
+            let (range, last) = split_delete_range(&self.profile.config, range)?;
             let mut client = self.with_one_deadline();
             client.options.atomic = false;
             let request = kvrpcpb::RawDeleteRangeRequest {

@@ -25,7 +25,7 @@ use prost::Message;
 use tikv_proto::{kvrpcpb, metapb};
 
 use self::destination::{Destination, check};
-use self::hazards::{check_content, need_of};
+use self::hazards::{check_content, check_engine, need_of};
 use self::properties::{kind_of, newest_of, undetermined_of, version_of};
 use self::ranges::{ranges_max, take, with_ranges};
 use super::regions::{Peer, Region, Regions};
@@ -78,11 +78,12 @@ use crate::why::{BackoffKind, Why};
 /// # Errors
 ///
 /// - the region was not available within the budget, or refused;
-/// - the destination does not fit the message, or the message would stop TiKV, as a timestamp in the future does:
-///   nothing was sent;
+/// - the destination does not fit the message, or the message would crash TiKV, as a timestamp in the future or a
+///   request for TiFlash does: nothing was sent;
 /// - [`Error::Aborted`] for `UnsafeDestroyRange` or a flashback outside TiDB's keys, from a client without a keyspace in
-///   a cluster with API v2; and for `RawGetKeyTtl` in a cluster without TTLs. TiKV checks neither, so the client asks
-///   the store first, and does not send the message;
+///   a cluster with API v2; for either from a client with a keyspace in a cluster with API v1; and for `RawGetKeyTtl`
+///   in a cluster without TTLs. TiKV checks none of these, so the client first probes the store with a `RawBatchPut`
+///   that TiKV always refuses, and does not send the message;
 /// - [`Error::SnapshotTooOld`]: the read timestamp is below the GC safe point;
 /// - [undetermined](Error::is_undetermined) if no response arrived for a commit, a prewrite with async or one-phase
 ///   commit, a compare-and-swap, a raw write with `for_cas`, or a raw coprocessor request. Other writes may be
@@ -275,7 +276,7 @@ impl<M: TikvRequest> Request<M> {
 
     /// The responses, as they come: one from each region of [`over`](Self::over), or those of a call that
     /// the server answers by a stream, such as `BatchCoprocessor` and `EstablishMPPConnection`, which go to
-    /// a store.
+    /// a TiFlash store.
     ///
     /// The timeout applies to each region, retries included. Each response of a server's stream may
     /// take as long as `requests.range_timeout` says.
@@ -377,10 +378,14 @@ struct Sender {
 }
 
 impl Sender {
+    fn has_keyspace(&self) -> bool {
+        self.regions.cluster.regions.codec().keyspace().is_some()
+    }
+
     /// Checks the request, and moves what its context says to the options of the call.
     fn prepare(mut self, as_stream: bool) -> Result<Self> {
         check(&self.command, &self.to, as_stream)?;
-        let has_keyspace = self.regions.cluster.regions.codec().keyspace().is_some();
+        let has_keyspace = self.has_keyspace();
         check_content(&self.command, has_keyspace)?;
         self.check_read_options()?;
         if self.concurrency == 0 {
@@ -553,7 +558,8 @@ impl Sender {
 
     /// Checks that the store is one on which the request does no harm.
     async fn check_store(&self, call: &Call<'_>) -> Result<()> {
-        let Some((need, probe)) = need_of(&self.command, &self.to).zip(self.to.probe()) else {
+        let need = need_of(&self.command, &self.to, self.has_keyspace());
+        let Some((need, probe)) = need.zip(self.to.probe()) else {
             return Ok(());
         };
         // A call of its own, so that the attempts of the reply are those of the caller's request.
@@ -645,8 +651,11 @@ impl Sender {
         }
     }
 
-    /// The checks before a request to a store. Requests to regions pass them with each attempt.
-    async fn preflight(&self, call: &Call<'_>) -> Result<()> {
+    /// The checks before a request to a store that is resolved. Requests to regions pass those of the cluster with
+    /// each attempt.
+    async fn preflight(&self, call: &Call<'_>, id: u64) -> Result<()> {
+        let engine = self.regions.cluster.stores.table.get_or_add(id).engine();
+        check_engine(&self.command, id, engine)?;
         match self.regions.cluster.preflight(call, &self.command) {
             Some(checks) => checks.await,
             None => Ok(()),
@@ -659,7 +668,7 @@ impl Sender {
         call.keep_details();
         let stores = &self.regions.cluster.stores;
         let to = stores.endpoint(call, id).await?;
-        self.preflight(call).await?;
+        self.preflight(call, id).await?;
         let timeout = call.config().requests.range_timeout;
         let deadline = call.request_deadline(call.now(), timeout)?;
         let command = self.command.clone();
@@ -692,7 +701,7 @@ impl Sender {
         let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
         sender.check_reached(&mut call).await?;
         let to = sender.regions.cluster.stores.endpoint(&call, id).await?;
-        sender.preflight(&call).await?;
+        sender.preflight(&call, id).await?;
         let timeout = call.config().requests.range_timeout;
         let deadline = call.request_deadline(call.now(), timeout)?;
         let stores = &sender.regions.cluster.stores;

@@ -84,7 +84,7 @@ impl Oracle {
     }
 
     /// Checks that PD's time has reached `version`. What is read at a later one can still change: a
-    /// transaction that begins after the read may commit below it. And TiKV stops its process if it learns of such a
+    /// transaction that begins after the read may commit below it. And TiKV crashes if it learns of such a
     /// version. (client-go: `ValidateReadTS`)
     ///
     /// # Errors

@@ -6,7 +6,7 @@
 //! | `place` | one request, until the region at a place answers |
 //! | `fan_out` | requests to all regions that hold some keys |
 //! | `concurrency` | how many requests of one call may be in flight |
-//! | `storage` | whether a store has the API version and the TTLs that a request needs |
+//! | `probe` | whether a store has the API version and the TTLs that a request needs |
 //! | `commit_point` | whether a caller who leaves can still forbid a commit |
 //! | `batch` | which keys travel in one request |
 //! | `cursor` | how far a range has been gone through |
@@ -20,9 +20,9 @@ mod cursor;
 mod fan_out;
 mod page;
 mod place;
+mod probe;
 mod region;
 mod split;
-mod storage;
 
 pub(crate) use batch::cut;
 pub(crate) use commit_point::{CommitParts, CommitPoint, PrewriteCheck};
@@ -33,6 +33,6 @@ pub(crate) use fan_out::{
 };
 pub use page::{Page, PageIter};
 pub(crate) use place::{Failed, send_to};
+pub(crate) use probe::{Need, Probe, require};
 pub(crate) use region::{Kind, Options, Outcome, response_to, send};
 pub(crate) use split::{presplit, split, until_scattered};
-pub(crate) use storage::{Need, Probe, require};

@@ -613,3 +613,45 @@ fn a_range_is_destroyed_in_a_cluster_with_times_to_live() -> Result<()> {
     let cluster = Cluster::builder().raw_ttl().start();
     pollster::block_on(async { cluster.client().await?.gc().unsafe_destroy_range(..).await })
 }
+
+/// With API v1, a key may begin with the prefix of a keyspace.
+#[test]
+fn a_client_with_a_keyspace_destroys_nothing_in_a_cluster_with_api_v1() {
+    calm(&[]).run(async |sim| {
+        let plain = sim.client().await?;
+        let id = sim.with_cluster(|cluster, now_ms| cluster.ensure_keyspace(now_ms, "shop"));
+        let key = [b"x", &id.unwrap().to_be_bytes()[1..], b"t7"].concat();
+        plain.transact(async |txn| txn.put(&key, "1").await).await?;
+        let shop = client_with(&sim, |config| config.keyspace = Some("shop".into())).await?;
+        let flashback = shop.send(kvrpcpb::PrepareFlashbackToVersionRequest::default());
+        for result in [
+            shop.gc().unsafe_destroy_range(..).await,
+            // In a keyspace, these are not TiDB's keys.
+            shop.gc().unsafe_destroy_range(KeyRange::prefix("t")).await,
+            flashback.over([..]).stream().try_next().await.map(drop),
+        ] {
+            let error = result.unwrap_err();
+            assert!(
+                error.to_string().contains("the cluster has API v1"),
+                "{error}"
+            );
+        }
+        assert_eq!(plain.snapshot().await?.get(key).await?, Some("1".into()));
+        Ok(())
+    });
+}
+
+/// Where a request needs an end, the client writes "no end" with the same bytes.
+#[test]
+fn an_end_of_many_0xff_bytes_is_a_key() {
+    calm_shop().run(async |sim| {
+        let raw = sim.raw_client().await?;
+        let end = vec![0xFF; 7279];
+        raw.batch_put([(&b"a"[..], "1"), (&end, "1")]).await?;
+        assert_eq!(raw.scan(..&end).count().await?, 1);
+        assert_eq!(raw.scan(..&end).reverse().count().await?, 1);
+        raw.delete_range(..&end).await?;
+        assert_eq!(raw.scan(..).into_vec().await?, [KvPair::new(end, "1")]);
+        Ok(())
+    });
+}

@@ -229,6 +229,9 @@ impl Gc {
     /// `"a"..""` destroys nothing; write `"a"..` for a range without an end. **With API v1, raw data in the range is
     /// removed, too**: only keyspaces separate the two kinds.
     ///
+    /// The client first checks the API version of each store with a `RawBatchPut` that has no keys and that TiKV always
+    /// refuses. Operators see one such refusal for each store.
+    ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// // Table 7 was dropped, and its id is never used again.
@@ -241,7 +244,8 @@ impl Gc {
     /// # Errors
     ///
     /// - [`Error::Aborted`]: the cluster has API v2, the client has no keyspace, and the range has other keys than
-    ///   TiDB's, which begin with `m` or `t`. Nothing was destroyed.
+    ///   TiDB's, which begin with `m` or `t`; or the cluster has API v1, and the client has a keyspace. Nothing was
+    ///   destroyed.
     /// - A store did not do it; the others may have. It can be repeated.
     ///
     /// # Dropping the future
@@ -270,7 +274,7 @@ impl Gc {
 
     fn destroy(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
-            // TiKV stops if one of the two bounds is empty. In a keyspace none is.
+            // TiKV crashes if one of the two bounds is empty. In a keyspace none is.
             let range = match self.client.regions().cluster.pd.codec().keyspace() {
                 Some(_) => range,
                 None => range.intersect(&("\0"..).into()),

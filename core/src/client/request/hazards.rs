@@ -1,9 +1,9 @@
-//! Requests that TiKV executes without a check, although they stop its process or destroy the data of keyspaces.
+//! Requests that TiKV executes without a check, although they crash it or destroy the data of others.
 //!
 //! TiKV checks the API version of reads, writes, pessimistic locks and range deletions. It does not check that of
 //! `UnsafeDestroyRange` and of flashbacks, so the client does. Nor does it check the requests that list and resolve
 //! locks; those are left alone, since GC needs them for all keyspaces and they remove no committed data.
-//! Timestamps in the future, on which TiKV stops too, are in `properties`.
+//! Timestamps in the future, which crash TiKV too, are in `properties`.
 
 use tikv_proto::kvrpcpb::{Mutation, Op};
 
@@ -13,8 +13,9 @@ use crate::command::Command;
 use crate::error::{Error, Result};
 use crate::key::KeyRange;
 use crate::request::Need;
+use crate::store::Engine;
 
-/// Refuses a message whose content alone would stop TiKV's process.
+/// Refuses a message whose content alone would crash TiKV.
 pub(super) fn check_content(command: &Command, has_keyspace: bool) -> Result<()> {
     let is_lock =
         |it: &Mutation| matches!(it.op(), Op::PessimisticLock | Op::SharedPessimisticLock);
@@ -29,39 +30,57 @@ pub(super) fn check_content(command: &Command, has_keyspace: bool) -> Result<()>
         Command::Prewrite(request) if request.mutations.iter().any(is_no_write) => NO_WRITE,
         Command::Flush(request) if request.mutations.iter().any(is_no_write) => NO_WRITE,
         Command::PessimisticLock(request) if !request.mutations.iter().all(is_lock) => {
-            "has a mutation that is no lock; set its `op` to `PessimisticLock`"
+            "has a mutation that is not a lock; set its `op` to `PessimisticLock`"
         }
         Command::ResolveLock(request) if !request.keys.is_empty() && request.start_version == 0 => {
             "has keys but no transaction; set `start_version`"
         }
         _ => return Ok(()),
     };
-    let message = format!("{} would stop TiKV: it {problem}", command.label());
+    let message = format!("{} would crash TiKV: it {problem}", command.label());
     Err(Error::invalid_argument(message))
 }
 
 const NO_WRITE: &str =
     "has a pessimistic lock or a rollback as a mutation; set its `op` to a write or to `Lock`";
 
+/// Refuses a message that only TiFlash serves, if the store is TiKV. Its handlers for these are `unimplemented!()`.
+pub(super) fn check_engine(command: &Command, store: u64, engine: Engine) -> Result<()> {
+    let needs_tiflash = matches!(
+        command,
+        Command::BatchCoprocessor(_)
+            | Command::DispatchMppTask(_)
+            | Command::CancelMppTask(_)
+            | Command::EstablishMppConnection(_)
+    );
+    if needs_tiflash && engine == Engine::Tikv {
+        return Err(Error::invalid_argument(format!(
+            "{} would crash TiKV, which store {store} runs; send it to a store with the label `engine=tiflash`",
+            command.label()
+        )));
+    }
+    Ok(())
+}
+
 /// The property that the store must have for this request to be harmless.
-pub(super) fn need_of(command: &Command, to: &Destination) -> Option<Need> {
+pub(super) fn need_of(command: &Command, to: &Destination, has_keyspace: bool) -> Option<Need> {
     match command {
         Command::RawGetKeyTtl(_) => Some(Need::Ttl),
         Command::UnsafeDestroyRange(_)
         | Command::PrepareFlashbackToVersion(_)
         | Command::FlashbackToVersion(_) => {
-            let is_harmless = match to {
-                Destination::Ranges(ranges) => ranges.iter().all(is_tidbs),
-                _ => ranges_in(command).iter().all(is_tidbs),
+            let is_tidb_data = match to {
+                Destination::Ranges(ranges) => ranges.iter().all(is_tidb_range),
+                _ => ranges_in(command).iter().all(is_tidb_range),
             };
-            (!is_harmless).then_some(Need::ApiVersion)
+            (has_keyspace || !is_tidb_data).then_some(Need::ApiVersion)
         }
         _ => None,
     }
 }
 
 /// Whether a range has only keys of TiDB, which needs no keyspace for them with API v2.
-fn is_tidbs(range: &KeyRange) -> bool {
+fn is_tidb_range(range: &KeyRange) -> bool {
     let is_within = |prefix| range.intersect(&KeyRange::prefix(prefix)) == *range;
     is_within("m") || is_within("t")
 }
@@ -91,13 +110,15 @@ mod tests {
             ("t", "", Some(Need::ApiVersion)),
             ("a", "b", Some(Need::ApiVersion)),
         ] {
-            let found = need_of(&destroy(start, end), &Destination::Store(1));
+            let found = need_of(&destroy(start, end), &Destination::Store(1), false);
             assert_eq!(found, need, "{start}..{end}");
+            let in_keyspace = need_of(&destroy(start, end), &Destination::Store(1), true);
+            assert_eq!(in_keyspace, Some(Need::ApiVersion), "{start}..{end}");
         }
     }
 
     #[test]
-    fn messages_on_which_tikv_stops_are_refused() {
+    fn messages_that_crash_tikv_are_refused() {
         let mutations = |op: Op| {
             let op = op.into();
             vec![Mutation {

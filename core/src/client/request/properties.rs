@@ -27,7 +27,7 @@ pub(super) fn version_of(command: &Command) -> Option<Timestamp> {
     (!version.is_zero() && version != Timestamp::MAX).then_some(version)
 }
 
-/// The newest timestamp in a request that TiKV compares with PD's time: it stops its process if PD has not granted it
+/// The newest timestamp in a request that TiKV compares with PD's time: it crashes if PD has not granted it
 /// yet. Zero if there is none.
 pub(super) fn newest_of(command: &Command) -> Timestamp {
     let newest = match command {

@@ -175,7 +175,8 @@ impl Visitor for Remove {
         if !is_after_all {
             self.key(end);
         }
-        if is_after_all || is_end_of_all(end) {
+        let is_last_keyspace = self.codec.end().is_some_and(|end| end[0] != self.prefix[0]);
+        if is_after_all || is_last_keyspace && **end == LAST {
             end.clear();
         }
     }

@@ -93,7 +93,7 @@ pub trait CoprocessorPlugin: Send + Sync {
 
     /// Answers any other call of `tikvpb.Tikv` that stores do not implement, such as MPP, by its
     /// path. A unary call returns the first message, a streaming call returns all. Nothing has been
-    /// checked.
+    /// checked. The client sends MPP and `BatchCoprocessor` requests only to stores with the label `engine=tiflash`.
     fn call(
         &self,
         context: &PluginRequest<'_>,

@@ -21,9 +21,9 @@ use crate::region::Region;
 /// The property of a store that a request depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// It has the API version of the client. Otherwise the request could destroy the data of keyspaces.
+    /// It has the API version of the client. Otherwise the request could destroy the data of other clients.
     ApiVersion,
-    /// It keeps TTLs. Otherwise the request would stop its process.
+    /// It keeps TTLs. Otherwise the request would crash it.
     Ttl,
 }
 
@@ -46,9 +46,9 @@ pub(crate) async fn require(
     need: Need,
     probe: Probe<'_>,
 ) -> Result<()> {
-    // The keys of a client in a keyspace are all within it, and API v2 always keeps TTLs.
+    // API v2 always keeps TTLs, and TiKV checks the API version of a request for one.
     let has_keyspace = cluster.pd.codec().keyspace().is_some();
-    if has_keyspace || need == Need::Ttl && cluster.keeps_ttls.load(Ordering::Relaxed) {
+    if need == Need::Ttl && (has_keyspace || cluster.keeps_ttls.load(Ordering::Relaxed)) {
         return Ok(());
     }
     let request = || kvrpcpb::RawBatchPutRequest {
