@@ -350,7 +350,9 @@ impl<'a> Call<'a> {
     {
         let io: &'r Io<'r> = self.io;
         match (self.late, rpc.command) {
-            (Some(late), Command::PessimisticLock(_)) => Either::Left(boxed(late.send(io, rpc))),
+            (Some(late), Command::PessimisticLock(lock)) => {
+                Either::Left(boxed(late.send(io, rpc, lock)))
+            }
             _ => Either::Right(io.perform(Action::Send(rpc))),
         }
     }

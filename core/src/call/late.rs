@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
+use tikv_proto::kvrpcpb::PessimisticLockRequest;
+
+use super::pending::{Pending, PendingCalls};
 use crate::action::{Action, Reply, Rpc};
 use crate::error::{Error, TransportError};
 use crate::flight::until;
@@ -16,64 +20,90 @@ use crate::responder::Wait;
 use crate::sync::Mutex;
 use crate::why::Why;
 
+/// How many late requests a client keeps open. The locks of further ones expire by their TTL.
+const OPEN_MAX: usize = 256;
+
 /// The late requests of one lock call.
 pub(crate) struct LateRequests {
     /// How long a request is kept open. After the lock TTL, its lock would be expired on arrival.
     limit: Duration,
-    replies: Mutex<Vec<Arc<Wait>>>,
+    /// Those of the whole client.
+    all: PendingCalls,
+    requests: Mutex<Vec<LateRequest>>,
+}
+
+struct LateRequest {
+    reply: Arc<Wait>,
+    keys: Vec<Bytes>,
+    _counted: Pending,
 }
 
 impl LateRequests {
-    pub(crate) fn new(limit: Duration) -> Self {
+    pub(crate) fn new(limit: Duration, all: PendingCalls) -> Self {
         LateRequests {
             limit,
-            replies: Mutex::default(),
+            all,
+            requests: Mutex::default(),
         }
     }
 
-    /// Sends a request, and waits for the reply until the request's deadline.
-    pub(super) async fn send(&self, io: &Io<'_>, rpc: Rpc<'_>) -> Option<Reply> {
+    /// Sends `rpc`, which carries `request`, and waits for the reply until its deadline.
+    pub(super) async fn send(
+        &self,
+        io: &Io<'_>,
+        rpc: Rpc<'_>,
+        request: &PessimisticLockRequest,
+    ) -> Option<Reply> {
         let deadline = io.now() + self.limit;
         if deadline <= rpc.deadline {
             return io.perform(Action::Send(rpc)).await;
         }
         let mut sending = io.perform(Action::Send(Rpc { deadline, ..rpc }));
-        let error = match until(io, Some(rpc.deadline), Why::Response, &mut sending).await {
+        match until(io, Some(rpc.deadline), Why::Response, &mut sending).await {
             Ok(reply) => return reply,
-            Err(Error::Closed) => TransportError::Closed { sent: true },
-            Err(_) => {
-                self.replies.lock().extend(sending.detach());
-                let address = rpc.via.unwrap_or(rpc.to).address().clone();
-                TransportError::Deadline {
-                    address,
-                    sent: true,
-                }
+            Err(Error::Closed) => {
+                return Some(Reply::Response(Err(TransportError::Closed { sent: true })));
             }
-        };
-        Some(Reply::Response(Err(error)))
+            Err(_) => {}
+        }
+        if self.all.count() < OPEN_MAX
+            && let Some(reply) = sending.detach()
+        {
+            self.requests.lock().push(LateRequest {
+                reply,
+                keys: request.mutations.iter().map(|it| it.key.clone()).collect(),
+                _counted: self.all.enter(),
+            });
+        }
+        let address = rpc.via.unwrap_or(rpc.to).address().clone();
+        let sent = true;
+        Some(Reply::Response(Err(TransportError::Deadline {
+            address,
+            sent,
+        })))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.replies.lock().is_empty()
+        self.requests.lock().is_empty()
     }
 
-    /// Waits for the next request to end. Returns whether it got a response; `None` if no request is left.
-    pub(crate) async fn next(&self) -> Option<bool> {
+    /// Waits until requests have ended. Returns the keys of those that got a response, with their keyspace prefix;
+    /// `None` if no request is left.
+    pub(crate) async fn next(&self) -> Option<Vec<Bytes>> {
         poll_fn(|cx| {
-            let mut replies = self.replies.lock();
-            let ended = replies.iter().enumerate().find_map(|(index, wait)| {
-                let Poll::Ready(reply) = wait.poll(cx) else {
-                    return None;
-                };
-                Some((index, matches!(reply, Some(Reply::Response(Ok(_))))))
-            });
-            match ended {
-                Some((index, has_response)) => {
-                    replies.swap_remove(index);
-                    Poll::Ready(Some(has_response))
+            let (mut requests, mut keys) = (self.requests.lock(), Vec::new());
+            let open = requests.len();
+            requests.retain_mut(|request| {
+                let reply = request.reply.poll(cx);
+                if matches!(reply, Poll::Ready(Some(Reply::Response(Ok(_))))) {
+                    keys.append(&mut request.keys);
                 }
-                None if replies.is_empty() => Poll::Ready(None),
-                None => Poll::Pending,
+                reply.is_pending()
+            });
+            match open {
+                0 => Poll::Ready(None),
+                _ if requests.len() < open => Poll::Ready(Some(keys)),
+                _ => Poll::Pending,
             }
         })
         .await

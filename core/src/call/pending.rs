@@ -1,7 +1,4 @@
-//! Counts the calls of one `transact` closure that have not returned.
-//!
-//! They have the deadline of `transact`, and their errors say what they were waiting for. So `transact` lets them
-//! return before it reports a timeout of its own.
+//! A counter of work that has not ended: the calls of a `transact` closure, or the late lock requests of a client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,8 +16,8 @@ impl PendingCalls {
         Pending(self.clone())
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == 0
+    pub(crate) fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
     }
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
 
-pub(super) use self::own_writes::after;
+pub(super) use self::own_writes::ScanPosition;
 use self::own_writes::{Rewind, overlay};
 use self::page_size::PageSize;
 use super::conflict::Conflict;
@@ -44,6 +44,9 @@ const UNPOLLED: Duration = Duration::from_millis(100);
 /// A [`Stream`] of rows; alternatively, call [`try_next`](Scan::try_next), [`next_page`](Scan::next_page) or
 /// [`into_vec`](Scan::into_vec). Set options before reading the first row.
 /// The stream ends after an error that is not [temporary](Error::is_temporary).
+///
+/// The stream can't tell when its consumer stops waiting, so the timeout of its next row runs from the first poll. It
+/// starts again only if the stream is next polled more than 100 ms after the deadline. With `select!`, prefer `try_next`.
 ///
 /// ```
 /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
@@ -76,6 +79,8 @@ pub struct Scan {
     profile: Arc<Profile>,
     /// The start time of the current call, for its deadline.
     began: Option<Instant>,
+    /// How long dropped calls have waited for the next row.
+    dropped_wait: Duration,
     /// The deadline of the call that the current one is part of.
     until: Option<Instant>,
     /// Whether all rows are fetched by one call.
@@ -97,12 +102,35 @@ pub struct Scan {
     rewind: Option<Box<Rewind>>,
 }
 
+/// A call of [`Scan::try_next`] or [`Scan::next_page`], until it returns or is dropped.
+struct ScanCall<'a> {
+    scan: &'a mut Scan,
+    _pending: Option<Pending>,
+}
+
+impl<'a> ScanCall<'a> {
+    #[inline]
+    fn new(scan: &'a mut Scan) -> Self {
+        let _pending = scan.profile.enter();
+        ScanCall { scan, _pending }
+    }
+}
+
+impl Drop for ScanCall<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(began) = self.scan.began {
+            self.scan.dropped_wait += self.scan.driver.now().since(began);
+        }
+    }
+}
+
 /// A page request in flight.
 struct Fetch {
     /// Whether it was begun before its rows were needed.
     is_prefetch: bool,
-    /// Whether it has the deadline of an earlier call, which was dropped.
-    is_left: bool,
+    /// Whether it has the deadline of an earlier call, which was dropped, and is repeated if that passes.
+    is_abandoned: bool,
     result: BoxFuture<'static, Result<Fetched>>,
 }
 
@@ -153,6 +181,7 @@ impl Scan {
             pages_ahead: 0,
             profile,
             began: None,
+            dropped_wait: Duration::ZERO,
             until: None,
             is_one_call: false,
             pages: VecDeque::new(),
@@ -234,7 +263,7 @@ impl Scan {
         if let Some(rewind) = &self.rewind
             && self.source.is_undone(rewind.mark)
         {
-            return rewind.rest.clone();
+            return rewind.position.rest(self.cursor.reverse);
         }
         let rest = &self.cursor.rest;
         let next = self.pages.front().and_then(|page| page.key(0));
@@ -256,11 +285,12 @@ impl Scan {
     ///
     /// # Dropping the future
     ///
-    /// Loses no row. The next call has a new timeout.
+    /// Loses no row. The next call has a new timeout, unless dropped calls have together waited that long for the row:
+    /// a loop around `select!` still notices an outage.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
         self.begin_call();
-        let _pending = self.profile.enter();
-        poll_fn(|cx| self.poll_take(cx, Scan::take_row)).await
+        let call = ScanCall::new(self);
+        poll_fn(|cx| call.scan.poll_take(cx, Scan::take_row)).await
     }
 
     /// As [`try_next`](Self::try_next), as part of a call that has this deadline.
@@ -272,10 +302,13 @@ impl Scan {
     /// Starts a new timeout, also if the last call was dropped.
     #[inline]
     fn begin_call(&mut self) {
-        if self.began.take().is_some()
-            && let Some(fetch) = &mut self.fetch
-        {
-            fetch.is_left = true;
+        if self.began.take().is_none() {
+            self.dropped_wait = Duration::ZERO;
+        } else if let Some(fetch) = &mut self.fetch {
+            fetch.is_abandoned = self
+                .profile
+                .timeout
+                .is_some_and(|limit| self.dropped_wait < limit);
         }
     }
 
@@ -296,8 +329,8 @@ impl Scan {
         if !self.is_one_call {
             self.begin_call();
         }
-        let _pending = self.profile.enter();
-        poll_fn(|cx| self.poll_take(cx, Scan::take_page)).await
+        let call = ScanCall::new(self);
+        poll_fn(|cx| call.scan.poll_take(cx, Scan::take_page)).await
     }
 
     /// All rows. This is one call: a timeout covers all pages. A [`limit`](Self::limit) of up to four default
@@ -384,8 +417,10 @@ impl Scan {
         if let Some(rewind) = self.rewind.take_if(is_undone) {
             self.pages.clear();
             (self.buffered, self.fetch) = (0, None);
-            self.cursor.done = rewind.rest.is_empty();
-            self.cursor.rest = rewind.rest;
+            self.cursor.rest = rewind.position.rest(self.cursor.reverse);
+            self.cursor.done = self.cursor.rest.is_empty();
+            // The next undo may come as soon.
+            self.page_size.on_error();
         }
     }
 
@@ -394,10 +429,10 @@ impl Scan {
         match &mut self.rewind {
             // An undo that came first is still to be handled.
             Some(rewind) if self.source.is_undone(rewind.mark) => {}
-            Some(rewind) => rewind.mark = mark,
+            Some(rewind) => rewind.mark = rewind.mark.and(mark),
             None => {
-                let rest = self.remaining();
-                self.rewind = Some(Box::new(Rewind { mark, rest }));
+                let position = ScanPosition::new(self.remaining());
+                self.rewind = Some(Box::new(Rewind { mark, position }));
             }
         }
     }
@@ -412,7 +447,7 @@ impl Scan {
         self.buffered -= 1;
         self.left -= 1;
         if let (Some(rewind), Some(row)) = (&mut self.rewind, &row) {
-            rewind.rest = after(&rewind.rest, row.key(), self.cursor.reverse);
+            rewind.position.last = Some(row.key().clone());
         }
         row
     }
@@ -426,10 +461,8 @@ impl Scan {
         let page = self.pages.pop_front()?;
         self.buffered -= page.len();
         self.left -= page.len();
-        if let Some(rewind) = &mut self.rewind
-            && let Some(key) = page.last_key()
-        {
-            rewind.rest = after(&rewind.rest, &key, self.cursor.reverse);
+        if let Some(rewind) = &mut self.rewind {
+            rewind.position.last = page.last_key();
         }
         Some(page)
     }
@@ -463,7 +496,7 @@ impl Scan {
         let is_new = self.fetch.is_none();
         let mut fetch = self.fetch.take().unwrap_or_else(|| Fetch {
             is_prefetch,
-            is_left: false,
+            is_abandoned: false,
             result: self.next_fetch(),
         });
         let Poll::Ready(fetched) = fetch.result.as_mut().poll(cx) else {
@@ -492,7 +525,7 @@ impl Scan {
                 self.buffered += page.len();
                 self.pages.extend((!page.is_empty()).then_some(page));
             }
-            Err(Error::DeadlineExceeded(_)) if fetch.is_left => {}
+            Err(Error::DeadlineExceeded(_)) if fetch.is_abandoned => {}
             Err(error) if fetch.is_prefetch => {
                 self.page_size.on_error();
                 self.prefetch_error = Some(Box::new(error));
@@ -548,7 +581,7 @@ impl Source {
                 ));
             }
             Source::Snapshot(reads) => {
-                let page = reads.scan_page(call, &mut cursor, limit, LockedRows::Read);
+                let page = reads.scan_page(call, &mut cursor, limit, LockedRows::Wait);
                 page.await?
             }
             Source::Raw { cluster, options } => {

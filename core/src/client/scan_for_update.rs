@@ -5,7 +5,7 @@ use std::fmt;
 
 use futures_util::future::BoxFuture;
 
-use super::scan::{Scan, after};
+use super::scan::{Scan, ScanPosition};
 use super::transaction::Transaction;
 use crate::boxed::boxed;
 use crate::error::{Error, Result};
@@ -14,7 +14,6 @@ use crate::planted_bug::{Bug, planted};
 use crate::time::Instant;
 use crate::txn::buffer::UndoMark;
 use crate::txn::buffer::merge::Overlay;
-use crate::txn::snapshot::LockedRows;
 
 /// How many rows are locked by one call, so that a caller who stops early has not locked many in vain.
 const ROWS_PER_CALL: usize = 32;
@@ -47,13 +46,14 @@ const ROWS_PER_CALL: usize = 32;
 #[must_use = "nothing is read before rows are taken from it"]
 pub struct ScanForUpdate {
     txn: Transaction,
-    /// The range after the last row that was returned.
-    range: KeyRange,
+    position: ScanPosition,
     left: usize,
     reverse: bool,
     skip_locked: bool,
     /// Begins with the first row, at the newest version.
     scan: Option<Scan>,
+    /// The last key of `scan`; `None` once it has ended.
+    scanned: Option<Key>,
     /// Keys that may have a row, and are not locked.
     found: VecDeque<Key>,
     /// Rows to be returned.
@@ -66,18 +66,20 @@ impl ScanForUpdate {
     pub(super) fn new(txn: Transaction, range: KeyRange) -> Self {
         ScanForUpdate {
             txn,
-            range,
+            position: ScanPosition::new(range),
             left: usize::MAX,
             reverse: false,
             skip_locked: false,
             scan: None,
+            scanned: None,
             found: VecDeque::new(),
             locked: VecDeque::new(),
             mark: None,
         }
     }
 
-    /// Returns no more rows than this. Only those rows are locked, plus any deleted during the scan.
+    /// Returns no more rows than this. Only those rows are locked, plus any that are deleted during the scan, or
+    /// whose insertion fails during it.
     pub fn limit(mut self, rows: usize) -> Self {
         self.left = rows;
         self
@@ -89,8 +91,11 @@ impl ScanForUpdate {
         self
     }
 
-    /// Leaves out rows that another transaction has locked, instead of waiting for it. That includes rows
-    /// that another transaction is still committing. For pessimistic transactions.
+    /// Leaves out rows that another transaction has locked, instead of waiting for it. For pessimistic
+    /// transactions.
+    ///
+    /// An async commit is waited for up to 250 ms after its prewrite. If its locks stay longer, its rows are left out, even
+    /// if its `commit` has returned.
     pub fn skip_locked(mut self) -> Self {
         self.skip_locked = true;
         self
@@ -152,7 +157,8 @@ impl ScanForUpdate {
                     break;
                 }
                 // What is read below may be written, and undone, by concurrent calls.
-                self.mark = self.mark.map(UndoMark::with_later_writes);
+                let now = self.txn.buffer().undo_mark(&KeyRange::empty());
+                self.mark = Some(now.with_later_writes());
                 if self.found.is_empty() {
                     self.find(deadline).await?;
                 }
@@ -169,17 +175,30 @@ impl ScanForUpdate {
 
     /// Discards what was read ahead if it may contain writes that were undone since. Returns whether it did.
     fn restart_if_undone(&mut self) -> bool {
+        let Some(mark) = self.mark else {
+            return false;
+        };
         let buffer = self.txn.buffer();
-        let mark = self.mark.replace(buffer.undo_mark());
-        let is_undone = mark.is_some_and(|mark| buffer.is_undone(mark))
-            && !planted(Bug::LockScanKeepsOwnWrites);
-        drop(buffer);
-        if is_undone {
-            self.scan = None;
+        if buffer.is_undone(mark) && !planted(Bug::LockScanKeepsOwnWrites) {
+            (self.scan, self.mark) = (None, None);
             self.found.clear();
             self.locked.clear();
+            return true;
         }
-        is_undone
+        if mark.has_later_writes() {
+            self.mark = Some(buffer.undo_mark(&self.read_ahead()));
+        }
+        false
+    }
+
+    /// The range that `scan` has covered, and that is not returned yet.
+    fn read_ahead(&self) -> KeyRange {
+        let rest = self.position.rest(self.reverse);
+        match (&self.scanned, self.reverse) {
+            (None, _) => rest,
+            (Some(key), true) => KeyRange::new(key, rest.end().cloned()),
+            (Some(key), false) => KeyRange::new(rest.start(), Some(key.next())),
+        }
     }
 
     /// The next row that is locked already.
@@ -193,7 +212,7 @@ impl ScanForUpdate {
                 Overlay::Unknown => value,
             };
             self.left -= 1;
-            self.range = after(&self.range, &key, self.reverse);
+            self.position.last = Some(key.clone());
             return Ok(Some(KvPair::new(key, value)));
         }
         Ok(None)
@@ -207,21 +226,18 @@ impl ScanForUpdate {
             ));
         }
         if self.scan.is_none() {
-            // Only lock requests wait for others: `lock_timeout` and the deadlock detector apply to them.
-            let locked_rows = match self.skip_locked {
-                true => LockedRows::Unread,
-                false => LockedRows::CheckOnce,
-            };
             let txn = self.txn.with_deadline(deadline);
-            let scan = txn.scan_newest(self.range.clone(), locked_rows).await?;
+            let scan = txn.scan_newest(self.position.rest(self.reverse)).await?;
             let scan = scan.keys_only();
             self.scan = Some(if self.reverse { scan.reverse() } else { scan });
         }
         while let Some(scan) = &mut self.scan
             && self.found.len() < self.left.min(ROWS_PER_CALL)
-            && let Some(row) = scan.next_until(deadline).await?
         {
-            self.found.push_back(row.into_parts().0);
+            let row = scan.next_until(deadline).await?;
+            self.scanned = row.map(|row| row.into_parts().0);
+            let Some(key) = &self.scanned else { break };
+            self.found.push_back(key.clone());
         }
         Ok(())
     }
@@ -270,7 +286,7 @@ impl ScanForUpdate {
 impl fmt::Debug for ScanForUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ScanForUpdate")
-            .field("range", &self.range)
+            .field("range", &self.position.rest(self.reverse))
             .field("limit", &self.left)
             .field("reverse", &self.reverse)
             .field("skip_locked", &self.skip_locked)

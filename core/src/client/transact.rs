@@ -29,6 +29,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// needs to be scheduled.
 const PENDING_CALL_GRACE: Duration = Duration::from_millis(20);
 
+/// How long the check of a failed closure's locks may take after a temporary error.
+const CHECK_IN_OUTAGE_MAX: Duration = Duration::from_secs(1);
+
 const LABEL: &str = "transact";
 
 /// The conflicts that one call has met so far.
@@ -134,7 +137,8 @@ impl TransactionClient {
     /// # Errors
     ///
     /// The error of [`begin`](Self::begin), of `body` or of the commit. [`Error::DeadlineExceeded`] if the timeout
-    /// passes: a call that `body` waits for returns that error, and if `body` waits for anything else, it is dropped.
+    /// passes: a call of the transaction that `body` waits for returns that error. If `body` waits for anything else, it is
+    /// dropped.
     ///
     /// # Dropping the future
     ///
@@ -150,9 +154,11 @@ impl TransactionClient {
     }
 
     /// As [`transact`](Self::transact), in any kind of transaction. A pessimistic one is repeated after a
-    /// deadlock, and if its locks were lost. That is also checked if `body` fails, with one more round trip: its error
-    /// may come from a value that a lost lock did not protect. If the check itself fails, its error is returned
-    /// instead, unless the last call of `body` had failed with a [temporary](Error::is_temporary) error.
+    /// deadlock, and if its locks were lost. That is also checked if `body` fails, since its error may come from a
+    /// value that a lost lock did not protect: the locked keys are prewritten and rolled back, which takes one more round
+    /// trip, and in an outage as long as a commit. If the check itself fails, its error is returned
+    /// instead, unless the last call of `body` had failed with a [temporary](Error::is_temporary) error. The locks that a dropped
+    /// [statement](crate::FairLocking) has released are not checked: finish it before you return an error that depends on them.
     ///
     /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every value that the
     /// decisions of `body` depend on, such as whether an earlier call has done the work already.
@@ -241,7 +247,7 @@ impl TransactionClient {
                         }
                     }
                 }
-                Ok(Err(failed)) => match end_failed(&txn).await {
+                Ok(Err(failed)) => match end_failed(&txn, io.now()).await {
                     Ok(cause) => (failed, cause),
                     Err(error) => return Err(conflicts.with_conflict(error).into()),
                 },
@@ -300,7 +306,7 @@ impl TransactionClient {
         let pending = self.profile.pending.as_ref();
         let returned = poll_fn(|cx| match body.as_mut().poll(cx) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
-            Poll::Pending if pending.is_some_and(|calls| !calls.is_empty()) => Poll::Pending,
+            Poll::Pending if pending.is_some_and(|calls| calls.count() > 0) => Poll::Pending,
             Poll::Pending => Poll::Ready(None),
         });
         let grace = Some(io.now() + PENDING_CALL_GRACE);
@@ -323,15 +329,16 @@ impl TransactionClient {
 /// # Errors
 ///
 /// It is unknown whether the transaction had kept its locks.
-async fn end_failed(txn: &Transaction) -> Result<Option<Error>> {
+async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
     let cause = txn.retryable();
     if cause.is_some() || !txn.is_pessimistic() || planted(Bug::TrustFailedBody) {
         txn.abandon();
         return Ok(cause);
     }
     let is_outage = txn.has_failed_temporarily();
+    let txn = txn.with_deadline(is_outage.then(|| now + CHECK_IN_OUTAGE_MAX));
     match txn.roll_back_checked().await {
-        Ok(_) => Ok(None),
+        Ok(()) => Ok(None),
         Err(error) if error.is_retryable() => Ok(Some(error)),
         // The closure has probably returned the first error of the same outage, which says more.
         Err(_) if is_outage => Ok(None),

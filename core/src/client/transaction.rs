@@ -471,7 +471,7 @@ impl Transaction {
     /// scan are visible only in pages that have not been fetched yet. A write that was [undone](Self::rollback_to) is not
     /// returned. In a pipelined transaction the scan fails.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
-        self.scan_of(self.inner.reads.clone(), range.into(), LockedRows::Read)
+        self.scan_of(self.inner.reads.clone(), range.into(), LockedRows::Wait)
     }
 
     fn scan_of(

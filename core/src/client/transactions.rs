@@ -306,8 +306,16 @@ impl TransactionOptions {
     ///     .mutation_filter(|key, _value, _flags| !key.starts_with(b"tmp/"));
     /// ```
     pub fn mutation_filter(
-        mut self,
+        self,
         is_sent: impl Fn(&Key, &[u8], KeyFlags) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.write_filter(move |key, value, flags| is_sent(key, value.unwrap_or_default(), flags))
+    }
+
+    /// As [`mutation_filter`](Self::mutation_filter), which it replaces, with `None` as the value of a deletion.
+    pub fn write_filter(
+        mut self,
+        is_sent: impl Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync + 'static,
     ) -> Self {
         self.hooks.mutation_filter = Some(Arc::new(is_sent));
         self

@@ -27,7 +27,7 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::call::Profile;
+use crate::call::{PendingCalls, Profile};
 use crate::pd::Pd;
 
 pub(crate) use background::{Background, Running};
@@ -48,6 +48,8 @@ pub(crate) struct Cluster {
     pub(crate) regions: Arc<Regions>,
     pub(crate) resource_groups: Arc<ResourceGroups>,
     pub(crate) background: Arc<Background>,
+    /// The lock requests that are kept open after they have timed out.
+    pub(crate) late_requests: PendingCalls,
     /// Whether a store has shown that it keeps the TTLs of raw values.
     pub(crate) keeps_ttls: AtomicBool,
 }
@@ -63,6 +65,7 @@ impl Cluster {
             regions: Arc::new(Regions::new(pd.clone(), stores.clone(), profile.clone())),
             resource_groups: Arc::new(ResourceGroups::new(pd.clone(), profile.clone())),
             background: Arc::default(),
+            late_requests: PendingCalls::default(),
             keeps_ttls: AtomicBool::new(false),
             pd,
             stores,

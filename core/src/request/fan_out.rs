@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -21,9 +22,11 @@ use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::command::{RegionResponse, TikvRequest};
 use crate::error::{Error, Result};
+use crate::flight::until;
 use crate::key::Key;
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
+use crate::why::Why;
 
 /// What is to be done to many keys, the items, which are named by their places in a sorted list.
 pub(crate) trait Work: Sync {
@@ -58,6 +61,13 @@ pub(crate) trait Work: Sync {
         batch: &mut Batch<Self::State>,
         answer: <Self::Request as TikvRequest>::Response,
     ) -> Result<Answer<Self::Blocker>>;
+
+    /// Called at the failure that ends the work while other batches are in flight. Returns how long to wait for them;
+    /// by default they are dropped.
+    fn on_failure(&self, error: &Error) -> Option<Duration> {
+        let _ = error;
+        None
+    }
 
     /// Waits until the batch can be sent again. Boxed, since it is rare.
     fn wait_for_blocker<'a>(
@@ -177,6 +187,10 @@ impl<W: Work> FanOut<'_, W> {
                 }
                 Err(mut failed) => {
                     failed.may_be_applied |= !sent.is_empty();
+                    if let Some(limit) = self.work.on_failure(&failed.error) {
+                        let (limit, ended) = (Some(call.now() + limit), sent.count());
+                        let _ = boxed(until(call.io(), limit, Why::Response, ended)).await;
+                    }
                     return Err(failed);
                 }
             }

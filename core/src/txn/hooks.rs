@@ -11,8 +11,8 @@ use crate::txn::buffer::KeyFlags;
 
 /// Whether a transaction may be committed up to this timestamp.
 pub(crate) type CommitCheck = Arc<dyn Fn(Timestamp) -> Result<()> + Send + Sync>;
-/// Whether a write is to be sent. A deletion has an empty value.
-pub(crate) type MutationFilter = Arc<dyn Fn(&Key, &[u8], KeyFlags) -> bool + Send + Sync>;
+/// Whether a write is to be sent. A deletion has no value.
+pub(crate) type MutationFilter = Arc<dyn Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync>;
 /// Whether the writes may take so many bytes of memory.
 pub(crate) type MemoryHook = Arc<dyn Fn(usize) -> Result<()> + Send + Sync>;
 

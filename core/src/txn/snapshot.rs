@@ -46,6 +46,12 @@ const BATCH_GET_SIZE: usize = 5120;
 /// How many requests of one batch may be under way at once.
 const BATCH_GET_CONCURRENCY: usize = 128;
 
+/// How long a scan for [`LockedRows::ReturnKeys`] waits for an async commit, counted from its prewrite. Such a commit may
+/// have returned to its caller already, and a healthy one removes its locks within this time.
+const FRESH_COMMIT: Duration = Duration::from_millis(250);
+/// How often such a scan requests one page again because of its locks.
+const LOCK_CHECKS_MAX: u32 = 16;
+
 /// What the snapshots of a client share, behind one reference count for each thread.
 // Keeps the counts of two threads off the same cache line.
 #[repr(align(128))]
@@ -72,11 +78,10 @@ pub(crate) struct SnapshotReader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockedRows {
     /// Waits until they can be read.
-    Read,
-    /// Passes the locks that need no wait, and returns the other rows as for [`Unread`](Self::Unread).
-    CheckOnce,
-    /// Returns their keys, whether they have a value or not. For callers that lock the rows next.
-    Unread,
+    Wait,
+    /// Passes the locks that it can, and returns the keys of the other rows, whether they have a value or not. For
+    /// callers that lock the rows next.
+    ReturnKeys,
 }
 
 /// Transactions whose locks are known not to matter to this version.
@@ -398,7 +403,7 @@ impl SnapshotReader {
         call: &mut Call<'_>,
         cursor: &mut ScanCursor,
         limit: u32,
-        mut locked_rows: LockedRows,
+        locked_rows: LockedRows,
     ) -> Result<Page> {
         self.check(call)?;
         self.check_reached(call).await?;
@@ -407,7 +412,7 @@ impl SnapshotReader {
         // one. Only then does a scan omit its end key: without one, TiKV checks the whole store's in-memory locks.
         let may_omit_end =
             !cursor.reverse && self.shared.cluster.regions.codec().keyspace().is_none();
-        let mut omits_end = false;
+        let (mut omits_end, mut checks) = (false, 0);
         call.keep_rows_encoded();
         while limit > 0
             && let Some(place) = cursor.place()
@@ -432,7 +437,7 @@ impl SnapshotReader {
             let options = self.options(&mut met, Kind::Scan, limit);
             let sent = send_to(&self.shared.cluster, call, place, &options, request).await;
             let (region, reply) = sent?;
-            let (mut page, locked) = match reply {
+            let (mut page, mut locked) = match reply {
                 Response::ScanPage(rows) => (Page::encoded(rows), Vec::new()),
                 reply => {
                     let reply = response_to::<kvrpcpb::ScanRequest>(reply)?;
@@ -448,21 +453,46 @@ impl SnapshotReader {
                     rows_of(reply.pairs)?
                 }
             };
-            if locked_rows == LockedRows::CheckOnce && !locked.is_empty() {
-                locked_rows = LockedRows::Unread;
-                let locks = locked.into_iter().flat_map(|(_, locks)| locks).collect();
-                boxed(self.resolve(call, &mut met, locks, false)).await?;
-                continue;
+            if locked_rows == LockedRows::ReturnKeys
+                && !locked.is_empty()
+                && checks < LOCK_CHECKS_MAX
+            {
+                checks += 1;
+                let locks = locked.drain(..).flat_map(|(_, locks)| locks).collect();
+                if boxed(self.may_pass(call, &mut met, locks)).await? {
+                    continue;
+                }
             }
             self.check_safe_point(call, call.ended_at()).await?;
             cursor.accept(&page, region.range(), limit)?;
-            if locked_rows == LockedRows::Read && !locked.is_empty() {
+            if locked_rows == LockedRows::Wait && !locked.is_empty() {
                 let locked = locked.into_iter().map(|(key, _)| key).collect();
                 page = boxed(self.read_locked(call, page, locked)).await?;
             }
             return Ok(page);
         }
         Ok(Page::owned(Vec::new()))
+    }
+
+    /// Checks the locks of a page for [`LockedRows::ReturnKeys`]. Returns whether another request may pass some of them.
+    async fn may_pass(
+        &self,
+        call: &mut Call<'_>,
+        met: &mut EncounteredLocks,
+        locks: Vec<Lock>,
+    ) -> Result<bool> {
+        let (oracle, now) = (&self.shared.cluster.oracle, call.now());
+        let is_fresh = |lock: &Lock| {
+            lock.use_async_commit && oracle.age_of(lock.min_commit_ts, now) < FRESH_COMMIT
+        };
+        let has_time = now.since(call.io().began()) < FRESH_COMMIT;
+        let (may_wait, cause) = (has_time && locks.iter().any(is_fresh), locked(&locks));
+        let (learned, _) = self.resolve(call, met, locks, false).await?;
+        if may_wait && !learned {
+            let (cap, kind) = (Some(FRESH_COMMIT / 5), BackoffKind::TxnLockFast);
+            call.back_off_at_most(cap, kind, cause).await?;
+        }
+        Ok(learned || may_wait)
     }
 
     /// Reads the values of the locked rows of a page, and removes those that have none.

@@ -151,3 +151,18 @@ fn unsafe_destroy_range_ends_with_its_timeout() {
         Ok(())
     });
 }
+
+#[test]
+fn a_scan_whose_calls_are_dropped_again_and_again_notices_an_outage() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?.with_timeout(SECOND);
+        let mut rows = client.snapshot().await?.scan(..);
+        sim.cluster()
+            .on_request(|request| (request.command == "Scan").then_some(Failure::NotLeader));
+        let began = sim.now();
+        while sim.within(SECOND / 3, rows.try_next()).await.is_none() {
+            assert!(sim.now() - began < 3 * SECOND);
+        }
+        Ok(())
+    });
+}

@@ -8,17 +8,31 @@ use crate::txn::buffer::{Direction, Entry, MemBuffer, UndoMark};
 
 /// Where to scan again if writes are undone that were merged into fetched pages.
 pub(super) struct Rewind {
-    /// The buffer when the last such page was fetched.
+    /// The writes that were merged.
     pub(super) mark: UndoMark,
-    /// The range after the last row that was returned.
-    pub(super) rest: KeyRange,
+    pub(super) position: ScanPosition,
 }
 
-/// The part of a scan's range that comes after `key`.
-pub(in crate::client) fn after(rest: &KeyRange, key: &Key, reverse: bool) -> KeyRange {
-    match reverse {
-        true => KeyRange::new(rest.start(), Some(key.clone())),
-        false => KeyRange::new(key.next(), rest.end().cloned()),
+/// How far a scan has returned its range.
+#[derive(Debug)]
+pub(in crate::client) struct ScanPosition {
+    pub(in crate::client) range: KeyRange,
+    /// The last key that was returned.
+    pub(in crate::client) last: Option<Key>,
+}
+
+impl ScanPosition {
+    pub(in crate::client) fn new(range: KeyRange) -> Self {
+        ScanPosition { range, last: None }
+    }
+
+    /// The part of the range that is still to be returned.
+    pub(in crate::client) fn rest(&self, reverse: bool) -> KeyRange {
+        match (&self.last, reverse) {
+            (None, _) => self.range.clone(),
+            (Some(last), true) => KeyRange::new(self.range.start(), Some(last.clone())),
+            (Some(last), false) => KeyRange::new(last.next(), self.range.end().cloned()),
+        }
     }
 }
 
@@ -49,7 +63,7 @@ pub(super) fn overlay(
         *after = before.clone();
         after.advance(&covered, page.last_key(), true);
     }
-    (page, has_writes.then(|| buffer.undo_mark()))
+    (page, has_writes.then(|| buffer.undo_mark(&covered)))
 }
 
 /// The key range that a page covered.

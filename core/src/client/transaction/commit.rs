@@ -83,8 +83,8 @@ impl Transaction {
     ///
     /// A [retryable](Error::is_retryable) one if another transaction may have written a key while this one relied on
     /// its lock. Otherwise as [`commit`](Self::commit).
-    pub(in crate::client) fn roll_back_checked(&self) -> BoxFuture<'_, Result<Committed>> {
-        boxed(self.end(Purpose::CheckLocks))
+    pub(in crate::client) fn roll_back_checked(&self) -> BoxFuture<'_, Result<()>> {
+        boxed(async { self.end(Purpose::CheckLocks).await.map(drop) })
     }
 
     async fn end(&self, purpose: Purpose) -> Result<Committed> {
@@ -183,7 +183,7 @@ impl Transaction {
             for_update_ts,
             locked_at,
             heartbeats,
-            turn: late_locks,
+            commit_guard,
         } = handed_over.unwrap_or_default();
         mutations.set_locked_at(locked_at);
         drop(turn);
@@ -202,7 +202,7 @@ impl Transaction {
             flushed,
             for_update_ts,
             heartbeats: Mutex::new(heartbeats),
-            _turn: late_locks,
+            _commit_guard: commit_guard,
             modes,
             causal_consistency: options.causal_consistency,
             locks_conflict: options.locks_conflict,

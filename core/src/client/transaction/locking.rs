@@ -52,11 +52,7 @@ impl Transaction {
     }
 
     /// A scan of what can be locked: the newest version, or that of the start if the transaction is optimistic.
-    pub(in crate::client) async fn scan_newest(
-        &self,
-        range: KeyRange,
-        locked_rows: LockedRows,
-    ) -> Result<Scan> {
+    pub(in crate::client) async fn scan_newest(&self, range: KeyRange) -> Result<Scan> {
         let Some(locks) = self.inner.written.locks() else {
             return Ok(self.scan(range));
         };
@@ -74,7 +70,8 @@ impl Transaction {
         // What the scan sees is no conflict.
         locks.raise_for_update_ts(newest);
         let reads = Arc::new(self.inner.shared.reads(newest));
-        Ok(self.scan_of(reads, range, locked_rows))
+        // Lock requests do the waiting: `lock_timeout` and the deadlock detector apply to them.
+        Ok(self.scan_of(reads, range, LockedRows::ReturnKeys))
     }
 
     /// As [`lock_keys`](Self::lock_keys), for what the transaction writes or has shown to its caller: the locks do

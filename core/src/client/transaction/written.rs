@@ -16,7 +16,7 @@ use crate::io::Io;
 use crate::key::Key;
 use crate::sync::Mutex;
 use crate::time::Instant;
-use crate::txn::buffer::merge::{Overlay, overlay};
+use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
 use crate::txn::buffer::{FlagOp, MemBuffer};
 use crate::txn::pessimistic::TxnLocks;
 use crate::txn::pipelined::Pipeline;
@@ -123,8 +123,9 @@ impl Transaction {
         let _pending = profile.enter();
         let flushed = boxed(pipeline.read(&io, &profile, keys)).await;
         let flushed = self.inner.conflict.note(flushed)?;
-        // A pipelined transaction has no empty values.
-        let both = buffered.into_iter().zip(flushed.into_iter().map(overlay));
+        let both = buffered
+            .into_iter()
+            .zip(flushed.into_iter().map(overlay_of_flushed));
         Ok(both
             .map(|(buffered, flushed)| newest(buffered, flushed))
             .collect())

@@ -62,6 +62,7 @@ impl MemBuffer {
     }
 
     /// As [`next_writes`](Self::next_writes), for buffers without empty values: [`Buffered`] takes one for a deletion.
+    #[deprecated(note = "takes an empty value for a deletion; use `next_writes`")]
     pub fn page(&self, cursor: &mut Cursor, limit: usize) -> Result<Vec<Buffered>> {
         let buffered = |Write { key, value }| Buffered {
             key,
@@ -308,7 +309,7 @@ pub struct Buffered {
 }
 
 impl Buffered {
-    /// Whether the key is deleted.
+    /// Whether the key is deleted, or has an empty value.
     pub fn is_delete(&self) -> bool {
         self.value.is_empty()
     }

@@ -1,7 +1,7 @@
 //! The union of a buffer and a snapshot: what a transaction reads.
 //!
 //! The buffer wins; its deletions hide rows and are not shown themselves. The rule is `judge`;
-//! the rest applies them to iterators and to batches. Pure: where the
+//! the rest applies it to iterators and to batches. Pure: where the
 //! rows come from is the caller's business. (client-go: `KVUnionStore`, `UnionIter`)
 
 use std::collections::BTreeSet;
@@ -24,7 +24,13 @@ pub enum Overlay {
 
 /// Interprets the result of [`get`](super::MemBuffer::get), where an empty value is a deletion. For buffers with empty
 /// values, use [`lookup`](super::MemBuffer::lookup).
+#[deprecated(note = "takes an empty value for a deletion; use `MemBuffer::lookup`")]
 pub fn overlay(buffered: Option<Bytes>) -> Overlay {
+    overlay_of_flushed(buffered)
+}
+
+/// Interprets a flushed write of a pipelined transaction, where an empty value is a deletion.
+pub(crate) fn overlay_of_flushed(buffered: Option<Bytes>) -> Overlay {
     match buffered {
         Some(value) if value.is_empty() => Overlay::Deleted,
         Some(value) => Overlay::Value(value),
@@ -35,8 +41,9 @@ pub fn overlay(buffered: Option<Bytes>) -> Overlay {
 /// Judges the buffer's answers to a [batch](super::MemBuffer::batch_get): one verdict a key, and
 /// the keys to ask the snapshot for, each once, in the order given
 /// (client-go: `BufferBatchGetter`).
+#[deprecated(note = "takes an empty value for a deletion; use `MemBuffer::lookup`")]
 pub fn overlay_batch(keys: &[Key], buffered: Vec<Option<Bytes>>) -> (Vec<Overlay>, Vec<Key>) {
-    let verdicts: Vec<Overlay> = buffered.into_iter().map(overlay).collect();
+    let verdicts: Vec<Overlay> = buffered.into_iter().map(overlay_of_flushed).collect();
     let ask = unwritten(keys, &verdicts);
     (verdicts, ask)
 }
@@ -96,6 +103,7 @@ pub(super) fn judge(
 }
 
 /// As [`merge_writes`], for entries where an empty value is a deletion.
+#[deprecated(note = "takes an empty value for a deletion; use `merge_writes`")]
 pub fn merge(
     buffered: impl IntoIterator<Item = Buffered>,
     rows: impl IntoIterator<Item = KvPair>,

@@ -2,6 +2,7 @@
 
 use super::MemBuffer;
 use super::table::Position;
+use crate::key::KeyRange;
 
 /// The state of a buffer when a reader copied from it.
 #[derive(Clone, Copy, Debug)]
@@ -13,11 +14,24 @@ pub(crate) struct UndoMark {
 }
 
 impl UndoMark {
-    /// The same mark for a reader that may also copy later writes: every undo affects it.
+    /// The same mark for a reader that may also copy later writes: every undo from now on affects it.
     pub(crate) fn with_later_writes(self) -> Self {
         UndoMark {
             end: Position::MAX,
             ..self
+        }
+    }
+
+    /// Whether it is from [`with_later_writes`](Self::with_later_writes).
+    pub(crate) fn has_later_writes(self) -> bool {
+        self.end == Position::MAX
+    }
+
+    /// A later mark, which also covers the writes of this one. Those must not have been undone.
+    pub(crate) fn and(self, later: Self) -> Self {
+        UndoMark {
+            end: self.end.max(later.end),
+            ..later
         }
     }
 }
@@ -42,15 +56,17 @@ impl Undos {
 }
 
 impl MemBuffer {
-    /// Marks the writes so far.
-    pub(crate) fn undo_mark(&self) -> UndoMark {
+    /// Marks the writes so far to the keys of a range.
+    pub(crate) fn undo_mark(&self, range: &KeyRange) -> UndoMark {
+        let ids = self.index.range(&self.table, range);
+        let newest = ids.filter_map(|id| self.table.slot(id).head()).max();
         UndoMark {
             undos: self.undos.count(),
-            end: self.log.end(),
+            end: newest.map_or(0, |at| at + 1),
         }
     }
 
-    /// Whether a write from before the mark has been undone since.
+    /// Whether a marked write may have been undone since.
     pub(crate) fn is_undone(&self, mark: UndoMark) -> bool {
         let lowest = &self.undos.lowest;
         let later = lowest.partition_point(|(number, _)| *number <= mark.undos);
@@ -67,7 +83,7 @@ mod tests {
         let mut buffer = MemBuffer::new();
         let first = buffer.checkpoint();
         buffer.put(b"a", b"1").unwrap();
-        let (second, mark) = (buffer.checkpoint(), buffer.undo_mark());
+        let (second, mark) = (buffer.checkpoint(), buffer.undo_mark(&(..).into()));
         buffer.put(b"b", b"1").unwrap();
         buffer.revert_to(second).unwrap();
         assert!(!buffer.is_undone(mark));
@@ -76,11 +92,13 @@ mod tests {
         buffer.revert_to(first).unwrap();
         // Later writes and undos do not hide it.
         buffer.put(b"a", b"2").unwrap();
-        let (third, later) = (buffer.checkpoint(), buffer.undo_mark());
+        let (third, later) = (buffer.checkpoint(), buffer.undo_mark(&(..).into()));
         buffer.put(b"b", b"2").unwrap();
         buffer.revert_to(third).unwrap();
         assert!(buffer.is_undone(mark) && !buffer.is_undone(later));
+        let elsewhere = buffer.undo_mark(&("x"..).into());
         buffer.reset();
+        assert!(!buffer.is_undone(elsewhere));
         assert!(buffer.is_undone(later));
     }
 }

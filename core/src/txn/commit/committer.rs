@@ -63,7 +63,7 @@ pub(crate) struct CommitInput {
     /// Those of the pessimistic locks, until the commit sends its own.
     pub(crate) heartbeats: Mutex<Option<Heartbeats>>,
     /// Holds back the removal of locks that late requests have taken.
-    pub(crate) _turn: Option<Turn>,
+    pub(crate) _commit_guard: Option<Turn>,
     /// The transaction's reads, which are at its start timestamp.
     pub(crate) reads: Arc<SnapshotReader>,
     /// When the transaction began, on the driver's clock.
@@ -127,7 +127,7 @@ pub(crate) async fn commit(
         start_ts,
         deadline,
         point: point.clone(),
-        lock_waits: LockWaits::default(),
+        lock_waits: Mutex::default(),
     });
     let mut work = pin!(detached(io, "commit", move |io| async move {
         let _running = running;
@@ -175,7 +175,7 @@ struct Committer {
     /// Until when the caller waits.
     deadline: Option<Instant>,
     point: Arc<CommitPoint>,
-    lock_waits: LockWaits,
+    lock_waits: Mutex<LockWaits>,
 }
 
 impl Committer {
@@ -226,7 +226,7 @@ impl Committer {
         let (primary, due) = self.first_heartbeat(&call, ttl_left);
         drop(self.input.heartbeats.lock().take());
         let alive = async {
-            let may_send = || self.lock_waits.allow_heartbeat();
+            let may_send = || self.lock_waits.lock().allow_heartbeat(io.now());
             keep_alive(&call, self.input.cluster(), primary, due, may_send).await;
             pending().await
         };
@@ -275,7 +275,7 @@ impl Committer {
             is_locked: is_flushed,
             raises_min_commit_ts: false,
             max_life,
-            // At least: a pipelined transaction may have half of its TTL left, the others as much again.
+            // A pipelined lock has at least half of its TTL left. For the others, `pause` is half of what they have.
             margin: if is_flushed {
                 config.lock_ttl / 2
             } else {
@@ -399,6 +399,10 @@ impl Committer {
                     // What was to be committed in one phase has left no locks of its own.
                     if mode != CommitMode::OnePhase || self.is_pessimistic() {
                         self.roll_back(call.io());
+                    }
+                    let given_up_for = self.lock_waits.lock().given_up_for.take();
+                    if let Some(lock) = given_up_for {
+                        boxed(self.wait_until_gone(call, lock)).await?;
                     }
                     return Err(error);
                 }

@@ -1,10 +1,11 @@
 //! Keeps the primary lock of a transaction alive. (client-go: `ttlManager`)
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable};
+use futures_util::future::{AbortHandle, Abortable, select};
 use tikv_proto::kvrpcpb;
 
 use super::ttl::millis;
@@ -67,9 +68,8 @@ pub(crate) async fn keep_alive(
         if !may_send() {
             continue;
         }
-        let timeout = request_timeout(expires.since(began), ttl);
         // Boxed, since it is rare and large, and a part of the future of each commit.
-        match boxed(extend(call, cluster, &lock, timeout)).await {
+        match boxed(extend_before(call, cluster, &lock, expires)).await {
             Ok(true) => {
                 lock.is_locked = true;
                 (next, expires) = (began + ttl / 2, began + ttl);
@@ -80,9 +80,32 @@ pub(crate) async fn keep_alive(
     }
 }
 
-/// The timeout for each request of a heartbeat, if the lock expires in `left`. It leaves time for another attempt. Once
-/// the lock has expired, it is long enough for a slow network.
-fn request_timeout(left: Duration, ttl: Duration) -> Duration {
+/// Sends a heartbeat, and more if it gets no response in time for the lock's expiry. The first stays in flight: the
+/// network may only be slow.
+async fn extend_before(
+    call: &Call<'_>,
+    cluster: &Arc<Cluster>,
+    lock: &PrimaryLock,
+    expires: Instant,
+) -> Result<bool> {
+    let more = async {
+        let interval = || resend_after(expires.since(call.now()), call.config().txn.lock_ttl);
+        let mut next = call.now() + interval();
+        loop {
+            call.io().sleep_until(next, Why::Heartbeat).await;
+            next = call.now() + RETRY;
+            match extend(call, cluster, lock, Some(interval())).await {
+                Err(error) if error.is_temporary() => {}
+                ended => return ended,
+            }
+        }
+    };
+    let first = extend(call, cluster, lock, None);
+    select(pin!(first), pin!(more)).await.factor_first().0
+}
+
+/// How long to wait for the response to a heartbeat before the next one, if the lock expires in `left`.
+fn resend_after(left: Duration, ttl: Duration) -> Duration {
     match left.is_zero() {
         true => ttl.max(RETRY),
         false => (left / 2).max(RETRY),
@@ -94,11 +117,11 @@ async fn extend(
     call: &Call<'_>,
     cluster: &Arc<Cluster>,
     lock: &PrimaryLock,
-    timeout: Duration,
+    timeout: Option<Duration>,
 ) -> Result<bool> {
     let step = || {
         let step = call.step(budget::HEARTBEAT_MS).in_background();
-        step.with_deadline(Some(call.now() + timeout))
+        step.with_deadline(timeout.map(|timeout| call.now() + timeout))
     };
     let ttl = call.config().txn.lock_ttl;
     let now = cluster.oracle.timestamp(&mut step()).await?;
@@ -180,10 +203,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heartbeat_times_out_before_its_lock_expires() {
+    fn a_heartbeat_is_sent_again_before_its_lock_expires() {
         let ms = Duration::from_millis;
         for (left, expected) in [(10_000, 5_000), (1_500, 750), (100, 500), (0, 20_000)] {
-            assert_eq!(request_timeout(ms(left), ms(20_000)), ms(expected));
+            assert_eq!(resend_after(ms(left), ms(20_000)), ms(expected));
         }
     }
 }

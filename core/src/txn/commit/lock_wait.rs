@@ -2,12 +2,18 @@
 //!
 //! Readers can't pass the locks of an async commit, and TiKV's deadlock detector does not see a prewrite that waits.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use super::ttl::has_long_ttl;
+use crate::time::Instant;
+use crate::txn::lock::Lock;
 
 /// Larger commits keep their heartbeats: too much work would be lost (client-go: `TTLRefreshedTxnSize`).
 const LARGE_BYTES: usize = 32 * 1024 * 1024;
+/// A batch that waits is sent again after a second at most.
+const HOLD: Duration = Duration::from_millis(1_500);
+/// How long a commit whose locks block readers may wait for another lock.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 /// The properties of a commit that decide its [`Rule`].
 #[derive(Clone, Copy, Debug)]
@@ -15,8 +21,6 @@ pub(super) struct Waiter {
     pub(super) is_pessimistic: bool,
     pub(super) is_async: bool,
     pub(super) bytes: usize,
-    /// Whether a heartbeat may have extended its primary lock.
-    pub(super) is_extended: bool,
 }
 
 /// What a commit does while it waits for a lock.
@@ -24,19 +28,30 @@ pub(super) struct Waiter {
 pub(super) enum Rule {
     /// It sends no heartbeats. Others can roll it back within seconds; if nobody does, it goes on.
     LetExpire,
-    /// Its locks would block readers for more than a few seconds, so it fails with a write conflict after the safe window.
+    /// Its locks would block readers for much longer, so it is rolled back. It fails with a write conflict once the
+    /// awaited lock is gone.
     GiveUp,
     /// It keeps its locks alive. Readers can pass them.
     KeepAlive,
 }
 
 impl Waiter {
-    pub(super) fn rule(self) -> Rule {
-        let is_long_lived = self.is_pessimistic || self.is_extended || has_long_ttl(self.bytes);
-        match (self.is_async, is_long_lived) {
-            (true, true) => Rule::GiveUp,
-            (false, _) if self.is_pessimistic || self.bytes > LARGE_BYTES => Rule::KeepAlive,
-            _ => Rule::LetExpire,
+    /// Whether the primary is locked before the other keys. Readers can't pass a lock whose primary is missing, and would
+    /// wait for its whole TTL.
+    pub(super) fn locks_primary_first(self) -> bool {
+        !self.is_pessimistic && has_long_ttl(self.bytes)
+    }
+
+    /// The rule for a batch that has `waited` so long.
+    pub(super) fn rule(self, waits: &LockWaits, waited: Duration) -> Rule {
+        let blocks_readers = self.is_async && waits.has_locks;
+        let is_long_lived = self.is_pessimistic || waits.is_extended || has_long_ttl(self.bytes);
+        if blocks_readers && is_long_lived && waited >= GIVE_UP_AFTER {
+            Rule::GiveUp
+        } else if !blocks_readers && (self.is_pessimistic || self.bytes > LARGE_BYTES) {
+            Rule::KeepAlive
+        } else {
+            Rule::LetExpire
         }
     }
 }
@@ -44,35 +59,27 @@ impl Waiter {
 /// What the prewrites and the heartbeats of one commit know of each other.
 #[derive(Default)]
 pub(super) struct LockWaits {
-    /// The number of batches that hold back the heartbeats.
-    waiting: AtomicUsize,
-    is_extended: AtomicBool,
+    /// No heartbeat is sent before this time.
+    held_until: Instant,
+    /// Whether a heartbeat may have extended the primary lock.
+    is_extended: bool,
+    /// Whether a prewrite has locked its keys.
+    pub(super) has_locks: bool,
+    /// The lock for which the commit has followed [`Rule::GiveUp`].
+    pub(super) given_up_for: Option<Lock>,
 }
-
-/// Holds back the heartbeats until it is dropped.
-pub(super) struct NoHeartbeats<'a>(&'a LockWaits);
 
 impl LockWaits {
     /// Whether a heartbeat may be sent now. If so, the lock counts as extended.
-    pub(super) fn allow_heartbeat(&self) -> bool {
-        let is_allowed = self.waiting.load(Ordering::Relaxed) == 0;
-        self.is_extended.fetch_or(is_allowed, Ordering::Relaxed);
+    pub(super) fn allow_heartbeat(&mut self, now: Instant) -> bool {
+        let is_allowed = now >= self.held_until;
+        self.is_extended |= is_allowed;
         is_allowed
     }
 
-    pub(super) fn is_extended(&self) -> bool {
-        self.is_extended.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn hold_heartbeats(&self) -> NoHeartbeats<'_> {
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        NoHeartbeats(self)
-    }
-}
-
-impl Drop for NoHeartbeats<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
+    /// Holds back the heartbeats, until the batch that waits would have met its lock again.
+    pub(super) fn hold_heartbeats(&mut self, now: Instant) {
+        self.held_until = now + HOLD;
     }
 }
 
@@ -82,24 +89,33 @@ mod tests {
 
     #[test]
     fn the_rule_for_each_kind_of_commit() {
-        for (is_pessimistic, is_async, is_extended, bytes, rule) in [
-            (false, true, false, 1, Rule::LetExpire),
-            (false, true, false, 256 * 1024, Rule::LetExpire),
-            (false, true, false, 1024 * 1024, Rule::GiveUp),
-            (false, true, true, 1, Rule::GiveUp),
-            (true, true, false, 1, Rule::GiveUp),
-            (false, false, false, LARGE_BYTES, Rule::LetExpire),
-            (false, false, true, 1, Rule::LetExpire),
-            (false, false, false, LARGE_BYTES + 1, Rule::KeepAlive),
-            (true, false, false, 1, Rule::KeepAlive),
+        use Rule::{GiveUp, KeepAlive, LetExpire};
+        for (kind, bytes, waited, rule) in [
+            ("async, has locks", 256 << 10, 60, LetExpire),
+            ("async, has locks", 1 << 20, 1, LetExpire),
+            ("async, has locks", 1 << 20, 2, GiveUp),
+            ("async", 1 << 20, 60, LetExpire),
+            ("async, has locks, extended", 1, 2, GiveUp),
+            ("async, has locks, pessimistic", 1, 2, GiveUp),
+            ("async, pessimistic", 1, 60, KeepAlive),
+            ("has locks, extended", LARGE_BYTES, 60, LetExpire),
+            ("has locks", LARGE_BYTES + 1, 60, KeepAlive),
+            ("has locks, pessimistic", 1, 60, KeepAlive),
         ] {
             let waiter = Waiter {
-                is_pessimistic,
-                is_async,
+                is_pessimistic: kind.contains("pessimistic"),
+                is_async: kind.contains("async"),
                 bytes,
-                is_extended,
             };
-            assert_eq!(waiter.rule(), rule, "{waiter:?}");
+            let waits = LockWaits {
+                is_extended: kind.contains("extended"),
+                has_locks: kind.contains("has locks"),
+                ..LockWaits::default()
+            };
+            let found = waiter.rule(&waits, Duration::from_secs(waited));
+            assert_eq!(found, rule, "{kind}, {bytes} bytes, {waited} s");
+            let is_first = !waiter.is_pessimistic && bytes > 256 << 10;
+            assert_eq!(waiter.locks_primary_first(), is_first);
         }
     }
 }

@@ -54,6 +54,7 @@ impl Mutations {
         for entry in buffer.iter_with_flags(..) {
             // A write that is left out may have a lock, which has to end all the same.
             let is_written = entry.value().is_some_and(|value| {
+                let value = (!entry.is_delete()).then_some(value);
                 filter.is_none_or(|is_sent| is_sent(&entry.to_key(), value, entry.flags()))
             });
             let written = is_written.then(|| entry.is_delete());

@@ -93,6 +93,7 @@ pub(crate) fn refused_key(error: &Error) -> Option<&Key> {
         Error::WriteConflict(conflict) => Some(&conflict.key),
         Error::AssertionFailed(failed) => Some(&failed.key),
         Error::KeyExists { key } => Some(key),
+        Error::Locked(locked) => Some(&locked.key),
         _ => None,
     }
 }

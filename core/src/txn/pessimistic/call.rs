@@ -138,7 +138,7 @@ impl TxnLocks {
             newest: Mutex::default(),
             may_have_missed_commit: AtomicBool::new(false),
             is_cancelled: AtomicBool::new(false),
-            late: LateRequests::new(lock_ttl),
+            late: LateRequests::new(lock_ttl, self.cluster.late_requests.clone()),
         });
         let caller = CancelOnDrop(call.clone());
         let locked = detached(io, "lock_keys", move |io| async move {
@@ -286,15 +286,20 @@ impl LockCall {
         if self.late.is_empty() || planted(Bug::UndoBeforeResponse) {
             return;
         }
-        self.locks.state.lock().has_late_requests = true;
+        self.locks.state.lock().after_commit.get_or_insert_default();
         let (call, running) = (self.clone(), self.locks.cluster.background.enter());
         io.spawn("pessimistic_rollback", move |io| async move {
             let _running = running;
-            while let Some(has_response) = call.late.next().await {
-                if has_response {
-                    let (locks, profile) = (&call.locks, &call.profile);
-                    locks.remove_unwanted(&io, profile, &call.keys).await;
-                }
+            let (locks, profile) = (&call.locks, &call.profile);
+            let prefix = locks
+                .cluster
+                .regions
+                .codec()
+                .prefix()
+                .map_or(0, |it| it.len());
+            while let Some(keys) = call.late.next().await {
+                let keys = keys.iter().map(|key| Key::from(key.slice(prefix..)));
+                locks.remove_unwanted(&io, profile, keys.collect()).await;
             }
         });
     }

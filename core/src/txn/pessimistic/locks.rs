@@ -3,7 +3,7 @@
 
 mod fair;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,8 +59,8 @@ pub(super) struct State {
     heartbeats: Option<(Key, Heartbeats)>,
     /// Whether a commit or a rollback has taken over.
     has_ended: bool,
-    /// Whether a lock request may still be in flight after its call has ended.
-    pub(super) has_late_requests: bool,
+    /// The queue in which the locks of late requests wait for the commit to end. Set by the first late request.
+    pub(super) after_commit: Option<Arc<Turns>>,
 }
 
 /// What a commit has to know of the locks.
@@ -73,12 +73,7 @@ pub(crate) struct HandedOver {
     /// They keep the locks alive until the commit does.
     pub(crate) heartbeats: Option<Heartbeats>,
     /// To be dropped when the commit has ended. Until then, the locks of late requests are not removed.
-    pub(crate) turn: Option<Turn>,
-}
-
-/// The queue in which the removal of late locks waits for the commit. Lock calls wait in that of the empty key.
-fn commit_queue() -> Key {
-    Key::from("commit")
+    pub(crate) commit_guard: Option<Turn>,
 }
 
 impl TxnLocks {
@@ -105,7 +100,7 @@ impl TxnLocks {
                 statement: None,
                 heartbeats: None,
                 has_ended: false,
-                has_late_requests: false,
+                after_commit: None,
             }),
         }
     }
@@ -134,7 +129,10 @@ impl TxnLocks {
             for_update_ts: state.for_update_ts,
             locked_at: std::mem::take(&mut state.forced),
             heartbeats: state.heartbeats.take().map(|(_, heartbeats)| heartbeats),
-            turn: (state.has_late_requests).then(|| self.turns.enter(commit_queue())),
+            commit_guard: state
+                .after_commit
+                .as_ref()
+                .map(|turns| turns.enter(Key::EMPTY)),
         }
     }
 
@@ -226,15 +224,26 @@ impl TxnLocks {
         io.report_cleanup(self.start_ts, removed);
     }
 
-    /// Removes the locks that a late request may have taken on these keys, which are sorted, unless the transaction has
+    /// Removes the locks that a late request may have taken on these keys, unless the transaction has
     /// locked them since and still needs them.
-    pub(super) async fn remove_unwanted(&self, io: &Io<'_>, profile: &Profile, keys: &[Key]) {
+    pub(super) async fn remove_unwanted(
+        &self,
+        io: &Io<'_>,
+        profile: &Profile,
+        keys: BTreeSet<Key>,
+    ) {
         let turn = self.turns.enter(Key::EMPTY);
         turn.wait().await;
-        let mut keys = keys.to_vec();
+        let mut keys = Vec::from_iter(keys);
         if self.has_ended() {
             drop(turn);
-            self.turns.enter(commit_queue()).wait().await;
+            let queue = self
+                .state
+                .lock()
+                .after_commit
+                .get_or_insert_default()
+                .clone();
+            queue.enter(Key::EMPTY).wait().await;
         } else {
             if let Some(statement) = &self.state.lock().statement {
                 keys.retain(|key| statement.current(key).is_none() && !statement.was_locked(key));

@@ -8,7 +8,7 @@ use tikv_proto::kvrpcpb;
 use super::pipeline::Pipeline;
 use crate::boxed::boxed;
 use crate::call::Call;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::io::Io;
 use crate::key::Key;
 use crate::request::{Answer, Batch, Kind, Options, Work};
@@ -77,6 +77,12 @@ impl Work for Flush<'_> {
         answer: kvrpcpb::FlushResponse,
     ) -> Result<Answer<Vec<Lock>>> {
         judge_prewrite(answer.errors, self.pipeline.start_ts, LockConflicts::Newer).answer()
+    }
+
+    /// The rollback leaves no record on keys without a lock, so it must not overtake a request.
+    fn on_failure(&self, error: &Error) -> Option<Duration> {
+        self.pipeline.progress.lock().fail(error.clone());
+        Some(self.lock_ttl)
     }
 
     fn wait_for_blocker<'a>(

@@ -100,6 +100,13 @@ impl Progress {
         }
     }
 
+    /// The transaction can't be committed any more. Nobody has to wait for its locks, and its flush for nobody.
+    pub(super) fn fail(&mut self, error: Error) {
+        self.failure.get_or_insert(error);
+        self.heartbeats = None;
+        self.waits.drain(..).for_each(|wait| wait.abort());
+    }
+
     fn extend_range(&mut self, mutations: &[kvrpcpb::Mutation]) {
         let (Some(first), Some(last)) = (mutations.first(), mutations.last()) else {
             return;
@@ -126,6 +133,8 @@ impl Pipeline {
         profile: &Arc<Profile>,
     ) -> Result<()> {
         let flush = loop {
+            // Not behind the removal of the locks.
+            self.progress.lock().check_open()?;
             self.wait_for_flush(io, profile).await?;
             let mut progress = self.progress.lock();
             progress.check_open()?;
@@ -240,7 +249,7 @@ impl Pipeline {
         let (handle, registration) = AbortHandle::new_pair();
         {
             let mut progress = self.progress.lock();
-            if progress.has_ended {
+            if progress.has_ended || progress.failure.is_some() {
                 return Err(Error::TransactionEnded);
             }
             progress.waits.push(handle);
@@ -528,7 +537,9 @@ impl Pipeline {
     ) -> Option<impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<>> {
         {
             let mut progress = self.progress.lock();
-            if std::mem::replace(&mut progress.has_ended, true) || self.generation() == 0 {
+            // After a failed flush the removal has begun by itself, and is only waited for.
+            let has_ended = std::mem::replace(&mut progress.has_ended, true);
+            if (has_ended && progress.failure.is_none()) || self.generation() == 0 {
                 return None;
             }
             // Nobody has to wait for the locks any more, and the flush for nobody.
@@ -620,6 +631,15 @@ impl RunningFlush {
             let (pipeline, writes) = (this.pipeline.clone(), this.writes.clone());
             let flushed = pipeline.flush(&io, &profile, this.generation, &writes);
             this.result = flushed.await;
+            // The application may be busy elsewhere, while others wait for locks that can't be committed.
+            let removal = this.result.as_ref().err().and_then(|error| {
+                pipeline.progress.lock().fail(error.clone());
+                pipeline.roll_back(profile)
+            });
+            drop((this, writes));
+            if let Some(removal) = removal {
+                removal(io).await;
+            }
         });
     }
 }
@@ -630,9 +650,7 @@ impl Drop for RunningFlush {
         progress.flushing = None;
         progress.waits.clear();
         if let Err(error) = std::mem::replace(&mut self.result, Ok(())) {
-            progress.failure.get_or_insert(error);
-            // Nobody has to wait for the locks any more.
-            progress.heartbeats = None;
+            progress.fail(error);
         }
     }
 }

@@ -11,7 +11,7 @@ use tikv_core::{
     TransactionOptions,
 };
 use tikv_mock::Failure;
-use tikv_mock::sim::{SeededRun, Sim};
+use tikv_mock::sim::{Latency, SeededRun, Sim};
 
 use crate::{calm, client_with, fail_once, two_phase};
 
@@ -249,4 +249,53 @@ fn the_recovery_of_an_async_commit_does_not_take_a_collected_record_for_a_rollba
             Ok(())
         });
     }
+}
+
+#[test]
+fn heartbeats_keep_a_slow_commit_alive_on_a_slow_network() {
+    let way = SECOND * 2 / 5;
+    let latency = Latency {
+        min: way,
+        typical: way,
+        slow: 0,
+        max: way,
+    };
+    let run = calm(&["m"]).configure(move |config| config.latency = latency);
+    run.run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        client.snapshot().await?.batch_get(["a", "z"]).await?;
+        let txn = client.begin_with(two_phase()).await?;
+        txn.batch_put([("a", "1"), ("z", "1")]).await?;
+        sim.cluster().fail_next("z", Failure::Delay(8 * SECOND));
+        let commit = sim.spawn(txn.commit());
+        let read = async |n: usize| {
+            sim.sleep(SECOND + n as u32 * SECOND / 4).await;
+            client.snapshot().await?.get("a").await
+        };
+        sim.race(12, read)
+            .await
+            .into_iter()
+            .try_for_each(|it| it.map(drop))?;
+        commit.await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_flush_that_fails_leaves_no_lock_even_if_the_application_does_nothing() {
+    calm(&["m", "x"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+        txn.put("a", "1").await?;
+        txn.flush().await?;
+        client.transact(async |txn| txn.put("m", "2").await).await?;
+        txn.batch_put([("m", "1"), ("x", "1")]).await?;
+        // It arrives after the conflict on `m` is known.
+        sim.cluster().fail_next("x", Failure::Delay(SECOND / 2));
+        assert!(txn.flush().await.is_err_and(|error| error.is_conflict()));
+        sim.sleep(SECOND).await;
+        sim.cluster().assert_no_locks();
+        assert!(txn.commit().await.is_err_and(|error| error.is_conflict()));
+        Ok(())
+    });
 }

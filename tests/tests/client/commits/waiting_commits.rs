@@ -6,7 +6,7 @@ use tikv_core::{Result, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{calm, client_with, two_phase};
+use crate::{WAY, calm, client_with, lock_on, two_phase};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -128,6 +128,70 @@ fn it_commits_after_a_long_wait_if_it_was_in_nobodys_way() {
         sim.sleep(30 * SECOND).await;
         holder.rollback().await?;
         commit.await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_large_one_waits_for_as_long_as_a_small_one() {
+    for (held, commits) in [("a", true), ("z", false)] {
+        calm(&["m"]).run(async move |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            let holder = client.begin_pessimistic().await?;
+            holder.lock_keys([held]).await?;
+            let waiter = client.begin().await?;
+            let value = bytes::Bytes::from(vec![1; 200 << 10]);
+            waiter
+                .batch_put([("a", value.clone()), ("z", value)])
+                .await?;
+            let mut commit = Box::pin(waiter.commit());
+            assert!(sim.within(10 * SECOND, &mut commit).await.is_none());
+            holder.rollback().await?;
+            // It only has to give up if it holds a lock itself.
+            let ended = commit.await.map(drop).map_err(|error| error.is_retryable());
+            assert_eq!(ended, if commits { Ok(()) } else { Err(true) });
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn heartbeats_resume_when_the_lock_is_gone() {
+    calm(&["m"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let (holder, waiter) = holder_and_waiter(&client, two_phase()).await?;
+        let commit = sim.spawn(waiter.commit());
+        sim.sleep(SECOND / 5).await;
+        sim.cluster().on_request(|request| {
+            (request.command == "Prewrite").then_some(Failure::Delay(6 * SECOND))
+        });
+        holder.rollback().await?;
+        sim.sleep(4 * SECOND).await;
+        assert_readable(&sim, "a").await?;
+        commit.await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn an_undetermined_one_that_never_gets_its_lock_is_rolled_back() {
+    let run = calm(&["m"]).configure(|config| config.call_deadline_after_faults = 600 * SECOND);
+    run.run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        client.snapshot().await?.batch_get(["a", "z"]).await?;
+        let (_holder, waiter) =
+            holder_and_waiter(&client, TransactionOptions::optimistic()).await?;
+        // It passes while the prewrites are in flight.
+        waiter.set_timeout(3 * WAY);
+        assert!(
+            waiter
+                .commit()
+                .await
+                .is_err_and(|error| error.is_undetermined())
+        );
+        sim.sleep(120 * SECOND).await;
+        assert!(lock_on(&sim, "a").is_none());
+        assert_eq!(sim.cluster().get("a"), None);
         Ok(())
     });
 }

@@ -1,5 +1,7 @@
 //! Lock requests that reach their store after they have timed out.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tikv_core::{Error, Result, Transaction};
@@ -86,6 +88,58 @@ fn an_attempt_that_was_repeated_leaves_no_lock_after_the_rollback() {
         txn.rollback().await?;
         sim.sleep(5 * second).await;
         assert!(lock_on(&sim, "k").is_none());
+        Ok(())
+    });
+}
+
+#[test]
+fn each_late_response_rolls_back_only_its_own_keys() {
+    calm(&[]).keyspace("shop").run(async |sim| {
+        let client = client_with(&sim, |config| {
+            config.keyspace = Some("shop".into());
+            config.txn.commit_batch_bytes = 1;
+        });
+        let txn = client.await?.begin_pessimistic().await?;
+        txn.put("a", "1").await?;
+        txn.set_timeout(TIMEOUT);
+        let (locks, rolled_back) = (AtomicU32::new(0), Arc::new(AtomicUsize::new(0)));
+        let counted = rolled_back.clone();
+        sim.cluster().on_request(move |request| {
+            if request.command == "PessimisticRollback" {
+                counted.fetch_add(request.keys().len(), Ordering::Relaxed);
+            }
+            let is_lock = request.command == "PessimisticLock";
+            is_lock.then(|| Failure::Delay(TIMEOUT * (2 + locks.fetch_add(1, Ordering::Relaxed))))
+        });
+        txn.lock_keys((0..10).map(|n| format!("k{n}")))
+            .await
+            .unwrap_err();
+        sim.sleep(20 * TIMEOUT).await;
+        assert_eq!(rolled_back.load(Ordering::Relaxed), 2 * 10);
+        txn.rollback().await?;
+        sim.cluster().assert_no_locks();
+        Ok(())
+    });
+}
+
+#[test]
+fn a_client_keeps_only_so_many_late_requests_open() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?.with_timeout(TIMEOUT);
+        client.snapshot().await?.get("k").await?;
+        let delay = Failure::Delay(Duration::from_secs(5));
+        sim.cluster().on_request(move |request| {
+            (request.command == "PessimisticLock").then(|| delay.clone())
+        });
+        let put = async |n: usize| {
+            client
+                .begin_pessimistic()
+                .await?
+                .put(format!("k{n}"), "1")
+                .await
+        };
+        assert!(sim.race(300, put).await.iter().all(Result::is_err));
+        assert_eq!(client.close(Duration::from_secs(1)).await.left, 256);
         Ok(())
     });
 }

@@ -116,3 +116,26 @@ fn after_roll_back_open_a_transaction_commits_only_if_nobody_has_written_its_key
         });
     }
 }
+
+#[test]
+fn the_check_does_not_delay_the_error_of_an_outage() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let failed_at = std::sync::OnceLock::new();
+        let body = async |txn: Transaction| {
+            txn.put("a", "1").await?;
+            sim.cluster()
+                .on_request(|request| request.store.map(|_| Failure::NotLeader));
+            txn.put("b", "1")
+                .await
+                .inspect_err(|_| _ = failed_at.set(sim.now()))
+        };
+        let ended = client
+            .transact_with(TransactionOptions::pessimistic(), body)
+            .await;
+        assert!(matches!(ended, Err(Error::Unavailable(_))), "{ended:?}");
+        assert!(sim.now() - *failed_at.get().unwrap() <= Duration::from_secs(1));
+        sim.cluster().on_request(|_| None);
+        Ok(())
+    });
+}

@@ -9,7 +9,7 @@ use tikv_core::{
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{calm, client_with, until_locked};
+use crate::{calm, client_with};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -58,17 +58,46 @@ fn the_lock_timeout_limits_the_wait_for_a_commit() {
 }
 
 #[test]
-fn a_row_that_an_open_transaction_has_inserted_is_not_waited_for() {
-    calm(&[]).run(async |sim| {
+fn the_rows_of_open_loads_are_passed_without_a_request_for_each() {
+    for skip_locked in [false, true] {
+        calm(&[]).run(async move |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            sim.cluster().put("c", "1");
+            let mut loads = Vec::new();
+            for (prefix, rows) in [("a", 600), ("b", 1)] {
+                let load = client.begin_with(TransactionOptions::pipelined()).await?;
+                load.batch_put((0..rows).map(|n| (format!("{prefix}{n}"), "1")))
+                    .await?;
+                load.flush().await?;
+                loads.push(load);
+            }
+            let txn = client.with_timeout(SECOND).begin_pessimistic().await?;
+            let rows = txn.scan_for_update(..);
+            let rows = if skip_locked {
+                rows.skip_locked()
+            } else {
+                rows
+            };
+            assert_eq!(rows.into_vec().await?, [KvPair::new("c", "1")]);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn skip_locked_finds_a_job_whose_commit_has_just_returned() {
+    calm(&["m"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
-        sim.cluster().put("b", "1");
-        let load = client.begin_with(TransactionOptions::pipelined()).await?;
-        load.put("a", "1").await?;
-        load.flush().await?;
-        until_locked(&sim, "a").await;
-        let txn = client.with_timeout(SECOND).begin_pessimistic().await?;
-        let rows = txn.scan_for_update(..).into_vec().await?;
-        assert_eq!(rows, [KvPair::new("b", "1")]);
+        sim.cluster().on_request(|request| {
+            (request.command == "Commit").then_some(Failure::Delay(SECOND / 10))
+        });
+        let jobs = [("job/1", "a"), ("z", "a")];
+        client
+            .transact(async |txn| txn.batch_put(jobs).await)
+            .await?;
+        let txn = client.begin_pessimistic().await?;
+        let jobs = txn.scan_for_update(KeyRange::prefix("job/")).skip_locked();
+        assert_eq!(jobs.into_vec().await?, [KvPair::new("job/1", "a")]);
         Ok(())
     });
 }

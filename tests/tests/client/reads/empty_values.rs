@@ -107,3 +107,18 @@ fn a_pipelined_transaction_reads_empty_values_and_refuses_to_write_them() {
         Ok(())
     });
 }
+
+#[test]
+fn a_write_filter_tells_an_empty_value_from_a_deletion() {
+    calm(&[]).run(async |sim| {
+        sim.cluster().put("kept", "1");
+        let options = TransactionOptions::optimistic().write_filter(|_, value, _| value.is_some());
+        let txn = client_with(&sim, |_| {}).await?.begin_with(options).await?;
+        txn.put("k", "").await?;
+        txn.delete("kept").await?;
+        txn.commit().await?;
+        assert_eq!(sim.cluster().get("k"), EMPTY);
+        assert_eq!(sim.cluster().get("kept"), Some("1".into()));
+        Ok(())
+    });
+}

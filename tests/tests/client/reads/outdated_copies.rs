@@ -122,3 +122,22 @@ fn an_undo_of_writes_made_during_a_scan_fetches_no_page_again() {
         Ok(())
     });
 }
+
+#[test]
+fn an_undo_of_writes_to_other_keys_fetches_no_page_again() {
+    let requests = Requests::default();
+    let seen = requests.clone();
+    calm(&[]).event_log(requests).run(async move |sim| {
+        let txn = client_with(&sim, |_| {}).await?.begin().await?;
+        txn.batch_put([("a", "1"), ("b", "1")]).await?;
+        let savepoint = txn.savepoint();
+        txn.put("z", "undone").await?;
+        let (mut rows, mut for_update) = (txn.scan("a".."m"), txn.scan_for_update("a".."m"));
+        assert!(rows.try_next().await?.is_some() && for_update.try_next().await?.is_some());
+        let scans = seen.count(&["Scan"]);
+        txn.rollback_to(savepoint)?;
+        assert_eq!(rows.into_vec().await?, for_update.into_vec().await?);
+        assert_eq!(seen.count(&["Scan"]), scans);
+        Ok(())
+    });
+}

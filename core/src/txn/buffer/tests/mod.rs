@@ -1,6 +1,9 @@
 //! Tests of the buffer as a whole. `model` compares with a map that copies itself, the others
 //! carry over client-go's.
 
+// client-go's tests use the forms in which an empty value is a deletion.
+#![allow(deprecated)]
+
 mod iterators;
 mod memdb;
 mod model;

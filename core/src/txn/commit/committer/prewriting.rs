@@ -12,12 +12,11 @@ use crate::error::{ConflictReason, Error, Result, WriteConflict};
 use crate::request::{Answer, Batch, CommitParts, Kind, Options, Policy, Work, fan_out};
 use crate::sync::Mutex;
 use crate::time::Instant;
-use crate::txn::commit::lock_wait::{NoHeartbeats, Rule, Waiter};
+use crate::txn::commit::lock_wait::{Rule, Waiter};
 use crate::txn::commit::mode::{Achieved, AllowedModes, Progress};
 use crate::txn::commit::mutation::Mutations;
 use crate::txn::commit::phase::Event;
 use crate::txn::commit::prewrite::{self, LockConflicts, PrewriteParams, Verdict};
-use crate::txn::commit::ttl::has_long_ttl;
 use crate::txn::lock::Lock;
 use crate::txn::lock::verdict::{Caller, TxnOutcome};
 
@@ -31,13 +30,11 @@ impl Committer {
         modes: AllowedModes,
     ) -> (Event, CommitMode) {
         let mut call = call.step(budget::PREWRITE_MS);
-        // Readers can't pass a lock whose primary is missing. They would wait for its whole TTL if the primary waits.
-        let mutations = &self.input.mutations;
-        let is_primary_first = !self.is_pessimistic() && has_long_ttl(mutations.size());
+        let is_primary_first = self.waiter(modes).locks_primary_first();
         let policy = Policy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
-            first: is_primary_first.then(|| mutations.primary()),
+            first: is_primary_first.then(|| self.input.mutations.primary()),
             continue_on_error: false,
         };
         let mut is_again = false;
@@ -98,6 +95,27 @@ impl Committer {
         }
     }
 
+    fn waiter(&self, modes: AllowedModes) -> Waiter {
+        Waiter {
+            is_pessimistic: self.is_pessimistic(),
+            is_async: modes.async_commit,
+            bytes: self.input.mutations.size(),
+        }
+    }
+
+    /// Waits until the transaction of a lock has ended. A new attempt before that would only give up again.
+    pub(super) async fn wait_until_gone(&self, call: &Call<'_>, lock: Lock) -> Result<()> {
+        let (mut call, start_ts) = (call.step(budget::PREWRITE_MS), self.start_ts);
+        let (resolver, mut cleared) = (self.input.resolver(), Vec::new());
+        while cleared.is_empty() {
+            let (caller, locks) = (Caller::Writer { start_ts }, vec![lock.clone()]);
+            resolver
+                .wait_for_locks(&mut call, caller, locks, &mut cleared)
+                .await?;
+        }
+        Ok(())
+    }
+
     /// What the failure of the prewrites means if attempts without an answer may have committed the
     /// transaction. The store that has refused a key knows, and forbids those that may still arrive.
     async fn settle(&self, call: &Call<'_>, error: Error) -> Event {
@@ -143,45 +161,35 @@ struct Prewrite<'a> {
 
 /// What a batch remembers of the locks that it has met.
 #[derive(Default)]
-struct Blocked<'a> {
+struct Blocked {
     /// The locks that were said to be gone after the last request.
     cleared: Vec<Lock>,
     /// When it first met a lock.
     since: Option<Instant>,
-    /// Whether it has all mutations.
-    is_whole: bool,
-    no_heartbeats: Option<NoHeartbeats<'a>>,
 }
 
-impl<'c> Prewrite<'c> {
+impl Prewrite<'_> {
     /// Applies the [`Rule`] for a batch that has met `lock`.
-    fn limit_wait(&self, call: &Call<'_>, blocked: &mut Blocked<'c>, lock: &Lock) -> Result<()> {
+    fn limit_wait(&self, call: &Call<'_>, blocked: &mut Blocked, lock: &Lock) -> Result<()> {
         let (committer, now) = (self.committer, call.now());
-        let waiter = Waiter {
-            is_pessimistic: committer.is_pessimistic(),
-            // A single batch has no locks while it waits.
-            is_async: self.modes.async_commit && !blocked.is_whole,
-            bytes: committer.input.mutations.size(),
-            is_extended: committer.lock_waits.is_extended(),
-        };
+        let mut waits = committer.lock_waits.lock();
         let waited = now.since(*blocked.since.get_or_insert(now));
-        match waiter.rule() {
-            Rule::LetExpire if blocked.no_heartbeats.is_none() => {
-                blocked.no_heartbeats = Some(committer.lock_waits.hold_heartbeats());
-            }
-            Rule::GiveUp if waited >= call.config().txn.safe_window => {
+        match committer.waiter(self.modes).rule(&waits, waited) {
+            Rule::LetExpire => waits.hold_heartbeats(now),
+            Rule::GiveUp => {
+                waits.given_up_for = Some(lock.clone());
                 return Err(Error::WriteConflict(Box::new(WriteConflict {
                     reason: ConflictReason::Optimistic,
                     ..WriteConflict::new(lock.key.clone(), committer.start_ts, lock.txn)
                 })));
             }
-            Rule::LetExpire | Rule::GiveUp | Rule::KeepAlive => {}
+            Rule::KeepAlive => {}
         }
         Ok(())
     }
 
     /// What a request for this batch contributes to the commit, if prewrites may commit the transaction.
-    fn commits(&self, batch: &Batch<Blocked<'c>>) -> Option<CommitParts> {
+    fn commits(&self, batch: &Batch<Blocked>) -> Option<CommitParts> {
         let point = &self.committer.point;
         self.modes
             .by_prewrites()
@@ -189,10 +197,10 @@ impl<'c> Prewrite<'c> {
     }
 }
 
-impl<'c> Work for Prewrite<'c> {
+impl Work for Prewrite<'_> {
     type Request = kvrpcpb::PrewriteRequest;
     type Blocker = Vec<Lock>;
-    type State = Blocked<'c>;
+    type State = Blocked;
 
     fn key(&self, item: usize) -> &[u8] {
         &self.committer.input.mutations.items()[item].key
@@ -202,7 +210,7 @@ impl<'c> Work for Prewrite<'c> {
         Mutations::weight(&self.committer.input.mutations.items()[item])
     }
 
-    fn request(&self, batch: &Batch<Blocked<'c>>) -> kvrpcpb::PrewriteRequest {
+    fn request(&self, batch: &Batch<Blocked>) -> kvrpcpb::PrewriteRequest {
         // Once its region has been split, nobody knows how many keys of the transaction a region has:
         // as many as can be.
         let txn_size = batch.region_items.map_or(u64::MAX, |items| items as u64);
@@ -212,7 +220,7 @@ impl<'c> Work for Prewrite<'c> {
         prewrite::request(mutations, &batch.items, self.params, modes, txn_size)
     }
 
-    fn options(&self, batch: &mut Batch<Blocked<'c>>) -> Options {
+    fn options(&self, batch: &mut Batch<Blocked>) -> Options {
         Options {
             is_retry: self.is_again || batch.is_retry,
             commits: self.commits(batch),
@@ -222,7 +230,7 @@ impl<'c> Work for Prewrite<'c> {
 
     fn on_answer(
         &self,
-        batch: &mut Batch<Blocked<'c>>,
+        batch: &mut Batch<Blocked>,
         answer: kvrpcpb::PrewriteResponse,
     ) -> Result<Answer<Vec<Lock>>> {
         let is_optimistic = !self.committer.is_pessimistic();
@@ -233,6 +241,7 @@ impl<'c> Work for Prewrite<'c> {
         };
         let verdict = prewrite::judge(answer.errors, self.params.start_ts, conflicts);
         if verdict == Verdict::Locked {
+            self.committer.lock_waits.lock().has_locks = true;
             let (one_phase, least) = (answer.one_pc_commit_ts, answer.min_commit_ts);
             let mut progress = self.progress.lock();
             let is_retry = self.is_again || batch.is_retry;
@@ -244,7 +253,6 @@ impl<'c> Work for Prewrite<'c> {
             }
             return Ok(Answer::Done);
         }
-        batch.state.is_whole = batch.items.len() == self.committer.input.mutations.len();
         if let Some(commits) = self.commits(batch) {
             commits.on_failure(false);
         }
@@ -270,7 +278,7 @@ impl<'c> Work for Prewrite<'c> {
     fn wait_for_blocker<'a>(
         &'a self,
         call: &'a mut Call<'_>,
-        blocked: &'a mut Blocked<'c>,
+        blocked: &'a mut Blocked,
         locks: Vec<Lock>,
     ) -> BoxFuture<'a, Result<()>> {
         let start_ts = self.params.start_ts;
