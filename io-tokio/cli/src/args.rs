@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
-use clap::{Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, Subcommand};
 use tikv::{Config, Key, KeyRange, RawClient, Tls, TransactionClient};
 
 use crate::failure::{note, warn};
@@ -62,6 +63,9 @@ pub(crate) enum Command {
         /// Print nothing for a missing key, and do not fail.
         #[arg(long)]
         allow_missing: bool,
+        /// Write the bytes of one key's value to this file as they are; `-` is standard output.
+        #[arg(long, value_name = "FILE", conflicts_with = "allow_missing")]
+        value_file: Option<PathBuf>,
     },
     /// Write a value.
     #[command(after_long_help = ESCAPES)]
@@ -175,6 +179,9 @@ pub(crate) struct ScanArgs {
     /// Print no more rows than this.
     #[arg(long, default_value_t = 100)]
     pub(crate) limit: usize,
+    /// Print all rows, without a limit.
+    #[arg(long, conflicts_with = "limit")]
+    pub(crate) all: bool,
     /// Begin with the last row.
     #[arg(long)]
     pub(crate) reverse: bool,
@@ -212,10 +219,32 @@ fn bench_time(text: &str) -> Result<Duration, String> {
 }
 
 impl Args {
+    /// Parses the command line, or exits.
+    pub(crate) fn from_command_line() -> Self {
+        Args::try_parse().unwrap_or_else(|error| {
+            // Clap takes PEM text for an unknown option and repeats it, but it may be a private key.
+            if error.to_string().contains("-----BEGIN") {
+                let message = "an argument is PEM text; `--ca`, `--cert`, `--client-key` and `--value-file` take the \
+                               path of a file";
+                Args::command().error(ErrorKind::InvalidValue, message).exit()
+            }
+            error.exit()
+        })
+    }
+
     /// Checks options that need others. Clap's `requires` does not see those on the other side of the command.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if matches!(self.command, Command::Put(PutArgs { ttl: Some(_), .. })) && !self.raw {
             return Err("`--ttl` needs `--raw`");
+        }
+        if let Command::Get {
+            keys,
+            value_file: Some(_),
+            ..
+        } = &self.command
+            && (keys.len() > 1 || self.json)
+        {
+            return Err("`get --value-file` takes one key, and no `--json`");
         }
         if self.cert.is_some() != self.client_key.is_some() {
             return Err("give both `--cert` and `--client-key`, or neither");
@@ -285,8 +314,6 @@ impl Args {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -1,9 +1,10 @@
 //! Reads and writes keys.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
 use serde_json::json;
+use tikv::stats::Stats;
 use tikv::{Key, Scan, Value};
 
 use crate::args::{Args, PutArgs, ScanArgs};
@@ -16,6 +17,7 @@ pub(crate) async fn get(
     out: Output,
     keys: &[Key],
     allow_missing: bool,
+    value_file: Option<&Path>,
 ) -> Result<(), Failure> {
     let found = match args.raw {
         true => args.raw_client().await?.batch_get(keys).await?,
@@ -30,9 +32,12 @@ pub(crate) async fn get(
     };
     let (mut missing, mut printed) = (Vec::new(), Ok(()));
     for (key, value) in keys.iter().zip(found) {
-        match value {
-            Some(value) => printed = printed.and_then(|()| print_row(out, key, &value.into())),
-            None => missing.push(word(key)),
+        match (value, value_file) {
+            (Some(value), Some(path)) => write_value(path, &value)?,
+            (Some(value), None) => {
+                printed = printed.and_then(|()| print_row(out, key, &value.into()))
+            }
+            (None, _) => missing.push(word(key)),
         }
     }
     ignore_closed_pipe(printed.map_err(Into::into))?;
@@ -49,12 +54,13 @@ pub(crate) async fn put(args: &Args, put: &PutArgs) -> Result<(), Failure> {
         None => put.value.clone().unwrap_or_default().into_bytes().into(),
     };
     if args.raw {
-        let client = args.raw_client().await?;
+        let stats = Stats::new();
+        let client = args.raw_client().await?.with_stats(&stats);
         let written = match put.ttl {
             Some(ttl) => client.put_with_ttl(key, value, ttl).await,
             None => client.put(key, value).await,
         };
-        return written.map_err(of_raw_write);
+        return written.map_err(|error| of_raw_write(error, &stats));
     }
     let write = async |txn: tikv::Transaction| txn.put(key, value.clone()).await;
     args.with_client(async |client| client.transact(write).await)
@@ -74,10 +80,25 @@ fn read_value(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
+fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
+    if path != Path::new("-") {
+        return std::fs::write(path, value)
+            .map_err(|error| format!("can't write {}: {error}", path.display()).into());
+    }
+    // Not by `anstream`, which removes escape sequences.
+    let mut out = io::stdout();
+    out.write_all(value)?;
+    Ok(out.flush()?)
+}
+
 pub(crate) async fn delete(args: &Args, keys: &[Key]) -> Result<(), Failure> {
     if args.raw {
-        let client = args.raw_client().await?;
-        return client.batch_delete(keys).await.map_err(of_raw_write);
+        let stats = Stats::new();
+        let client = args.raw_client().await?.with_stats(&stats);
+        return client
+            .batch_delete(keys)
+            .await
+            .map_err(|error| of_raw_write(error, &stats));
     }
     let delete = async |txn: tikv::Transaction| txn.batch_delete(keys).await;
     args.with_client(async |client| client.transact(delete).await)
@@ -91,7 +112,9 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
         true => args.raw_client().await?.scan(range),
         false => args.client().await?.snapshot().await?.scan(range),
     };
-    rows = rows.limit(wanted.limit);
+    if !wanted.all {
+        rows = rows.limit(wanted.limit);
+    }
     if wanted.reverse {
         rows = rows.reverse();
     }
@@ -106,7 +129,7 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
             false => print_row(out, row.key(), &row.value().clone().into())?,
         }
     }
-    if count == wanted.limit {
+    if !wanted.all && count == wanted.limit {
         note(format_args!("{count} rows; there may be more (`--limit`)"));
     }
     Ok(())

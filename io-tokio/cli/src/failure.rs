@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use anstyle::{AnsiColor, Style};
+use tikv::stats::Stats;
 
 /// Why a command has failed, as it is printed.
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -21,10 +22,14 @@ impl Display for UndeterminedRawWrite {
 
 impl std::error::Error for UndeterminedRawWrite {}
 
-/// Classifies the error of a raw write. The client repeats such a write after a lost response, and its error does not
-/// say whether an attempt was applied.
-pub(crate) fn of_raw_write(error: tikv::Error) -> Failure {
-    match error.is_temporary() {
+/// Classifies the error of a raw write. The client repeats such a write after a lost response, and its error is only
+/// that of the last attempt. So the statistics of the call have to show that there was no earlier one.
+pub(crate) fn of_raw_write(error: tikv::Error, stats: &Stats) -> Failure {
+    let report = stats.report();
+    let mut requests = report.commands.iter();
+    let was_repeated = !report.errors.is_empty()
+        && requests.any(|(name, sent)| name.starts_with("Raw") && sent.count > 1);
+    match error.is_temporary() || was_repeated {
         true => UndeterminedRawWrite(error).into(),
         false => error.into(),
     }
@@ -46,11 +51,7 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
         return ExitCode::SUCCESS;
     };
     let message = failure.to_string();
-    // The library names its own API.
-    let hint = match message.contains("Config::with_tls") || message.contains("Tls::") {
-        true => "; on the command line, `--ca`, `--cert` and `--client-key` name the TLS files",
-        false => "",
-    };
+    let hint = hint(&message);
     note(format_args!("{ERROR}error:{ERROR:#} {message}{hint}"));
     let is_undetermined = failure.is::<UndeterminedRawWrite>()
         || failure
@@ -59,6 +60,26 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
     match is_undetermined {
         true => ExitCode::from(UNDETERMINED),
         false => ExitCode::FAILURE,
+    }
+}
+
+/// The options that correspond to the parts of the library's API that a message names.
+fn hint(message: &str) -> String {
+    let hints: [(&[&str], &str); 3] = [
+        (
+            &["Config::with_tls", "Config::tls", "Tls::"],
+            "`--ca`, `--cert` and `--client-key` name the TLS files",
+        ),
+        (&["Config::keyspace"], "`--keyspace` names the keyspace"),
+        (&["a raw client"], "`--raw` selects the raw client"),
+    ];
+    let hints = hints
+        .into_iter()
+        .filter(|(names, _)| names.iter().any(|name| message.contains(name)));
+    let hints: Vec<&str> = hints.map(|(_, hint)| hint).collect();
+    match hints.is_empty() {
+        true => String::new(),
+        false => format!("; on the command line, {}", hints.join(", and ")),
     }
 }
 

@@ -22,15 +22,13 @@ mod output;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 use args::{Args, Command};
 use failure::Failure;
 use output::Output;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    failure::report(run(Args::parse()).await)
+    failure::report(run(Args::from_command_line()).await)
 }
 
 async fn run(args: Args) -> Result<(), Failure> {
@@ -40,7 +38,8 @@ async fn run(args: Args) -> Result<(), Failure> {
         Command::Get {
             keys,
             allow_missing,
-        } => data::get(&args, out, keys, *allow_missing).await,
+            value_file,
+        } => data::get(&args, out, keys, *allow_missing, value_file.as_deref()).await,
         Command::Put(put) => data::put(&args, put).await,
         Command::Delete { keys } => data::delete(&args, keys).await,
         Command::Scan(scan) => data::scan(&args, out, scan).await,

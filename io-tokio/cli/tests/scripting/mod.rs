@@ -5,12 +5,14 @@ mod terminal;
 
 use std::io::{PipeWriter, Write};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tikv::request::Response;
 use tikv::request::proto::kvrpcpb;
 use tikv_mock::Failure;
+use tikv_mock::cluster::Config;
 use tikv_mock::server::GrpcCluster;
 
 /// The result of one run of the program.
@@ -79,7 +81,7 @@ fn closed_pipe() -> PipeWriter {
 async fn printed_keys_can_be_passed_to_another_command() {
     for script in [
         r#""$0" "$1" delete $("$0" "$1" scan --keys-only --to Cargo)"#,
-        r#""$0" "$1" scan --keys-only --to Cargo | xargs -d '\n' "$0" "$1" delete"#,
+        r#""$0" "$1" scan --all --keys-only --to Cargo | xargs -r -d '\n' "$0" "$1" delete"#,
     ] {
         let cluster = start().await;
         // The patterns match this file in the working directory.
@@ -291,4 +293,119 @@ async fn no_secret_of_the_options_is_printed() {
     let ended = run(get).await;
     ended.reports(1, "`--client-key`");
     assert!(!ended.error.contains("hunter2"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn pem_text_in_place_of_a_path_is_not_printed() {
+    let cluster = start().await;
+    let pem = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----";
+    for flag in ["--ca", "--cert", "--client-key"] {
+        for args in [[flag, pem, "get", "k"], ["get", "k", flag, pem]] {
+            let ended = run(command(&cluster, &args)).await;
+            ended.reports(2, "take the path of a file");
+            assert!(!ended.error.contains("hunter2"), "{ended:?}");
+        }
+    }
+    let ended = run(command(&cluster, &["get", "k", &format!("--ca={pem}")])).await;
+    ended.reports(1, "`--ca`");
+    assert!(!ended.error.contains("hunter2"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_raw_write_whose_retry_is_refused_has_status_3() {
+    for (line, name) in [("put k 1", "RawPut"), ("delete k", "RawBatchDelete")] {
+        let cluster = start().await;
+        let is_first = AtomicBool::new(true);
+        cluster.cluster().on_request(move |request| {
+            let error = "storage is closed".into();
+            let refusal = match name {
+                "RawPut" => Response::RawPut(
+                    kvrpcpb::RawPutResponse {
+                        error,
+                        ..Default::default()
+                    }
+                    .into(),
+                ),
+                _ => Response::RawBatchDelete(
+                    kvrpcpb::RawBatchDeleteResponse {
+                        error,
+                        ..Default::default()
+                    }
+                    .into(),
+                ),
+            };
+            (request.command == name).then(|| match is_first.swap(false, Ordering::Relaxed) {
+                true => Failure::LoseReply,
+                false => Failure::Reply(Box::new(refusal)),
+            })
+        });
+        let line = format!("{line} --raw --timeout 60s");
+        tikv(&cluster, &line).await.reports(3, "storage is closed");
+        // Now the first attempt is refused.
+        tikv(&cluster, &line).await.reports(1, "storage is closed");
+    }
+}
+
+#[tokio::test]
+async fn a_value_is_read_back_as_it_is() {
+    let cluster = start().await;
+    let value = b"\x1b[31m\\n\xff\r\n";
+    cluster.cluster().put("k", value);
+    let mut get = command(&cluster, &["get", "k", "--value-file", "-"]);
+    let printed = tokio::task::spawn_blocking(move || get.output().unwrap());
+    assert_eq!(printed.await.unwrap().stdout, value);
+
+    let path = format!(
+        "{}/value-{}",
+        env!("CARGO_TARGET_TMPDIR"),
+        std::process::id()
+    );
+    let get = async |key| run(command(&cluster, &["get", key, "--value-file", &path])).await;
+    assert_eq!(get("k").await.ok(), "");
+    get("missing").await.reports(1, "not found");
+    assert_eq!(std::fs::read(&path).unwrap(), value);
+    std::fs::remove_file(&path).unwrap();
+
+    for (line, status, part) in [
+        ("get k l --value-file -", 1, "one key"),
+        ("get k --json --value-file -", 1, "`--json`"),
+        (
+            "get k --allow-missing --value-file -",
+            2,
+            "cannot be used with",
+        ),
+        ("get k --value-file none/k", 1, "can't write none/k"),
+    ] {
+        tikv(&cluster, line).await.reports(status, part);
+    }
+}
+
+#[tokio::test]
+async fn a_scan_of_all_rows_has_no_limit() {
+    let cluster = start().await;
+    (0..300).for_each(|n| cluster.cluster().put(format!("k{n}"), "1"));
+    assert_eq!(tikv(&cluster, "scan").await.ok().lines().count(), 100);
+    let all = tikv(&cluster, "scan --all").await;
+    assert!(!all.error.contains("may be more"), "{all:?}");
+    assert_eq!(all.ok().lines().count(), 300);
+    let both = tikv(&cluster, "scan --all --limit 7").await;
+    both.reports(2, "cannot be used with");
+}
+
+#[tokio::test]
+async fn advice_of_the_library_is_given_as_options() {
+    let start = async |api_version| {
+        let config = Config {
+            api_version,
+            ..Config::default()
+        };
+        GrpcCluster::builder().config(config).start().await.unwrap()
+    };
+    let shop = start(kvrpcpb::ApiVersion::V2).await;
+    tikv(&shop, "get k").await.reports(1, "`--keyspace`");
+    tikv(&shop, "put k 1 --raw")
+        .await
+        .reports(1, "`--keyspace`");
+    let raw_only = start(kvrpcpb::ApiVersion::V1ttl).await;
+    tikv(&raw_only, "get k").await.reports(1, "`--raw`");
 }
