@@ -21,37 +21,44 @@ pub(super) struct List {
 pub(super) fn parse(texts: &[String]) -> Result<List> {
     let text = texts.join(",");
     // Before the text is split, since a password can contain any separator.
-    if has_user(&text) {
-        return Err(Error::invalid_argument(
-            "a PD endpoint has a user name or password before `@`; remove them, since PD identifies clients by TLS \
-             certificates (Config::with_tls)",
-        ));
+    if let Some(at) = end_of_user(&text) {
+        return Err(Error::invalid_argument(match text[..at].contains('?') {
+            true => format!("a PD endpoint has `@` in a parameter, or after a password; remove it: {KNOWN}"),
+            false => "a PD endpoint has a user name or password before `@`; remove them, since PD identifies clients by \
+                      TLS certificates (Config::with_tls)".into(),
+        }));
     }
     let mut list = List::default();
     // Editors on Windows put a byte order mark at the start of a file.
-    let entries = text
-        .trim_start_matches('\u{feff}')
-        .split(',')
-        .map(str::trim);
-    for (index, entry) in entries.filter(|entry| !entry.is_empty()).enumerate() {
+    let entries = text.trim_start_matches('\u{feff}').split(',');
+    let entries = entries.flat_map(|entry| {
+        let entries = split_at_spaces(entry);
+        // A word beside an address may be a password.
+        let may_name_host = entries.len() == 1;
+        entries.into_iter().map(move |entry| (entry, may_name_host))
+    });
+    for (index, (entry, may_name_host)) in entries.enumerate() {
         let (entry, fragment) = split(entry, '#');
-        let (addresses, query) = split(entry, '?');
-        let (authorities, path) = match addresses.is_empty() && index > 0 {
+        let (text, query) = split(entry, '?');
+        let (address, path) = match text.is_empty() && index > 0 {
             // The parameters follow a trailing comma.
-            true => (Ok(Vec::new()), None),
-            false => authorities(addresses),
+            true => (Ok(None), None),
+            false => {
+                let (address, path) = address(text.trim(), may_name_host);
+                (address.map(Some), path)
+            }
         };
         let keyspaces = keyspaces(query.unwrap_or_default());
         let problems = [
-            authorities.as_ref().err().cloned(),
+            address.as_ref().err().cloned(),
             path.map(path_problem),
             keyspaces.as_ref().err().cloned(),
             fragment.map(|_| "has a fragment; remove `#` and the text after it".to_owned()),
         ];
         let problems: Vec<String> = problems.into_iter().flatten().collect();
         if !problems.is_empty() {
-            let name = match authorities.as_deref() {
-                Ok([address]) => format!("{address:?}"),
+            let name = match &address {
+                Ok(Some(address)) => format!("{address:?}"),
                 _ => format!("number {}", index + 1),
             };
             let problems = problems.join(". It also ");
@@ -59,7 +66,7 @@ pub(super) fn parse(texts: &[String]) -> Result<List> {
                 "PD endpoint {name} {problems}"
             )));
         }
-        list.addresses.extend(authorities.unwrap_or_default());
+        list.addresses.extend(address.unwrap_or_default());
         for keyspace in keyspaces.unwrap_or_default() {
             list.keyspace = one_of(list.keyspace, Some(keyspace))?;
         }
@@ -74,37 +81,49 @@ fn split(text: &str, separator: char) -> (&str, Option<&str>) {
     }
 }
 
-/// Whether there is an `@`, other than in the path of a TLS file.
-fn has_user(text: &str) -> bool {
-    text.match_indices('@').any(|(at, _)| {
+/// The position of the first `@` that is not in the path of a TLS file.
+fn end_of_user(text: &str) -> Option<usize> {
+    text.match_indices('@').map(|(at, _)| at).find(|&at| {
         let parameter = text[..at].rsplit_once(['?', '&']);
         let name = parameter.and_then(|(_, parameter)| parameter.split_once('='));
         !name.is_some_and(|(name, _)| is_about_tls(name))
     })
 }
 
-/// The addresses of one entry without its parameters, and the path of a single address.
-fn authorities(text: &str) -> (Result<Vec<String>, String>, Option<&str>) {
-    let single = |text| match without_scheme(text) {
+/// Splits a text without commas at the spaces that have a well-formed address on one side. Other spaces, and those
+/// around the punctuation of an address, stay within an entry.
+fn split_at_spaces(text: &str) -> Vec<&str> {
+    let is_address = |text: &str| {
+        let text = text.split(['?', '#']).next().unwrap_or_default();
+        address(text.trim(), false).0.is_ok()
+    };
+    let (text, mut entries, mut start) = (text.trim(), Vec::new(), 0);
+    for (at, _) in text.match_indices(char::is_whitespace) {
+        let (before, after) = (text[start..at].trim(), text[at..].trim_start());
+        let word = after.split_whitespace().next().unwrap_or_default();
+        let is_within = before.is_empty()
+            || before.ends_with(['?', '&', '=']) && !is_address(word)
+            || before.ends_with("://")
+            || word.starts_with(['?', '&', '=', '#', '/']);
+        if !is_within && (is_address(before) || is_address(word)) {
+            entries.push(before);
+            start = at;
+        }
+    }
+    entries.extend(Some(text[start..].trim()).filter(|last| !last.is_empty()));
+    entries
+}
+
+/// The address of one entry without its parameters, and its path.
+fn address(text: &str, may_name_host: bool) -> (Result<String, String>, Option<&str>) {
+    match without_scheme(text) {
         Ok((scheme, rest)) => {
             let (authority, path) = split(rest, '/');
             let path = path.filter(|path| !path.trim_matches('/').is_empty());
-            let checked = check_authority(authority);
+            let checked = check_authority(authority, may_name_host);
             (checked.map(|()| format!("{scheme}{authority}")), path)
         }
         Err(problem) => (Err(problem), None),
-    };
-    // Spaces separate addresses only if there is no other way to read them.
-    let words = text.split_whitespace().map(|word| match single(word) {
-        (Ok(address), None) => Some(address),
-        _ => None,
-    });
-    match words.collect::<Option<Vec<String>>>() {
-        Some(addresses) if !addresses.is_empty() => (Ok(addresses), None),
-        _ => {
-            let (address, path) = single(text.trim());
-            (address.map(|address| vec![address]), path)
-        }
     }
 }
 
@@ -139,7 +158,7 @@ fn without_scheme(text: &str) -> Result<(&'static str, &str), String> {
     }
 }
 
-fn check_authority(authority: &str) -> Result<(), String> {
+fn check_authority(authority: &str, may_name_host: bool) -> Result<(), String> {
     let ipv6 = |host: &str| split(host, '%').0.parse::<Ipv6Addr>().is_ok();
     let is_allowed = |c: char| is_plain(c) || ":[]%".contains(c);
     if let Some(other) = authority.chars().find(|c| !is_allowed(*c)) {
@@ -160,6 +179,8 @@ fn check_authority(authority: &str) -> Result<(), String> {
         "has more than one colon; write host:port,host:port".into()
     } else if inside.is_none() && host.contains('%') {
         character_problem('%')
+    } else if port.is_empty() && !may_name_host {
+        format!("is not host:port: it has no port; {DEFAULT_PORT}")
     } else if port.is_empty() {
         format!("is not host:port: {host:?} has no port; {DEFAULT_PORT}")
     } else if !matches!(port.parse::<u16>(), Ok(1..)) {
@@ -233,12 +254,19 @@ fn is_keyspace_name(name: &str) -> bool {
     !name.is_empty() && !name.contains(|c: char| c.is_whitespace() || "=;?/".contains(c))
 }
 
+/// Whether a parameter is named like a TLS option. `key` and `client-key` are; `api_key` is not.
 fn is_about_tls(name: &str) -> bool {
+    const SUBJECTS: [&str; 5] = ["ca", "cacert", "cert", "key", "cn"];
+    const QUALIFIERS: [&str; 11] = [
+        "allowed", "client", "cluster", "file", "path", "private", "root", "security", "ssl",
+        "tls", "verify",
+    ];
     let name = name.to_ascii_lowercase();
-    let mut words = name.split(['-', '_', '.']);
+    let words = || name.split(['-', '_', '.']);
+    let is_known = |word| SUBJECTS.contains(&word) || QUALIFIERS.contains(&word);
     name.starts_with("tls")
         || name.starts_with("ssl")
-        || words.any(|word| ["ca", "cacert", "cert", "key", "cn"].contains(&word))
+        || words().all(is_known) && words().any(|word| SUBJECTS.contains(&word))
 }
 
 fn is_plain(character: char) -> bool {
@@ -287,12 +315,26 @@ mod tests {
             ("pd_0.pd-peer.svc.:2379", "pd_0.pd-peer.svc.:2379"),
             ("[::1]:1,[fe80::1%2]:2", "[::1]:1 [fe80::1%2]:2"),
             ("a:1/?", "a:1"),
+            ("a:1?disableGC=true b:2?disableGC = true c:3", "a:1 b:2 c:3"),
             ("a:1 ?disableGC=True&&keyspaceName=", "a:1"),
             ("a:1?disableGC=false&disableGC=&disableGC", "a:1"),
         ] {
             let list = parse(text).expect(text);
             assert_eq!(list.addresses.join(" "), addresses, "{text}");
             assert_eq!(list.keyspace, None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_space_separates_addresses_as_a_comma_does() {
+        for text in [
+            "a:1?keyspace=x b:2",
+            "a:1 b:2?keyspace=x",
+            "a:1 ?keyspace= x\nb:2",
+        ] {
+            let list = parse(text).expect(text);
+            assert_eq!(list.addresses, ["a:1", "b:2"], "{text}");
+            assert_eq!(list.keyspace, Some("x".into()), "{text}");
         }
     }
 
@@ -328,7 +370,17 @@ mod tests {
             ("a:1，b:2", "'，'"),
             ("a：1", "'：'"),
             ("a 2379", "' '"),
-            ("a:1 secret", "' '"),
+            ("a:1 secret", "number 2 is not host:port: it has no port"),
+            ("secret b:2", "number 1 is not host:port: it has no port"),
+            ("a:1?keyspace=x secret", "number 2 is not host:port"),
+            ("a:1 b:0", "number 2 is not host:port: its port"),
+            ("a:1 b:2/vol", "\"b:2\" has the path"),
+            ("a:1 b:2?token=secret", "\"b:2\" has the unknown parameter"),
+            ("a:1?api_key=secret", "unknown parameter `api_key`"),
+            ("a:1?access-key=secret", "unknown parameter `access-key`"),
+            ("a:1?api_key=a@secret", "`@` in a parameter"),
+            ("a:1?keyspace=a@secret", "`@` in a parameter"),
+            ("a:1?client_key_file=secret", "configure TLS"),
             ("\"a:1\"", "remove the quotes"),
             ("'tikv://a:1'", "remove the quotes"),
             ("${PD}:2379", "variables"),
