@@ -551,6 +551,9 @@ impl fmt::Display for DeadlineExceeded {
             "deadline exceeded while waiting for {}",
             self.waiting_for
         )?;
+        if self.waiting_for == Why::RangeTask {
+            f.write_str("; raise the client's timeout, or lower `regions_per_task` and resume from the last checkpoint")?;
+        }
         if self.attempts > 0 {
             write!(f, ", attempt {}", self.attempts)?;
         }

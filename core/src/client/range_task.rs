@@ -43,6 +43,18 @@ pub struct Progress {
 impl Progress {
     /// The range on which to run the task to resume it: [`remaining`](Self::remaining), or [`KeyRange::empty`] if all
     /// parts are done. See [`RangeTask::on_progress`] for an example.
+    ///
+    /// Store both of its bounds. With the start alone, a resumed task would run to the end of all keys.
+    ///
+    /// ```
+    /// # use tikv_core::{Key, KeyRange};
+    /// # fn example(progress: &tikv_core::Progress) {
+    /// let rest = progress.checkpoint();
+    /// let stored: (Vec<u8>, Option<Vec<u8>>) = (rest.start().to_vec(), rest.end().map(|end| end.to_vec()));
+    /// // After a restart:
+    /// assert_eq!(KeyRange::new(stored.0, stored.1.map(Key::from)), rest);
+    /// # }
+    /// ```
     pub fn checkpoint(&self) -> KeyRange {
         self.remaining.clone().unwrap_or_else(KeyRange::empty)
     }
@@ -72,7 +84,9 @@ impl Progress {
 /// # Errors
 ///
 /// The first error of a task, or of the look-up of a region. No other task begins after it, and those that
-/// run are dropped. The client's timeout covers all tasks together.
+/// run are dropped. The client's timeout covers all tasks together; see [`on_progress`](Self::on_progress) for resuming.
+///
+/// Tasks return this crate's [`Error`]. To stop for an error of your own, keep it in a variable, and return any `Error`.
 ///
 /// # Dropping the future
 ///
@@ -115,14 +129,21 @@ impl<'t> RangeTask<'t> {
 
     /// Calls `report` whenever a part is done.
     ///
+    /// A part has 128 regions by default, so a smaller range reports nothing before its end. The client's timeout
+    /// covers all parts: if the first one takes longer, resuming makes no progress. Lower
+    /// [`regions_per_task`](Self::regions_per_task) then, or raise the timeout.
+    ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// # use tikv_core::KeyRange;
     /// let mut rest = KeyRange::prefix("log/");
     /// while !rest.is_empty() {
-    ///     let delete = client.gc().delete_range(rest.clone());
-    ///     match delete.on_progress(|progress| rest = progress.checkpoint()).await {
-    ///         Err(error) if error.is_temporary() => continue,
+    ///     let before = rest.clone();
+    ///     let delete = client.gc().delete_range(rest.clone()).regions_per_task(1);
+    ///     let ended = delete.on_progress(|progress| rest = progress.checkpoint()).await;
+    ///     match ended {
+    ///         // Without progress, the next attempt would probably end the same way.
+    ///         Err(error) if error.is_temporary() && rest != before => continue,
     ///         ended => return ended.map(drop),
     ///     }
     /// }

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tikv_core::{Error, Key, KeyRange, Regions, Result};
+use tikv_core::{Error, Key, KeyRange, Regions, Result, TransactionClient};
 use tikv_mock::sim::Sim;
 
 use crate::calm;
@@ -197,6 +197,51 @@ fn resuming_a_finished_deletion_deletes_nothing() {
             let end = Some(rest.wire_end()).filter(|end| !end.is_empty());
             rest = KeyRange::new(rest.start(), end);
         }
+        assert_eq!(client.snapshot().await?.scan(..).count().await?, 1);
+        Ok(())
+    });
+}
+
+// ANCHOR: resume
+/// The start of the keys that are left, and their end if they have one.
+type Saved = (Vec<u8>, Option<Vec<u8>>);
+
+async fn resume_deletion(client: &TransactionClient, saved: &mut Saved) -> Result<usize> {
+    let rest = KeyRange::new(&saved.0, saved.1.as_ref().map(Key::from));
+    let delete = client.gc().delete_range(rest).regions_per_task(1);
+    let delete = delete.on_progress(|progress| {
+        let rest = progress.checkpoint();
+        *saved = (rest.start().to_vec(), rest.end().map(|end| end.to_vec()));
+    });
+    delete.await
+}
+// ANCHOR_END: resume
+
+#[test]
+fn a_deletion_that_is_longer_than_the_timeout_ends_with_small_parts() {
+    calm(&borders()).run(async |sim| {
+        let (client, second) = (sim.client().await?, Duration::from_secs(1));
+        crate::writing(&client, &borders()).await?.commit().await?;
+        sim.cluster().on_request(move |request| {
+            (request.command == "DeleteRange").then_some(tikv_mock::Failure::Delay(second))
+        });
+        let hasty = client.with_timeout(second * 3 / 2);
+        let delete = hasty.gc().delete_range("a".."z");
+        let error = delete
+            .on_progress(|_| panic!("there is one part"))
+            .await
+            .unwrap_err();
+        assert!(
+            error.to_string().contains("lower `regions_per_task`"),
+            "{error}"
+        );
+
+        let mut saved = (b"a".to_vec(), Some(b"z".to_vec()));
+        let mut ended = Vec::new();
+        for _ in 0..6 {
+            ended.push(resume_deletion(&hasty, &mut saved).await);
+        }
+        assert!(ended[0].is_err() && ended[5] == Ok(0), "{ended:?}");
         assert_eq!(client.snapshot().await?.scan(..).count().await?, 1);
         Ok(())
     });
