@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, abortable, pending, select};
 use tikv_core::wire::proto::kvrpcpb;
 use tikv_core::{Error, ErrorKind, RawClient, Result};
-use tikv_mock::Cluster;
 use tikv_mock::cluster::store::{CrashKind, CrashPoint};
 use tikv_mock::sim::{Sim, Simulation};
+use tikv_mock::{Cluster, Failure};
 
 #[test]
 fn test_compare_and_swap() -> Result<()> {
@@ -48,18 +48,33 @@ fn test_compare_and_swap() -> Result<()> {
 
 // ANCHOR: lead
 /// Does the work as the leader, which must take less than 29 s. Returns `false` if there is another leader.
-async fn lead(raw: &RawClient, me: &str, work: impl Future<Output = ()>) -> Result<bool> {
+/// `me` names this process, which makes one call at a time, each with a new `term`.
+async fn lead(
+    raw: &RawClient,
+    me: &str,
+    term: u64,
+    work: impl Future<Output = ()>,
+) -> Result<bool> {
     // If the leader crashes, its lease expires.
     let (raw, ttl) = (raw.with_atomic(), Duration::from_secs(30));
     // The key is `nobody` after a leader has finished, and absent after a lease has expired.
-    let free = raw.get("leader").await?.map(|_| "nobody");
-    let swap = raw.compare_and_swap_with_ttl("leader", free, me, ttl);
+    // It names this process if an earlier call could not release it.
+    let held = raw.get("leader").await?;
+    let own = format!("{me}#");
+    let is_free = |held: &[u8]| held == b"nobody" || held.starts_with(own.as_bytes());
+    if !held.as_deref().is_none_or(is_free) {
+        return Ok(false);
+    }
+    // With the term, a release that arrives late cannot end a newer lease.
+    let lease = format!("{own}{term}");
+    let swap = raw.compare_and_swap_with_ttl("leader", held.as_deref(), lease.as_bytes(), ttl);
     if !swap.await?.swapped {
         return Ok(false);
     }
     work.await;
-    // Changes nothing if somebody else leads by now.
-    raw.compare_and_swap("leader", Some(me), "nobody").await?;
+    // Changes nothing if somebody else leads by now. If it fails, the lease expires.
+    let release = raw.compare_and_swap("leader", Some(&*lease), "nobody");
+    let _ = release.await;
     Ok(true)
 }
 // ANCHOR_END: lead
@@ -69,11 +84,11 @@ fn one_of_two_leads() -> Result<()> {
     let cluster = Cluster::builder().server_version("8.5.0").raw_ttl().start();
     pollster::block_on(async {
         let raw = cluster.raw_client().await?;
-        let led = lead(&raw, "ann", async {
-            assert_eq!(lead(&raw, "bob", async {}).await, Ok(false));
+        let led = lead(&raw, "ann", 1, async {
+            assert_eq!(lead(&raw, "bob", 1, async {}).await, Ok(false));
         });
         assert!(led.await?);
-        assert!(lead(&raw, "bob", async {}).await?);
+        assert!(lead(&raw, "bob", 1, async {}).await?);
         assert_eq!(raw.get("leader").await?, Some("nobody".into()));
         Ok(())
     })
@@ -90,10 +105,26 @@ fn a_leader_that_crashes_is_replaced() -> Result<()> {
             crash.abort();
             pending().await
         };
-        select(Box::pin(lead(&raw, "ann", work)), crashed).await;
-        assert!(!lead(&raw, "bob", async {}).await?);
+        select(Box::pin(lead(&raw, "ann", 1, work)), crashed).await;
+        assert!(!lead(&raw, "bob", 1, async {}).await?);
         cluster.advance_time(Duration::from_secs(30));
-        assert!(lead(&raw, "bob", async {}).await?);
+        assert!(lead(&raw, "bob", 1, async {}).await?);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_leader_whose_release_has_failed_can_lead_again() -> Result<()> {
+    let cluster = Cluster::builder().raw_ttl().start();
+    pollster::block_on(async {
+        let raw = cluster.raw_client().await?;
+        let hasty = raw.with_timeout(Duration::from_secs(1));
+        let work = async { cluster.on_request(|_| Some(Failure::ServerIsBusy)) };
+        assert!(lead(&hasty, "ann", 1, work).await?);
+        cluster.on_request(|_| None);
+        assert!(!lead(&raw, "bob", 1, async {}).await?);
+        assert!(lead(&raw, "ann", 2, async {}).await?);
+        assert!(lead(&raw, "bob", 2, async {}).await?);
         Ok(())
     })
 }
