@@ -95,15 +95,19 @@ impl Check<'_> {
             .clone()
             .map(|read| (&read.key, Timestamp::ZERO))
             .collect();
-        for (key, commit_ts) in applied {
-            if let Some(newest) = newest.get_mut(key) {
-                *newest = (*newest).max(*commit_ts);
-            }
+        let mut applied = applied.iter();
+        loop {
             if reads
                 .clone()
                 .all(|read| self.holds_at(read, newest[&read.key]))
             {
                 return Ok(());
+            }
+            let Some((key, commit_ts)) = applied.next() else {
+                break;
+            };
+            if let Some(newest) = newest.get_mut(key) {
+                *newest = (*newest).max(*commit_ts);
             }
         }
         let reads: Vec<String> = reads.map(Read::to_string).collect();
