@@ -76,10 +76,6 @@ async fn a_plan_travels_with_its_context() -> tikv::Result<()> {
     let reply = client.send(plan).to_key("a").await?;
     assert_eq!(reply.message.data, "xRC");
 
-    // Only TiFlash serves streams. A new client sees the label at once.
-    client.close(Duration::from_secs(1)).await;
-    cluster.with(|cluster, _| cluster.label_store(1, "engine", "tiflash"));
-    let client = tikv::connect(cluster.pd_endpoints()).await?;
     let plan = coprocessor::BatchRequest {
         data: "y".into(),
         ..Default::default()

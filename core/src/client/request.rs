@@ -276,7 +276,7 @@ impl<M: TikvRequest> Request<M> {
 
     /// The responses, as they come: one from each region of [`over`](Self::over), or those of a call that
     /// the server answers by a stream, such as `BatchCoprocessor` and `EstablishMPPConnection`, which go to
-    /// a TiFlash store.
+    /// a TiFlash store. **`BatchCoprocessor` crashes a TiKV store**, and the client does not check that.
     ///
     /// The timeout applies to each region, retries included. Each response of a server's stream may
     /// take as long as `requests.range_timeout` says.

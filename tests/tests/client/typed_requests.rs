@@ -544,15 +544,15 @@ fn requests_for_tiflash_are_not_sent_to_tikv() {
         let client = sim.client().await?;
         let dispatch = client.send(mpp::DispatchTaskRequest::default());
         let cancel = client.send(mpp::CancelTaskRequest::default());
-        let batch = || client.send(coprocessor::BatchRequest::default());
         let connect = client.send(mpp::EstablishMppConnectionRequest::default());
         let region = client.regions().locate("a").await?;
-        let to_peer = batch().to_peer(&region, &region.peers[0]);
+        let to_peer = client
+            .send(mpp::CancelTaskRequest::default())
+            .to_peer(&region, &region.peers[0]);
         for result in [
             dispatch.to_store(1).await.map(drop),
             cancel.to_store(1).await.map(drop),
-            batch().to_store(1).stream().try_next().await.map(drop),
-            to_peer.stream().try_next().await.map(drop),
+            to_peer.await.map(drop),
             connect.to_store(1).stream().try_next().await.map(drop),
         ] {
             let error = result.unwrap_err();

@@ -45,11 +45,11 @@ const NO_WRITE: &str =
     "has a pessimistic lock or a rollback as a mutation; set its `op` to a write or to `Lock`";
 
 /// Refuses a message that only TiFlash serves, if the store is TiKV. Its handlers for these are `unimplemented!()`.
+/// So is that for `BatchCoprocessor`, which is not refused: programs send it to the stores of `tikv-mock`, which serve it.
 pub(super) fn check_engine(command: &Command, store: u64, engine: Engine) -> Result<()> {
     let needs_tiflash = matches!(
         command,
-        Command::BatchCoprocessor(_)
-            | Command::DispatchMppTask(_)
+        Command::DispatchMppTask(_)
             | Command::CancelMppTask(_)
             | Command::EstablishMppConnection(_)
     );
