@@ -25,6 +25,8 @@ pub(super) struct Flush<'a> {
     /// Counts from 1. TiKV ignores a mutation if it has one of the same key and of this generation, or a later one.
     pub(super) generation: u64,
     pub(super) lock_ttl: Duration,
+    /// The primary, if it is still to be locked, and the weight of a full batch.
+    pub(super) alone: Option<(usize, usize)>,
 }
 
 impl Work for Flush<'_> {
@@ -38,7 +40,11 @@ impl Work for Flush<'_> {
     }
 
     fn weight(&self, item: usize) -> usize {
-        Mutations::weight(&self.mutations.items()[item])
+        match self.alone {
+            // If one key of a flush is locked by another transaction, TiKV still locks the others.
+            Some((primary, full)) if primary == item => full,
+            _ => Mutations::weight(&self.mutations.items()[item]),
+        }
     }
 
     fn request(&self, batch: &Batch<Vec<Lock>>) -> kvrpcpb::FlushRequest {

@@ -324,6 +324,7 @@ impl Pipeline {
                 false => generation,
             },
             lock_ttl: ttl,
+            alone: is_first.then(|| (mutations.primary(), profile.config.txn.commit_batch_bytes)),
         };
         let beats = Call::new(io, profile, 0).in_background();
         let policy = Policy {

@@ -165,7 +165,7 @@ fn pipelined_dml_failed_by_pk_rollback() {
         let client = sim.client().await?;
         let txn = begin(&client).await?;
         put(&txn, 0..11).await?;
-        until_locked(&sim, &key(0)).await;
+        until_locked(&sim, &key(9)).await;
         let rollback = kvrpcpb::BatchRollbackRequest {
             start_version: txn.start_timestamp().as_u64(),
             keys: vec![key(0).into(), key(1).into()],
@@ -213,7 +213,7 @@ fn pipelined_flush_get() {
         // What is being flushed is in memory.
         assert_eq!(txn.get(key(0)).await?, Some("0".into()));
         assert_eq!((seen.count(&[" Flush "]), remote()), (0, 0));
-        until_locked(&sim, &key(0)).await;
+        until_locked(&sim, &key(9)).await;
         sim.sleep(2 * WAY).await;
         assert_eq!(txn.get(key(0)).await?, Some("0".into()));
         assert_eq!(txn.get(key(10)).await?, Some("10".into()));

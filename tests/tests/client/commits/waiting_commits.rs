@@ -83,6 +83,20 @@ fn a_large_one_does_not_block_readers_whichever_key_waits() {
 }
 
 #[test]
+fn a_flush_whose_primary_waits_locks_no_other_key_of_its_region() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["a"]).await?;
+        let waiter = client.begin_with(TransactionOptions::pipelined()).await?;
+        waiter.batch_put([("a", "1"), ("b", "1")]).await?;
+        let _flush = sim.spawn(async move { waiter.flush().await });
+        sim.sleep(SECOND / 5).await;
+        Ok(assert_readable(&sim, "b").await?)
+    });
+}
+
+#[test]
 fn a_pessimistic_one_does_not_block_readers_while_it_waits_for_an_async_commit() {
     calm(&["m", "zz"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
