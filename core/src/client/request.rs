@@ -29,6 +29,7 @@ use self::hazards::{check_content, check_engine, need_of};
 use self::properties::{kind_of, newest_of, undetermined_of, version_of};
 use self::ranges::{ranges_max, take, with_ranges};
 use super::regions::{Peer, Region, Regions};
+use crate::action::Endpoint;
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::Call;
@@ -219,8 +220,9 @@ impl<M: TikvRequest> Request<M> {
     /// if let Some(learner) = region.peers.iter().find(|peer| peer.is_learner) {
     ///     let context = Context { replica_read: true, ..Default::default() };
     ///     let request = RawGetRequest { context: Some(context.into()), ..request };
-    ///     let reply = client.send(request).to_peer(&region, learner).await?;
-    ///     if reply.message.region_error.is_some() {
+    ///     let reply = client.send(request).to_peer(&region, learner).await;
+    ///     // After an error, too: the store may have left the cluster.
+    ///     if !reply.is_ok_and(|reply| reply.message.region_error.is_none()) {
     ///         client.regions().invalidate(&region);
     ///     }
     /// }
@@ -653,9 +655,9 @@ impl Sender {
 
     /// The checks before a request to a store that is resolved. Requests to regions pass those of the cluster with
     /// each attempt.
-    async fn preflight(&self, call: &Call<'_>, id: u64) -> Result<()> {
+    async fn preflight(&self, call: &Call<'_>, id: u64, to: &Endpoint) -> Result<()> {
         let engine = self.regions.cluster.stores.table.get_or_add(id).engine();
-        check_engine(&self.command, id, engine)?;
+        check_engine(&self.command, to, engine)?;
         match self.regions.cluster.preflight(call, &self.command) {
             Some(checks) => checks.await,
             None => Ok(()),
@@ -668,7 +670,7 @@ impl Sender {
         call.keep_details();
         let stores = &self.regions.cluster.stores;
         let to = stores.endpoint(call, id).await?;
-        self.preflight(call, id).await?;
+        self.preflight(call, id, &to).await?;
         let timeout = call.config().requests.range_timeout;
         let deadline = call.request_deadline(call.now(), timeout)?;
         let command = self.command.clone();
@@ -701,7 +703,7 @@ impl Sender {
         let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
         sender.check_reached(&mut call).await?;
         let to = sender.regions.cluster.stores.endpoint(&call, id).await?;
-        sender.preflight(&call, id).await?;
+        sender.preflight(&call, id, &to).await?;
         let timeout = call.config().requests.range_timeout;
         let deadline = call.request_deadline(call.now(), timeout)?;
         let stores = &sender.regions.cluster.stores;

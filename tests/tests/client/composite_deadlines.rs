@@ -106,7 +106,10 @@ fn transact_says_what_its_closure_was_waiting_for() {
                 "scan" => txn.scan(..).try_next().await.map(drop),
                 "snapshot" => txn.snapshot().get("k").await.map(drop),
                 "lock" => txn.put("k", "1").await,
-                _ => Ok(sim.sleep(5 * SECOND).await),
+                _ => {
+                    sim.sleep(5 * SECOND).await;
+                    Ok(())
+                }
             };
             let began = sim.now();
             let options = TransactionOptions::pessimistic();

@@ -556,7 +556,7 @@ fn requests_for_tiflash_are_not_sent_to_tikv() {
             connect.to_store(1).stream().try_next().await.map(drop),
         ] {
             let error = result.unwrap_err();
-            assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+            assert!(matches!(error, Error::Transport(_)), "{error}");
             assert!(error.to_string().contains("would crash TiKV"), "{error}");
         }
         Ok(())

@@ -9,8 +9,9 @@ use tikv_proto::kvrpcpb::{Mutation, Op};
 
 use super::destination::Destination;
 use super::ranges::ranges_in;
+use crate::action::Endpoint;
 use crate::command::Command;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, TransportError};
 use crate::key::KeyRange;
 use crate::request::Need;
 use crate::store::Engine;
@@ -46,7 +47,7 @@ const NO_WRITE: &str =
 
 /// Refuses a message that only TiFlash serves, if the store is TiKV. Its handlers for these are `unimplemented!()`.
 /// So is that for `BatchCoprocessor`, which is not refused: programs send it to the stores of `tikv-mock`, which serve it.
-pub(super) fn check_engine(command: &Command, store: u64, engine: Engine) -> Result<()> {
+pub(super) fn check_engine(command: &Command, store: &Endpoint, engine: Engine) -> Result<()> {
     let needs_tiflash = matches!(
         command,
         Command::DispatchMppTask(_)
@@ -54,10 +55,16 @@ pub(super) fn check_engine(command: &Command, store: u64, engine: Engine) -> Res
             | Command::EstablishMppConnection(_)
     );
     if needs_tiflash && engine == Engine::Tikv {
-        return Err(Error::invalid_argument(format!(
-            "{} would crash TiKV, which store {store} runs; send it to a store with the label `engine=tiflash`",
+        // As for any server that does not have the method.
+        let message = format!(
+            "{} would crash TiKV, which this store runs; send it to a store with the label `engine=tiflash`",
             command.label()
-        )));
+        );
+        let error = TransportError::Address {
+            address: store.address().clone(),
+            message: message.into(),
+        };
+        return Err(error.at(store.store_id()));
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Keeps the primary lock of a transaction alive. (client-go: `ttlManager`)
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -89,27 +90,25 @@ async fn extend_before(
     expires: Instant,
 ) -> Result<bool> {
     let more = async {
-        let interval = || resend_after(expires.since(call.now()), call.config().txn.lock_ttl);
+        let interval = || resend_after(expires.since(call.now()));
         let mut next = call.now() + interval();
-        loop {
+        while next < expires {
             call.io().sleep_until(next, Why::Heartbeat).await;
-            next = call.now() + RETRY;
             match extend(call, cluster, lock, Some(interval())).await {
-                Err(error) if error.is_temporary() => {}
+                Err(error) if error.is_temporary() => next = call.now().max(next + RETRY),
                 ended => return ended,
             }
         }
+        // From now on they would only add to the load of an outage.
+        pending().await
     };
     let first = extend(call, cluster, lock, None);
     select(pin!(first), pin!(more)).await.factor_first().0
 }
 
 /// How long to wait for the response to a heartbeat before the next one, if the lock expires in `left`.
-fn resend_after(left: Duration, ttl: Duration) -> Duration {
-    match left.is_zero() {
-        true => ttl.max(RETRY),
-        false => (left / 2).max(RETRY),
-    }
+fn resend_after(left: Duration) -> Duration {
+    (left / 2).max(RETRY)
 }
 
 /// Sends one heartbeat. `false`: there is no lock to extend, or it has reached its maximum TTL.
@@ -205,8 +204,8 @@ mod tests {
     #[test]
     fn a_heartbeat_is_sent_again_before_its_lock_expires() {
         let ms = Duration::from_millis;
-        for (left, expected) in [(10_000, 5_000), (1_500, 750), (100, 500), (0, 20_000)] {
-            assert_eq!(resend_after(ms(left), ms(20_000)), ms(expected));
+        for (left, expected) in [(10_000, 5_000), (1_500, 750), (100, 500)] {
+            assert_eq!(resend_after(ms(left)), ms(expected));
         }
     }
 }

@@ -107,7 +107,11 @@ pub(super) async fn send(admin: &mut Admin) -> Result<()> {
             Err(Error::Region(_)) => return Ok(()),
             reply => reply,
         },
-        (1, Some(leader)) => call!(caller, client.send(get).to_peer(&region, leader)).await,
+        (1, Some(leader)) => {
+            let reply = call!(caller, client.send(get).to_peer(&region, leader)).await;
+            // The store may have left the cluster. `to_peer` leaves the cache to its caller.
+            reply.inspect_err(|_| regions.invalidate(&region))
+        }
         _ => call!(caller, client.send(get).to_key(&key)).await,
     };
     let reply = reply?.message;

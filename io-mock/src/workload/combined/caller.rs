@@ -35,6 +35,8 @@ pub(super) struct Limits {
     pub(super) until: Option<Instant>,
     /// Of a `transact`: the timeout that its body sets, which also limits the commit.
     pub(super) commit_timeout: Option<Duration>,
+    /// Of a scan: how long dropped calls have waited for the same row. From one timeout on, the call gets no new one.
+    pub(super) dropped_wait: Duration,
 }
 
 /// A client of the workload as its calls need it.
@@ -101,7 +103,7 @@ impl Caller {
         let is_early = timeout
             .iter()
             .chain(&limits.commit_timeout)
-            .all(|timeout| took < *timeout);
+            .all(|timeout| took.max(limits.dropped_wait) < *timeout);
         let rule = match error {
             Error::DeadlineExceeded(_) if is_early => "call timed out early",
             Error::InvalidArgument { .. }
@@ -130,6 +132,35 @@ impl Limited<'_> {
         call: impl Future<Output = Result<T>>,
     ) -> impl Future<Output = Result<T>> {
         Box::pin(self.0.checked(method, self.1, call))
+    }
+}
+
+/// The calls of one scan.
+pub(super) struct ScanCalls<'a> {
+    txn: &'a Txn,
+    limits: Limits,
+}
+
+impl<'a> ScanCalls<'a> {
+    pub(super) fn new(txn: &'a Txn) -> Self {
+        let limits = txn.limits;
+        ScanCalls { txn, limits }
+    }
+
+    /// Makes a call, and may drop it. Use `call!`.
+    pub(super) async fn call<T>(
+        &mut self,
+        method: Method,
+        call: impl Future<Output = Result<T>>,
+    ) -> StepResult<T> {
+        let sim = &self.txn.caller.run.sim;
+        let began = sim.now();
+        let ended = self.txn.call_within(self.limits, method, call).await;
+        self.limits.dropped_wait = match ended {
+            Err(Interrupted::Dropped) => self.limits.dropped_wait + (sim.now() - began),
+            _ => Duration::ZERO,
+        };
+        ended
     }
 }
 
@@ -211,8 +242,17 @@ impl Txn {
         method: Method,
         call: C,
     ) -> impl Future<Output = StepResult<T>> {
+        self.call_within(self.limits, method, call)
+    }
+
+    fn call_within<T, C: IntoFuture<Output = Result<T>>>(
+        &self,
+        limits: Limits,
+        method: Method,
+        call: C,
+    ) -> impl Future<Output = StepResult<T>> {
         // Boxed, or each step would hold several copies of the call.
-        let call = Box::pin(self.caller.checked(method, self.limits, call.into_future()));
+        let call = Box::pin(self.caller.checked(method, limits, call.into_future()));
         async move {
             self.log(|| method.1.to_owned());
             let ended = self.caller.maybe_drop(call).await;

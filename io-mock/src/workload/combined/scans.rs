@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use tikv_core::{Key, KeyRange, KvPair, Page};
 
-use super::caller::{StepResult, Txn};
+use super::caller::{ScanCalls, StepResult, Txn};
 use super::mix::{KEYS, Step, key};
 use super::model::{Mark, Read, Seen, Version};
 use crate::workload::calls::{call, start};
 
 /// How often a scan goes on after a call has failed or was dropped.
 const RETRIES: u32 = 3;
+/// `skip_locked` waits for an async commit for 250 ms after its prewrite, with backoffs of 50 ms.
+const SKIP_LOCKED_WAIT: Duration = Duration::from_millis(300);
 
 /// The position of a scan.
 struct Cursor {
@@ -154,14 +156,15 @@ impl Txn {
             saw(&mut cursor, rows, true);
             return Ok(());
         }
+        let mut calls = ScanCalls::new(self);
         loop {
             let next = match self.caller.one_in(3) {
                 true => {
-                    let page = call!(self, scan.next_page()).await;
+                    let page = call!(calls, scan.next_page()).await;
                     page.map(|page| page.map(Page::into_vec))
                 }
                 false => {
-                    let row = call!(self, scan.try_next()).await;
+                    let row = call!(calls, scan.try_next()).await;
                     row.map(|row| row.map(|row| vec![row]))
                 }
             };
@@ -203,16 +206,17 @@ impl Txn {
                 }
             }
         };
-        let wait = || self.lock_wait(Duration::ZERO).filter(|_| skips);
+        let wait = || self.lock_wait(SKIP_LOCKED_WAIT).filter(|_| skips);
         if self.caller.one_in(4) {
             let (began, rows) = (cursor.since, call!(self, scan.into_vec()));
             let rows = self.waits_at_most("skip_locked", wait(), rows).await?;
             saw(&mut cursor, began, rows, true);
             return Ok(());
         }
+        let mut calls = ScanCalls::new(self);
         loop {
             let began = self.model().mark();
-            let next = call!(self, scan.try_next());
+            let next = call!(calls, scan.try_next());
             let next = self.waits_at_most("skip_locked", wait(), next).await;
             match self.or_retry(&mut cursor, next).await? {
                 Some(Some(row)) => saw(&mut cursor, began, vec![row], false),

@@ -189,6 +189,7 @@ impl Caller {
         let timeout = self.timeout().map(|timeout| timeout * 4);
         let client = timeout.map_or(self.client.clone(), |it| self.client.with_timeout(it));
         let limits = Limits {
+            dropped_wait: Duration::ZERO,
             timeout,
             until: timeout.map(|timeout| sim.now() + timeout),
             commit_timeout: None,

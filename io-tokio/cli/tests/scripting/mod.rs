@@ -319,20 +319,14 @@ async fn a_raw_write_whose_retry_is_refused_has_status_3() {
         cluster.cluster().on_request(move |request| {
             let error = "storage is closed".into();
             let refusal = match name {
-                "RawPut" => Response::RawPut(
-                    kvrpcpb::RawPutResponse {
-                        error,
-                        ..Default::default()
-                    }
-                    .into(),
-                ),
-                _ => Response::RawBatchDelete(
-                    kvrpcpb::RawBatchDeleteResponse {
-                        error,
-                        ..Default::default()
-                    }
-                    .into(),
-                ),
+                "RawPut" => Response::RawPut(kvrpcpb::RawPutResponse {
+                    error,
+                    ..Default::default()
+                }),
+                _ => Response::RawBatchDelete(kvrpcpb::RawBatchDeleteResponse {
+                    error,
+                    ..Default::default()
+                }),
             };
             (request.command == name).then(|| match is_first.swap(false, Ordering::Relaxed) {
                 true => Failure::LoseReply,
