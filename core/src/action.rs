@@ -40,6 +40,17 @@ pub enum Action<'a> {
         /// What for.
         why: Why,
     },
+    /// Get a timestamp from PD's leader through another member, because this process can't reach the leader. Open
+    /// the stream to `via`, with [`TsoRequest::url`] in the header `pd-forwarded-host`, and answer as for
+    /// [`Action::Timestamp`]. Errors name `via`.
+    ///
+    /// If the driver drops the responder, the client sends [`Action::Timestamp`] instead.
+    ForwardedTimestamp {
+        /// The request to the leader. It has no [`group`](TsoRequest::group).
+        request: &'a TsoRequest,
+        /// The URL of the member that forwards it.
+        via: &'a Arc<str>,
+    },
 }
 
 /// One request to one server. A driver that keeps it for longer than [`Driver::start`] takes copies

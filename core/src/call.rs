@@ -409,7 +409,7 @@ impl<'a> Call<'a> {
         rpc
     }
 
-    /// Gets a timestamp from a member of PD, once.
+    /// Gets a timestamp from a member of PD, once. `via` is the member that forwards the request.
     ///
     /// # Errors
     ///
@@ -417,10 +417,14 @@ impl<'a> Call<'a> {
     pub(crate) async fn timestamp(
         &mut self,
         request: &TsoRequest,
+        via: Option<&Arc<str>>,
     ) -> Result<Timestamp, TransportError> {
         self.backoff.count_attempt();
         let timer = self.timer();
-        let granted = self.io.timestamp(request).await;
+        let granted = match via {
+            None => self.io.timestamp(request).await,
+            Some(via) => boxed(self.io.forwarded_timestamp(request, via)).await,
+        };
         timer.stop(self, Measure::Timestamp);
         self.ended_at = self.now();
         if self.io.is_slow(self.ended_at) {

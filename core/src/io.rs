@@ -208,6 +208,19 @@ impl<'d> Io<'d> {
         }
     }
 
+    /// As [`timestamp`](Self::timestamp), through the member of PD at `via` if the driver can forward.
+    pub(crate) async fn forwarded_timestamp(
+        &self,
+        request: &TsoRequest,
+        via: &Arc<str>,
+    ) -> Result<Timestamp, TransportError> {
+        let forwarded = Action::ForwardedTimestamp { request, via };
+        match self.perform(forwarded).await {
+            Some(Reply::Timestamp(result)) => result,
+            _ => self.timestamp(request).await,
+        }
+    }
+
     /// Waits until a point in time.
     pub async fn sleep_until(&self, until: Instant, why: Why) {
         self.perform(Action::Sleep { until, why }).await;

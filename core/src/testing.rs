@@ -162,7 +162,7 @@ impl Driver for TestDriver {
                     Reply::response(Ok((state.answer)(rpc.command)))
                 }
                 // Dropped unanswered.
-                Action::Open(_) => return Ticket::default(),
+                Action::Open(_) | Action::ForwardedTimestamp { .. } => return Ticket::default(),
                 Action::Timestamp(_) => {
                     state.timestamps += 1;
                     Reply::Timestamp(Ok(Timestamp::new(1, state.timestamps)))

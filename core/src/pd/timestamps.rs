@@ -159,7 +159,7 @@ impl Pd {
             group,
             deadline,
         };
-        let granted = call.timestamp(&request).await;
+        let granted = call.timestamp(&request, None).await;
         let granted = granted.map_err(|error| error.at(None))?;
         if group.is_none() {
             self.on_answer(call, &request.url);
