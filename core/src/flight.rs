@@ -147,14 +147,69 @@ pub(crate) struct Flight<V> {
 }
 
 enum FlightState<V> {
-    Running(SmallVec<[Waker; 1]>),
+    Running(Wakers),
     Ended(Result<V, Dropped>),
+}
+
+/// The wakers of a flight. A waiter that leaves frees its slot, because a waker keeps the memory of its task.
+#[derive(Default)]
+struct Wakers {
+    slots: SmallVec<[Option<Waker>; 1]>,
+    free: Vec<usize>,
+}
+
+impl Wakers {
+    fn free_slot(&mut self) -> usize {
+        self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
+        })
+    }
+}
+
+/// A waiter of a flight, with its slot while it has one.
+struct Waiter<'a, V> {
+    flight: &'a Flight<V>,
+    slot: Option<usize>,
+}
+
+impl<V: Clone> Waiter<'_, V> {
+    fn poll(&mut self, waker: &Waker) -> Poll<Result<V, Dropped>> {
+        match &mut *lock(&self.flight.state) {
+            FlightState::Ended(result) => {
+                self.slot = None;
+                Poll::Ready(result.clone())
+            }
+            FlightState::Running(wakers) => {
+                let slot = *self.slot.get_or_insert_with(|| wakers.free_slot());
+                match &mut wakers.slots[slot] {
+                    Some(known) => known.clone_from(waker),
+                    free => *free = Some(waker.clone()),
+                }
+                Poll::Pending
+            }
+        }
+    }
+}
+
+impl<V> Drop for Waiter<'_, V> {
+    fn drop(&mut self) {
+        let Some(slot) = self.slot else { return };
+        // Dropped outside of the lock: the last waker may drop its task.
+        let _waker = match &mut *lock(&self.flight.state) {
+            FlightState::Running(wakers) => {
+                wakers.free.push(slot);
+                wakers.slots[slot].take()
+            }
+            FlightState::Ended(_) => None,
+        };
+    }
 }
 
 impl<V> Default for Flight<V> {
     fn default() -> Self {
         Flight {
-            state: Mutex::new(FlightState::Running(SmallVec::new())),
+            state: Mutex::new(FlightState::Running(Wakers::default())),
         }
     }
 }
@@ -182,28 +237,18 @@ impl<V: Clone> Flight<V> {
     ///
     /// The work was dropped.
     pub(crate) async fn wait(&self) -> Result<V, Dropped> {
-        let mut place = None;
-        poll_fn(|cx| match &mut *lock(&self.state) {
-            FlightState::Ended(result) => Poll::Ready(result.clone()),
-            FlightState::Running(wakers) => {
-                match place.and_then(|place: usize| wakers.get_mut(place)) {
-                    Some(waker) => waker.clone_from(cx.waker()),
-                    None => {
-                        place = Some(wakers.len());
-                        wakers.push(cx.waker().clone());
-                    }
-                }
-                Poll::Pending
-            }
-        })
-        .await
+        let mut waiter = Waiter {
+            flight: self,
+            slot: None,
+        };
+        poll_fn(|cx| waiter.poll(cx.waker())).await
     }
 
     fn end(&self, result: Result<V, Dropped>) {
         let landed = FlightState::Ended(result);
         let before = std::mem::replace(&mut *lock(&self.state), landed);
         if let FlightState::Running(wakers) = before {
-            wakers.into_iter().for_each(Waker::wake);
+            wakers.slots.into_iter().flatten().for_each(Waker::wake);
         }
     }
 }
@@ -271,6 +316,14 @@ mod tests {
         // The caller that started it has left.
         assert_eq!(test.block_on(call(&io, &flights, 2)), Ok(1));
         assert_eq!(test.block_on(call(&io, &flights, 3)), Ok(3));
+    }
+
+    #[test]
+    fn waiters_that_leave_free_their_slots() {
+        let flight = Flight::<()>::default();
+        (0..100).for_each(|_| assert!(flight.wait().now_or_never().is_none()));
+        let state = lock(&flight.state);
+        assert!(matches!(&*state, FlightState::Running(it) if matches!(it.slots[..], [None])));
     }
 
     #[test]
