@@ -162,4 +162,18 @@ planted_bugs! {
     UndoBeforeResponse = "undo-before-response",
     /// Returns rows from `scan_for_update` that were read before a rollback to a savepoint.
     LockScanKeepsOwnWrites = "lock-scan-keeps-own-writes",
+    /// Rolls back keys for which no request was sent.
+    RollBackUnsent = "roll-back-unsent",
+    /// Lets work that no caller waits for continue until its backoff budget is used up.
+    UnboundedBackground = "unbounded-background",
+    /// Lets a malformed trailer end the task of a stream, which the driver does not notice.
+    StreamPanicNotReported = "stream-panic-not-reported",
+    /// Keeps a stream to a store on which only pings get a response.
+    SilentStreamKept = "silent-stream-kept",
+}
+
+/// Whether a driver is to make this mistake.
+#[inline]
+pub fn is_planted(bug: Bug) -> bool {
+    planted(bug)
 }

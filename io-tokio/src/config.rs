@@ -1,6 +1,5 @@
 //! The options of a client on tokio.
 
-#[cfg(feature = "metrics")]
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -10,6 +9,8 @@ pub use tikv_core::config::{
 };
 use tikv_core::{Error, Keyspace, ProtocolConfig, Result};
 
+use crate::address::AddressMap;
+use crate::connector::Connector;
 use crate::tls::Tls;
 
 /// The options of one client. Nothing is process-wide.
@@ -54,6 +55,9 @@ pub struct Config {
     pub next_gen: bool,
     /// Connections.
     pub grpc: GrpcConfig,
+    /// Opens connections, and adds headers to calls. Default: TCP, and no headers. It can't be set in a file.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub connector: Connector,
     /// Requests to PD.
     pub pd: PdConfig,
     /// Timestamps.
@@ -127,24 +131,41 @@ pub struct GrpcConfig {
     ///
     /// Whether TiKV compresses its responses is its own setting, `server.grpc-compression-type`.
     pub compression: Compression,
-    /// How long an attempt to connect may take. Default 5 s.
+    /// How long an attempt to connect may take, until the server's first HTTP/2 frame. Default 5 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub connect_timeout: Duration,
     /// How long a connection in use may receive nothing before a keepalive ping is sent. Default 10 s
     /// (client-go: `grpc-keepalive-time`). Below 5 s, PD may close a quiet connection for too many pings.
+    ///
+    /// A stream to a store that owes a response for this long gets an empty request, too, because a proxy responds to
+    /// pings itself.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub keepalive_interval: Duration,
-    /// How long the answer to such a probe may take. Default 3 s
-    /// (client-go: `grpc-keepalive-timeout`).
+    /// How long a connection may make no progress after a ping. On Linux, also how long sent bytes may stay
+    /// unacknowledged (`TCP_USER_TIMEOUT`). Default 3 s (client-go: `grpc-keepalive-timeout`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub keepalive_timeout: Duration,
     /// After how much time without a request connections are closed. They open again with the next
     /// one. Default 3 min.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub idle_timeout: Duration,
-    /// The HTTP/2 flow-control window of a stream and of a connection, in bytes: how much a
-    /// server may send before it is read. Default 128 MiB.
+    /// The HTTP/2 flow-control window of a stream, in bytes: how much a server may send before it is read. All
+    /// streams of a connection share 2 GiB. Default 128 MiB.
     pub window_bytes: u32,
+    /// Replacements for addresses that PD advertises but the client can't reach, as with Docker or a forwarded port.
+    /// They apply to the endpoints of PD, too. Default none.
+    ///
+    /// Keys and values are `host:port` or a host alone. A key without a port matches all other ports of its host; a value
+    /// without one keeps the port. TLS checks the certificate against the original host.
+    ///
+    /// ```
+    /// let mut config = tikv::Config::default();
+    /// config.grpc.address_map.insert("pd0".into(), "127.0.0.1".into());
+    /// config.grpc.address_map.insert("tikv1:20160".into(), "127.0.0.1:20161".into());
+    /// config.validate()?;
+    /// # Ok::<(), tikv::Error>(())
+    /// ```
+    pub address_map: BTreeMap<String, String>,
 }
 
 /// How messages are compressed.
@@ -189,6 +210,7 @@ impl Default for Config {
             resource_control,
             next_gen,
             grpc: GrpcConfig::default(),
+            connector: Connector::default(),
             pd,
             oracle,
             regions,
@@ -213,7 +235,15 @@ impl Default for GrpcConfig {
             keepalive_timeout: Duration::from_secs(3),
             idle_timeout: Duration::from_secs(180),
             window_bytes: 128 << 20,
+            address_map: BTreeMap::new(),
         }
+    }
+}
+
+impl GrpcConfig {
+    pub(crate) fn parsed_address_map(&self) -> Result<AddressMap> {
+        AddressMap::parse(&self.address_map)
+            .map_err(|message| Error::invalid_argument(format!("grpc.address_map: {message}")))
     }
 }
 
@@ -221,6 +251,12 @@ impl Config {
     /// Encrypts every connection.
     pub fn with_tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
+        self
+    }
+
+    /// Opens connections with this connector, and adds its headers to calls.
+    pub fn with_connector(mut self, connector: Connector) -> Self {
+        self.connector = connector;
         self
     }
 
@@ -288,6 +324,7 @@ impl Config {
                 grpc.window_bytes
             ));
         }
+        grpc.parsed_address_map()?;
         if let Some(Err(message)) = self.tls.as_ref().map(Tls::check) {
             return refused(format!("tls: {message}"));
         }

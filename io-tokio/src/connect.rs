@@ -1,92 +1,161 @@
-//! Opens one HTTP/2 connection: the address as PD knows it, the options, TLS.
+//! Opens one connection: the address, a byte stream from the connector, TLS, HTTP/2.
 
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tikv_core::driver::TransportError;
+use http::Uri;
+use tikv_core::driver::{Endpoint, TransportError};
+use tokio::time::timeout;
 use tonic::client::Grpc;
-use tonic::transport::{Channel, Endpoint};
+use tonic::metadata::MetadataMap;
 
-use crate::config::GrpcConfig;
-use crate::status;
+use crate::address::{Address, AddressMap};
+use crate::config::{Config, GrpcConfig};
+use crate::connect_error::{Failure, Stage};
+use crate::connection::Connection;
+use crate::connector::{BoxStream, Connector, Target};
+use crate::tasks::{Tasks, catch_panic};
+use crate::tcp::Tcp;
 use crate::tls::Tls;
 
-/// After how long without a result another attempt to connect begins.
+/// After how long without a result another attempt to open a stream begins.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long each of the additional attempts may take. This limits their number.
+const EXTRA_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The largest HTTP/2 frame that a server may send. With the default of 16 KiB, a page of a scan takes many system
-/// calls. A connection may keep a buffer of this size.
-const FRAME_BYTES_MAX: u32 = 1 << 20;
-
-/// Makes connections, all of the same kind.
+/// Makes the connections of a driver, and the headers of their calls.
 #[derive(Debug)]
-pub(crate) struct Connector {
+pub(crate) struct Dialer {
     config: GrpcConfig,
     tls: Option<Tls>,
+    connector: Connector,
+    address_map: AddressMap,
+    tcp: Tcp,
+    has_connected: AtomicBool,
 }
 
-impl Connector {
-    pub(crate) fn new(config: GrpcConfig, tls: Option<Tls>) -> Self {
-        Connector { config, tls }
+impl Dialer {
+    pub(crate) fn new(config: &Config) -> tikv_core::Result<Self> {
+        Ok(Dialer {
+            address_map: config.grpc.parsed_address_map()?,
+            tcp: Tcp::new(config.grpc.keepalive_timeout),
+            config: config.grpc.clone(),
+            tls: config.tls.clone(),
+            connector: config.connector.clone(),
+            has_connected: AtomicBool::new(false),
+        })
     }
 
-    /// Connects to a store's address or a URL of PD. Ends after
-    /// [`connect_timeout`](GrpcConfig::connect_timeout) at the latest.
-    ///
-    /// While one attempt hangs, others begin beside it: lost packets are repeated so seldom that a server
-    /// that has come back would be noticed late.
-    pub(crate) async fn connect(&self, address: &Arc<str>) -> Result<Channel, TransportError> {
+    pub(crate) fn config(&self) -> &GrpcConfig {
+        &self.config
+    }
+
+    /// Connects to a store's address or a URL of PD, and waits for the server's HTTP/2 settings. Ends after
+    /// [`connect_timeout`](GrpcConfig::connect_timeout) at the latest. The connection's tasks belong to `tasks`.
+    pub(crate) async fn connect(
+        &self,
+        address: &Arc<str>,
+        tasks: &Tasks,
+    ) -> Result<Connection, TransportError> {
+        let (server, origin) = self.parse(address).map_err(|message| {
+            let (address, message) = (address.clone(), message.into());
+            TransportError::Address { address, message }
+        })?;
+        let mapped = self.address_map.get(&server);
+        let (mut stage, limit) = (Stage::Stream, self.config.connect_timeout);
+        let connecting = async {
+            let stream = self.open(mapped.as_ref().unwrap_or(&server)).await?;
+            let stream = match &self.tls {
+                Some(tls) => {
+                    stage = Stage::Tls;
+                    tls.connect(server.host(), stream).await?
+                }
+                None => stream,
+            };
+            stage = Stage::Http2;
+            Connection::handshake(stream, origin, &self.config, tasks).await
+        };
+        let error = match timeout(limit, catch_panic(connecting)).await {
+            Ok(Ok(Ok(connection))) => {
+                self.has_connected.store(true, Ordering::Relaxed);
+                return Ok(connection);
+            }
+            Ok(Ok(Err(error))) => error,
+            Ok(Err(panic)) => io::Error::other(&*panic),
+            Err(_) => stage.timed_out(limit),
+        };
+        let failure = Failure {
+            error,
+            stage,
+            mapped,
+            has_connected: self.has_connected.load(Ordering::Relaxed),
+        };
+        Err(failure.into_error(address))
+    }
+
+    /// Opens a byte stream. While one attempt hangs, others begin beside it: lost packets are retransmitted so seldom
+    /// that a server that has come back would be noticed late.
+    async fn open(&self, address: &Address) -> io::Result<BoxStream> {
+        let target = Target::new(address.to_string(), self.tcp.clone());
+        let attempt = |limit| timeout(limit, self.connector.open(target.clone()));
         let mut attempts = FuturesUnordered::new();
-        attempts.push(self.attempt(address));
+        attempts.push(attempt(Duration::MAX));
         loop {
-            match tokio::time::timeout(ATTEMPT_INTERVAL, attempts.next()).await {
-                Ok(Some(result)) => return result,
-                Ok(None) | Err(_) => attempts.push(self.attempt(address)),
+            match timeout(ATTEMPT_INTERVAL, attempts.next()).await {
+                Ok(Some(Ok(result))) => return result,
+                _ => attempts.push(attempt(EXTRA_ATTEMPT_TIMEOUT)),
             }
         }
     }
 
-    async fn attempt(&self, address: &Arc<str>) -> Result<Channel, TransportError> {
-        let timeout = self.config.connect_timeout;
-        let endpoint = self
-            .endpoint(address)
-            .map_err(|message| TransportError::Address {
-                address: address.clone(),
-                message,
-            })?;
-        let secured = match &self.tls {
-            Some(tls) => tls.secure(endpoint),
-            None => Ok(endpoint),
-        };
-        // It was possible when the client was made, so a file is being replaced.
-        let endpoint = secured.map_err(|message| TransportError::Connect {
-            address: address.clone(),
-            message: message.into(),
-        })?;
-        match tokio::time::timeout(timeout, endpoint.connect()).await {
-            Ok(Ok(channel)) => Ok(channel),
-            Ok(Err(error)) => Err(status::connect_failed(address, &error, self.tls.is_some())),
-            Err(_) => Err(TransportError::Connect {
-                address: address.clone(),
-                message: format!("no connection within {timeout:?}").into(),
-            }),
+    /// TLS is used when the driver has been given an authority to trust, and never otherwise: a
+    /// URL that asks for it then is an error, not a plain connection.
+    fn parse(&self, address: &str) -> Result<(Address, Uri), String> {
+        let is_tls = self.tls.is_some();
+        if !is_tls && address.starts_with("https://") {
+            return Err("the address asks for TLS, but `Config::tls` is not set".into());
         }
+        let server = Address::parse(address)?.with_default_port(is_tls);
+        let origin = server.uri(is_tls)?;
+        Ok((server, origin))
+    }
+
+    /// The headers of a call: those of the application, and the server that the call is to be forwarded to.
+    pub(crate) fn metadata(
+        &self,
+        connection: &Connection,
+        path: &str,
+        forward_to: Option<&Endpoint>,
+    ) -> Result<MetadataMap, TransportError> {
+        let headers = self.connector.headers(connection.authority(), path);
+        let mut headers = headers.map_err(|error| TransportError::Refused(Box::new(error)))?;
+        if let Some(to) = forward_to {
+            let name = match to.store_id() {
+                Some(_) => "tikv-forwarded-host",
+                None => "pd-forwarded-host",
+            };
+            let host = to.address().parse().map_err(|_| TransportError::Address {
+                address: to.address().clone(),
+                message: "the address is not valid in gRPC metadata".into(),
+            })?;
+            headers.insert(name, host);
+        }
+        Ok(MetadataMap::from_headers(headers))
     }
 
     /// A client for raw messages of any size to a store, with compression.
-    pub(crate) fn store_client(&self, channel: Channel) -> Grpc<Channel> {
-        self.compressed(unlimited(channel))
-    }
-
     #[cfg(feature = "gzip")]
-    fn compressed(&self, client: Grpc<Channel>) -> Grpc<Channel> {
+    pub(crate) fn store_client(&self, connection: &Connection) -> Grpc<Connection> {
         use tonic::codec::CompressionEncoding;
 
         use crate::config::Compression;
 
         // Whether responses are compressed is up to the store. `pool::messages` accepts the same encodings.
+        let client = connection.client();
         let client = client.accept_compressed(CompressionEncoding::Gzip);
         match self.config.compression {
             Compression::None => client,
@@ -95,46 +164,7 @@ impl Connector {
     }
 
     #[cfg(not(feature = "gzip"))]
-    fn compressed(&self, client: Grpc<Channel>) -> Grpc<Channel> {
-        client
+    pub(crate) fn store_client(&self, connection: &Connection) -> Grpc<Connection> {
+        connection.client()
     }
-
-    pub(crate) fn config(&self) -> &GrpcConfig {
-        &self.config
-    }
-
-    fn endpoint(&self, address: &str) -> Result<Endpoint, Arc<str>> {
-        let config = &self.config;
-        let host = address.split_once("://").map_or(address, |(_, host)| host);
-        let scheme = if self.is_secure(address)? {
-            "https"
-        } else {
-            "http"
-        };
-        Ok(Endpoint::from_shared(format!("{scheme}://{host}"))
-            .map_err(|error| format!("not an address: {}", status::chain(&error)))?
-            .connect_timeout(config.connect_timeout)
-            .http2_keep_alive_interval(config.keepalive_interval)
-            .keep_alive_timeout(config.keepalive_timeout)
-            .max_frame_size(FRAME_BYTES_MAX)
-            .initial_stream_window_size(config.window_bytes)
-            .initial_connection_window_size(config.window_bytes))
-    }
-
-    /// TLS is used when the driver has been given an authority to trust, and never otherwise: a
-    /// URL that asks for it then is an error, not a plain connection.
-    fn is_secure(&self, address: &str) -> Result<bool, Arc<str>> {
-        let secure = self.tls.is_some();
-        if !secure && address.starts_with("https://") {
-            return Err("the address asks for TLS, but `Config::tls` is not set".into());
-        }
-        Ok(secure)
-    }
-}
-
-/// A client for raw messages of any size.
-pub(crate) fn unlimited(channel: Channel) -> Grpc<Channel> {
-    Grpc::new(channel)
-        .max_decoding_message_size(usize::MAX)
-        .max_encoding_message_size(usize::MAX)
 }

@@ -34,7 +34,7 @@ pub use tikv_core::driver::*;
 
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::connect::Connector;
+use crate::connect::Dialer;
 use crate::log;
 #[cfg(feature = "metrics")]
 use crate::metrics::Metrics;
@@ -89,8 +89,8 @@ type Registry<K, V> = RwLock<hashbrown::HashMap<K, Arc<V>, FixedState>>;
 /// Where the connections of a pool go, and for which other store the server there forwards its requests.
 type PoolKey = (Arc<str>, Option<Arc<str>>);
 
-/// The server, the cluster and, for a server of the microservice, the keyspace group.
-type OracleKey = (Arc<str>, u64, Option<TsoGroup>);
+/// Where the stream goes, the server that allocates, the cluster and, for the microservice, the keyspace group.
+type OracleKey = (Arc<str>, Arc<str>, u64, Option<TsoGroup>);
 
 /// What clones share. Nothing but clones holds one, so that the last one can tell.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ struct DriverHandle {
 #[derive(Debug)]
 pub(crate) struct Inner {
     pd_timeout: Duration,
-    connector: Arc<Connector>,
+    dialer: Arc<Dialer>,
     pub(crate) runtime: Handle,
     pub(crate) clock: Clock,
     /// Tells its connections from those of other drivers, which an endpoint may have been used with.
@@ -143,7 +143,7 @@ struct KeptPools {
 
 impl TokioDriver {
     /// A driver on the current tokio runtime, with no connection yet. Of the options it uses those of the
-    /// connections: [`Config::grpc`], [`Config::tls`] and the timeout of [`Config::pd`].
+    /// connections: [`Config::grpc`], [`Config::tls`], [`Config::connector`] and the timeout of [`Config::pd`].
     /// With the feature `metrics`, it also uses `Config::metrics`. The runtime must have I/O and time enabled.
     ///
     /// # Errors
@@ -180,7 +180,7 @@ impl TokioDriver {
         let io = Tasks::new(runtime.clone());
         let (clock, workers) = (Clock::start(), runtime.metrics().num_workers());
         let inner = Inner {
-            connector: Arc::new(Connector::new(config.grpc.clone(), config.tls.clone())),
+            dialer: Arc::new(Dialer::new(config)?),
             pd_timeout: config.pd.timeout,
             background: (0..workers).map(|_| io.child().counted_apart()).collect(),
             io,
@@ -207,8 +207,6 @@ impl TokioDriver {
     /// Stops all background tasks and closes every connection. Pending requests, open response streams and all later
     /// requests fail with [`TransportError::Closed`]. To let commits finish, close the clients first.
     ///
-    /// An open response stream keeps its connection, and its query at the server, until it is polled again or dropped.
-    ///
     /// # Dropping the future
     ///
     /// Once it was polled the driver is closed, but its tasks may not have ended yet.
@@ -234,7 +232,8 @@ impl Driver for TokioDriver {
         match action {
             Action::Send(rpc) => inner.send(rpc, reply),
             Action::Open(rpc) => inner.open(rpc, reply),
-            Action::Timestamp(request) => inner.timestamp(request, reply),
+            Action::Timestamp(request) => inner.timestamp(request, &request.url, reply),
+            Action::ForwardedTimestamp { request, via } => inner.timestamp(request, via, reply),
             Action::Sleep { until, why: _ } => {
                 let number = inner.timers.start(until, reply);
                 Ticket(number << 2 | SLEEP, until.as_nanos())
@@ -404,9 +403,9 @@ impl Inner {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gets a timestamp from PD.
-    fn timestamp(self: &Arc<Self>, request: &TsoRequest, reply: Responder) -> Ticket {
-        match self.oracle(request) {
+    /// Gets a timestamp from the server at `to`, which forwards the request if it is for another one.
+    fn timestamp(&self, request: &TsoRequest, to: &Arc<str>, reply: Responder) -> Ticket {
+        match self.oracle(request, to) {
             Ok(oracle) => match oracle.push(request, reply) {
                 Some(ticket) => Ticket(oracle.id() << 2 | TIMESTAMP, ticket.into()),
                 None => Ticket::default(),
@@ -459,7 +458,7 @@ impl Inner {
                 to.address().clone(),
                 forward_to.cloned(),
                 connections,
-                self.connector.clone(),
+                self.dialer.clone(),
                 self.clock,
                 self.io.clone(),
             )
@@ -469,7 +468,7 @@ impl Inner {
                 // Forwarding is rare, and has streams for each pair of stores.
                 Some(_) => Shards::single(pool(1)),
                 None => Shards::new(
-                    self.connector.config(),
+                    self.dialer.config(),
                     self.runtime.metrics().num_workers(),
                     pool,
                 ),
@@ -489,34 +488,32 @@ impl Inner {
     /// The connection for unary calls to an address.
     fn channel(&self, address: &Arc<str>) -> Result<Arc<UnaryChannel>, TransportError> {
         self.get_or_make(&self.channels, address, || {
-            let (connector, tasks) = (self.connector.clone(), self.io.clone());
-            Arc::new(UnaryChannel::new(address.clone(), connector, tasks))
+            let (dialer, tasks) = (self.dialer.clone(), self.io.clone());
+            Arc::new(UnaryChannel::new(address.clone(), dialer, tasks))
         })
     }
 
-    fn oracle(&self, request: &TsoRequest) -> Result<Arc<TsoStream>, TransportError> {
+    fn oracle(
+        &self,
+        request: &TsoRequest,
+        to: &Arc<str>,
+    ) -> Result<Arc<TsoStream>, TransportError> {
         // There are one or two, and a search needs no key.
         let known = self.oracles.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some(oracle) = known.values().find(|oracle| oracle.serves(request)) {
+        if let Some(oracle) = known.values().find(|oracle| oracle.serves(request, to)) {
             return Ok(oracle.clone());
         }
         drop(known);
-        let (cluster_id, group) = (request.cluster_id, request.group);
-        let channel = self.channel(&request.url)?;
-        let key = (request.url.clone(), cluster_id, group);
+        let channel = self.channel(to)?;
+        let key = (
+            to.clone(),
+            request.url.clone(),
+            request.cluster_id,
+            request.group,
+        );
         self.get_or_make(&self.oracles, &key, || {
-            let (id, idle_timeout) = (self.next_id(), self.connector.config().idle_timeout);
-            let (clock, tasks) = (self.clock, self.io.clone());
-            let asked = (cluster_id, group);
-            TsoStream::new(
-                id,
-                channel,
-                asked,
-                clock,
-                tasks,
-                idle_timeout,
-                self.pd_timeout,
-            )
+            let (id, tasks) = (self.next_id(), self.io.clone());
+            TsoStream::new(id, channel, request, self.clock, tasks, self.pd_timeout)
         })
     }
 
@@ -579,6 +576,7 @@ impl Inner {
         self.runtime.spawn(async move {
             let _close = close;
             tokio::select! {
+                biased;
                 () = io.stopped() => {}
                 () = timers.run() => {}
             }
@@ -589,6 +587,7 @@ impl Inner {
             let closed = Arc::downgrade(self);
             self.runtime.spawn(async move {
                 tokio::select! {
+                    biased;
                     () = io.stopped() => {}
                     () = report => {}
                 }

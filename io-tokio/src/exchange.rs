@@ -6,9 +6,9 @@ use futures_util::stream;
 use http::uri::PathAndQuery;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tonic::client::Grpc;
-use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
+use crate::connection::Connection;
 use crate::raw_codec::RawCodec;
 
 /// An open stream. Dropped, it ends.
@@ -22,15 +22,17 @@ impl Exchange {
     /// Opens a stream with its first request. Returns the response, too: a server may accept a stream no
     /// earlier.
     pub(crate) async fn open(
-        mut grpc: Grpc<Channel>,
+        mut grpc: Grpc<Connection>,
         path: PathAndQuery,
-        first: Bytes,
+        first: Request<Bytes>,
     ) -> Result<(Self, Bytes), Status> {
         let (requests, mut queue) = mpsc::unbounded_channel();
         let queue = stream::poll_fn(move |cx| queue.poll_recv(cx));
+        let (metadata, extensions, first) = first.into_parts();
         // The stream has just been made.
         let _ = requests.send(first);
-        let opened = grpc.streaming(Request::new(queue), path, RawCodec::<Bytes>::new());
+        let request = Request::from_parts(metadata, extensions, queue);
+        let opened = grpc.streaming(request, path, RawCodec::<Bytes>::new());
         let mut exchange = Exchange {
             requests,
             responses: opened.await?.into_inner(),

@@ -55,12 +55,16 @@
     )
 )]
 
+mod address;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 mod client;
 mod clock;
 pub mod config;
 mod connect;
+mod connect_error;
+mod connection;
+pub mod connector;
 mod deadlines;
 pub mod driver;
 mod exchange;
@@ -73,6 +77,7 @@ mod shards;
 pub mod stats;
 mod status;
 mod tasks;
+mod tcp;
 mod thread;
 mod timers;
 mod tls;
@@ -84,6 +89,7 @@ pub use client::{connect, connect_raw};
 pub use config::Config;
 #[cfg(feature = "metrics")]
 pub use config::MetricsConfig;
+pub use connector::Connector;
 pub use tls::Tls;
 
 pub use tikv_core::{

@@ -5,6 +5,7 @@
 //! responses in, and one task watches deadlines and idleness.
 
 mod messages;
+mod probe;
 mod stream;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,19 +15,23 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tikv_core::batch_commands::frame::{Answer, RequestFrame, SplitFrame};
 use tikv_core::batch_commands::mux::{
-    Done, Entry, Link, Mux, MuxConfig, MuxStats, Rejected, Ticket,
+    Done, Entry, Link, Mux, MuxConfig, MuxStats, Rejected, Silence, Ticket,
 };
 use tikv_core::driver::{Endpoint, Instant, Payload, Received, Reply, Responder, TransportError};
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
-use crate::connect::Connector;
+use crate::connect::Dialer;
 use crate::deadlines::Deadlines;
+use crate::status;
 use crate::tasks::Tasks;
 use crate::writer::Writer;
 
 /// How often [`Pool::reconnect`] has an effect.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a cancelled request is counted as in flight if no limit depends on it. A store that hangs leaves an entry for
+/// each request of this period.
+const ABANDONED_TTL_WITHOUT_LIMIT: Duration = Duration::from_secs(20);
 
 /// Connections to one store that share a queue. They open with the first request and close when none has come for
 /// a while; the pool itself stays.
@@ -36,7 +41,7 @@ pub(crate) struct Pool {
     address: Arc<str>,
     /// The store to which the one at the other end forwards all requests.
     forward_to: Option<Arc<Endpoint>>,
-    connector: Arc<Connector>,
+    dialer: Arc<Dialer>,
     clock: Clock,
     idle_timeout: Duration,
     tasks: Tasks,
@@ -97,15 +102,19 @@ impl Pool {
         address: Arc<str>,
         forward_to: Option<Arc<Endpoint>>,
         connections: usize,
-        connector: Arc<Connector>,
+        dialer: Arc<Dialer>,
         clock: Clock,
         tasks: Tasks,
     ) -> Arc<Self> {
-        let config = connector.config();
+        let config = dialer.config();
         let mux = MuxConfig {
             connections,
             frame_entries_max: config.max_batch_size,
             in_flight_max: config.max_in_flight.unwrap_or(usize::MAX),
+            abandoned_ttl: match config.max_in_flight {
+                Some(_) => MuxConfig::default().abandoned_ttl,
+                None => ABANDONED_TTL_WITHOUT_LIMIT,
+            },
             ..MuxConfig::default()
         };
         Arc::new(Pool {
@@ -122,7 +131,7 @@ impl Pool {
             address,
             forward_to,
             idle_timeout: config.idle_timeout,
-            connector,
+            dialer,
             clock,
             tasks,
             earlier: Notify::new(),
@@ -136,14 +145,6 @@ impl Pool {
     /// Where the connections go.
     pub(crate) fn address(&self) -> &Arc<str> {
         &self.address
-    }
-
-    pub(crate) fn forward_to(&self) -> Option<&Endpoint> {
-        self.forward_to.as_deref()
-    }
-
-    pub(crate) fn connector(&self) -> &Connector {
-        &self.connector
     }
 
     /// Queues a request. It is answered at its deadline at the latest.
@@ -225,6 +226,11 @@ impl Pool {
         is_wanted
     }
 
+    /// Since when a connection has owed a response.
+    fn silence(&self, link: Link) -> Option<Silence> {
+        self.lock().mux.silence(link)
+    }
+
     /// Replaces all connections, unless that has just been done: many requests find out at the same time.
     pub(crate) fn reconnect(self: &Arc<Self>) {
         let (now, mut ended) = (self.clock.now(), Vec::new());
@@ -234,11 +240,8 @@ impl Pool {
                 return;
             }
             state.reconnect_from = now + RECONNECT_INTERVAL;
-            let error = TransportError::Broken {
-                address: self.address.clone(),
-                message: "closed, because another store has answered at this address".into(),
-                sent: true,
-            };
+            let reason = "closed, because another store has answered at this address";
+            let error = status::broken(&self.address, reason.into());
             state.mux.on_all_broken(&error, &mut ended);
             state.connections.replace(self.tasks.child())
         };
@@ -300,6 +303,7 @@ impl Pool {
                 state.wake_at
             };
             tokio::select! {
+                biased;
                 () = self.earlier.notified() => {}
                 () = tokio::time::sleep_until(self.clock.to_tokio(wake_at)) => {}
             }
@@ -375,7 +379,7 @@ impl Pool {
             let connections = self.lock().connections.clone();
             for link in follow_ups.connect {
                 if let Some(connections) = &connections {
-                    connections.spawn(stream::run(self.clone(), link));
+                    connections.spawn(stream::run(self.clone(), link, connections.clone()));
                 }
             }
         }

@@ -12,6 +12,8 @@ const WRITE_BUFFER_BYTES: usize = 8 * 1024;
 /// Each message goes to the connection before the next one is asked for. Otherwise a connection without send
 /// capacity would look idle, and requests would wait for it while the others are free.
 const WRITE_THRESHOLD_BYTES: usize = 1;
+/// Shorter responses are copied: a slice would keep the read buffer of its stream in memory.
+const COPIED_BELOW: usize = 64 * 1024;
 
 /// A message that can be copied into the write buffer of a stream.
 pub(crate) trait RawMessage: Send + Sync + 'static {
@@ -31,8 +33,7 @@ impl RawMessage for Bytes {
     }
 }
 
-/// Sends messages of type `M` as they are, and receives bytes. A received message is a slice of
-/// the buffer it was read into.
+/// Sends messages of type `M` as they are, and receives bytes.
 #[derive(Debug)]
 pub(crate) struct RawCodec<M>(PhantomData<fn(M)>);
 
@@ -80,7 +81,11 @@ impl Decoder for RawDecoder {
     type Error = Status;
 
     fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(src.copy_to_bytes(src.remaining())))
+        let message = src.copy_to_bytes(src.remaining());
+        Ok(Some(match message.len() < COPIED_BELOW {
+            true => Bytes::copy_from_slice(&message),
+            false => message,
+        }))
     }
 }
 
@@ -89,8 +94,8 @@ mod tests {
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
 
+    use http_body::Body;
     use tonic::codec::EncodeBody;
-    use tonic::codegen::Body;
 
     use super::*;
 

@@ -4,24 +4,33 @@
 //! is a broken connection.
 
 use std::error::Error as _;
-use std::fmt::Write as _;
-use std::io::ErrorKind;
+use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
 use tikv_core::driver::TransportError;
-use tonic::{Code, ConnectError, Status};
+use tonic::{Code, Status};
+
+/// The connection had ended before a request was written to it.
+#[derive(Debug)]
+pub(crate) struct NotSent;
+
+impl fmt::Display for NotSent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the connection was closed")
+    }
+}
+
+impl std::error::Error for NotSent {}
 
 /// A failure of a call that was handed to a connection.
 pub(crate) fn call_failed(address: &Arc<str>, status: &Status) -> TransportError {
     let address = address.clone();
     let message = text(status);
-    if never_connected(status) {
-        TransportError::Connect { address, message }
-    } else if is_local_error(status) {
+    if is_local_error(status) {
         TransportError::Broken {
             address,
             message,
-            sent: true,
+            sent: !status.source().is_some_and(|it| it.is::<NotSent>()),
         }
     } else {
         TransportError::Status {
@@ -29,6 +38,15 @@ pub(crate) fn call_failed(address: &Arc<str>, status: &Status) -> TransportError
             code: status.code() as i32 as u32,
             message: Arc::from(status.message()),
         }
+    }
+}
+
+/// The end of a connection on which requests may have been sent.
+pub(crate) fn broken(address: &Arc<str>, message: Arc<str>) -> TransportError {
+    TransportError::Broken {
+        address: address.clone(),
+        message,
+        sent: true,
     }
 }
 
@@ -44,57 +62,25 @@ pub(crate) fn end_reason(status: &Status) -> Arc<str> {
 /// Why a connection could not be made, without the address.
 pub(crate) fn reason(error: &TransportError) -> Arc<str> {
     match error {
-        TransportError::Address { message, .. } | TransportError::Connect { message, .. } => {
-            message.clone()
-        }
+        TransportError::Address { message, .. }
+        | TransportError::Connect { message, .. }
+        | TransportError::Broken { message, .. } => message.clone(),
         other => other.to_string().into(),
     }
 }
 
-/// A failed attempt to connect to `address`.
-pub(crate) fn connect_failed(
-    address: &Arc<str>,
-    error: &tonic::transport::Error,
-    is_tls: bool,
-) -> TransportError {
-    let address = address.clone();
-    let message = cause(error);
-    if message.contains("InvalidContentType") {
-        let message = format!("the server does not speak TLS ({message})").into();
-        return TransportError::Address { address, message };
-    }
-    let is_closed = matches!(
-        io_error(error).map(std::io::Error::kind),
-        Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)
-    );
-    if is_tls && is_closed {
-        // Or it is just stopping, so the attempt is worth repeating.
-        let hint = "the server closed the connection during the TLS handshake; check that TLS is enabled on the server";
-        let message = format!("{hint} ({message})").into();
-        return TransportError::Connect { address, message };
-    }
-    // Also if the host is unknown: names of servers may appear with the servers.
-    TransportError::Connect { address, message }
-}
-
-/// What is wrong if a server answers in another protocol, which the layers below only say in words.
-pub(crate) fn wrong_protocol(status: &Status) -> Option<Arc<str>> {
-    let message = text(status);
-    let hint = "the port does not speak plain gRPC: it may be a status port, or require TLS";
-    let is_other = message.contains("frame with invalid size");
-    is_other.then(|| format!("{hint} ({message})").into())
-}
-
 /// Why it failed: the system's error if there is one, for what the layers above it say is only that
 /// it failed.
-fn cause(error: &(dyn std::error::Error + 'static)) -> Arc<str> {
+pub(crate) fn cause(error: &(dyn std::error::Error + 'static)) -> Arc<str> {
     match io_error(error) {
         Some(error) => error.to_string().into(),
         None => chain(error),
     }
 }
 
-fn io_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a std::io::Error> {
+pub(crate) fn io_error<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> Option<&'a std::io::Error> {
     match error.downcast_ref() {
         Some(found) => Some(found),
         None => io_error(error.source()?),
@@ -102,7 +88,7 @@ fn io_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a std:
 }
 
 /// Every cause of a failure in one line.
-pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> Arc<str> {
+fn chain(error: &(dyn std::error::Error + 'static)) -> Arc<str> {
     let mut line = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {
@@ -134,18 +120,6 @@ fn is_local_error(status: &Status) -> bool {
         Code::Unimplemented => false,
         _ => NO_STATUS.iter().any(is_missing),
     }
-}
-
-/// The connection was gone and could not be made again, so that nothing was sent.
-fn never_connected(status: &Status) -> bool {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        if error.is::<ConnectError>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
 }
 
 fn text(status: &Status) -> Arc<str> {

@@ -1,6 +1,10 @@
 //! The tasks of a driver: counted, and stopped together.
 
-use futures_util::{Stream, StreamExt, future, stream};
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures_util::{FutureExt, Stream, StreamExt, future, stream};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
@@ -84,4 +88,23 @@ impl Tasks {
     pub(crate) fn len(&self) -> usize {
         self.running.len()
     }
+}
+
+/// hyper's tasks belong to the set, too.
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Tasks {
+    fn execute(&self, future: F) {
+        self.spawn(future);
+    }
+}
+
+/// Turns a panic in a library or in a hook of the application into an error, so that the task can report its end.
+pub(crate) async fn catch_panic<T>(future: impl Future<Output = T>) -> Result<T, Arc<str>> {
+    let ended = AssertUnwindSafe(future).catch_unwind().await;
+    ended.map_err(|panic| panic_message(&*panic))
+}
+
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> Arc<str> {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+    format!("panic: {}", text.unwrap_or("no message")).into()
 }

@@ -127,6 +127,7 @@ impl Queue {
             }
             let next = self.clock.to_tokio(next.unwrap_or(Instant::FAR_FUTURE));
             tokio::select! {
+                biased;
                 () = self.earlier.notified() => {}
                 () = tokio::time::sleep_until(next) => {}
             }

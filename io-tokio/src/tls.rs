@@ -1,13 +1,24 @@
 //! TLS: whom a client trusts, and how it shows who it is.
 
 #[cfg(feature = "tls")]
+mod handshake;
+
+#[cfg(feature = "tls")]
 use std::borrow::Cow;
 use std::fmt;
+#[cfg(not(feature = "tls"))]
+use std::io;
 use std::path::{Path, PathBuf};
+
+#[cfg(not(feature = "tls"))]
+use crate::connector::BoxStream;
 
 /// TLS: which authorities are trusted, and the certificate of the client. All of it in PEM. (client-go: `Security`)
 ///
 /// Files are read again for each new connection, so certificates can be renewed while the client runs.
+///
+/// Certificates must be of X.509 version 3, and a server's needs its host as a subject alternative name. A key is RSA
+/// (2048 to 4096 bits), ECDSA (P-256 or P-384) or Ed25519, and not encrypted.
 ///
 /// ```
 /// use tikv::{Config, Tls};
@@ -171,74 +182,31 @@ impl Tls {
         self
     }
 
-    /// Reads all files, and names the first part that is wrong.
-    #[cfg(feature = "tls")]
-    pub(crate) fn check(&self) -> Result<(), String> {
-        // The errors of rustls do not name the part, so the parts are added one by one.
-        let mut partial = Tls::new(self.ca.clone());
-        let check = |tls: &Tls, next_step: String| {
-            let anywhere = tonic::transport::Endpoint::from_static("https://localhost");
-            match anywhere.tls_config(tls.load()?) {
-                Ok(_) => Ok(()),
-                Err(error) => Err(format!("{}; {next_step}", crate::status::chain(&error))),
-            }
-        };
-        let ca = self.ca.name(Role::Ca);
-        check(&partial, format!("check that {ca} is complete"))?;
-        if let Some((certificate, key)) = &self.identity {
-            partial.identity.clone_from(&self.identity);
-            let key = key.name(Role::Key);
-            let next_step = format!(
-                "check that {key} belongs to the certificate ({certificate:?}), and that both are complete"
-            );
-            check(&partial, next_step)?;
-        }
-        if self.server_name.is_some() {
-            check(
-                self,
-                "`server_name` must be a host, without a scheme or port".into(),
-            )?;
-        }
-        Ok(())
-    }
-
     #[cfg(not(feature = "tls"))]
     pub(crate) fn check(&self) -> Result<(), String> {
         Err("TLS needs the feature `tls`, which is not enabled".into())
     }
 
-    /// Makes connections to an endpoint secure.
-    #[cfg(feature = "tls")]
-    pub(crate) fn secure(
-        &self,
-        endpoint: tonic::transport::Endpoint,
-    ) -> Result<tonic::transport::Endpoint, String> {
-        let secured = endpoint.tls_config(self.load()?);
-        secured.map_err(|error| crate::status::chain(&error).to_string())
-    }
-
-    #[cfg(feature = "tls")]
-    fn load(&self) -> Result<tonic::transport::ClientTlsConfig, String> {
-        use tonic::transport::{Certificate, ClientTlsConfig, Identity};
-
-        let ca = Certificate::from_pem(self.ca.read(Role::Ca)?);
-        let mut tls = ClientTlsConfig::new().ca_certificate(ca);
-        if let Some((certificate, key)) = &self.identity {
-            let (certificate, key) = (certificate.read(Role::Certificate)?, key.read(Role::Key)?);
-            tls = tls.identity(Identity::from_pem(certificate, key));
-        }
-        if let Some(name) = &self.server_name {
-            tls = tls.domain_name(name);
-        }
-        Ok(tls)
-    }
-
     #[cfg(not(feature = "tls"))]
-    pub(crate) fn secure(
-        &self,
-        _: tonic::transport::Endpoint,
-    ) -> Result<tonic::transport::Endpoint, String> {
-        Err(self.check().err().unwrap_or_default())
+    pub(crate) async fn connect(&self, _: &str, stream: BoxStream) -> io::Result<BoxStream> {
+        self.check().map(|()| stream).map_err(io::Error::other)
+    }
+}
+
+/// Why a handshake cannot succeed with the present options and certificates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "tls"), expect(dead_code))]
+pub(crate) enum Rejection {
+    NotTls,
+    ServerName,
+    ServerCertificate,
+    ClientCertificate,
+}
+
+#[cfg(not(feature = "tls"))]
+impl Rejection {
+    pub(crate) fn of(_: &io::Error) -> Option<Self> {
+        None
     }
 }
 

@@ -13,17 +13,20 @@ use bytes::Bytes;
 use futures_core::Stream;
 use http::uri::PathAndQuery;
 use prost::Message;
-use tikv_core::driver::{Instant, Reply, Responder, TransportError, TsoGroup, TsoRequest};
+use tikv_core::driver::{
+    Endpoint, Instant, Reply, Responder, TransportError, TsoGroup, TsoRequest,
+};
+use tikv_core::planted_bug::{Bug, is_planted};
 use tikv_core::tso::{TsoBatcher, TsoConfig, TsoDone, TsoGrant, TsoRejected, TsoTicket};
 use tikv_proto::{pdpb, tsopb};
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
-use crate::connect::unlimited;
+use crate::connection::Connection;
 use crate::deadlines::Deadlines;
 use crate::raw_codec::RawCodec;
 use crate::status;
-use crate::tasks::Tasks;
+use crate::tasks::{Tasks, catch_panic};
 use crate::unary::UnaryChannel;
 use crate::writer::{Outgoing, StreamGuard, Writer};
 
@@ -35,6 +38,8 @@ pub(crate) struct TsoStream {
     cluster_id: u64,
     /// `None` for a member of PD.
     group: Option<TsoGroup>,
+    /// The leader of PD, if the member at the other end forwards the stream to it.
+    forward_to: Option<Arc<Endpoint>>,
     clock: Clock,
     tasks: Tasks,
     idle_timeout: Duration,
@@ -69,12 +74,12 @@ impl TsoStream {
     pub(crate) fn new(
         id: u64,
         channel: Arc<UnaryChannel>,
-        (cluster_id, group): (u64, Option<TsoGroup>),
+        request: &TsoRequest,
         clock: Clock,
         tasks: Tasks,
-        idle_timeout: Duration,
         batch_timeout: Duration,
     ) -> Arc<Self> {
+        let is_forwarded = *channel.address() != request.url;
         let config = TsoConfig {
             batch_timeout,
             ..TsoConfig::default()
@@ -89,12 +94,13 @@ impl TsoStream {
                 writer: Arc::default(),
                 last_used: Instant::ZERO,
             }),
+            idle_timeout: channel.dialer().config().idle_timeout,
             channel,
-            cluster_id,
-            group,
+            cluster_id: request.cluster_id,
+            group: request.group,
+            forward_to: is_forwarded.then(|| Endpoint::pd(request.url.clone())),
             clock,
             tasks,
-            idle_timeout,
             batch_timeout,
             earlier: Notify::new(),
         })
@@ -104,10 +110,12 @@ impl TsoStream {
         self.id
     }
 
-    /// Whether this is the stream for a request.
-    pub(crate) fn serves(&self, request: &TsoRequest) -> bool {
+    /// Whether this is the stream for a request that is sent to `to`.
+    pub(crate) fn serves(&self, request: &TsoRequest, to: &Arc<str>) -> bool {
+        let own = self.channel.address();
+        let server = self.forward_to.as_ref().map_or(own, |it| it.address());
         (self.cluster_id, self.group) == (request.cluster_id, request.group)
-            && *self.channel.address() == request.url
+            && (own, server) == (to, &request.url)
     }
 
     /// Asks for a timestamp. The reply comes at the request's deadline at the latest.
@@ -177,17 +185,25 @@ impl TsoStream {
     /// Keeps a stream as long as it is needed.
     async fn run(self: Arc<Self>) {
         loop {
-            let mut has_received = false;
+            let (mut used, mut has_received) = (None, false);
             let life = StreamGuard::begin();
             self.lock().writer = life.writer();
             let error = tokio::select! {
-                error = self.run_stream(&life, &mut has_received) => error,
+                biased;
+                ended = catch_panic(self.run_stream(&life, &mut used, &mut has_received)) => match ended {
+                    Ok(error) => error,
+                    Err(_) if is_planted(Bug::StreamPanicNotReported) => return,
+                    Err(panic) => status::broken(self.channel.address(), panic),
+                },
                 end = self.watch() => match end {
                     Some(error) => error,
                     None => return,
                 },
             };
             drop(life);
+            if let (Some(connection), TransportError::Deadline { .. }) = (used, &error) {
+                self.channel.on_timeout(&connection, self.batch_timeout);
+            }
             let message = status::reason(&error);
             let waiting = {
                 let mut done = Vec::new();
@@ -214,23 +230,26 @@ impl TsoStream {
     async fn run_stream(
         self: &Arc<Self>,
         life: &StreamGuard,
+        used: &mut Option<Connection>,
         has_received: &mut bool,
     ) -> TransportError {
         let address = self.channel.address();
-        let (number, channel) = match self.channel.numbered_channel().await {
-            Ok(channel) => channel,
+        let connection = match self.channel.connection().await {
+            Ok(connection) => &*used.insert(connection),
             Err(error) => return error,
         };
-        let mut grpc = unlimited(channel);
-        if let Err(error) = grpc.ready().await {
-            return TransportError::Connect {
-                address: address.clone(),
-                message: status::chain(&error),
-            };
-        }
+        let path = match self.group {
+            None => "/pdpb.PD/Tso",
+            Some(_) => "/tsopb.TSO/Tso",
+        };
+        let dialer = self.channel.dialer();
+        let metadata = match dialer.metadata(connection, path, self.forward_to.as_deref()) {
+            Ok(metadata) => metadata,
+            Err(error) => return error,
+        };
         let failed = |status: tonic::Status| {
             // The name in the address may belong to another server by now: the next stream resolves it anew.
-            self.channel.discard(number);
+            self.channel.discard(connection);
             status::call_failed(address, &status)
         };
         let batches = Batches {
@@ -238,15 +257,10 @@ impl TsoStream {
             outgoing: life.outgoing(),
             writer: life.writer(),
         };
-        let path = PathAndQuery::from_static(match self.group {
-            None => "/pdpb.PD/Tso",
-            Some(_) => "/tsopb.TSO/Tso",
-        });
+        let request = tonic::Request::from_parts(metadata, Default::default(), batches);
+        let (path, codec) = (PathAndQuery::from_static(path), RawCodec::<Bytes>::new());
         // As on any stream, the answer's headers may come with the first answer only.
-        let mut answers = match grpc
-            .streaming(tonic::Request::new(batches), path, RawCodec::<Bytes>::new())
-            .await
-        {
+        let mut answers = match connection.client().streaming(request, path, codec).await {
             Ok(response) => response.into_inner(),
             Err(status) => return failed(status),
         };
@@ -260,13 +274,7 @@ impl TsoStream {
                     // There is room for the next batch.
                     life.writer().wake();
                 }
-                Ok(None) => {
-                    return TransportError::Broken {
-                        address: address.clone(),
-                        message: "the server ended the stream".into(),
-                        sent: true,
-                    };
-                }
+                Ok(None) => return status::broken(address, "the server ended the stream".into()),
                 Err(status) => return failed(status),
             }
         }
@@ -342,6 +350,7 @@ impl TsoStream {
                 state.wake_at
             };
             tokio::select! {
+                biased;
                 () = self.earlier.notified() => {}
                 () = tokio::time::sleep_until(self.clock.to_tokio(wake_at)) => {}
             }

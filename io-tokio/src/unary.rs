@@ -11,31 +11,29 @@ use futures_util::future::Shared;
 use http::uri::PathAndQuery;
 use tikv_core::driver::{Endpoint, TransportError};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tonic::client::Grpc;
-use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
-use crate::connect::{Connector, unlimited};
+use crate::connect::Dialer;
+use crate::connection::Connection;
 use crate::exchange::Exchange;
 use crate::raw_codec::RawCodec;
 use crate::status;
-use crate::tasks::Tasks;
+use crate::tasks::{Tasks, catch_panic};
 
 /// The least time between a failed attempt to connect and the next one.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// The first request to an endpoint, which may be none of PD.
-const GET_MEMBERS: &str = "/pdpb.PD/GetMembers";
 /// A connection that has not answered for so long may be dead.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
-type Connecting = BoxFuture<'static, Result<(u64, Channel), TransportError>>;
+type Connecting = BoxFuture<'static, Result<Connection, TransportError>>;
 
 /// One address, connected on first use.
 #[derive(Debug)]
 pub(crate) struct UnaryChannel {
     address: Arc<str>,
-    connector: Arc<Connector>,
+    dialer: Arc<Dialer>,
     /// Runs the attempts to connect, independently of the callers: a slow connection is established even if
     /// every caller has a short deadline.
     tasks: Tasks,
@@ -44,9 +42,7 @@ pub(crate) struct UnaryChannel {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The connection, with a number of its own.
-    channel: Option<(u64, Channel)>,
-    channels: u64,
+    connection: Option<Connection>,
     /// The attempt to connect.
     connecting: Option<Shared<Connecting>>,
     /// A stream of the connection that waits for its next request.
@@ -56,6 +52,16 @@ struct State {
     /// Whether a task closes the connection when it is idle.
     is_watched: bool,
     failed_at: Option<Instant>,
+}
+
+impl State {
+    fn uses(&self, connection: &Connection) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.is(connection))
+    }
+
+    fn discard(&mut self) {
+        (self.connection, self.exchange) = (None, None);
+    }
 }
 
 /// One encoded request.
@@ -69,10 +75,10 @@ pub(crate) struct Request {
 }
 
 impl UnaryChannel {
-    pub(crate) fn new(address: Arc<str>, connector: Arc<Connector>, tasks: Tasks) -> Self {
+    pub(crate) fn new(address: Arc<str>, dialer: Arc<Dialer>, tasks: Tasks) -> Self {
         UnaryChannel {
             address,
-            connector,
+            dialer,
             tasks,
             state: Mutex::default(),
         }
@@ -83,12 +89,13 @@ impl UnaryChannel {
         &self.address
     }
 
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
     /// Makes the next request open a new connection.
     pub(crate) fn reconnect(&self) {
-        let current = self.lock().channel.as_ref().map(|(number, _)| *number);
-        if let Some(number) = current {
-            self.discard(number);
-        }
+        self.lock().discard();
     }
 
     /// Sends a request; the encoded response, at the latest at the deadline.
@@ -97,10 +104,10 @@ impl UnaryChannel {
         request: Request,
         deadline: Instant,
     ) -> Result<Bytes, TransportError> {
-        let send = async |mut grpc: Grpc<Channel>, request, path| {
+        let send = async |mut grpc: Grpc<Connection>, request, path| {
             grpc.unary(request, path, RawCodec::<Bytes>::new()).await
         };
-        self.send(request, deadline, send).await
+        Ok(self.send(request, deadline, send).await?.0)
     }
 
     /// As [`call`](Self::call), on a stream that is kept for the next request.
@@ -109,14 +116,10 @@ impl UnaryChannel {
         request: Request,
         deadline: Instant,
     ) -> Result<Bytes, TransportError> {
-        let (kept, number) = {
-            let mut state = self.lock();
-            (state.exchange.take(), state.channels)
-        };
         let send = async move |grpc, request: tonic::Request<Bytes>, path| {
-            let request = request.into_inner();
+            let kept = self.lock().exchange.take();
             if let Some(mut exchange) = kept
-                && let Ok(response) = exchange.send(request.clone()).await
+                && let Ok(response) = exchange.send(request.get_ref().clone()).await
             {
                 return Ok(Response::new((exchange, response)));
             }
@@ -124,10 +127,9 @@ impl UnaryChannel {
             let opened = Exchange::open(grpc, path, request).await;
             opened.map(Response::new)
         };
-        let (exchange, response) = self.send(request, deadline, send).await?;
+        let ((exchange, response), connection) = self.send(request, deadline, send).await?;
         let mut state = self.lock();
-        // Unless its connection was discarded meanwhile.
-        if state.channels == number {
+        if state.uses(&connection) {
             state.exchange = Some(exchange);
         }
         Ok(response)
@@ -139,89 +141,72 @@ impl UnaryChannel {
         request: Request,
         deadline: Instant,
     ) -> Result<Streaming<Bytes>, TransportError> {
-        let send = async |mut grpc: Grpc<Channel>, request, path| {
+        let send = async |mut grpc: Grpc<Connection>, request, path| {
             let codec = RawCodec::<Bytes>::new();
             grpc.server_streaming(request, path, codec).await
         };
-        self.send(request, deadline, send).await
+        Ok(self.send(request, deadline, send).await?.0)
     }
 
+    /// Returns the response, and the connection that has carried it.
     async fn send<T>(
         self: &Arc<Self>,
         request: Request,
         deadline: Instant,
         send: impl AsyncFnOnce(
-            Grpc<Channel>,
+            Grpc<Connection>,
             tonic::Request<Bytes>,
             PathAndQuery,
         ) -> Result<Response<T>, Status>,
-    ) -> Result<T, TransportError> {
-        let (mut used, mut sent_at) = (None, None);
+    ) -> Result<(T, Connection), TransportError> {
+        let late = |sent| TransportError::Deadline {
+            address: self.address.clone(),
+            sent,
+        };
+        let connection = timeout_at(deadline, self.connection()).await;
+        let connection = connection.map_err(|_| late(false))??;
+        // From here on the request may leave the process at any moment.
+        let sent_at = Instant::now();
         let call = async {
-            let (number, channel) = self.numbered_channel().await?;
-            used = Some(number);
-            let mut grpc = match request.to_store {
-                true => self.connector.store_client(channel),
-                false => unlimited(channel),
+            let grpc = match request.to_store {
+                true => self.dialer.store_client(&connection),
+                false => connection.client(),
             };
-            let ready = grpc.ready().await;
-            ready.map_err(|error| TransportError::Connect {
-                address: self.address.clone(),
-                message: error.to_string().into(),
-            })?;
-            // From here on the request may leave the process at any moment.
-            sent_at = Some(Instant::now());
-            let is_member = request.path == GET_MEMBERS;
+            let forward_to = request.forward_to.as_deref();
+            let metadata = self
+                .dialer
+                .metadata(&connection, request.path, forward_to)?;
             let path = PathAndQuery::from_static(request.path);
-            let request = forwarded(request.body, request.forward_to.as_deref())?;
-            let answer = send(grpc, request, path).await;
-            answer.map(Response::into_inner).map_err(|status| {
-                match status::wrong_protocol(&status) {
-                    // Of other requests it can't be said that they were not executed.
-                    Some(message) if is_member => TransportError::Address {
-                        address: self.address.clone(),
-                        message,
-                    },
-                    _ => status::call_failed(&self.address, &status),
-                }
-            })
+            let request = tonic::Request::from_parts(metadata, Default::default(), request.body);
+            let response = send(grpc, request, path).await;
+            response.map_err(|status| status::call_failed(&self.address, &status))
         };
-        let ended = tokio::time::timeout_at(deadline, call).await;
-        let is_lost = match &ended {
-            // A connection that renews itself would use the certificates that it was made with.
-            Ok(Err(TransportError::Connect { .. } | TransportError::Broken { .. })) => true,
-            Ok(_) => false,
-            Err(_) => sent_at.is_some_and(|sent_at| sent_at.elapsed() >= SILENCE_MAX),
+        let error = match timeout_at(deadline, catch_panic(call)).await {
+            Ok(Ok(Ok(response))) => return Ok((response.into_inner(), connection)),
+            Ok(Ok(Err(error))) => error,
+            Ok(Err(panic)) => status::broken(&self.address, panic),
+            Err(_) => late(true),
         };
-        if let Some(number) = used.filter(|_| is_lost) {
-            self.discard(number);
+        match error {
+            TransportError::Broken { .. } => self.discard(&connection),
+            TransportError::Deadline { .. } => self.on_timeout(&connection, sent_at.elapsed()),
+            _ => {}
         }
-        ended.unwrap_or_else(|_| {
-            Err(TransportError::Deadline {
-                address: self.address.clone(),
-                sent: sent_at.is_some(),
-            })
-        })
+        Err(error)
     }
 
-    /// The connection, made if there is none, and its number. It renews itself.
-    pub(crate) async fn numbered_channel(
-        self: &Arc<Self>,
-    ) -> Result<(u64, Channel), TransportError> {
+    /// The connection, made if there is none.
+    pub(crate) async fn connection(self: &Arc<Self>) -> Result<Connection, TransportError> {
         let connecting = {
             let mut state = self.lock();
             state.used_at = Some(Instant::now());
-            if let Some(channel) = &state.channel {
-                return Ok(channel.clone());
+            match &state.connection {
+                Some(connection) if !connection.is_closed() => return Ok(connection.clone()),
+                _ => state.discard(),
             }
-            match &state.connecting {
-                Some(connecting) => connecting.clone(),
-                None => {
-                    let connecting = self.connect(state.failed_at).shared();
-                    state.connecting = Some(connecting.clone());
-                    connecting
-                }
-            }
+            let failed_at = state.failed_at;
+            let connect = || self.connect(failed_at).shared();
+            state.connecting.get_or_insert_with(connect).clone()
         };
         connecting.await
     }
@@ -233,8 +218,8 @@ impl UnaryChannel {
             if let Some(failed_at) = failed_at {
                 tokio::time::sleep_until(failed_at + CONNECT_PAUSE).await;
             }
-            let connected = this.connector.connect(&this.address).await;
-            let connected = this.on_connected(connected);
+            let connected = this.dialer.connect(&this.address, &this.tasks).await;
+            this.on_connected(&connected);
             let is_first =
                 connected.is_ok() && !std::mem::replace(&mut this.lock().is_watched, true);
             // The caller may have given up.
@@ -258,13 +243,12 @@ impl UnaryChannel {
         while let Some(this) = channel.upgrade() {
             let idle_at = {
                 let mut state = this.lock();
-                let idle_timeout = this.connector.config().idle_timeout;
+                let idle_timeout = this.dialer.config().idle_timeout;
                 let idle_at = state.used_at.map(|used_at| used_at + idle_timeout);
                 match idle_at.filter(|at| *at > Instant::now()) {
                     Some(idle_at) => idle_at,
                     None => {
-                        (state.channel, state.exchange) = (None, None);
-                        state.channels += 1;
+                        state.discard();
                         state.is_watched = false;
                         return;
                     }
@@ -275,61 +259,34 @@ impl UnaryChannel {
         }
     }
 
-    fn on_connected(
-        &self,
-        connected: Result<Channel, TransportError>,
-    ) -> Result<(u64, Channel), TransportError> {
+    fn on_connected(&self, connected: &Result<Connection, TransportError>) {
         let mut state = self.lock();
         state.connecting = None;
         match connected {
-            Ok(channel) => {
-                let channel = (state.channels, channel);
-                state.channel = Some(channel.clone());
-                Ok(channel)
-            }
-            Err(error) => {
-                state.failed_at = Some(Instant::now());
-                Err(error)
-            }
+            Ok(connection) => state.connection = Some(connection.clone()),
+            Err(_) => state.failed_at = Some(Instant::now()),
         }
     }
 
-    /// Has the next request use another connection.
-    pub(crate) fn discard(&self, number: u64) {
+    /// A request on a connection has had no response for `waited`. A new connection is kept: a proxy may still be
+    /// connecting to the server, and would have to begin again.
+    pub(crate) fn on_timeout(&self, connection: &Connection, waited: Duration) {
+        if waited >= SILENCE_MAX && connection.age() >= self.dialer.config().connect_timeout {
+            self.discard(connection);
+        }
+    }
+
+    /// Has the next request use another connection. Open calls continue on this one.
+    pub(crate) fn discard(&self, connection: &Connection) {
         let mut state = self.lock();
-        if state
-            .channel
-            .as_ref()
-            .is_some_and(|(own, _)| *own == number)
-        {
-            (state.channel, state.exchange) = (None, None);
-            state.channels += 1;
+        if state.uses(connection) {
+            state.discard();
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// A request with the name of the server that it is to be forwarded to, if there is one.
-pub(crate) fn forwarded<T>(
-    message: T,
-    to: Option<&Endpoint>,
-) -> Result<tonic::Request<T>, TransportError> {
-    let mut request = tonic::Request::new(message);
-    if let Some(to) = to {
-        let header = match to.store_id() {
-            Some(_) => "tikv-forwarded-host",
-            None => "pd-forwarded-host",
-        };
-        let host = to.address().parse().map_err(|_| TransportError::Address {
-            address: to.address().clone(),
-            message: "the address is not valid in gRPC metadata".into(),
-        })?;
-        request.metadata_mut().insert(header, host);
-    }
-    Ok(request)
 }
 
 #[cfg(test)]
@@ -363,7 +320,7 @@ mod tests {
         let cluster = GrpcCluster::builder().start().await.unwrap();
         let channel = Arc::new(UnaryChannel::new(
             cluster.pd_address().to_string().into(),
-            Arc::new(Connector::new(Config::default().grpc, None)),
+            Arc::new(Dialer::new(&Config::default()).unwrap()),
             Tasks::new(tokio::runtime::Handle::current()),
         ));
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -374,7 +331,7 @@ mod tests {
         let mut pending = Box::pin(channel.exchange(look_up(), deadline));
         assert!(pending.as_mut().now_or_never().is_none());
         channel.reconnect();
-        channel.numbered_channel().await.unwrap();
+        channel.connection().await.unwrap();
         pending.await.unwrap();
         assert!(channel.lock().exchange.is_none());
     }

@@ -3,8 +3,8 @@
 //! and, on the other side, by a server.
 //!
 //! Deliberately absent: the messages themselves. A part is encoded and an answer decoded by the
-//! task that wants it, so that the one task per stream only moves bytes. Nothing here copies a
-//! body on receipt: a slice keeps the frame it came in alive.
+//! task that wants it, so that the one task per stream only moves bytes. A body is a slice of its
+//! frame until it is decoded.
 //!
 //! A frame is what protobuf calls a `BatchCommandsRequest` or `BatchCommandsResponse`:
 //!
@@ -65,6 +65,14 @@ impl RequestFrame {
             parts,
             parts_len,
         }
+    }
+
+    /// A frame with an empty request, to which a store responds at once. Its id is 0, which a [`Mux`](super::mux::Mux)
+    /// gives to no request.
+    pub fn probe() -> Self {
+        let mut part = Vec::new();
+        put_item(EMPTY_ARM, &[], &mut part);
+        RequestFrame::new(0, vec![part.into()])
     }
 
     /// The ids of the items, in their order.
@@ -268,8 +276,18 @@ impl Answer {
             )));
         }
         decoding
-            .decode(command, self.body)
+            .decode(command, detached(command, self.body))
             .map_err(|error| unreadable(error.to_string()))
+    }
+}
+
+/// Copies a response out of its frame, which the responses to other calls share: a value that is cached would keep them all
+/// in memory. Pages of scans are not copied, for speed.
+fn detached(command: &Command, body: Bytes) -> Bytes {
+    let is_page = matches!(command, Command::Scan(_) | Command::RawScan(_));
+    match is_page || body.len() >= COPIED_BELOW {
+        true => body,
+        false => Bytes::copy_from_slice(&body),
     }
 }
 
@@ -604,6 +622,11 @@ const REQUEST_SENT: u32 = 3;
 const RESPONSE_LOAD: u32 = 3;
 const RESPONSE_HEALTH: u32 = 4;
 const RESPONSE_SENT: u32 = 5;
+
+/// The arm of `BatchCommandsEmptyRequest`.
+const EMPTY_ARM: u32 = 255;
+/// A response of this size is a large part of most frames.
+const COPIED_BELOW: usize = 1 << 20;
 
 const HEALTH_STORE: u32 = 1;
 const HEALTH_SEQ: u32 = 2;

@@ -60,7 +60,7 @@ use hashbrown::hash_map::Entry as MapEntry;
 
 pub use self::config::MuxConfig;
 pub use self::request::{Cancelled, Done, Entry, PRIORITY_HIGH, Rejected, Ticket};
-pub use self::stats::{MuxStats, Pending};
+pub use self::stats::{MuxStats, Pending, Silence};
 
 use self::connection::{Connection, State, Writer};
 use self::queue::{Queue, level};
@@ -81,6 +81,7 @@ pub struct Mux<T> {
     connections: Vec<Connection>,
     /// Every request that was sent and not answered, cancelled ones too.
     by_id: HashMap<u64, u32, FixedState>,
+    /// Starts at 1, since 0 is the id of probes.
     next_id: u64,
     /// The connection woken last.
     turn: usize,
@@ -349,13 +350,11 @@ impl<T> Mux<T> {
         frame: &mut SplitFrame,
         done: &mut Vec<Done<T>>,
     ) {
-        let Some(connection) = self.live(link) else {
+        if self.live(link).is_none() {
             self.stats.outdated += frame.items.len() as u64;
             frame.items.clear();
             return;
-        };
-        connection.has_received = true;
-        connection.failures = 0;
+        }
         self.last_used = now;
         if let Some(feedback) = frame.health_feedback {
             self.slow_score = feedback.valid_score();
@@ -384,6 +383,18 @@ impl<T> Mux<T> {
                 }
             }
         }
+        self.connections[link.connection].on_received(now);
+    }
+
+    /// Since when a connection has owed a response without receiving a frame; `None` if it owes none.
+    pub fn silence(&self, link: Link) -> Option<Silence> {
+        let connection = self.connections.get(link.connection)?;
+        Some(Silence {
+            since: connection
+                .silent_since
+                .filter(|_| connection.life == link.life)?,
+            last_deadline: connection.last_deadline,
+        })
     }
 
     /// When to call [`Mux::tick`], if nothing else happens before.
@@ -519,9 +530,9 @@ impl<T> Mux<T> {
                 ..
             }) = self.requests.get(index)
         {
-            let its_level = *its_level;
+            let (its_level, deadline) = (*its_level, *deadline);
             let part_len = part.len();
-            let expired = *deadline <= now;
+            let expired = deadline <= now;
             let is_normal = its_level < level(PRIORITY_HIGH);
             if !expired {
                 let too_large = bytes + part_len > self.config.frame_bytes_max;
@@ -558,6 +569,7 @@ impl<T> Mux<T> {
             self.requests.replace(index, sent);
             let list = &mut self.connections[connection].sent;
             self.requests.push_back(list, index);
+            self.connections[connection].on_sent(now, deadline);
             self.by_id.insert(id, index);
             if is_normal {
                 available -= 1;

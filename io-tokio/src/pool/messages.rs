@@ -1,5 +1,5 @@
 //! A streaming gRPC call whose responses are not copied. tonic's client copies all that it receives into a buffer of its
-//! own, which takes about a sixth of the CPU time of a scan. The connection and the encoding of requests are still tonic's.
+//! own, which takes about a sixth of the CPU time of a scan. tonic only encodes the requests.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -12,11 +12,11 @@ use http::{HeaderValue, Method, StatusCode, Uri};
 use http_body::Body as _;
 use tonic::body::Body;
 use tonic::codec::EncodeBody;
-use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tower_service::Service;
 
 use crate::config::Compression;
+use crate::connection::Connection;
 use crate::raw_codec::{RawCodec, RawMessage};
 use crate::status;
 
@@ -32,17 +32,14 @@ pub(super) struct Messages {
 
 impl Messages {
     /// Begins the call, and waits for the headers of the response.
-    ///
-    /// Keep the channel during the call: hyper may stop its keepalive pings without it.
     pub(super) async fn open(
-        channel: &mut Channel,
+        mut connection: Connection,
         path: &'static str,
         request: Request<impl Stream<Item: RawMessage> + Send + 'static>,
         compression: Compression,
     ) -> Result<Self, Arc<str>> {
-        let failed = |error| status::end_reason(&Status::from_error(Box::new(error)));
-        poll_fn(|cx| channel.poll_ready(cx)).await.map_err(failed)?;
-        let response = channel.call(http_request(path, request, compression));
+        let failed = |error| status::end_reason(&Status::from_error(error));
+        let response = connection.call(http_request(path, request, compression));
         Messages::of(response.await.map_err(failed)?)
     }
 
@@ -76,7 +73,7 @@ impl Messages {
     }
 }
 
-/// The channel adds the scheme, the authority and the user agent.
+/// The connection adds the scheme, the authority and the user agent.
 fn http_request<M: RawMessage>(
     path: &'static str,
     request: Request<impl Stream<Item = M> + Send + 'static>,

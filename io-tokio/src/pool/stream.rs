@@ -13,69 +13,71 @@ use futures_core::Stream;
 use tikv_core::batch_commands::frame::{RequestFrame, SplitFrame};
 use tikv_core::batch_commands::mux::Link;
 use tikv_core::driver::TransportError;
+use tikv_core::planted_bug::{Bug, is_planted};
 use tonic::Request;
 use tonic::codec::EncodeBuf;
-use tonic::transport::Channel;
 
 use super::Pool;
 use super::messages::Messages;
+use super::probe::Probe;
+use crate::connection::Connection;
 use crate::raw_codec::RawMessage;
 use crate::status;
-use crate::unary::forwarded;
+use crate::tasks::{Tasks, catch_panic};
 use crate::writer::{Outgoing, StreamGuard};
 
 const PATH: &str = "/tikvpb.Tikv/BatchCommands";
 
-/// Runs one connection until it breaks.
-pub(crate) async fn run(pool: Arc<Pool>, link: Link) {
-    match pool.connector().connect(pool.address()).await {
-        Ok(channel) => {
-            let life = StreamGuard::begin();
-            if !pool.on_connected(link, life.writer()) {
-                return;
-            }
-            let error = run_stream(&pool, link, channel, &life).await;
-            drop(life);
-            pool.on_broken(link, &error);
-        }
-        Err(error) => pool.on_connect_failed(link, &status::reason(&error)),
-    }
+/// Runs one connection until it breaks. Its tasks belong to `tasks`.
+pub(crate) async fn run(pool: Arc<Pool>, link: Link, tasks: Tasks) {
+    let error = match catch_panic(run_stream(&pool, link, &tasks)).await {
+        Ok(Ok(reason)) => status::broken(pool.address(), reason),
+        Ok(Err(error)) => return pool.on_connect_failed(link, &status::reason(&error)),
+        Err(_) if is_planted(Bug::StreamPanicNotReported) => return,
+        Err(panic) => status::broken(pool.address(), panic),
+    };
+    pool.on_broken(link, &error);
 }
 
-/// Sends and receives until the stream ends, and says how it ended.
+/// Sends and receives until the stream ends, and returns why it ended. Fails if it can't be opened.
 async fn run_stream(
     pool: &Arc<Pool>,
     link: Link,
-    channel: Channel,
-    life: &StreamGuard,
-) -> TransportError {
+    tasks: &Tasks,
+) -> Result<Arc<str>, TransportError> {
+    let connection = pool.dialer.connect(pool.address(), tasks).await?;
+    let metadata = pool
+        .dialer
+        .metadata(&connection, PATH, pool.forward_to.as_deref())?;
+    let (life, probe) = (StreamGuard::begin(), Arc::<Probe>::default());
+    let writer = life.writer();
+    if !pool.on_connected(link, writer.clone()) {
+        return Ok("the connection is not needed".into());
+    }
     let frames = Frames {
         pool: pool.clone(),
         link,
         outgoing: life.outgoing(),
+        probe: probe.clone(),
     };
-    let request = match forwarded(frames, pool.forward_to()) {
-        Ok(request) => request,
-        Err(error) => return error,
-    };
-    let Err(message) = receive(pool, link, channel, request).await;
-    TransportError::Broken {
-        address: pool.address().clone(),
-        message,
-        sent: true,
-    }
+    let request = Request::from_parts(metadata, Default::default(), frames);
+    Ok(tokio::select! {
+        biased;
+        Err(reason) = receive(pool, link, connection, request) => reason,
+        () = probe.watch(pool, link, &writer) => "no response on the stream, even to an empty request".into(),
+    })
 }
 
 async fn receive(
     pool: &Arc<Pool>,
     link: Link,
-    mut channel: Channel,
+    connection: Connection,
     request: Request<Frames>,
 ) -> Result<Infallible, Arc<str>> {
-    let compression = pool.connector().config().compression;
+    let compression = pool.dialer.config().compression;
     // The headers of a server's answer come with its first frame of answers. Requests do not wait
     // for them: the connection pulls them out of `request` meanwhile.
-    let mut answers = Messages::open(&mut channel, PATH, request, compression).await?;
+    let mut answers = Messages::open(connection, PATH, request, compression).await?;
     let mut frame = SplitFrame::default();
     let mut ended = Vec::new();
     loop {
@@ -90,6 +92,7 @@ struct Frames {
     pool: Arc<Pool>,
     link: Link,
     outgoing: Outgoing,
+    probe: Arc<Probe>,
 }
 
 impl Stream for Frames {
@@ -98,7 +101,8 @@ impl Stream for Frames {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Frame>> {
         let this = self.get_mut();
         this.outgoing.poll_next(cx, || {
-            let frame = this.pool.poll_frame(this.link)?;
+            let probe = this.probe.take();
+            let frame = probe.or_else(|| this.pool.poll_frame(this.link))?;
             let sent_unix_ns = unix_ns();
             Some(Frame {
                 frame,

@@ -2,6 +2,19 @@
 
 use std::time::Duration;
 
+use crate::time::Instant;
+
+/// A connection that owes a response. A driver that finds it silent for long can test it with a
+/// [probe](crate::batch_commands::frame::RequestFrame::probe).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Silence {
+    /// Since when it has received nothing.
+    pub since: Instant,
+    /// No request that was sent on it has a later deadline.
+    pub last_deadline: Instant,
+}
+
 /// What a [`Mux`](super::Mux) has done so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

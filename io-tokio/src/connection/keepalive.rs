@@ -1,0 +1,171 @@
+//! Finds a dead peer. hyper pings when a connection with open calls is quiet; any progress of the byte stream counts as
+//! the response, since the real one may wait behind megabytes on a slow link.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::config::GrpcConfig;
+
+/// Counts the open calls of a connection. hyper sends no ping without one.
+#[derive(Debug)]
+pub(super) struct Calls {
+    created_at: Instant,
+    /// When a call last took data out of the connection's buffers, in nanoseconds since `created_at`.
+    consumed_at: AtomicU64,
+    open: AtomicU64,
+    /// How often the last open call has ended.
+    idle_periods: AtomicU64,
+}
+
+impl Calls {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Calls {
+            created_at: Instant::now(),
+            consumed_at: AtomicU64::new(0),
+            open: AtomicU64::new(0),
+            idle_periods: AtomicU64::new(0),
+        })
+    }
+
+    /// The age of the connection.
+    pub(super) fn age(&self) -> Duration {
+        self.created_at.elapsed()
+    }
+
+    /// hyper postpones its ping whenever a call takes data, even if that was received long before.
+    pub(super) fn on_consumed(&self) {
+        let nanos = self.age().as_nanos() as u64;
+        self.consumed_at.store(nanos, Ordering::Relaxed);
+    }
+
+    fn consumed_at(&self) -> Instant {
+        self.created_at + Duration::from_nanos(self.consumed_at.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn begin(&self) {
+        self.open.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(super) fn end(&self) {
+        if self.open.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.idle_periods.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// A number that is the same for as long as some call is open.
+    fn busy_period(&self) -> Option<u64> {
+        let is_busy = self.open.load(Ordering::SeqCst) > 0;
+        is_busy.then(|| self.idle_periods.load(Ordering::SeqCst))
+    }
+}
+
+/// The keepalive timer of one connection.
+pub(super) struct Keepalive {
+    interval: Duration,
+    timeout: Duration,
+    calls: Arc<Calls>,
+    last_progress: Instant,
+    /// While the response to a ping is due: the busy period in which it was sent.
+    pinged_in: Option<u64>,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Keepalive {
+    pub(super) fn new(config: &GrpcConfig, calls: Arc<Calls>) -> Self {
+        Keepalive {
+            interval: config.keepalive_interval,
+            timeout: config.keepalive_timeout,
+            calls,
+            last_progress: Instant::now(),
+            pinged_in: None,
+            timer: Box::pin(sleep(config.keepalive_interval)),
+        }
+    }
+
+    /// Bytes were received, or a blocked write has continued.
+    pub(super) fn on_progress(&mut self) {
+        self.last_progress = Instant::now();
+        self.pinged_in = None;
+    }
+
+    /// Ready once the peer is considered dead.
+    pub(super) fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        loop {
+            ready!(self.timer.as_mut().poll(cx));
+            let (now, busy) = (Instant::now(), self.calls.busy_period());
+            let ping_at = self.last_progress.max(self.calls.consumed_at()) + self.interval;
+            let next = match busy {
+                _ if now < ping_at => {
+                    self.pinged_in = None;
+                    ping_at
+                }
+                None => now + self.interval,
+                Some(_) if self.pinged_in == busy => return Poll::Ready(self.error()),
+                // The timeout counts from now, because this process may have been paused, and hyper with it.
+                Some(_) => {
+                    self.pinged_in = busy;
+                    now + self.timeout
+                }
+            };
+            self.timer.as_mut().reset(next);
+        }
+    }
+
+    fn error(&self) -> io::Error {
+        let timeout = self.timeout;
+        let message = format!("no response to a ping within {timeout:?} (grpc.keepalive_timeout)");
+        io::Error::new(io::ErrorKind::TimedOut, message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Each character is a second: `+` begins a call, `-` ends one, `r` receives, `c` consumes, and in `z` the process
+    /// is paused. Returns the second at which the peer is considered dead.
+    async fn dead_at(script: &str) -> Option<usize> {
+        let calls = Calls::new();
+        let mut keepalive = Keepalive::new(&GrpcConfig::default(), calls.clone());
+        for (second, event) in format!("{script:.<40}").chars().enumerate() {
+            match event {
+                '+' => calls.begin(),
+                '-' => calls.end(),
+                'c' => calls.on_consumed(),
+                'r' => keepalive.on_progress(),
+                _ => {}
+            }
+            let expired = std::future::poll_fn(|cx| keepalive.poll_expired(cx));
+            if event != 'z' && expired.now_or_never().is_some() {
+                return Some(second);
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+        None
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_is_dead_after_the_interval_and_the_timeout_with_an_open_call() {
+        for (script, expected) in [
+            ("", None),
+            ("+", Some(13)),
+            ("+....r", Some(18)),
+            ("+..........c", Some(24)),
+            ("+...........r", Some(25)),
+            ("+..........-", None),
+            ("+..........-+", Some(16)),
+            ("...............+", Some(23)),
+            ("+zzzzzzzzzzzzzzzzzzz", Some(23)),
+        ] {
+            assert_eq!(dead_at(script).await, expected, "{script}");
+        }
+    }
+}
