@@ -25,6 +25,8 @@ mod handle;
 #[cfg(feature = "sim")]
 pub mod history;
 mod in_process;
+#[cfg(feature = "serve")]
+pub mod network;
 #[doc(hidden)] // For the tests of this workspace.
 pub mod planted_bug;
 pub mod request;

@@ -8,6 +8,7 @@ use tikv_core::{Key, KeyMode, Keyspace};
 use tikv_proto::kvrpcpb::ApiVersion;
 
 use super::Shared;
+use super::clock::Clock;
 use crate::cluster::commands::coprocessor_plugin::PluginHandle;
 use crate::cluster::key::encode;
 use crate::cluster::pd::keyspaces::DEFAULT_NAME;
@@ -27,6 +28,7 @@ pub struct ClusterBuilder {
     split_encoded: Vec<Bytes>,
     from: Option<Box<ClusterState>>,
     seed: Option<u64>,
+    clock: Option<Clock>,
 }
 
 impl Cluster {
@@ -87,6 +89,13 @@ impl ClusterBuilder {
         self
     }
 
+    /// Runs the cluster on the clock and the tasks of the present tokio runtime, with a fixed seed.
+    #[cfg(feature = "serve")]
+    pub(crate) fn on_tokio(mut self) -> Self {
+        self.clock = Some(Clock::Tokio(tokio::time::Instant::now()));
+        self.seed(0)
+    }
+
     /// Raw values may have a time to live. Transactions are not supported then, as in a TiKV with
     /// `storage.enable-ttl`.
     pub fn raw_ttl(mut self) -> Self {
@@ -130,7 +139,9 @@ impl ClusterBuilder {
     pub fn start(self) -> Cluster {
         let seed = self.seed;
         let seed = seed.unwrap_or_else(|| RandomState::new().build_hasher().finish());
-        let shared = Shared::new(seed, |now_ms| {
+        let clock = self.clock;
+        let clock = clock.unwrap_or_else(|| Clock::System(std::time::Instant::now()));
+        let shared = Shared::new(seed, clock, |now_ms| {
             let is_new = self.from.is_none();
             let mut cluster = match self.from {
                 Some(cluster) => *cluster,

@@ -54,7 +54,7 @@ impl LocalDriver {
             client: Arc::new(Client {
                 shared,
                 timer_thread,
-                thread: Some(thread),
+                thread,
                 seed,
             }),
         }

@@ -1,16 +1,17 @@
-//! The host of a cluster in this process, in real time.
+//! The host of a cluster in this process, in real time or on tokio's clock.
 //!
 //! Requests are function calls: there is no network. [`sim`](crate::sim) has one. Each client has a thread
 //! that wakes its futures, so that it needs no runtime. The gRPC servers use this host as well.
 
 mod builder;
+mod clock;
 mod driver;
 mod timer_thread;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tikv_core::driver::{Driver, Instant, Reply, Responder, Rpc, TransportError, TsoRequest};
 use tikv_core::wire::Response;
@@ -18,6 +19,7 @@ use tikv_core::wire::Response;
 pub use self::builder::ClusterBuilder;
 pub(crate) use self::driver::LocalDriver;
 
+use self::clock::Clock;
 use self::timer_thread::TimerThread;
 use crate::address_book::{AddressBook, Node};
 use crate::cluster::ClusterState;
@@ -29,7 +31,7 @@ use crate::request;
 /// What the drivers and servers of a cluster share.
 pub(crate) struct Shared {
     inner: Mutex<Inner>,
-    started: std::time::Instant,
+    clock: Clock,
     /// The cluster's clock at the start: the wall clock, and what [`Host::advance_time`] has added. It
     /// never goes back.
     epoch_ms: AtomicU64,
@@ -62,9 +64,8 @@ const DEADLINE_EXCEEDED: &str = "the deadline of the client has passed";
 
 impl Shared {
     /// Builds the cluster with the present time in milliseconds since the Unix epoch.
-    fn new(seed: u64, build: impl FnOnce(u64) -> ClusterState) -> Arc<Self> {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-        let epoch_ms = since_epoch.unwrap_or_default().as_millis() as u64;
+    fn new(seed: u64, clock: Clock, build: impl FnOnce(u64) -> ClusterState) -> Arc<Self> {
+        let epoch_ms = clock.epoch_ms();
         let cluster = build(epoch_ms);
         Arc::new(Shared {
             inner: Mutex::new(Inner {
@@ -75,7 +76,7 @@ impl Shared {
                 deadlines: BTreeSet::new(),
                 alarm_ms: None,
             }),
-            started: std::time::Instant::now(),
+            clock,
             epoch_ms: AtomicU64::new(epoch_ms),
             seeds: Mutex::new(oorandom::Rand64::new(seed.into())),
             threads: Mutex::default(),
@@ -84,7 +85,7 @@ impl Shared {
     }
 
     fn now(&self) -> Instant {
-        let elapsed = self.started.elapsed().as_nanos();
+        let elapsed = self.clock.elapsed().as_nanos();
         Instant::from_nanos(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 

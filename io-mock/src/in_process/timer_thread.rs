@@ -1,4 +1,4 @@
-//! A thread for the timers and the background work of a client.
+//! A thread for the timers and the background work of a client. On tokio's clock, a task replaces the thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -6,16 +6,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use tikv_core::driver::{Instant, Reply, Responder, Task as Work};
 
 use super::Shared;
+use super::clock::Clock;
 
 /// The thread's queue.
 pub(super) struct TimerThread {
     shared: Arc<Shared>,
     state: Mutex<State>,
     changed: Condvar,
+    #[cfg(feature = "serve")]
+    changed_on_tokio: tokio::sync::Notify,
 }
 
 #[derive(Default)]
@@ -45,18 +49,25 @@ enum Next {
 
 impl TimerThread {
     /// Starts the thread.
-    pub(super) fn start(shared: Arc<Shared>) -> (Arc<TimerThread>, JoinHandle<()>) {
+    pub(super) fn start(shared: Arc<Shared>) -> (Arc<TimerThread>, Option<JoinHandle<()>>) {
         let timer_thread = Arc::new(TimerThread {
             shared,
             state: Mutex::default(),
             changed: Condvar::new(),
+            #[cfg(feature = "serve")]
+            changed_on_tokio: tokio::sync::Notify::new(),
         });
         let run = timer_thread.clone();
+        #[cfg(feature = "serve")]
+        if let Clock::Tokio(_) = run.shared.clock {
+            tokio::spawn(run.run_on_tokio());
+            return (timer_thread, None);
+        }
         let thread = thread::Builder::new()
             .name("tikv-local".to_owned())
             .spawn(move || run.run())
             .expect("the system can start a thread");
-        (timer_thread, thread)
+        (timer_thread, Some(thread))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -81,7 +92,7 @@ impl TimerThread {
         state.tasks.insert(task.id, task.clone());
         state.ready.push_back(task);
         drop(state);
-        self.changed.notify_one();
+        self.notify();
     }
 
     /// Completes `reply` at `until`. Returns the number of the timer.
@@ -91,7 +102,7 @@ impl TimerThread {
         let number = state.started;
         state.sleeps.insert((until, number), reply);
         drop(state);
-        self.changed.notify_one();
+        self.notify();
         number
     }
 
@@ -103,61 +114,98 @@ impl TimerThread {
     /// Has the thread check the time of its next event again.
     pub(super) fn look_again(&self) {
         drop(self.lock());
-        self.changed.notify_one();
+        self.notify();
     }
 
     /// Stops the thread, which drops all tasks first.
     pub(super) fn stop(&self) {
         self.lock().stopped = true;
-        self.changed.notify_one();
+        self.notify();
+    }
+
+    fn notify(&self) {
+        match self.shared.clock {
+            Clock::System(_) => self.changed.notify_one(),
+            #[cfg(feature = "serve")]
+            Clock::Tokio(_) => self.changed_on_tokio.notify_one(),
+        }
     }
 
     fn run(self: Arc<Self>) {
-        while let Some(next) = self.next() {
+        let mut state = self.lock();
+        while !state.stopped {
+            state = match self.next(&mut state) {
+                Ok(next) => {
+                    drop(state);
+                    self.execute(next);
+                    self.lock()
+                }
+                Err(Some(idle)) => {
+                    let waited = self.changed.wait_timeout(state, idle);
+                    waited.unwrap_or_else(PoisonError::into_inner).0
+                }
+                Err(None) => {
+                    let waited = self.changed.wait(state);
+                    waited.unwrap_or_else(PoisonError::into_inner)
+                }
+            };
+        }
+        drop(state);
+        self.drop_tasks();
+    }
+
+    #[cfg(feature = "serve")]
+    async fn run_on_tokio(self: Arc<Self>) {
+        while !self.lock().stopped {
+            let next = self.next(&mut self.lock());
+            let changed = self.changed_on_tokio.notified();
             match next {
-                Next::Poll(task) => self.poll(&task),
-                Next::Wake(reply) => reply.complete(Reply::Woke),
-                Next::Settle => self.shared.settle(),
+                Ok(next) => {
+                    self.execute(next);
+                    tokio::task::yield_now().await;
+                }
+                Err(Some(idle)) => drop(tokio::time::timeout(idle, changed).await),
+                Err(None) => changed.await,
             }
         }
+        self.drop_tasks();
+    }
+
+    /// The next thing to do, or else the time until there is one.
+    fn next(&self, state: &mut State) -> Result<Next, Option<Duration>> {
+        if let Some(task) = state.ready.pop_front() {
+            return Ok(Next::Poll(task));
+        }
+        let now = self.shared.now();
+        let sleep = state.sleeps.keys().next().map(|(until, _)| *until);
+        if sleep.is_some_and(|until| until <= now)
+            && let Some((_, reply)) = state.sleeps.pop_first()
+        {
+            return Ok(Next::Wake(reply));
+        }
+        let settle = self.shared.next_wake();
+        if settle.is_some_and(|at| at <= now) {
+            return Ok(Next::Settle);
+        }
+        let next = sleep.into_iter().chain(settle).min();
+        let next = next.filter(|at| *at != Instant::FAR_FUTURE);
+        Err(next.map(|at| at - now))
+    }
+
+    fn execute(&self, next: Next) {
+        match next {
+            Next::Poll(task) => self.poll(&task),
+            Next::Wake(reply) => reply.complete(Reply::Woke),
+            Next::Settle => self.shared.settle(),
+        }
+    }
+
+    fn drop_tasks(&self) {
         let left = std::mem::take(&mut *self.lock());
         self.lock().stopped = true;
         for task in left.tasks.values() {
             let work = task.lock().take();
             drop(work);
-        }
-    }
-
-    /// Waits for the next thing to do. Returns `None` once stopped.
-    fn next(&self) -> Option<Next> {
-        let mut state = self.lock();
-        loop {
-            if state.stopped {
-                return None;
-            }
-            if let Some(task) = state.ready.pop_front() {
-                return Some(Next::Poll(task));
-            }
-            let now = self.shared.now();
-            let sleep = state.sleeps.keys().next().map(|(until, _)| *until);
-            if sleep.is_some_and(|until| until <= now) {
-                return state.sleeps.pop_first().map(|(_, reply)| Next::Wake(reply));
-            }
-            let settle = self.shared.next_wake();
-            if settle.is_some_and(|at| at <= now) {
-                return Some(Next::Settle);
-            }
-            let next = sleep.into_iter().chain(settle).min();
-            state = match next.filter(|at| *at != Instant::FAR_FUTURE) {
-                Some(at) => {
-                    let waited = self.changed.wait_timeout(state, at - now);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
-                }
-                None => self
-                    .changed
-                    .wait(state)
-                    .unwrap_or_else(PoisonError::into_inner),
-            };
         }
     }
 
@@ -191,7 +239,7 @@ impl Wake for Task {
         }
         if let Some(timer_thread) = self.timer_thread.upgrade() {
             timer_thread.lock().ready.push_back(self);
-            timer_thread.changed.notify_one();
+            timer_thread.notify();
         }
     }
 }

@@ -13,6 +13,7 @@ use tikv_core::{Endpoints, Key};
 
 use super::cluster;
 use super::cluster::{GrpcCluster, Server};
+use super::listener::Transport;
 use super::pd::PdServer;
 use super::state::SharedCluster;
 use super::store::StoreServer;
@@ -21,6 +22,7 @@ use crate::cluster::types::StoreId;
 use crate::cluster::{ClusterState, Config, key};
 use crate::handle::Cluster;
 use crate::in_process::ClusterBuilder;
+use crate::network::Network;
 use crate::start_versions::{StartVersions, version_setters};
 
 /// Builds a [`GrpcCluster`].
@@ -39,6 +41,7 @@ pub struct GrpcClusterBuilder {
 struct Servers {
     pd_address: SocketAddr,
     tls: Option<PathBuf>,
+    network: Option<Network>,
     resolved_ts_interval: Option<Duration>,
 }
 
@@ -47,6 +50,7 @@ impl Default for Servers {
         Servers {
             pd_address: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             tls: None,
+            network: None,
             resolved_ts_interval: None,
         }
     }
@@ -107,6 +111,13 @@ impl GrpcClusterBuilder {
         self
     }
 
+    /// Listens on a simulated network instead of the system's. The cluster then follows the clock of the tokio runtime,
+    /// which may be paused, and starts no thread. Its own clock starts at a fixed date.
+    pub fn network(mut self, network: &Network) -> Self {
+        self.servers.network = Some(network.clone());
+        self
+    }
+
     /// Advances the safe timestamps of all regions at the start and then in this interval, so that
     /// stale reads become possible. If it is zero or not set, only [`ClusterState::advance_safe_ts`]
     /// does that.
@@ -135,7 +146,11 @@ impl GrpcClusterBuilder {
     /// or a version is set for a server that does not exist.
     pub async fn start(self) -> io::Result<GrpcCluster> {
         let mut keys = even_splits(self.even_regions);
-        let cluster = self.cluster.split_encoded_at(&mut keys).start();
+        let cluster = match self.servers.network {
+            Some(_) => self.cluster.on_tokio(),
+            None => self.cluster,
+        };
+        let cluster = cluster.split_encoded_at(&mut keys).start();
         let created = cluster.with(|cluster, now_ms| {
             self.versions.apply(cluster)?;
             let mut names = self.keyspaces.iter();
@@ -159,7 +174,8 @@ impl Servers {
             let members = cluster.pd().members().len();
             (members, cluster.store_ids().collect())
         });
-        let scheme = if tls.is_some() { "https" } else { "http" };
+        let network = self.network;
+        let transport = Transport { tls, network };
         let (mut pd, mut pd_sockets) = (Vec::new(), Vec::new());
         for member in 0..members {
             let address = match member {
@@ -167,7 +183,7 @@ impl Servers {
                 _ => SocketAddr::new(self.pd_address.ip(), 0),
             };
             let service = PdServer::new(state.clone(), member);
-            let (server, socket) = Server::bind(address, tls.clone(), service).await?;
+            let (server, socket) = Server::bind(address, transport.clone(), service).await?;
             pd.push(server);
             pd_sockets.push(socket);
         }
@@ -175,13 +191,13 @@ impl Servers {
         for id in ids {
             let address = SocketAddr::new(self.pd_address.ip(), 0);
             let service = StoreServer::new(state.clone(), id);
-            let (server, socket) = Server::bind(address, tls.clone(), service).await?;
+            let (server, socket) = Server::bind(address, transport.clone(), service).await?;
             stores.insert(id, server);
             store_sockets.push((id, socket));
         }
         cluster.with(|cluster, _| {
             for (member, server) in pd.iter().enumerate() {
-                let url = format!("{scheme}://{}", server.address());
+                let url = transport.url(server.address());
                 cluster.pd_mut().set_client_urls(member, vec![url]);
             }
             for (id, server) in &stores {
@@ -205,7 +221,7 @@ impl Servers {
             state.advance_safe_ts(every);
         }
         let pd_address = pd.first().map_or(self.pd_address, Server::address);
-        Ok(GrpcCluster::new(state, pd_address, pd, stores, tls))
+        Ok(GrpcCluster::new(state, pd_address, pd, stores, transport))
     }
 }
 

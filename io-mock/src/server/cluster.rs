@@ -9,21 +9,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
 
 use super::faults::ServerFaultStatus;
-use super::listener::{Listener, Service};
+use super::listener::{Listener, Service, Socket, Transport};
 use super::pd::PdServer;
 use super::state::SharedCluster;
 use super::store::StoreServer;
-use super::tls::Tls;
 use crate::address_book::Node;
 use crate::cluster::ClusterState;
 use crate::cluster::types::{RegionId, StoreId};
 use crate::handle::Cluster;
 
-/// A simulated cluster, served over gRPC on loopback in real time.
+/// A simulated cluster, served over gRPC on loopback in real time, or on a [simulated network](crate::network).
 ///
 /// A clone is a handle of the same cluster. The servers stop when the last handle is dropped.
 ///
@@ -49,7 +47,7 @@ pub(crate) struct Shared {
     pd_address: SocketAddr,
     pd: Vec<Server<PdServer>>,
     stores: Mutex<Stores>,
-    tls: Option<Tls>,
+    transport: Transport,
     /// The listener of the admin commands, if it has been started.
     pub(super) admin: Mutex<Option<Arc<Listener>>>,
 }
@@ -75,10 +73,10 @@ impl<S> Clone for Server<S> {
 impl<S: Service> Server<S> {
     pub(super) async fn bind(
         address: SocketAddr,
-        tls: Option<Tls>,
+        transport: Transport,
         service: S,
-    ) -> io::Result<(Self, TcpListener)> {
-        let (listener, socket) = Listener::bind(address, tls).await?;
+    ) -> io::Result<(Self, Socket)> {
+        let (listener, socket) = Listener::bind(address, transport).await?;
         let server = Server {
             listener: Arc::new(listener),
             service: Arc::new(service),
@@ -90,7 +88,7 @@ impl<S: Service> Server<S> {
         self.listener.address()
     }
 
-    pub(super) fn serve(&self, socket: TcpListener) {
+    pub(super) fn serve(&self, socket: Socket) {
         self.listener.serve(socket, self.service.clone());
     }
 
@@ -105,7 +103,7 @@ impl GrpcCluster {
         pd_address: SocketAddr,
         pd: Vec<Server<PdServer>>,
         stores: Stores,
-        tls: Option<Tls>,
+        transport: Transport,
     ) -> Self {
         let stores = Mutex::new(stores);
         GrpcCluster {
@@ -114,7 +112,7 @@ impl GrpcCluster {
                 pd_address,
                 pd,
                 stores,
-                tls,
+                transport,
                 admin: Mutex::default(),
             }),
         }
@@ -192,11 +190,24 @@ impl GrpcCluster {
         let id = self.with(|cluster, now_ms| cluster.add_store(now_ms));
         let address = SocketAddr::new(self.pd_address().ip(), 0);
         let service = StoreServer::new(state.clone(), id);
-        let (server, socket) = Server::bind(address, self.shared.tls.clone(), service).await?;
+        let (server, socket) =
+            Server::bind(address, self.shared.transport.clone(), service).await?;
         self.with(|cluster, _| set_store_address(cluster, id, server.address()));
         server.serve(socket);
         self.servers().insert(id, server);
         Ok(id)
+    }
+
+    /// Makes PD name another address for a store, such as that of a proxy or an
+    /// [alias](crate::network::Network::alias). The store keeps listening where it does.
+    pub fn advertise_store(&self, id: StoreId, address: impl ToString) {
+        self.with(|cluster, _| set_store_address(cluster, id, address));
+    }
+
+    /// Makes PD name another address, `host:port`, for one of its members. The member keeps listening where it does.
+    pub fn advertise_pd_member(&self, member: usize, address: impl ToString) {
+        let url = self.shared.transport.url(address);
+        self.with(|cluster, _| cluster.pd_mut().set_client_urls(member, vec![url]));
     }
 
     /// Stops a store: its port closes, connections are closed, and what it held in memory is lost.
@@ -353,7 +364,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Sets the address of a store in PD.
-pub(super) fn set_store_address(cluster: &mut ClusterState, id: StoreId, address: SocketAddr) {
+pub(super) fn set_store_address(cluster: &mut ClusterState, id: StoreId, address: impl ToString) {
     if let Some(store) = cluster.store_mut(id) {
         store.meta.address = address.to_string();
         store.meta.status_address = address.to_string();

@@ -10,12 +10,13 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::body::Body;
 
 use super::tls::Tls;
+use crate::network::{self, Network};
 
 /// The HTTP/2 window of a stream and of a connection, as in TiKV.
 const WINDOW_BYTES: u32 = 2 << 20;
@@ -31,11 +32,66 @@ pub(crate) trait Service: Send + Sync + 'static {
     ) -> impl Future<Output = http::Response<Body>> + Send;
 }
 
+/// The way by which clients reach a server.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Transport {
+    pub(super) tls: Option<Tls>,
+    /// `None` for the network of the system.
+    pub(super) network: Option<Network>,
+}
+
+/// A bound address.
+pub(super) enum Socket {
+    System(TcpListener),
+    Simulated(network::Listener),
+}
+
+impl Transport {
+    /// The URL of a member of PD.
+    pub(super) fn url(&self, address: impl ToString) -> String {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://{}", address.to_string())
+    }
+
+    async fn bind(&self, address: SocketAddr) -> io::Result<Socket> {
+        match &self.network {
+            None => TcpListener::bind(address).await.map(Socket::System),
+            Some(network) => network.listen(address).map(Socket::Simulated),
+        }
+    }
+}
+
+impl Socket {
+    fn address(&self) -> io::Result<SocketAddr> {
+        match self {
+            Socket::System(socket) => socket.local_addr(),
+            Socket::Simulated(socket) => Ok(socket.address()),
+        }
+    }
+
+    async fn accept(&mut self) -> io::Result<Box<dyn ByteStream>> {
+        match self {
+            Socket::System(socket) => {
+                let (stream, _) = socket.accept().await?;
+                // Disables Nagle's algorithm, which would delay small responses.
+                let _ = stream.set_nodelay(true);
+                Ok(Box::new(stream))
+            }
+            Socket::Simulated(socket) => Ok(Box::new(socket.accept().await)),
+        }
+    }
+}
+
+/// The server's end of a connection.
+pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
+
 /// The listener of one address.
 #[derive(Debug)]
 pub(super) struct Listener {
     address: SocketAddr,
-    tls: Option<Tls>,
+    transport: Transport,
     open: Mutex<Option<Open>>,
 }
 
@@ -50,15 +106,15 @@ impl Listener {
     /// Binds an address. Port 0 means a free port.
     pub(super) async fn bind(
         address: SocketAddr,
-        tls: Option<Tls>,
-    ) -> io::Result<(Listener, TcpListener)> {
+        transport: Transport,
+    ) -> io::Result<(Listener, Socket)> {
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
-        let socket = TcpListener::bind(address).await.map_err(named)?;
-        let address = socket.local_addr()?;
+        let socket = transport.bind(address).await.map_err(named)?;
+        let address = socket.address()?;
         Ok((
             Listener {
                 address,
-                tls,
+                transport,
                 open: Mutex::new(None),
             },
             socket,
@@ -71,16 +127,21 @@ impl Listener {
     }
 
     /// Handles calls until [`shut`](Self::shut) is called or the listener is dropped.
-    pub(super) fn serve<S: Service>(&self, socket: TcpListener, service: Arc<S>) {
+    pub(super) fn serve<S: Service>(&self, socket: Socket, service: Arc<S>) {
         let (shut, shutting) = oneshot::channel();
-        let accepting = tokio::spawn(accept(socket, self.tls.clone(), service, shutting));
+        let accepting = tokio::spawn(accept(
+            socket,
+            self.transport.tls.clone(),
+            service,
+            shutting,
+        ));
         *self.open() = Some(Open { shut, accepting });
     }
 
     /// Opens the listener again after [`shut`](Self::shut).
     pub(super) async fn reopen<S: Service>(&self, service: Arc<S>) -> io::Result<()> {
         if self.open().is_none() {
-            let socket = TcpListener::bind(self.address).await?;
+            let socket = self.transport.bind(self.address).await?;
             self.serve(socket, service);
         }
         Ok(())
@@ -108,7 +169,7 @@ impl Listener {
 
 /// Accepts connections until `shutting` resolves, then closes all of them.
 async fn accept<S: Service>(
-    socket: TcpListener,
+    mut socket: Socket,
     tls: Option<Tls>,
     service: Arc<S>,
     mut shutting: oneshot::Receiver<()>,
@@ -116,10 +177,11 @@ async fn accept<S: Service>(
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
+            biased;
             _ = &mut shutting => break,
             accepted = socket.accept() => {
                 // An error of `accept` concerns one client, or is temporary.
-                if let Ok((stream, _)) = accepted {
+                if let Ok(stream) = accepted {
                     connections.spawn(serve_connection(stream, tls.clone(), service.clone()));
                 }
             }
@@ -130,25 +192,24 @@ async fn accept<S: Service>(
     connections.shutdown().await;
 }
 
-async fn serve_connection<S: Service>(stream: TcpStream, tls: Option<Tls>, service: Arc<S>) {
-    // Disables Nagle's algorithm, which would delay small responses.
-    let _ = stream.set_nodelay(true);
+async fn serve_connection<S: Service>(
+    stream: Box<dyn ByteStream>,
+    tls: Option<Tls>,
+    service: Arc<S>,
+) {
     match tls {
         None => serve_calls(stream, service).await,
         Some(tls) => {
             // If the handshake fails, the client has been informed.
             if let Ok(stream) = tls.0.accept(stream).await {
-                serve_calls(stream, service).await;
+                serve_calls(Box::new(stream), service).await;
             }
         }
     }
 }
 
 /// Handles the calls of a connection: gRPC, HTTP/1 and HTTP/2.
-async fn serve_calls<S: Service>(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    service: Arc<S>,
-) {
+pub(super) async fn serve_calls<S: Service>(stream: Box<dyn ByteStream>, service: Arc<S>) {
     let calls = service_fn(move |request| {
         let service = service.clone();
         async move { Ok::<_, Infallible>(service.call(request).await) }

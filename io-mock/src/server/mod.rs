@@ -1,4 +1,4 @@
-//! Serves the simulated cluster over gRPC on loopback, in real time.
+//! Serves the simulated cluster over gRPC on loopback in real time, or on a [simulated network](crate::network).
 //!
 //! One lock protects the [`ClusterState`](crate::cluster::ClusterState). Each store and each member of PD has
 //! a listener. Requests are decoded, executed by [`request`](crate::request), and the responses
@@ -6,7 +6,7 @@
 //! the data gets its response in a separate batch.
 //!
 //! A test can stop, pause and delay the servers, drop their responses, and change regions.
-//! Deliberately absent: compressed responses, and faults of the network. The [simulator](crate::sim) has such faults.
+//! Deliberately absent: compressed responses.
 //!
 //! | module | holds |
 //! |---|---|

@@ -15,7 +15,7 @@ use tonic::body::Body;
 use super::command::{AdminCommand, AdminError};
 use crate::server::GrpcCluster;
 use crate::server::cluster::{Server, Shared, lock};
-use crate::server::listener::Service;
+use crate::server::listener::{Service, Transport};
 
 /// Longer requests are rejected.
 const REQUEST_LEN_MAX: usize = 16 << 20;
@@ -74,7 +74,7 @@ impl GrpcCluster {
         let service = AdminServer {
             cluster: Arc::downgrade(&self.shared),
         };
-        let (server, socket) = Server::bind(address, None, service).await?;
+        let (server, socket) = Server::bind(address, Transport::default(), service).await?;
         let address = server.address();
         server.serve(socket);
         *lock(&self.shared.admin) = Some(server.listener);

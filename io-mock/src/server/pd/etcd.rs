@@ -97,6 +97,7 @@ impl WatchStream {
                 return Ok(Some(message.encode_to_vec().into()));
             }
             tokio::select! {
+                biased;
                 request = self.requests.message() => match request? {
                     Some(request) => {
                         self.server.faults.wait_until_allowed().await;

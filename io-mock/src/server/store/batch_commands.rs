@@ -6,7 +6,7 @@
 //! cluster ends the stream.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -17,6 +17,7 @@ use tikv_core::batch_commands::frame::{self, HealthFeedback, Item, SplitFrame};
 use tikv_core::wire::{Command, Response};
 use tikv_proto::kvrpcpb;
 use tikv_proto::tikvpb::{BatchCommandsEmptyRequest, BatchCommandsEmptyResponse};
+use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
 use super::StoreServer;
@@ -104,16 +105,17 @@ impl Frames {
                 return Ok(None);
             }
             tokio::select! {
-                frame = self.requests.message(), if self.open => match frame? {
-                    Some(frame) => self.take(frame)?,
-                    None => self.open = false,
-                },
+                biased;
                 Some(done) = self.waiting.next() => {
                     self.ready.extend(done?);
                     while let Some(Some(done)) = self.waiting.next().now_or_never() {
                         self.ready.extend(done?);
                     }
                 }
+                frame = self.requests.message(), if self.open => match frame? {
+                    Some(frame) => self.take(frame)?,
+                    None => self.open = false,
+                },
             }
         }
     }

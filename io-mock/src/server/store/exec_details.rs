@@ -1,10 +1,9 @@
 //! Fills in the execution times of responses. Unary calls and BatchCommands do that for different
 //! requests, as in TiKV.
 
-use std::time::Instant;
-
 use tikv_core::wire::Response;
 use tikv_proto::kvrpcpb::ExecDetailsV2;
+use tokio::time::Instant;
 
 /// Fills in the time of a unary call.
 pub(in crate::server) fn fill_time_detail(response: &mut Response, begun: Instant) {

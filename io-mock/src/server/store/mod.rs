@@ -5,11 +5,11 @@ mod exec_details;
 mod unary;
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use hyper::body::Incoming;
 use tikv_core::wire::{Command, Response};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 
