@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each test file uses its part")]
 
 pub(crate) mod raw_codec;
+pub(crate) mod simulated;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +18,15 @@ use tikv_core::wire::{Command, Response};
 use tikv_mock::cluster::region::StoreId;
 use tikv_mock::server::GrpcCluster;
 use tikv_proto::{kvrpcpb, pdpb};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 /// How long a test waits for what must happen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+
+/// An HTTP/2 SETTINGS frame. A connection counts as made when the server has sent one.
+const EMPTY_SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
 pub(crate) type Outcome = Result<Response, TransportError>;
 
@@ -202,13 +207,14 @@ pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// A server that takes connections and never says a word.
+/// A server that completes the HTTP/2 handshake and responds to no request.
 pub(crate) async fn mute() -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let task = tokio::spawn(async move {
         let mut kept = Vec::new();
-        while let Ok((stream, _)) = listener.accept().await {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let _ = stream.write_all(EMPTY_SETTINGS).await;
             kept.push(stream);
         }
     });
