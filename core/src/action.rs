@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::fmt;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use futures_core::Stream;
 use crate::batch_commands::frame::Answer;
 use crate::command::{Command, Response};
 use crate::context::RequestContext;
-use crate::error::TransportError;
+use crate::error::{Advertiser, Error, TransportError};
 use crate::health::StoreHealth;
 use crate::time::{Instant, Timestamp};
 use crate::why::Why;
@@ -124,6 +125,7 @@ pub struct Endpoint {
     address: Arc<str>,
     health: Arc<StoreHealth>,
     accepts_batches: bool,
+    was_reached: AtomicBool,
     connection: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
@@ -145,6 +147,7 @@ impl Endpoint {
             address,
             health,
             accepts_batches,
+            was_reached: AtomicBool::new(false),
             connection: OnceLock::new(),
         })
     }
@@ -156,6 +159,7 @@ impl Endpoint {
             address: url.into(),
             health: Arc::default(),
             accepts_batches: false,
+            was_reached: AtomicBool::new(false),
             connection: OnceLock::new(),
         })
     }
@@ -178,6 +182,25 @@ impl Endpoint {
     /// Whether the store is slow.
     pub(crate) fn health(&self) -> &StoreHealth {
         &self.health
+    }
+
+    /// Notes that the server has responded.
+    pub(crate) fn on_reached(&self) {
+        // All requests share the endpoint, so it is written only once.
+        if !self.was_reached.load(Ordering::Relaxed) {
+            self.was_reached.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// The error of a request that was sent to this store.
+    pub(crate) fn failure(&self, error: TransportError) -> Error {
+        let advertiser = match self.accepts_batches {
+            true => Advertiser::Tikv,
+            false => Advertiser::Tiflash,
+        };
+        let is_unproven = !self.was_reached.load(Ordering::Relaxed);
+        let error = error.at(self.store_id);
+        error.advertised_by(|| is_unproven.then_some(advertiser))
     }
 
     /// Keeps what a driver has for this server, such as its connections, so that it is looked up

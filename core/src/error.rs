@@ -5,6 +5,7 @@
 //! ([`Unavailable`] carries the attempts and the last cause). No type of a transport, a runtime or
 //! the wire is in it. It is cheap to clone and one cache line long: rare contents are boxed.
 
+mod advertised;
 mod conflict;
 pub(crate) mod refusal;
 mod unsupported;
@@ -13,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::advertised::Advertiser;
 pub use self::conflict::{
     AssertionFailed, ConflictReason, Deadlock, Locked, WaitFor, WriteConflict,
 };
@@ -574,6 +576,8 @@ pub struct RequestFailure {
     pub store: Option<u64>,
     /// What happened.
     pub error: TransportError,
+    /// The kind of server, if its address was learned from PD and has never been reached.
+    advertiser: Option<Advertiser>,
 }
 
 impl fmt::Display for RequestFailure {
@@ -581,7 +585,9 @@ impl fmt::Display for RequestFailure {
         match self.store {
             Some(store) => write!(f, "store {store}: {}", self.error),
             None => write!(f, "PD: {}", self.error),
-        }
+        }?;
+        self.advertiser
+            .map_or(Ok(()), |advice| write!(f, "; {advice}"))
     }
 }
 
@@ -692,6 +698,7 @@ impl TransportError {
                 region: None,
                 store,
                 error,
+                advertiser: None,
             })),
         }
     }

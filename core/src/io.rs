@@ -173,7 +173,9 @@ impl<'d> Io<'d> {
         let Some(Reply::Response(received)) = reply else {
             return Err(no_reply(address));
         };
-        match received?.payload {
+        let received = received?;
+        rpc.via.unwrap_or(rpc.to).on_reached();
+        match received.payload {
             Payload::Decoded(response) => Ok(*response),
             Payload::Encoded(answer) => {
                 if let Some(score) = answer.slow_score {

@@ -40,6 +40,7 @@ mod interface;
 mod io;
 mod key;
 mod keyspace;
+mod loads;
 mod pd;
 mod per_thread;
 #[doc(hidden)] // For the tests of this workspace.

@@ -301,7 +301,7 @@ impl Raw<'_> {
             items: keys,
             key: key_of,
             weight: |_: &Key| 1,
-            options: Options::new(Kind::Get),
+            options: Options::new(Kind::Scan),
             request: |keys: Vec<&Key>| kvrpcpb::RawBatchGetRequest {
                 keys: to_bytes(keys),
                 cf: self.cf(),
@@ -419,7 +419,7 @@ impl Raw<'_> {
                 ..Default::default()
             })
         };
-        let options = Options::new(Kind::Get);
+        let options = Options::new(Kind::Scan);
         let (region, reply) = send_to(self.cluster, call, place, &options, request).await?;
         let page = match reply {
             Response::RawScanPage(rows) => Page::encoded(rows),

@@ -288,6 +288,14 @@ impl Store {
         loss.unwrap_or_else(|| self.silence(&record))
     }
 
+    /// The error of a request that was sent to the store.
+    pub(crate) fn failure(&self, error: TransportError) -> Error {
+        match self.endpoint() {
+            Some(endpoint) => endpoint.failure(error),
+            None => error.at(Some(self.id)),
+        }
+    }
+
     fn silence(&self, record: &Record) -> Error {
         let address = record.meta.address.clone();
         let error = TransportError::Deadline {

@@ -154,6 +154,8 @@ impl RawClient {
 
     /// The values of many keys, in the order asked; the same key may be asked for twice.
     ///
+    /// The values of one region share a buffer, and each keeps all of it in memory. Copy those that you keep for long.
+    ///
     /// # Errors
     ///
     /// As [`get`](Self::get); one failure fails all.

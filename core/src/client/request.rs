@@ -684,7 +684,7 @@ impl Sender {
                 stores.resolve_later(call.io(), vec![id]);
                 Err(self.error(Failed {
                     may_be_applied: error.may_have_been_sent(),
-                    error: error.at(Some(id)),
+                    error: to.failure(error),
                 }))
             }
         }
@@ -708,7 +708,7 @@ impl Sender {
         let deadline = call.request_deadline(call.now(), timeout)?;
         let stores = &sender.regions.cluster.stores;
         let responses = stores.open(&mut call, &to, sender.command.clone(), deadline);
-        let responses = responses.await.map_err(|error| error.at(Some(id)))?;
+        let responses = responses.await.map_err(|error| to.failure(error))?;
         let attempts = call.attempts();
         drop(call);
         let responses = stream::try_unfold(

@@ -9,11 +9,12 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{AbortHandle, abortable};
+use futures_util::future::abortable;
 
 use crate::error::{Error, Result};
 use crate::interface::Driver;
 use crate::io::Io;
+use crate::loads::AbortOnDrop;
 use crate::sync::Mutex;
 use crate::time::Instant;
 use crate::why::Why;
@@ -95,14 +96,6 @@ impl Runtime {
             let _guard = guard;
             task.await?.unwrap_or(Err(Error::Closed))
         }
-    }
-}
-
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 

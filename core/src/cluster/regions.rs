@@ -15,10 +15,11 @@ use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::error::{Error, Result};
-use crate::flight::Flights;
+use crate::flight::Dropped;
 use crate::io::Io;
 use crate::key::{Key, KeyRange};
 use crate::keyspace::KeyCodec;
+use crate::loads::{Loads, grace_period};
 use crate::pd::{Pd, PdRegion};
 use crate::region::{
     Buckets, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup, Region, RegionCache,
@@ -37,6 +38,10 @@ const KEYS_PER_SCAN: usize = 1024;
 const KEYS_PER_LOOK: usize = 16 * KEYS_PER_SCAN;
 /// For how many ranges regions are asked for at once (client-go: `16 * defaultRegionsPerBatch`).
 const RANGES_PER_SCAN: usize = 2048;
+/// How many loads go on after their last waiter has left.
+const UNATTENDED_LOADS_MAX: usize = 32;
+/// How many regions that can still be used are loaded again at the same time.
+const RELOADS_MAX: usize = 256;
 
 /// The regions of a cluster.
 pub(crate) struct Regions {
@@ -45,7 +50,9 @@ pub(crate) struct Regions {
     stores: Arc<Stores>,
     codec: KeyCodec,
     profile: Arc<Profile>,
-    loads: Arc<Flights<LoadOf, Result<Arc<Region>>>>,
+    loads: Arc<Loads<LoadOf, Result<Arc<Region>>>>,
+    /// Each reload in flight holds a clone.
+    reloads: Arc<()>,
     /// Up to where the cache has been swept.
     swept: Mutex<Key>,
 }
@@ -107,10 +114,11 @@ impl Regions {
         Regions {
             cache: RegionCache::new(ttl),
             codec: pd.codec(),
+            loads: Loads::new(&profile.config, UNATTENDED_LOADS_MAX),
+            reloads: Arc::default(),
             pd,
             stores,
             profile,
-            loads: Arc::default(),
             swept: Mutex::new(Key::EMPTY),
         }
     }
@@ -202,9 +210,17 @@ impl Regions {
 
     /// Loads a region again that may be used until then, so that nobody waits for PD.
     fn reload_later(self: &Arc<Self>, io: &Io<'_>, wanted: Wanted, region: &Arc<Region>) {
+        let counted = self.reloads.clone();
+        if Arc::strong_count(&counted) - 1 > RELOADS_MAX {
+            // A later look-up tries again.
+            return region.set_flag(Flag::DelayedReady);
+        }
         let (regions, old) = (self.clone(), region.clone());
         io.spawn("reload_region", move |io| async move {
-            let mut call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
+            let _counted = counted;
+            let deadline = io.now() + grace_period(&regions.profile.config);
+            let call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
+            let mut call = call.with_deadline(Some(deadline));
             if regions.load_now(&mut call, &wanted, false).await.is_err() {
                 old.set_flag(Flag::DelayedPending);
             }
@@ -234,12 +250,26 @@ impl Regions {
         of: LoadOf,
         wanted: Wanted,
     ) -> Result<Arc<Region>> {
+        let load = self.start_load(call.io(), of, wanted);
+        let why = Why::Backoff(BackoffKind::RegionMiss);
+        let loaded = call.wait(why, load).await;
+        call.report_if_slow();
+        loaded.map_err(|error| error.or_last(|| self.pd.loss()))??
+    }
+
+    /// Starts a load unless it is in flight. The future waits for it.
+    fn start_load(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        of: LoadOf,
+        wanted: Wanted,
+    ) -> impl Future<Output = Result<Result<Arc<Region>>, Dropped>> + use<> {
         let regions = self.clone();
         // A follower could return the very region that a store has just refused.
-        let asks_follower = call.config().pd.follower_reads && matches!(of, LoadOf::Part(_));
+        let asks_follower = self.profile.config.pd.follower_reads && matches!(of, LoadOf::Part(_));
         // Several callers wait for the load, so it has a budget of its own; the caller's deadline
         // bounds only the caller's wait.
-        let load = move |io: Io<'static>| async move {
+        self.loads.join(io, "load_region", of, async move |io| {
             let mut call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
             if asks_follower
                 && let Wanted::Holding(key) = &wanted
@@ -248,12 +278,7 @@ impl Regions {
                 return Ok(region);
             }
             regions.load_now(&mut call, &wanted, true).await
-        };
-        let load = self.loads.join(call.io(), "load_region", of, load);
-        let why = Why::Backoff(BackoffKind::RegionMiss);
-        let loaded = call.wait(why, load).await;
-        call.report_if_slow();
-        loaded.map_err(|error| error.or_last(|| self.pd.loss()))??
+        })
     }
 
     async fn load_now(
@@ -346,13 +371,16 @@ impl Regions {
     /// holds none of the caller's keys. `None` if it lies outside of the keyspace.
     fn decode(&self, found: PdRegion) -> Option<RegionData> {
         let codec = self.codec;
+        // In the cache, a slice would keep the whole response in memory.
+        let own = |key: &Bytes| Bytes::copy_from_slice(key);
         let buckets = |buckets: metapb::Buckets| {
             let keys = buckets.keys.iter();
-            let keys = keys.filter_map(|key| codec.decode_bound(key));
+            let keys = keys.filter_map(|key| codec.decode_bound(&own(key)));
             Arc::new(Buckets::new(buckets.version, keys.collect()))
         };
         Some(RegionData {
-            range: codec.decode_range(&found.region.start_key, &found.region.end_key)?,
+            range: codec
+                .decode_range(&own(&found.region.start_key), &own(&found.region.end_key))?,
             meta: found.region,
             leader: found.leader,
             down: found.down,
@@ -381,17 +409,9 @@ impl Regions {
         if latest <= known || self.cache.get(region.ver_id()).is_none() {
             return;
         }
-        let (regions, start) = (self.clone(), region.start().clone());
-        io.spawn("load_buckets", move |io| async move {
-            let mut call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
-            // Without them the region is used as a whole.
-            let _ = regions.load_buckets(&mut call, start).await;
-        });
-    }
-
-    async fn load_buckets(self: &Arc<Self>, call: &mut Call<'_>, key: Key) -> Result<Arc<Region>> {
-        let wanted = Wanted::WithBuckets(key);
-        self.load(call, LoadOf::Part(wanted.clone()), wanted).await
+        let wanted = Wanted::WithBuckets(region.start().clone());
+        // Without them the region is used as a whole.
+        drop(self.start_load(io, LoadOf::Part(wanted.clone()), wanted));
     }
 
     /// The region that holds a key, with its buckets if PD knows any. Requests need none, so most regions are
@@ -403,7 +423,9 @@ impl Regions {
     ) -> Result<Arc<Region>> {
         let cached = self.cache.peek(key, call.now());
         if cached.is_none_or(|region| region.buckets().is_none()) {
-            self.load_buckets(call, key.clone()).await?;
+            let wanted = Wanted::WithBuckets(key.clone());
+            self.load(call, LoadOf::Part(wanted.clone()), wanted)
+                .await?;
         }
         self.locate(call, Place::At(key)).await
     }

@@ -15,6 +15,7 @@ use crate::command::Command;
 use crate::error::{Error, Result};
 use crate::flight::{Dropped, Flights};
 use crate::io::Io;
+use crate::loads::{Loads, grace_period};
 use crate::pd::{DEFAULT_GROUP, Pd};
 use crate::resource_control::{Costs, Group, PERIOD, Settings, Units, Work};
 use crate::stats::measure::Measure;
@@ -40,7 +41,7 @@ pub(crate) struct ResourceGroups {
     pd: Arc<Pd>,
     profile: Arc<Profile>,
     asks: Arc<Flights<(), ()>>,
-    lists: Arc<Flights<(), Result<()>>>,
+    lists: Arc<Loads<(), Result<()>>>,
 }
 
 impl ResourceGroups {
@@ -49,10 +50,10 @@ impl ResourceGroups {
             groups: RwLock::default(),
             is_reporting: AtomicBool::new(false),
             client_id: OnceLock::new(),
+            asks: Arc::default(),
+            lists: Loads::new(&profile.config, 1),
             pd,
             profile,
-            asks: Arc::default(),
-            lists: Arc::default(),
         }
     }
 
@@ -157,7 +158,7 @@ impl ResourceGroups {
     /// Asks PD for its groups and prices, once for all callers that need them.
     async fn list(self: &Arc<Self>, io: &Io<'_>) -> Result<()> {
         let groups = self.clone();
-        let list = move |io: Io<'static>| async move {
+        let list = move |io: Arc<Io<'static>>| async move {
             let mut call = Call::new(&io, &groups.profile, budget::LOCATE_MS);
             let mut costs = Costs::read(&groups.pd.metadata(&mut call, COSTS_KEY).await?);
             costs.counts_all_versions = call.config().next_gen;
@@ -201,7 +202,9 @@ impl ResourceGroups {
             groups.is_reporting.store(false, Ordering::Release);
             // Without an answer, what is known stays.
             let _ = groups.ask(&io).await;
-            let _ = groups.list(&io).await;
+            let deadline = io.now() + grace_period(&groups.profile.config);
+            let call = Call::new(&io, &groups.profile, 0).with_deadline(Some(deadline));
+            let _ = call.wait(Why::ResourceGroups, groups.list(&io)).await;
             let mut is_used = false;
             for group in groups.groups.read().values() {
                 is_used |= group.lock().is_used();

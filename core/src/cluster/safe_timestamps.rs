@@ -15,9 +15,9 @@ use crate::action::Endpoint;
 use crate::backoff::budget;
 use crate::call::{Call, Profile};
 use crate::command::{Command, Response};
-use crate::error::{Error, Result};
-use crate::flight::Flights;
+use crate::error::{Advertiser, Error, Result};
 use crate::io::Io;
+use crate::loads::Loads;
 use crate::store::{Engine, Store};
 use crate::sync::Mutex;
 use crate::time::{Instant, Timestamp};
@@ -35,7 +35,7 @@ pub(crate) struct SafeTimestamps {
     stores: Arc<Stores>,
     profile: Arc<Profile>,
     known: Mutex<Known>,
-    refreshes: Arc<Flights<(), Result<()>>>,
+    refreshes: Arc<Loads<(), Result<()>>>,
 }
 
 #[derive(Default)]
@@ -58,10 +58,10 @@ struct Progress {
 impl SafeTimestamps {
     pub(crate) fn new(stores: Arc<Stores>, profile: Arc<Profile>) -> Self {
         SafeTimestamps {
+            known: Mutex::default(),
+            refreshes: Loads::new(&profile.config, 1),
             stores,
             profile,
-            known: Mutex::default(),
-            refreshes: Arc::default(),
         }
     }
 
@@ -78,7 +78,7 @@ impl SafeTimestamps {
         let asked_at = self.known.lock().at;
         if asked_at.is_none_or(|at| call.now().since(at) >= TTL) {
             let this = self.clone();
-            let work = move |io: Io<'static>| async move { this.refresh(&io).await };
+            let work = move |io: Arc<Io<'static>>| async move { this.refresh(&io).await };
             let refresh = self.refreshes.join(call.io(), "safe_timestamps", (), work);
             let refreshed = call.wait(Why::Response, refresh).await;
             // What was complete still is: without news, the last answers are used.
@@ -145,7 +145,11 @@ impl SafeTimestamps {
                 store.id,
                 other.label()
             ))),
-            Err(error) => Err(error.at(Some(store.id))),
+            Err(error) if known.engine() == Engine::Tikv => Err(known.failure(error)),
+            Err(error) => {
+                let error = error.at(Some(store.id));
+                Err(error.advertised_by(|| Some(Advertiser::TiflashProxy)))
+            }
         }
     }
 }

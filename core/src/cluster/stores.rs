@@ -17,8 +17,9 @@ use crate::command::{Command, HealthCheckRequest, Response, ServingStatus};
 use crate::context::{AttemptContext, RequestContext};
 use crate::error::{Error, Result, TransportError};
 use crate::event::Event;
-use crate::flight::Flights;
+use crate::flight::{Dropped, Flights};
 use crate::io::Io;
+use crate::loads::Loads;
 use crate::pd::Pd;
 use crate::store::{Liveness, Probed, ResolveState, Store, StoreTable};
 use crate::time::Instant;
@@ -40,8 +41,8 @@ pub(crate) struct Stores {
     pub(crate) table: StoreTable,
     pub(super) pd: Arc<Pd>,
     pub(super) profile: Arc<Profile>,
-    pub(super) lists: Arc<Flights<(), Result<Instant>>>,
-    loads: Arc<Flights<u64, Result<()>>>,
+    pub(super) lists: Arc<Loads<(), Result<Instant>>>,
+    loads: Arc<Loads<u64, Result<()>>>,
     probes: Arc<Flights<u64, Liveness>>,
 }
 
@@ -49,10 +50,11 @@ impl Stores {
     pub(crate) fn new(pd: Arc<Pd>, profile: Arc<Profile>) -> Self {
         Stores {
             table: StoreTable::new(),
+            lists: Loads::new(&profile.config, 1),
+            // There is at most one for each store.
+            loads: Loads::new(&profile.config, usize::MAX),
             pd,
             profile,
-            lists: Arc::default(),
-            loads: Arc::default(),
             probes: Arc::default(),
         }
     }
@@ -62,15 +64,19 @@ impl Stores {
         join_all(ids.into_iter().map(|id| self.resolve_one(io, id))).await;
     }
 
-    async fn resolve_one(self: &Arc<Self>, io: &Io<'_>, id: u64) -> Result<()> {
+    /// Starts to ask PD about a store, unless that is in flight. The future waits for the result.
+    fn resolve_one(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        id: u64,
+    ) -> impl Future<Output = Result<Result<()>, Dropped>> + use<> {
         let stores = self.clone();
-        let load = self.loads.join(io, "load_store", id, move |io| async move {
+        self.loads.join(io, "load_store", id, async move |io| {
             let mut call = Call::new(&io, &stores.profile, budget::LOCATE_MS);
             let found = stores.pd.store(&mut call, id).await?;
             stores.table.resolve(id, found.as_ref());
             Ok(())
-        });
-        load.await?
+        })
     }
 
     /// Asks PD for all stores. Those that are not listed any more are asked about one by one, since only
@@ -144,7 +150,7 @@ impl Stores {
             let resolved = call.wait(Why::Response, self.resolve_one(call.io(), id));
             resolved
                 .await
-                .map_err(|error| error.or_last(|| self.pd.loss()))??;
+                .map_err(|error| error.or_last(|| self.pd.loss()))???;
         }
         store.endpoint().ok_or_else(|| Error::Pd {
             call: "GetStore",
@@ -191,6 +197,7 @@ impl Stores {
         let mut rpc = Rpc::new(to, &command, deadline);
         rpc.context = context.as_ref();
         let responses = call.open(rpc).await?;
+        to.on_reached();
         let (codec, address) = (self.pd.codec(), to.address().clone());
         Ok(ResponseStream::new(responses.map(move |response| {
             let mut response = response?;
@@ -215,11 +222,8 @@ impl Stores {
 
     /// Asks PD about stores without waiting for the answer.
     pub(crate) fn resolve_later(self: &Arc<Self>, io: &Io<'_>, ids: Vec<u64>) {
-        if !ids.is_empty() {
-            let stores = self.clone();
-            io.spawn("resolve_stores", move |io| async move {
-                stores.resolve(&io, ids).await;
-            });
+        for id in ids {
+            drop(self.resolve_one(io, id));
         }
     }
 
@@ -256,8 +260,7 @@ impl Stores {
 
     /// How the store is and, if it does not answer, why not.
     async fn ask(&self, io: &Io<'_>, store: &Store) -> (Liveness, Option<Error>) {
-        let failed = |error: TransportError| Some(error.at(Some(store.id())));
-
+        let failed = |error: TransportError| Some(store.failure(error));
         let Some(endpoint) = store.endpoint() else {
             return (Liveness::Unreachable, None);
         };

@@ -3,6 +3,7 @@
 //! No I/O and no clock. Who asks whom, and when, stands in `pd`.
 //! (PD Go client: `pdServiceDiscovery`)
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tikv_proto::pdpb;
@@ -14,9 +15,15 @@ use crate::error::{Error, Result};
 pub(crate) struct Members {
     /// Zero until a member has told it.
     cluster_id: u64,
-    /// Everyone worth asking: the leader first, then in order of name.
+    /// The members: the leader first, then in order of name, beginning with the one that forwards.
     urls: Vec<Arc<str>>,
+    /// The endpoints that the user gave. They may lead to PD after all known members have moved.
+    given: Vec<Arc<str>>,
+    /// The learned URLs at which a server has responded, also those of the timestamp microservice.
+    reached: BTreeSet<Arc<str>>,
     leader: Option<Arc<str>>,
+    /// The server that forwards requests to the leader, which this client can't reach.
+    forwarder: Option<Arc<str>>,
     /// The followers that have not failed since the members were last listed.
     followers: Vec<Arc<str>>,
     /// The scheme of the endpoints that the user gave.
@@ -41,8 +48,11 @@ impl Members {
         }
         Ok(Members {
             cluster_id: 0,
+            given: urls.clone(),
             urls,
+            reached: BTreeSet::new(),
             leader: None,
+            forwarder: None,
             followers: Vec::new(),
             scheme,
         })
@@ -69,9 +79,45 @@ impl Members {
         self.followers.retain(|follower| follower != url);
     }
 
-    /// Everyone worth asking, the last known leader first.
+    /// The members, the last known leader first. Until one has responded, the endpoints that the user gave.
     pub(crate) fn urls(&self) -> &[Arc<str>] {
         &self.urls
+    }
+
+    /// The endpoints that the user gave and that are not among the [`urls`](Self::urls).
+    pub(crate) fn fallbacks(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.given.iter().filter(|url| !self.urls.contains(url))
+    }
+
+    /// Whether a URL was learned from PD, and no server has ever responded there.
+    pub(crate) fn is_unproven(&self, url: &Arc<str>) -> bool {
+        !self.reached.contains(url) && !self.given.contains(url)
+    }
+
+    /// A server has responded at this URL.
+    pub(crate) fn on_reached(&mut self, url: &Arc<str>) {
+        self.reached.insert(url.clone());
+    }
+
+    /// The server that forwards requests to the leader, if there is one.
+    pub(crate) fn forwarder(&self) -> Option<&Arc<str>> {
+        self.forwarder.as_ref()
+    }
+
+    /// Sends requests through `url` until the members are listed again. It is asked first after the leader.
+    pub(crate) fn forward_through(&mut self, url: &Arc<str>) {
+        self.forwarder = Some(url.clone());
+        let followers = &mut self.urls[1..];
+        if let Some(index) = followers.iter().position(|follower| follower == url) {
+            followers.rotate_left(index);
+        }
+    }
+
+    /// A request through `url` has failed. It is asked last, so that another follower takes over.
+    pub(crate) fn skip_forwarder(&mut self, url: &Arc<str>) {
+        if self.urls.get(1) == Some(url) {
+            self.urls[1..].rotate_left(1);
+        }
     }
 
     /// Takes in what the member at `from` says of all of them.
@@ -122,7 +168,7 @@ impl Members {
         self.followers.clone_from(&others);
         self.cluster_id = header.cluster_id;
         self.urls = std::iter::once(leader.clone()).chain(others).collect();
-        self.leader = Some(leader);
+        (self.leader, self.forwarder) = (Some(leader), None);
         Ok(())
     }
 
@@ -224,6 +270,38 @@ mod tests {
         assert_eq!(members.learn(&x, &reply(7, Some(1))), Ok(()));
         assert_eq!(urls(&members), ["http://b:2", "http://a:1"]);
         assert_eq!(members.cluster_id(), 7);
+    }
+
+    #[test]
+    fn the_given_endpoints_stay_and_count_as_reachable() {
+        let mut members = Members::new(["x:1", "a:1"].map(String::from), false).unwrap();
+        let [x, a, b] = ["http://x:1", "http://a:1", "http://b:2"].map(Arc::<str>::from);
+        assert_eq!(members.fallbacks().count(), 0);
+        members.learn(&x, &reply(7, Some(1))).unwrap();
+        assert_eq!(members.fallbacks().collect::<Vec<_>>(), [&x]);
+        let unproven = [&x, &a, &b].map(|url| members.is_unproven(url));
+        assert_eq!(unproven, [false, false, true]);
+        members.on_reached(&b);
+        assert!(!members.is_unproven(&b));
+    }
+
+    #[test]
+    fn followers_take_turns_in_forwarding() {
+        let mut members = Members::new(["x:1".to_string()], false).unwrap();
+        let mut listed = reply(7, Some(0));
+        listed.members.push(member("c", &["http://c:1"]));
+        listed.members.push(member("d", &["http://d:1"]));
+        let mut via: Arc<str> = "http://b:2".into();
+        for next in ["http://c:1", "http://d:1", "http://b:2"] {
+            members.learn(&via, &listed).unwrap();
+            assert_eq!(members.forwarder(), None);
+            members.forward_through(&via);
+            assert_eq!(urls(&members)[..2], ["http://a:1", &via]);
+            // Several requests fail at the same time.
+            (0..2).for_each(|_| members.skip_forwarder(&via));
+            assert_eq!(urls(&members)[..2], ["http://a:1", next]);
+            via = next.into();
+        }
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Calls to PD, sent to the member that leads.
 //!
 //! A failed call makes the members be asked who leads now, once for all callers that failed; the
-//! caller backs off and tries again. What the answers mean is decided in `members`.
+//! caller backs off and tries again. What the answers mean is decided in `members`. If only the leader is unreachable
+//! and `forwarding` is on, the member that has responded forwards the calls.
 //! (PD Go client: `client.go`, `service_discovery`)
 
 /// Repeats an attempt of several requests to one leader until it succeeds, is refused, or the budget is used up.
@@ -25,6 +26,7 @@ macro_rules! retry_on_leader {
 
 mod breaker;
 mod external;
+mod forwarding;
 mod gc;
 mod ignored_fields;
 mod keyspaces;
@@ -50,7 +52,7 @@ use crate::action::{Endpoint, Rpc};
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
 use crate::command::{Command, PdRequest, Response};
-use crate::error::{Error, Feature, Result, TransportError};
+use crate::error::{Advertiser, Error, Feature, Result, TransportError};
 use crate::event::Event;
 use crate::flight::Flights;
 use crate::io::Io;
@@ -62,6 +64,7 @@ use crate::time::Instant;
 use crate::why::{BackoffKind, Why};
 
 use breaker::{Breaker, is_overload};
+use forwarding::is_forwarded;
 pub(crate) use gc::{Advanced, GcAdvance, GcState};
 pub(crate) use keyspaces::{KeyspaceFound, keyspace_id};
 use members::{Members, means_leader_changed};
@@ -76,6 +79,8 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long after they were asked the members are asked again, although nothing failed (PD Go client:
 /// `MemberUpdateInterval`).
 const MEMBERS_MAX_AGE: Duration = Duration::from_secs(60);
+/// The same while requests are forwarded: the leader may be reachable again.
+const FORWARDING_MAX_AGE: Duration = Duration::from_secs(2);
 /// For how long refusals are retried: PD reports a brief failure of etcd in the same way.
 const REFUSALS_RETRIED: Duration = Duration::from_secs(2);
 
@@ -212,9 +217,9 @@ impl Pd {
     }
 
     /// Reports that PD is back, if it was lost. Called after each answer.
-    fn on_answer(self: &Arc<Self>, call: &Call<'_>, leader: &Arc<str>) {
+    fn on_answer(self: &Arc<Self>, call: &Call<'_>, leader: &Arc<str>, was_forwarded: bool) {
         let io = call.io();
-        self.refresh_if_old(io, call.ended_at());
+        self.refresh_if_old(io, call.ended_at(), was_forwarded);
         if self.lost_since.load(Ordering::Relaxed) == NOT_LOST {
             return;
         }
@@ -230,9 +235,13 @@ impl Pd {
 
     /// Asks the members again from time to time. One that has stopped leading goes on answering region
     /// look-ups, and new members can take over from those that are known.
-    fn refresh_if_old(self: &Arc<Self>, io: &Io<'_>, now: Instant) {
+    fn refresh_if_old(self: &Arc<Self>, io: &Io<'_>, now: Instant, is_forwarding: bool) {
         let asked_at = Instant::from_nanos(self.asked_at.load(Ordering::Relaxed));
-        if now < asked_at + MEMBERS_MAX_AGE {
+        let max_age = match is_forwarding {
+            true => FORWARDING_MAX_AGE,
+            false => MEMBERS_MAX_AGE,
+        };
+        if now < asked_at + max_age {
             return;
         }
         self.asked_at.store(now.as_nanos(), Ordering::Relaxed);
@@ -245,51 +254,111 @@ impl Pd {
         });
     }
 
+    /// Asks one member after the other, and then the other endpoints that the user gave.
     async fn ask_members(&self, call: &mut Call<'_>) -> Result<()> {
-        let leader = || self.members.read(|members| members.leader().cloned());
-        let leader_before = leader();
-        let (urls, cluster_id) = self
-            .members
-            .read(|members| (members.urls().to_vec(), members.cluster_id()));
+        let (members, urls) = self.members.read(|members| {
+            let urls = members.urls().iter().chain(members.fallbacks());
+            (members.urls().len(), urls.cloned().collect::<Vec<_>>())
+        });
         self.asked_at
             .store(call.now().as_nanos(), Ordering::Relaxed);
-        let mut last = Error::Closed;
+        let is_lost = self.lost_since.load(Ordering::Relaxed) != NOT_LOST;
+        let (mut last, mut unreachable) = (Error::Closed, Vec::new());
         let (mut none_is_pd, mut mismatch) = (true, None);
-        for url in urls {
-            let request = pdpb::GetMembersRequest {
-                header: Some(self.header(cluster_id)),
+        for (index, url) in urls.iter().enumerate() {
+            // PD may be slower than the short timeout, and no other member is left to ask.
+            let timeout = match is_lost && index + 1 == members {
+                true => call.config().pd.timeout,
+                false => MEMBER_TIMEOUT.min(call.config().pd.timeout),
             };
-            let answer = self.send_to_member(call, &url, request.into()).await;
-            let learned = answer
-                .and_then(read::<pdpb::GetMembersRequest>)
-                .and_then(|reply| {
-                    self.members.write(|members| {
-                        let learned = members.learn(&url, &reply);
-                        self.cluster_id
-                            .store(members.cluster_id(), Ordering::Relaxed);
-                        learned
-                    })
-                });
-            match learned {
-                Ok(()) => {
-                    if leader() != leader_before {
-                        self.support.reset();
-                    }
-                    return Ok(());
-                }
-                Err(Error::Closed) => return Err(Error::Closed),
+            let Err(error) = self.ask_member(call, url, timeout, &unreachable).await else {
+                return Ok(());
+            };
+            if is_unreachable(&error) {
+                unreachable.push((url, error.clone()));
+            }
+            match error {
+                Error::Closed => return Err(Error::Closed),
                 // Another cluster may have got the address of a former member. Its error is final, so it counts
                 // only if no other member could be one of this cluster.
-                Err(error @ Error::ClusterIdMismatch { .. }) => mismatch = Some(error),
+                Error::ClusterIdMismatch { .. } => mismatch = Some(error),
+                // The errors of the members say more than those of an endpoint that may be out of date.
+                _ if index >= members => {}
                 // Prefer the error of a PD member over that of an endpoint that is no PD member.
-                Err(error) if is_not_pd(&error) && !none_is_pd => {}
-                Err(error) => {
+                _ if is_not_pd(&error) && !none_is_pd => {}
+                _ => {
                     none_is_pd &= is_not_pd(&error);
                     last = error;
                 }
             }
         }
         Err(mismatch.filter(|_| none_is_pd).unwrap_or(last))
+    }
+
+    /// Learns the members from one server. If the leader is among the `unreachable`, that server forwards the
+    /// requests, or else PD counts as lost.
+    async fn ask_member(
+        &self,
+        call: &mut Call<'_>,
+        url: &Arc<str>,
+        timeout: Duration,
+        unreachable: &[(&Arc<str>, Error)],
+    ) -> Result<()> {
+        let request = pdpb::GetMembersRequest {
+            header: Some(self.header(self.cluster_id())),
+        };
+        let deadline = call.now() + timeout;
+        let sent = self.send(call, url, None, request.into(), deadline).await;
+        let reply = read::<pdpb::GetMembersRequest>(sent?)?;
+        let route = |members: &Members| (members.leader().cloned(), members.forwarder().cloned());
+        let (has_changed, loss) = self.members.write(|members| {
+            let before = route(members);
+            members.learn(url, &reply)?;
+            self.cluster_id
+                .store(members.cluster_id(), Ordering::Relaxed);
+            let mut loss = unreachable
+                .iter()
+                .find(|(url, _)| members.leader() == Some(url));
+            if loss.take_if(|_| call.config().forwarding).is_some() {
+                members.forward_through(url);
+            }
+            Ok::<_, Error>((route(members) != before, loss))
+        })?;
+        if has_changed {
+            self.support.reset();
+        }
+        if let Some((_, cause)) = loss {
+            self.on_lost(call.io(), cause);
+        }
+        Ok(())
+    }
+
+    /// The server that forwards requests to the leader, if this client can't reach that.
+    fn forwarder(&self) -> Option<Arc<str>> {
+        let is_on = self.profile.config.forwarding;
+        is_on.then(|| self.members.read(|members| members.forwarder().cloned()))?
+    }
+
+    /// Notes that a server has responded at `url`.
+    fn on_reached(&self, url: &Arc<str>) {
+        if self.members.read(|members| members.is_unproven(url)) {
+            self.members.write(|members| members.on_reached(url));
+        }
+    }
+
+    /// The error of a request that was sent to `url`, through `via` if that is given.
+    fn failure(
+        &self,
+        error: TransportError,
+        (url, via): (&Arc<str>, Option<&Arc<str>>),
+        advertiser: Advertiser,
+    ) -> Error {
+        if let Some(via) = via {
+            self.members.write(|members| members.skip_forwarder(via));
+        }
+        let is_unproven = |members: &Members| members.is_unproven(via.unwrap_or(url));
+        let advertiser = || self.members.read(is_unproven).then_some(advertiser);
+        error.at(None).advertised_by(advertiser)
     }
 
     /// The error if no PD member responded in time.
@@ -330,19 +399,30 @@ impl Pd {
         command: Command,
     ) -> Result<Response> {
         let deadline = call.now() + MEMBER_TIMEOUT.min(call.config().pd.timeout);
-        self.send(call, url, command, deadline).await
+        self.send(call, url, None, command, deadline).await
     }
 
     async fn send(
         &self,
         call: &mut Call<'_>,
         url: &Arc<str>,
+        via: Option<&Arc<str>>,
         command: Command,
         deadline: Instant,
     ) -> Result<Response> {
-        let endpoint = Endpoint::pd(url.clone());
-        let sent = call.send(Rpc::new(&endpoint, &command, deadline)).await;
-        with_rate_limit_as_status(sent, url).map_err(|error| error.at(None))
+        let (endpoint, forwarder) = (Endpoint::pd(url.clone()), via.cloned().map(Endpoint::pd));
+        let mut rpc = Rpc::new(&endpoint, &command, deadline);
+        rpc.via = forwarder.as_ref();
+        let sent = call.send(rpc).await;
+        if sent.is_ok() {
+            self.on_reached(via.unwrap_or(url));
+        }
+        let advertiser = match command {
+            Command::FindGroupByKeyspaceId(_) => Advertiser::TsoService,
+            _ => Advertiser::Pd,
+        };
+        let sent = with_rate_limit_as_status(sent, url);
+        sent.map_err(|error| self.failure(error, (url, via), advertiser))
     }
 
     /// One call to the leader. After a failure that may be due to a change of leader, this looks up the
@@ -380,7 +460,10 @@ impl Pd {
         let (name, path) = (command.label(), command.path());
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
         let admitted = self.admit(call, &command)?;
-        let sent = self.send(call, leader, command, deadline).await;
+        let via = self.forwarder().filter(|_| is_forwarded(&command));
+        let sent = self
+            .send(call, leader, via.as_ref(), command, deadline)
+            .await;
         if let Some(number) = admitted {
             let is_overloaded = sent.as_ref().is_err_and(is_overload);
             self.breaker.lock().on_result(number, is_overloaded);
@@ -388,7 +471,7 @@ impl Pd {
         match sent {
             Ok(response) => match response.header_error() {
                 None => {
-                    self.on_answer(call, leader);
+                    self.on_answer(call, leader, via.is_some());
                     Ok(response)
                 }
                 Some(error) => {
@@ -413,6 +496,10 @@ impl Pd {
             }
             Err(error) => {
                 if let Some(message) = refusal(&error) {
+                    // A member refuses to forward to one that does not lead any more.
+                    if via.is_some() {
+                        let _ = self.refresh_for(call).await;
+                    }
                     return Err(Error::Pd {
                         call: name,
                         message: message.clone(),
@@ -548,6 +635,24 @@ pub(crate) fn is_not_pd(error: &Error) -> bool {
         return false;
     };
     is_unimplemented(error) || matches!(failure.error, TransportError::Address { .. })
+}
+
+/// Whether a request got no response from its server. A proxy reports that as `UNAVAILABLE`.
+fn is_unreachable(error: &Error) -> bool {
+    const UNAVAILABLE: u32 = 14;
+    let Error::Transport(failure) = error else {
+        return false;
+    };
+    matches!(
+        failure.error,
+        TransportError::Connect { .. }
+            | TransportError::Deadline { .. }
+            | TransportError::Broken { .. }
+            | TransportError::Status {
+                code: UNAVAILABLE,
+                ..
+            }
+    )
 }
 
 /// Whether the server answered that it has no such method.

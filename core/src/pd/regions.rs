@@ -138,7 +138,8 @@ impl Pd {
     ) -> Result<Option<PdRegion>> {
         loop {
             let mut batched = None;
-            if !self.support.lacks_query_region() {
+            // PD does not forward `QueryRegion`.
+            if !self.support.lacks_query_region() && self.forwarder().is_none() {
                 let asked = self.query(call.io(), Member::Leader, query.clone());
                 let asked = call.wait(Why::Response, asked).await;
                 batched = Some(asked.map_err(|error| error.or_last(|| self.loss()))?);

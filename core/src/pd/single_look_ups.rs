@@ -1,10 +1,12 @@
-//! Look-ups of regions on a PD without `QueryRegion`: one request each, a limited number at a time.
+//! Look-ups of regions on a PD without `QueryRegion`, or through a member that forwards them: one request each, a
+//! limited number at a time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use futures_util::future::{AbortHandle, AbortRegistration, Abortable, Aborted};
 use tikv_proto::pdpb;
 
 use super::queries::Query;
@@ -14,6 +16,7 @@ use crate::command::{Command, Response};
 use crate::error::{Error, Result};
 use crate::flight::{detached, until};
 use crate::io::Io;
+use crate::loads::AbortOnDrop;
 use crate::sync::Mutex;
 use crate::turns::{Turn, Turns};
 use crate::why::Why;
@@ -85,8 +88,8 @@ impl Pd {
         query: Query,
     ) -> Result<Option<PdRegion>> {
         // In a task, so that a caller who stops polling holds no lane.
-        let caller = Arc::new(());
-        let (pd, waiting) = (self.clone(), Arc::downgrade(&caller));
+        let (pd, (caller, waiting)) = (self.clone(), AbortHandle::new_pair());
+        let _caller = AbortOnDrop(caller);
         let found = detached(call.io(), "get_region", async move |io| {
             pd.look_up_in_lane(&io, query, waiting).await
         });
@@ -98,18 +101,21 @@ impl Pd {
         self: &Arc<Self>,
         io: &Io<'_>,
         query: Query,
-        caller: Weak<()>,
+        caller: AbortRegistration,
     ) -> Result<Option<PdRegion>> {
         let (number, turn, recent) = self.lanes.enter();
         // If PD hangs, a long queue must not multiply the time to an error.
         let queue_deadline = io.now() + self.profile.config.pd.timeout;
-        match until(io, Some(queue_deadline), Why::Response, turn.wait()).await {
+        // A look-up leaves the queue with its caller. Once sent, it runs to its end, which shows how PD is.
+        let queued = Abortable::new(turn.wait(), caller);
+        match until(io, Some(queue_deadline), Why::Response, queued).await {
+            Ok(Ok(())) => {}
+            Ok(Err(Aborted)) => return Ok(None),
             Err(Error::DeadlineExceeded(_)) => return Err(self.loss()),
-            queued => queued?,
+            Err(error) => return Err(error),
         }
-        let known = recent.find(number, &query);
-        if known.is_some() || caller.strong_count() == 0 {
-            return Ok(known);
+        if let Some(known) = recent.find(number, &query) {
+            return Ok(Some(known));
         }
         let requested = Requested {
             entered: self.lanes.entered.load(Ordering::Relaxed),

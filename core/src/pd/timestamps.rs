@@ -22,7 +22,7 @@ use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::Call;
 use crate::command::{Command, Response};
-use crate::error::{Error, Result};
+use crate::error::{Advertiser, Error, Result};
 use crate::flight::Flights;
 use crate::io::Io;
 use crate::per_thread::ReadMostly;
@@ -159,12 +159,20 @@ impl Pd {
             group,
             deadline,
         };
-        let granted = call.timestamp(&request, None).await;
-        let granted = granted.map_err(|error| error.at(None))?;
+        let (via, advertiser) = match group {
+            None => (self.forwarder(), Advertiser::Pd),
+            Some(_) => (None, Advertiser::TsoService),
+        };
+        let granted = call.timestamp(&request, via.as_ref()).await;
+        let route = (&request.url, via.as_ref());
+        let granted = granted.map_err(|error| self.failure(error, route, advertiser))?;
         if group.is_none() {
-            self.on_answer(call, &request.url);
+            self.on_answer(call, &request.url, via.is_some());
         }
-        self.look_up_allocator_if_old(call);
+        if self.is_allocator_old(call) {
+            self.on_reached(via.as_ref().unwrap_or(&request.url));
+            drop(self.look_up_allocator(call.io()));
+        }
         Ok(granted)
     }
 
@@ -188,11 +196,9 @@ impl Pd {
         found.map_err(|error| error.or_last(|| self.loss()))?
     }
 
-    fn look_up_allocator_if_old(self: &Arc<Self>, call: &Call<'_>) {
+    fn is_allocator_old(&self, call: &Call<'_>) -> bool {
         let asked_at = Instant::from_nanos(self.timestamps.asked_at.load(Ordering::Relaxed));
-        if call.ended_at() >= asked_at + ALLOCATOR_MAX_AGE {
-            drop(self.look_up_allocator(call.io()));
-        }
+        call.ended_at() >= asked_at + ALLOCATOR_MAX_AGE
     }
 
     /// Asks who allocates timestamps. One question is under way at a time. It goes on if the future is dropped;
@@ -221,8 +227,18 @@ impl Pd {
     async fn find_allocator(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Allocator> {
         let request = pdpb::GetClusterInfoRequest::default();
         let asked = self.leader(call).await?;
+        let is_forwarded = self.forwarder().is_some();
         let info = self.call_once(call, request).await?;
+        // If PD switches between the two by itself, only the leader knows that the microservice is in use. It would
+        // forward to the default group.
+        let may_be_wrong =
+            is_forwarded && self.codec().keyspace().is_some() && self.timestamps.has_primary();
         match info.service_modes().next() {
+            Some(pdpb::ServiceMode::PdSvcMode) if may_be_wrong => Err(Error::Pd {
+                call: "GetClusterInfo",
+                message: "only PD's leader can confirm that the timestamp microservice is off"
+                    .into(),
+            }),
             Some(pdpb::ServiceMode::PdSvcMode) => {
                 self.timestamps.revision.store(0, Ordering::Relaxed);
                 Ok(match self.codec().keyspace() {

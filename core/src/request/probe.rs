@@ -68,7 +68,7 @@ pub(crate) async fn require(
             let response = sent.await.map_err(|error| {
                 // It may have moved.
                 cluster.stores.resolve_later(call.io(), vec![id]);
-                error.at(Some(id))
+                to.failure(error)
             })?;
             response_to::<kvrpcpb::RawBatchPutRequest>(response)?
         }

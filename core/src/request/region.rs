@@ -487,7 +487,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<()> {
         self.failed(error.may_have_been_sent());
         let verdict = self.selector.on_transport_error(&error, call.now());
-        let mut error = error.at(Some(target.contacted().id()));
+        let mut error = target.contacted().failure(error);
         if let Error::Transport(failure) = &mut error {
             failure.region = Some(self.selector.region().id());
         }
