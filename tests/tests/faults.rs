@@ -83,6 +83,7 @@ const FAULTS: &[(Fault, &[Fault], CoveragePoint)] = &[
     ),
     (Fault::Gc, &[], CoveragePoint::GcRan),
     (Fault::TsoServiceChange, &[], CoveragePoint::TsoServiceAsked),
+    (Fault::PdLeaderPartition, &[], CoveragePoint::TsoForwarded),
 ];
 
 #[test]

@@ -74,7 +74,11 @@ impl Driver for LocalDriver {
                 None => Ticket::default(),
             },
             Action::Timestamp(request) => {
-                reply.complete(shared.timestamp(request));
+                reply.complete(shared.timestamp(request, None));
+                Ticket::default()
+            }
+            Action::ForwardedTimestamp { request, via } => {
+                reply.complete(shared.timestamp(request, Some(via)));
                 Ticket::default()
             }
             Action::Sleep { until, why: _ } => {

@@ -214,8 +214,11 @@ impl Shared {
         timer.into_iter().chain(deadline).min()
     }
 
-    /// Gets a timestamp.
-    fn timestamp(&self, request: &TsoRequest) -> Reply {
+    /// Gets a timestamp, through the member at `via` if that is given.
+    fn timestamp(&self, request: &TsoRequest, via: Option<&Arc<str>>) -> Reply {
+        if let Some(Err(error)) = via.map(|via| self.reach(via, |_, _, _| Ok(()))) {
+            return Reply::Timestamp(Err(error));
+        }
         let answer = self.reach(&request.url, |inner, now_ms, node| {
             request::timestamp(&mut inner.cluster, now_ms, node, request, 1)
         });

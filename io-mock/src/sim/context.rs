@@ -377,6 +377,14 @@ impl Sim {
         state.network.partition_all_until(Node::Store(store), until);
     }
 
+    /// Partitions a member of PD, counted from 0, from all clients that have used it, for so long. Other members
+    /// still reach it.
+    pub fn partition_pd_from_clients(&self, member: usize, time: Duration) {
+        let mut state = self.shared.lock();
+        let until = state.now + time;
+        state.network.partition_all_until(Node::Pd(member), until);
+    }
+
     /// What clients did and saw. Clients of this simulation are recorded; an application may add
     /// calls of its own.
     pub fn history(&self) -> &Recorder {

@@ -137,6 +137,8 @@ faults! {
     Gc = "GC",
     /// The timestamp microservice is switched on or off, or its primary fails.
     TsoServiceChange = "TSO service change",
+    /// Clients can't reach the leader of PD. The other members can.
+    PdLeaderPartition = "PD leader partition",
 }
 
 impl fmt::Display for Fault {
@@ -377,6 +379,7 @@ fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
         | Fault::AddRemoveStore
         | Fault::GracefulShutdown
         | Fault::PdMembershipChange => every(rng, 500, 8_000),
+        Fault::PdLeaderPartition => every(rng, 4_000, 20_000),
         // GC also moves the clock.
         Fault::Gc => every(rng, 2_000, 10_000),
     }

@@ -1,5 +1,5 @@
-//! Faults of PD: no leader, no response, a rate limit, changed members, timestamps that jump or come
-//! from the microservice, and a leader that does not know the regions or their leaders yet.
+//! Faults of PD: no leader or an unreachable one, no response, a rate limit, changed members, timestamps that jump
+//! or come from the microservice, and a leader that does not know the regions or their leaders yet.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -22,6 +22,8 @@ use crate::sim::runtime::state::{Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 
 const DOWN: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(5);
+/// Often longer than a client needs to notice it.
+const CUT: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(8);
 const BUSY: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_secs(3);
 const STARTING: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_secs(1);
 const LEADERS_UNKNOWN: RangeInclusive<Duration> =
@@ -39,6 +41,18 @@ impl SimState {
         let (state, rng) = (&mut self.faults.pd, self.fault_events.rng(fault));
         match fault {
             Fault::PdLeaderChange => self.remove_pd_leader(),
+            Fault::PdLeaderPartition => {
+                let until = now + rng.duration(CUT);
+                if let Some(leader) = self.cluster.pd().leader() {
+                    self.log(|| {
+                        format!(
+                            "no client reaches pd{leader} until {} ms",
+                            until.as_millis()
+                        )
+                    });
+                    self.network.partition_all_until(Node::Pd(leader), until);
+                }
+            }
             Fault::PdOutage => self.stop_pd(),
             Fault::PdRateLimit => {
                 state.busy_until = now + rng.duration(BUSY);

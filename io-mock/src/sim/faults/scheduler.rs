@@ -93,6 +93,7 @@ impl SimState {
                 self.inject_topology_fault(fault);
             }
             Fault::PdLeaderChange
+            | Fault::PdLeaderPartition
             | Fault::PdOutage
             | Fault::PdRateLimit
             | Fault::PdNotBootstrapped

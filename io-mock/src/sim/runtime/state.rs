@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::batch_commands::frame::encode_part;
-use tikv_core::driver::{Action, Instant, Reply, Responder, Rpc, Task, TransportError, Why};
+use tikv_core::driver::{
+    Action, Instant, Reply, Responder, Rpc, Task, TransportError, TsoRequest, Why,
+};
 use tikv_core::wire::{Command, Response};
 use tikv_core::{Key, KeyRange, Timestamp};
 
@@ -313,7 +315,7 @@ impl SimState {
         if is_applications {
             kind = Kind::Background;
         }
-        if matches!(action, Action::Send(_) | Action::Timestamp(_)) {
+        if !matches!(action, Action::Sleep { .. }) {
             let requests = self.operations.count_request(self.now, task, &reply);
             let label = reply.label();
             self.protocol_checks.count_request(client, requests, label);
@@ -340,16 +342,12 @@ impl SimState {
             }
             Action::Timestamp(request) => {
                 let waiter = wait(self, WaitReason::Timestamp);
-                let node = self.nodes.find(&request.url);
-                match self.resolve_node(client, node, &request.url) {
-                    Ok(node) => {
-                        if let Some(timeline) = &mut self.recorder.timeline {
-                            timeline.on_tso_request(self.now, client, node, waiter);
-                        }
-                        self.request_timestamp(client, node, waiter, request.clone());
-                    }
-                    Err(error) => self.deliver(waiter, Reply::Timestamp(Err(error))),
-                }
+                self.start_timestamp(client, waiter, request, None);
+                waiter
+            }
+            Action::ForwardedTimestamp { request, via } => {
+                let waiter = wait(self, WaitReason::Timestamp);
+                self.start_timestamp(client, waiter, request, Some(via));
                 waiter
             }
             Action::Sleep { until, why } => {
@@ -365,6 +363,31 @@ impl SimState {
             _ => unreachable!("a kind of action that the simulator does not know: {action:?}"),
         };
         waiter.action
+    }
+
+    /// Requests a timestamp, through the member at `via` if that is given.
+    fn start_timestamp(
+        &mut self,
+        client: ClientId,
+        waiter: Waiter,
+        request: &TsoRequest,
+        via: Option<&Arc<str>>,
+    ) {
+        let url = via.unwrap_or(&request.url).clone();
+        let forward_to = via.map(|_| request.url.clone());
+        match self.resolve_node(client, self.nodes.find(&url), &url) {
+            Ok(node) => {
+                if let Some(timeline) = &mut self.recorder.timeline {
+                    timeline.on_tso_request(self.now, client, node, waiter);
+                }
+                let request = TsoRequest {
+                    url,
+                    ..request.clone()
+                };
+                self.request_timestamp(client, node, waiter, request, forward_to);
+            }
+            Err(error) => self.deliver(waiter, Reply::Timestamp(Err(error))),
+        }
     }
 
     /// Sends a request to a node.

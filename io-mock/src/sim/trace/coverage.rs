@@ -215,6 +215,8 @@ coverage! {
     LateBarrierRefused = "a late barrier was refused", rare;
     /// The GC worker of a TiDB finished a round.
     TidbCollected = "TiDB collected garbage", rare;
+    /// A member of PD forwarded a request for timestamps to the leader.
+    TsoForwarded = "timestamps were forwarded", rare;
 }
 
 impl fmt::Display for CoveragePoint {

@@ -24,12 +24,15 @@ use crate::sim::transport::network::{ClientId, Direction, StreamDelivery, TSO_DE
 /// All TSO streams.
 pub(crate) struct TsoStreams {
     config: TsoConfig,
-    by_link: BTreeMap<(ClientId, Node, Option<TsoGroup>), usize>,
+    by_link: BTreeMap<Link, usize>,
     /// `None` if the client is closed.
     tso_streams: Vec<Option<TsoStream>>,
     places: BTreeMap<u64, PendingTimestamp>,
     counted: u64,
 }
+
+/// The two ends of a stream, its keyspace group, and the URL to which it is forwarded.
+type Link = (ClientId, Node, Option<TsoGroup>, Option<Arc<str>>);
 
 /// The stream between one client and one PD member, or one TSO server.
 struct TsoStream {
@@ -37,6 +40,8 @@ struct TsoStream {
     node: Node,
     /// The request of each batch, without its count.
     request: TsoRequest,
+    /// The URL of the member that allocates the timestamps, if `node` forwards the batches.
+    forward_to: Option<Arc<str>>,
     batcher: TsoBatcher<u64>,
     state: State,
     /// The number of the present connection. Events of earlier ones are ignored.
@@ -113,14 +118,21 @@ impl TsoStreams {
         }
     }
 
-    fn open(&mut self, client: ClientId, node: Node, request: &TsoRequest) -> usize {
-        let link = (client, node, request.group);
+    fn open(
+        &mut self,
+        client: ClientId,
+        node: Node,
+        request: &TsoRequest,
+        forward_to: Option<Arc<str>>,
+    ) -> usize {
+        let link = (client, node, request.group, forward_to.clone());
         *self.by_link.entry(link).or_insert_with(|| {
             self.tso_streams.push(Some(TsoStream {
                 client,
                 node,
                 batcher: TsoBatcher::new(request.url.clone(), self.config.clone()),
                 request: request.clone(),
+                forward_to,
                 state: State::Down,
                 life: 0,
                 mute: false,
@@ -143,7 +155,7 @@ impl TsoStreams {
 
     /// Removes the streams of a closed client.
     pub(crate) fn forget(&mut self, client: ClientId) {
-        let owned = |(owner, ..): &(ClientId, Node, Option<TsoGroup>)| *owner == client;
+        let owned = |(owner, ..): &Link| *owner == client;
         let gone: Vec<usize> = self
             .by_link
             .iter()
@@ -166,9 +178,10 @@ impl SimState {
         node: Node,
         waiter: Waiter,
         request: TsoRequest,
+        forward_to: Option<Arc<str>>,
     ) {
         let deadline = request.deadline;
-        let stream = self.tso_streams.open(client, node, &request);
+        let stream = self.tso_streams.open(client, node, &request, forward_to);
         self.tso_streams.counted += 1;
         let place = self.tso_streams.counted;
         let Some(open) = self.tso_streams.stream(stream) else {
@@ -209,7 +222,7 @@ impl SimState {
     /// Breaks the streams between a client and a node. Returns `false` if there is none.
     pub(crate) fn break_tso_stream(&mut self, client: ClientId, node: Node) -> bool {
         let links = self.tso_streams.by_link.iter();
-        let links = links.filter(|((from, to, _), _)| (*from, *to) == (client, node));
+        let links = links.filter(|((from, to, ..), _)| (*from, *to) == (client, node));
         let streams: Vec<usize> = links.map(|(_, stream)| *stream).collect();
         let mut is_broken = false;
         for stream in streams {
@@ -293,8 +306,18 @@ impl SimState {
         if open.mute {
             return;
         }
+        let target = match &open.forward_to {
+            None => Some(node),
+            Some(url) => self.nodes.find(url),
+        };
+        let Some(target) = target.filter(|target| self.network.is_up(*target)) else {
+            return self.end_tso_stream(stream, &broken(&request.url));
+        };
         let now_ms = self.now_ms();
-        let result = request::timestamp(&mut self.cluster, now_ms, node, &request, count);
+        let result = request::timestamp(&mut self.cluster, now_ms, target, &request, count);
+        if target != node && result.is_ok() {
+            self.recorder.hit(CoveragePoint::TsoForwarded);
+        }
         let result = result.map(|last| crate::sim::corrupt::corrupt_timestamp(client.0, last));
         self.recorder
             .timestamp(self.now, client, node, count, &result);
