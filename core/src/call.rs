@@ -162,6 +162,8 @@ pub(crate) struct Call<'a> {
     is_patient: bool,
     /// Whether nobody waits for it.
     is_background: bool,
+    /// Whether a request that takes locks may have left the process.
+    has_sent_locks: bool,
     decoding: Decoding,
     /// When the last request ended, or the call began.
     ended_at: Instant,
@@ -184,6 +186,7 @@ impl<'a> Call<'a> {
             backoff: backoff.with_deadline(profile.deadline(io.began())),
             is_patient: false,
             is_background: false,
+            has_sent_locks: false,
             decoding: Decoding {
                 details: profile.observers.is_some() || profile.resource_group.is_some(),
                 pages: false,
@@ -195,7 +198,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// The same call, which nobody waits for: it has no deadline.
+    /// The same call, which nobody waits for. It has no deadline, and its budget counts only backoff: an open
+    /// transaction or `txn::unattended` has to limit its time.
     pub(crate) fn in_background(mut self) -> Self {
         self.is_background = true;
         self.with_deadline(None)
@@ -288,6 +292,11 @@ impl<'a> Call<'a> {
         self.last_store
     }
 
+    /// Whether a request of this very call that takes locks may have left the process, since this was last called.
+    pub(crate) fn take_sent_locks(&mut self) -> bool {
+        std::mem::take(&mut self.has_sent_locks)
+    }
+
     /// How many requests this call has sent, without those of its parts.
     pub(crate) fn attempts(&self) -> u32 {
         self.backoff.attempts()
@@ -344,17 +353,25 @@ impl<'a> Call<'a> {
     }
 
     /// Hands a request to the driver, and waits for the reply.
-    fn perform<'r>(&self, rpc: Rpc<'r>) -> impl Future<Output = Option<Reply>> + Send + use<'a, 'r>
+    fn perform<'r>(
+        &'r mut self,
+        rpc: Rpc<'r>,
+    ) -> impl Future<Output = Option<Reply>> + Send + use<'a, 'r>
     where
         'a: 'r,
     {
         let io: &'r Io<'r> = self.io;
-        match (self.late, rpc.command) {
+        let sent = &mut self.has_sent_locks;
+        let sent = match (self.late, rpc.command) {
             (Some(late), Command::PessimisticLock(lock)) => {
-                Either::Left(boxed(late.send(io, rpc, lock)))
+                return Either::Left(boxed(late.send(io, rpc, lock, sent)));
             }
-            _ => Either::Right(io.perform(Action::Send(rpc))),
-        }
+            (_, Command::PessimisticLock(_) | Command::Prewrite(_) | Command::Flush(_)) => {
+                Some(sent)
+            }
+            _ => None,
+        };
+        Either::Right(io.perform(Action::Send(rpc)).noting_sent(sent))
     }
 
     /// Ends a request, and returns its response.

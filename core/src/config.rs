@@ -235,6 +235,10 @@ pub struct RequestConfig {
     /// transactional keys adds one byte to every eight, so with the default of 8 KiB they can have up
     /// to 7279 bytes.
     pub max_key_bytes: usize,
+    /// How many bytes of keys and values the client's commits, lock calls, flushes and raw writes may have queued or
+    /// in flight. From this size on, new ones fail with [`Error::TooManyRequests`] before anything is sent. Reads,
+    /// clean-up and transactions that have locks are not refused, and one write may be larger. Default 1 GiB.
+    pub max_queued_bytes: usize,
 }
 
 /// Transactions.
@@ -306,6 +310,14 @@ pub struct TxnConfig {
     /// while another flush is running. Peak memory is about twice this value. Default 128 MiB
     /// (client-go: `ForceFlushMemSizeThreshold`).
     pub flush_max_bytes: usize,
+    /// How many commits, lock calls, flushes and removals of their locks the client may run at once. From this
+    /// number on, a transaction without locks fails to commit, lock or flush with [`Error::TooManyRequests`], before
+    /// anything is sent. Default 100,000.
+    pub max_background_tasks: usize,
+    /// How many tasks that no caller waits for may be stalled: without progress for 2 s, and not queued at a store
+    /// that responds. Further ones stop, and other transactions resolve their locks. No call fails because of this
+    /// limit. Default 64.
+    pub max_stalled_tasks: usize,
 }
 
 impl Default for ProtocolConfig {
@@ -375,6 +387,7 @@ impl Default for RequestConfig {
             page_size: 256,
             raw_concurrency: 16,
             max_key_bytes: 8 * 1024,
+            max_queued_bytes: 1024 * 1024 * 1024,
         }
     }
 }
@@ -401,6 +414,8 @@ impl Default for TxnConfig {
             flush_min_keys: 10_000,
             flush_min_bytes: 16 * 1024 * 1024,
             flush_max_bytes: 128 * 1024 * 1024,
+            max_background_tasks: 100_000,
+            max_stalled_tasks: 64,
         }
     }
 }
@@ -466,6 +481,9 @@ impl ProtocolConfig {
             ("txn.max_bytes", txn.max_bytes),
             ("txn.presplit_bytes", txn.presplit_bytes),
             ("txn.flush_max_bytes", txn.flush_max_bytes),
+            ("requests.max_queued_bytes", requests.max_queued_bytes),
+            ("txn.max_background_tasks", txn.max_background_tasks),
+            ("txn.max_stalled_tasks", txn.max_stalled_tasks),
         ] {
             if value == 0 {
                 let message = format!("{name} is 0, the minimum is 1");
@@ -531,6 +549,12 @@ mod tests {
         assert!(error.contains("write_execution_limit"), "{error}");
         let error = refused(|config| config.requests.raw_concurrency = 0);
         assert!(error.contains("raw_concurrency"), "{error}");
+        let error = refused(|config| config.requests.max_queued_bytes = 0);
+        assert!(error.contains("max_queued_bytes"), "{error}");
+        let error = refused(|config| config.txn.max_background_tasks = 0);
+        assert!(error.contains("max_background_tasks"), "{error}");
+        let error = refused(|config| config.txn.max_stalled_tasks = 0);
+        assert!(error.contains("max_stalled_tasks"), "{error}");
         for change in [
             (|breaker| breaker.error_percent = 0) as fn(&mut CircuitBreaker),
             |breaker| breaker.error_percent = 101,

@@ -7,6 +7,7 @@
 
 mod advertised;
 mod conflict;
+pub(crate) mod limit;
 pub(crate) mod refusal;
 mod unsupported;
 
@@ -85,16 +86,13 @@ pub enum Error {
         /// The region.
         region: u64,
     },
-    /// The client has reached its limit of in-flight requests to a store
-    /// (`Config::stores.max_in_flight`).
-    #[error(
-        "{limit} requests to store {store} are in flight, which is the limit \
-         (Config::stores.max_in_flight)"
-    )]
+    /// The client has reached one of its limits, which the message names: `Config::stores.max_in_flight`,
+    /// `Config::txn.max_background_tasks` or `Config::requests.max_queued_bytes`.
+    #[error("{}", limit::message(*.store, *.limit))]
     TooManyRequests {
-        /// The store.
+        /// The store. The limits of the whole client have none: 0 stands for tasks, and `u64::MAX` for bytes.
         store: u64,
-        /// How many may be in flight.
+        /// How many requests, tasks or bytes are allowed; `u32::MAX` if more.
         limit: u32,
     },
     /// The resource group of the call has too few request units left. The request was not sent.

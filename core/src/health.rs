@@ -24,6 +24,8 @@ pub(crate) struct StoreHealth {
     reads: AtomicU64,
     /// How long they took in all.
     reads_us: AtomicU64,
+    /// Milliseconds on the driver's clock at which it last responded to unattended work.
+    cleanup_ms: AtomicU64,
     signs: Mutex<Signs>,
 }
 
@@ -31,6 +33,19 @@ impl StoreHealth {
     /// Whether other stores should be preferred.
     pub(crate) fn is_slow(&self, now: Instant) -> bool {
         now.as_nanos() < self.slow_until.load(Ordering::Relaxed)
+    }
+
+    /// The store has responded to work that no caller waits for.
+    pub(crate) fn on_cleanup(&self, now: Instant) {
+        // Written seldom, since all threads read this cache line.
+        if now.as_millis() >= self.cleanup_ms.load(Ordering::Relaxed) + 100 {
+            self.cleanup_ms.store(now.as_millis(), Ordering::Relaxed);
+        }
+    }
+
+    /// The time of the last [`on_cleanup`](Self::on_cleanup), up to 100 ms early.
+    pub(crate) fn last_cleanup(&self) -> Instant {
+        Instant::from_millis(self.cleanup_ms.load(Ordering::Relaxed))
     }
 
     /// The store failed, or was too busy.

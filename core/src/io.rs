@@ -17,6 +17,7 @@ use crate::command::{Decoding, Response};
 use crate::error::{Error, TransportError};
 use crate::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::interface::{Driver, Span, Ticket};
+use crate::progress::Progress;
 use crate::responder::Wait;
 use crate::stats::measure::Measure;
 use crate::sync::RwLock;
@@ -69,6 +70,7 @@ struct TaskDriver {
     /// Set while the task is polled. The driver's reference count is contended, so it is incremented once per poll, not
     /// per use.
     polled: RwLock<Option<Arc<dyn Driver>>>,
+    progress: Progress,
 }
 
 impl TaskDriver {
@@ -138,6 +140,30 @@ impl<'d> Io<'d> {
                 }
                 task.weak.upgrade().map(|driver| act(&driver))
             }
+        }
+    }
+
+    /// Starts to record the progress of this background task. `None` for a call of the application.
+    pub(crate) fn record_progress(&self) -> Option<&Progress> {
+        let DriverRef::Task(task) = &self.driver else {
+            return None;
+        };
+        task.progress.start(self.now());
+        Some(&task.progress)
+    }
+
+    /// The progress of this background task, if it is recorded.
+    pub(crate) fn progress(&self) -> Option<&Progress> {
+        match &self.driver {
+            DriverRef::Task(task) if task.progress.is_started() => Some(&task.progress),
+            _ => None,
+        }
+    }
+
+    /// Records that a batch is complete, if progress is recorded.
+    pub(crate) fn advance(&self) {
+        if let Some(progress) = self.progress() {
+            progress.advance(self.now());
         }
     }
 
@@ -320,7 +346,11 @@ impl<'d> Io<'d> {
     /// Starts an action and waits for its reply.
     pub(crate) fn perform<'a>(&'a self, action: Action<'a>) -> Perform<'a, 'd> {
         let stage = Stage::New(action);
-        Perform { io: self, stage }
+        Perform {
+            io: self,
+            stage,
+            sent: None,
+        }
     }
 }
 
@@ -356,6 +386,7 @@ where
     let task = Arc::new(TaskDriver {
         weak: Arc::downgrade(driver),
         polled: RwLock::default(),
+        progress: Progress::default(),
     });
     let io = Io::begin(DriverRef::Task(task.clone()), label, driver.now(), false);
     // Periodic work runs as long as its client, and is not slow for that.
@@ -379,6 +410,8 @@ fn no_reply(address: &Arc<str>) -> TransportError {
 pub(crate) struct Perform<'a, 'd> {
     io: &'a Io<'d>,
     stage: Stage<'a>,
+    /// Set when the request ends or is dropped, if it may have left the process.
+    sent: Option<&'a mut bool>,
 }
 
 enum Stage<'a> {
@@ -387,11 +420,38 @@ enum Stage<'a> {
     Ended,
 }
 
-impl Perform<'_, '_> {
+impl<'a> Perform<'a, '_> {
+    /// Sets `sent` when the request ends or is dropped, unless it is known not to have left the process.
+    pub(crate) fn noting_sent(mut self, sent: Option<&'a mut bool>) -> Self {
+        self.sent = sent;
+        self
+    }
+
+    fn note_sent(&mut self) {
+        if let Some(sent) = self.sent.take() {
+            *sent = true;
+        }
+    }
+
+    /// Cancels the request if it is still queued. Returns whether it was.
+    pub(crate) fn withdraw(&mut self) -> bool {
+        let Stage::Started(_, ticket) = self.stage else {
+            return false;
+        };
+        let is_withdrawn = self.io.with_driver(|driver| driver.withdraw(ticket)) == Some(true);
+        if is_withdrawn {
+            self.stage = Stage::Ended;
+        }
+        is_withdrawn
+    }
+
     /// Stops waiting without cancelling the action. Returns its reply, if it has started and not ended.
     pub(crate) fn detach(&mut self) -> Option<Arc<Wait>> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Started(wait, _) => Some(wait),
+            Stage::Started(wait, _) => {
+                self.note_sent();
+                Some(wait)
+            }
             Stage::New(_) | Stage::Ended => None,
         }
     }
@@ -413,7 +473,11 @@ impl Future for Perform<'_, '_> {
             }
             Stage::Started(wait, _) => {
                 let polled = wait.poll(cx);
-                if polled.is_ready() {
+                if let Poll::Ready(reply) = &polled {
+                    if !matches!(reply, Some(Reply::Response(Err(error))) if !error.may_have_been_sent())
+                    {
+                        self.note_sent();
+                    }
                     self.stage = Stage::Ended;
                 }
                 polled
@@ -425,7 +489,11 @@ impl Future for Perform<'_, '_> {
 
 impl Drop for Perform<'_, '_> {
     fn drop(&mut self) {
+        if self.sent.is_some() && self.withdraw() {
+            return;
+        }
         if let Stage::Started(_, ticket) = self.stage {
+            self.note_sent();
             self.io.with_driver(|driver| driver.cancel(ticket));
         }
     }

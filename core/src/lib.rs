@@ -45,6 +45,7 @@ mod pd;
 mod per_thread;
 #[doc(hidden)] // For the tests of this workspace.
 pub mod planted_bug;
+mod progress;
 mod random;
 mod raw;
 mod region;

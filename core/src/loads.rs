@@ -2,7 +2,7 @@
 //!
 //! A load that is younger than its grace period may go on without waiters, because callers whose timeout is shorter
 //! than PD's latency would otherwise never fill a cache. The number of such loads is limited. A load is dropped at any
-//! await, so it must not write to the cluster.
+//! await, so a write must be safe to leave half done.
 
 use std::collections::BTreeMap;
 use std::future::pending;

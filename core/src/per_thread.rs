@@ -102,6 +102,12 @@ impl<T: fmt::Debug> fmt::Debug for ReadMostly<T> {
 #[repr(align(128))]
 pub(crate) struct Padded<T>(T);
 
+impl<T> Padded<T> {
+    pub(crate) fn new(value: T) -> Self {
+        Padded(value)
+    }
+}
+
 impl<T> Deref for Padded<T> {
     type Target = T;
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tikv_proto::kvrpcpb;
 
 use crate::call::Call;
-use crate::cluster::{Cluster, Place};
+use crate::cluster::{Cluster, Counted, Place};
 use crate::command::{Command, Response};
 use crate::config::ProtocolConfig;
 use crate::error::refusal::refused;
@@ -169,6 +169,7 @@ impl Raw<'_> {
         ttl_secs: u64,
     ) -> Result<()> {
         check_key(call.config(), key)?;
+        let _queued = self.admit(key.len() + value.len())?;
         let request = |_: &Region| kvrpcpb::RawPutRequest {
             key: key.as_bytes().clone(),
             value: value.as_bytes().clone(),
@@ -188,6 +189,7 @@ impl Raw<'_> {
 
     pub(crate) async fn delete(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
         check_key(call.config(), key)?;
+        let _queued = self.admit(key.len())?;
         let request = |_: &Region| kvrpcpb::RawDeleteRequest {
             key: key.as_bytes().clone(),
             cf: self.cf(),
@@ -198,6 +200,11 @@ impl Raw<'_> {
         let sent = send_to(self.cluster, call, Place::At(key), &options, request).await;
         let (_, reply) = sent.map_err(|failed| self.write_failed(failed))?;
         refused(&reply.error)
+    }
+
+    /// Counts a write of so many bytes against `requests.max_queued_bytes`.
+    fn admit(&self, bytes: usize) -> Result<Counted> {
+        self.cluster.background.admit_write(bytes)
     }
 
     /// Atomic writes are sent once: repeated after a lost response, they could overwrite what a
@@ -266,6 +273,8 @@ impl Raw<'_> {
         }
         check_key(call.config(), key)?;
         let previous_value = previous.clone().map(Value::into_bytes).unwrap_or_default();
+        let new_len = new.as_ref().map_or(0, |new| new.len());
+        let _queued = self.admit(key.len() + previous_value.len() + new_len)?;
         let request = |_: &Region| kvrpcpb::RawCasRequest {
             key: key.as_bytes().clone(),
             // Development builds that predate `delete` write the value instead: let it be what is there.
@@ -346,6 +355,7 @@ impl Raw<'_> {
             },
             on_answer: |_, reply: kvrpcpb::RawBatchPutResponse| refused(&reply.error),
         };
+        let _queued = self.admit(pairs.iter().map(work.weight).sum())?;
         let done = self.in_batches(call, &work, pairs.len(), BATCH_BYTES).await;
         done.map_err(|failed| self.write_failed(failed))
     }
@@ -369,6 +379,7 @@ impl Raw<'_> {
             },
             on_answer: |_, reply: kvrpcpb::RawBatchDeleteResponse| refused(&reply.error),
         };
+        let _queued = self.admit(keys.iter().map(|key| key.len()).sum())?;
         let done = self.in_batches(call, &work, keys.len(), BATCH_KEYS).await;
         done.map_err(|failed| self.write_failed(failed))
     }

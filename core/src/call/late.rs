@@ -2,6 +2,7 @@
 //!
 //! A pessimistic rollback leaves no record, so a lock request that arrives after it locks the key again. The attempt
 //! ends at its deadline like any other, but the request is kept open, so that its sender can roll back once more.
+//! A request that is still queued at its deadline is withdrawn instead.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -47,18 +48,21 @@ impl LateRequests {
         }
     }
 
-    /// Sends `rpc`, which carries `request`, and waits for the reply until its deadline.
+    /// Sends `rpc`, which carries `request`, and waits for the reply until its deadline. Sets `sent` if the request may
+    /// have left the process.
     pub(super) async fn send(
         &self,
         io: &Io<'_>,
         rpc: Rpc<'_>,
         request: &PessimisticLockRequest,
+        sent: &mut bool,
     ) -> Option<Reply> {
         let deadline = io.now() + self.limit;
         if deadline <= rpc.deadline {
-            return io.perform(Action::Send(rpc)).await;
+            return io.perform(Action::Send(rpc)).noting_sent(Some(sent)).await;
         }
-        let mut sending = io.perform(Action::Send(Rpc { deadline, ..rpc }));
+        let sending = io.perform(Action::Send(Rpc { deadline, ..rpc }));
+        let mut sending = sending.noting_sent(Some(sent));
         match until(io, Some(rpc.deadline), Why::Response, &mut sending).await {
             Ok(reply) => return reply,
             Err(Error::Closed) => {
@@ -66,25 +70,35 @@ impl LateRequests {
             }
             Err(_) => {}
         }
+        let sent = !sending.withdraw();
         if self.all.count() < OPEN_MAX
             && let Some(reply) = sending.detach()
         {
             self.requests.lock().push(LateRequest {
                 reply,
-                keys: request.mutations.iter().map(|it| it.key.clone()).collect(),
+                keys: request
+                    .mutations
+                    .iter()
+                    .map(|it| Bytes::copy_from_slice(&it.key))
+                    .collect(),
                 _counted: self.all.enter(),
             });
         }
         let address = rpc.via.unwrap_or(rpc.to).address().clone();
-        let sent = true;
         Some(Reply::Response(Err(TransportError::Deadline {
             address,
             sent,
         })))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.requests.lock().is_empty()
+    /// Takes the requests out, if there are any.
+    pub(crate) fn take(&self) -> Option<LateRequests> {
+        let requests = std::mem::take(&mut *self.requests.lock());
+        (!requests.is_empty()).then(|| LateRequests {
+            limit: self.limit,
+            all: self.all.clone(),
+            requests: Mutex::new(requests),
+        })
     }
 
     /// Waits until requests have ended. Returns the keys of those that got a response, with their keyspace prefix;

@@ -699,6 +699,9 @@ impl Transaction {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.roll_back_later();
+        if self.written.is_used_in_background() {
+            self.buffer.lock().keep_only_locks();
+        }
     }
 }
 

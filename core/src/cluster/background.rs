@@ -1,19 +1,29 @@
-//! Counts the work that goes on in the background, so that closing can wait for it.
+//! Counts the work that goes on in the background, so that closing can wait for it and new work can be refused.
+
+mod gauge;
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 
+pub(crate) use self::gauge::Counted;
+use self::gauge::Gauge;
+use crate::config::ProtocolConfig;
+use crate::error::{Result, limit};
 use crate::per_thread::{Padded, SLOTS, slot};
 use crate::sync::{Mutex, MutexGuard};
 
 /// The work of one client that nobody waits for.
-#[derive(Default)]
 pub(crate) struct Background {
     closed: AtomicBool,
     /// Work is counted by the thread that begins it.
     counters: [Counter; SLOTS],
+    tasks: Gauge,
+    /// The keys and values of the writes that are queued or in flight.
+    bytes: Gauge,
+    /// How many more tasks may stall.
+    stalls_left: AtomicUsize,
 }
 
 type Counter = Arc<Padded<Mutex<State>>>;
@@ -27,9 +37,63 @@ struct State {
 /// One piece of work; over when this is dropped.
 pub(crate) struct Running {
     counter: Counter,
+    _task: Counted,
 }
 
+/// Counts a task as stalled until it is dropped.
+pub(crate) struct Stall<'a>(&'a AtomicUsize);
+
 impl Background {
+    pub(crate) fn new(config: &ProtocolConfig) -> Self {
+        Background {
+            closed: AtomicBool::new(false),
+            counters: Default::default(),
+            tasks: Gauge::new(config.txn.max_background_tasks),
+            bytes: Gauge::new(config.requests.max_queued_bytes),
+            stalls_left: AtomicUsize::new(config.txn.max_stalled_tasks),
+        }
+    }
+
+    /// Checks whether a transaction without locks may commit, lock or flush.
+    ///
+    /// # Errors
+    ///
+    /// `TooManyRequests`: the limit of tasks or of bytes is reached.
+    pub(crate) fn admit_transaction(&self) -> Result<()> {
+        match self.tasks.is_full() {
+            true => Err(limit::too_many_tasks(self.tasks.limit())),
+            false => self.check_bytes(),
+        }
+    }
+
+    /// Counts the bytes of a new write that needs no background task.
+    ///
+    /// # Errors
+    ///
+    /// `TooManyRequests`: the limit of bytes is reached.
+    pub(crate) fn admit_write(&self, bytes: usize) -> Result<Counted> {
+        self.check_bytes().map(|()| self.queue(bytes))
+    }
+
+    fn check_bytes(&self) -> Result<()> {
+        match self.bytes.is_full() {
+            true => Err(limit::too_many_bytes(self.bytes.limit())),
+            false => Ok(()),
+        }
+    }
+
+    /// Counts the bytes of a write until the result is dropped, also beyond the limit.
+    pub(crate) fn queue(&self, bytes: usize) -> Counted {
+        self.bytes.add(bytes)
+    }
+
+    /// Counts a stalled task; `None` if `txn.max_stalled_tasks` is reached.
+    pub(crate) fn stall(&self) -> Option<Stall<'_>> {
+        let (order, one_less) = (Ordering::Relaxed, |left: usize| left.checked_sub(1));
+        let taken = self.stalls_left.fetch_update(order, order, one_less);
+        taken.ok().map(|_| Stall(&self.stalls_left))
+    }
+
     /// Locks all counters at once. Otherwise a task could start another on a counter that was already read and then
     /// end, and both would be missed.
     fn lock_all(&self) -> [MutexGuard<'_, State>; SLOTS] {
@@ -40,7 +104,8 @@ impl Background {
     pub(crate) fn enter(&self) -> Running {
         let counter = self.counters[slot()].clone();
         counter.lock().running += 1;
-        Running { counter }
+        let _task = self.tasks.add(1);
+        Running { counter, _task }
     }
 
     /// Counts a piece of work that begins something new; `None` once the client is closed.
@@ -51,8 +116,8 @@ impl Background {
             return None;
         }
         state.running += 1;
-        let counter = counter.clone();
-        Some(Running { counter })
+        let (counter, _task) = (counter.clone(), self.tasks.add(1));
+        Some(Running { counter, _task })
     }
 
     /// Lets nothing new begin.
@@ -90,6 +155,12 @@ impl Background {
     }
 }
 
+impl Drop for Stall<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 impl Drop for Running {
     fn drop(&mut self) {
         let mut state = self.counter.lock();
@@ -110,7 +181,7 @@ mod tests {
 
     #[test]
     fn closing_waits_for_the_last_piece_of_work() {
-        let background = Arc::<Background>::default();
+        let background = Background::new(&ProtocolConfig::default());
         assert!(background.idle().now_or_never().is_some());
         let [first, second] = [0, 1].map(|slot| {
             set_slot(slot);

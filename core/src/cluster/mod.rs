@@ -9,7 +9,7 @@
 //! | `oracle` | timestamps |
 //! | `safe_timestamps` | up to which time all replicas are complete |
 //! | `resource_groups` | request units, and who waits for them |
-//! | `background` | the work that closing waits for |
+//! | `background` | the work that closing waits for, and its limits |
 //!
 //! Each asks PD when it must, once for all callers that need the same. (client-go: `KVStore`)
 
@@ -30,7 +30,7 @@ use std::sync::atomic::AtomicBool;
 use crate::call::{PendingCalls, Profile};
 use crate::pd::Pd;
 
-pub(crate) use background::{Background, Running};
+pub(crate) use background::{Background, Counted, Running};
 pub(crate) use oracle::Oracle;
 pub(crate) use regions::{Part, Place, Regions};
 pub(crate) use resource_groups::ResourceGroups;
@@ -64,7 +64,7 @@ impl Cluster {
             oracle: Arc::new(Oracle::new(pd.clone())),
             regions: Arc::new(Regions::new(pd.clone(), stores.clone(), profile.clone())),
             resource_groups: Arc::new(ResourceGroups::new(pd.clone(), profile.clone())),
-            background: Arc::default(),
+            background: Arc::new(Background::new(&profile.config)),
             late_requests: PendingCalls::default(),
             keeps_ttls: AtomicBool::new(false),
             pd,

@@ -51,6 +51,11 @@ pub(crate) trait Work: Sync {
 
     fn options(&self, batch: &mut Batch<Self::State>) -> Options;
 
+    /// Called when a request that locks these items has ended or was dropped, if it may have left the process.
+    fn on_locks_sent(&self, items: &[usize]) {
+        let _ = items;
+    }
+
     /// Takes in the answer to a batch.
     ///
     /// # Errors
@@ -244,12 +249,19 @@ impl<W: Work> FanOut<'_, W> {
     ) -> Result<Vec<Batch<W::State>>> {
         loop {
             let (request, options) = (self.work.request(batch), self.work.options(batch));
-            let sent = send(self.cluster, call, &batch.region, request, &options).await;
+            let sent = {
+                let (work, items) = (self.work, &batch.items);
+                let sending = Sending { call, work, items };
+                send(self.cluster, sending.call, &batch.region, request, &options).await
+            };
             batch.is_retry |= sent.sends > 1 || sent.may_be_applied;
             batch.may_be_applied |= sent.may_be_applied;
             match sent.outcome? {
                 Outcome::Answer(answer) => match self.work.on_answer(batch, answer)? {
-                    Answer::Done => return Ok(Vec::new()),
+                    Answer::Done => {
+                        call.io().advance();
+                        return Ok(Vec::new());
+                    }
                     Answer::Blocked(blocker) => {
                         self.work
                             .wait_for_blocker(call, &mut batch.state, blocker)
@@ -272,6 +284,21 @@ impl<W: Work> FanOut<'_, W> {
                     return Ok(moved);
                 }
             }
+        }
+    }
+}
+
+/// Calls [`Work::on_locks_sent`] when it is dropped: the failure of one batch drops the others.
+struct Sending<'a, 'c, W: Work> {
+    call: &'a mut Call<'c>,
+    work: &'a W,
+    items: &'a [usize],
+}
+
+impl<W: Work> Drop for Sending<'_, '_, W> {
+    fn drop(&mut self) {
+        if self.call.take_sent_locks() {
+            self.work.on_locks_sent(self.items);
         }
     }
 }

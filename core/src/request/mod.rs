@@ -8,6 +8,7 @@
 //! | `concurrency` | how many requests of one call may be in flight |
 //! | `probe` | whether a store has the API version and the TTLs that a request needs |
 //! | `commit_point` | whether a caller who leaves can still forbid a commit |
+//! | `sent` | which keys may be locked, and need a rollback |
 //! | `batch` | which keys travel in one request |
 //! | `cursor` | how far a range has been gone through |
 //! | `page` | the rows of one response to a scan |
@@ -22,6 +23,7 @@ mod page;
 mod place;
 mod probe;
 mod region;
+mod sent;
 mod split;
 
 pub(crate) use batch::cut;
@@ -35,4 +37,5 @@ pub use page::{Page, PageIter};
 pub(crate) use place::{Failed, send_to};
 pub(crate) use probe::{Need, Probe, require};
 pub(crate) use region::{Kind, Options, Outcome, response_to, send};
+pub(crate) use sent::SentItems;
 pub(crate) use split::{presplit, split, until_scattered};

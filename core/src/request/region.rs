@@ -312,7 +312,13 @@ impl<'a> Attempts<'a> {
                     context.attempt.resource_control_context = Some(Box::new(of));
                 }
                 rpc.via = target.via.as_ref().map(|via| &via.endpoint);
+                if let Some(progress) = call.io().progress() {
+                    progress.on_request(target.store.id());
+                }
                 let sent = call.send(rpc.with_context(&context)).await;
+                if let Some(progress) = call.io().progress() {
+                    progress.on_request_ended(target.store.id());
+                }
                 if let (Some(units), Ok(response)) = (&units, &sent) {
                     let more = units.settle(call.ended_at(), target.store.id(), response);
                     call.record(&more.into());
@@ -325,7 +331,12 @@ impl<'a> Attempts<'a> {
             self.selector.record_latency(time);
             let failure = match sent {
                 Ok(mut response) => match self.accept(&target, command, &mut response) {
-                    Ok(()) => return Ok(Outcome::Answer(response)),
+                    Ok(()) => {
+                        if call.io().progress().is_some() {
+                            target.store.health().on_cleanup(call.ended_at());
+                        }
+                        return Ok(Outcome::Answer(response));
+                    }
                     Err(failure) => failure,
                 },
                 Err(error) => Failure::Transport(error),

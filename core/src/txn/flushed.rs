@@ -37,14 +37,18 @@ pub(crate) struct FlushedLocks {
 }
 
 impl FlushedLocks {
-    /// Commits or rolls back all locks. What fails is left to others that meet the locks.
+    /// Commits or rolls back all locks. Each region counts as progress.
+    ///
+    /// # Errors
+    ///
+    /// Locks may be left. Other transactions resolve them.
     pub(crate) async fn end(
         &self,
         io: &Io<'_>,
         cluster: &Arc<Cluster>,
         profile: &Profile,
         ending: TxnOutcome,
-    ) {
+    ) -> Result<()> {
         let status = |is_completed| kvrpcpb::TxnStatus {
             start_ts: self.start_ts.as_u64(),
             min_commit_ts: 0,
@@ -53,11 +57,9 @@ impl FlushedLocks {
             is_completed,
         };
         broadcast(io, cluster, Duration::ZERO, status(false));
-        let removed = self.end_all(io, cluster, profile, ending).await;
-        if removed.is_ok() {
-            broadcast(io, cluster, GRACE, status(true));
-        }
-        io.report_cleanup(self.start_ts, removed);
+        self.end_all(io, cluster, profile, ending).await?;
+        broadcast(io, cluster, GRACE, status(true));
+        Ok(())
     }
 
     async fn end_all(
@@ -113,6 +115,7 @@ impl FlushedLocks {
             let sent = send_to(cluster, &mut call, Place::At(&at), &options, request);
             let (region, reply) = sent.await?;
             resolved(reply)?;
+            io.advance();
             match region.range().end() {
                 Some(end) if part.contains(end) => at = end.clone(),
                 _ => return Ok(()),

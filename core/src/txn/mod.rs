@@ -13,3 +13,4 @@ pub(crate) mod pipelined;
 pub(crate) mod resolver;
 pub(crate) mod safe_point;
 pub(crate) mod snapshot;
+pub(crate) mod unattended;

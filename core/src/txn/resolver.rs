@@ -27,8 +27,11 @@ use crate::error::Result;
 use crate::flight::Flights;
 use crate::io::Io;
 use crate::key::Key;
+use crate::loads::Loads;
 use crate::region::Region;
-use crate::request::{KeyWork, Kind, Options, Policy, fan_out, key_of, send_to, to_bytes};
+use crate::request::{
+    KeyWork, Kind, Options, Policy, concurrency, fan_out, key_of, send_to, to_bytes,
+};
 use crate::stats::measure::Measure;
 use crate::sync::{Mutex, MutexGuard};
 use crate::time::Timestamp;
@@ -36,6 +39,7 @@ use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::status::{StatusCache, TxnStatus};
 use crate::txn::lock::verdict::{Caller, Cleanup, LockAction, LowResolution, TxnOutcome, judge};
 use crate::txn::lock::{Lock, LockKind, locked};
+use crate::txn::unattended::{self, own};
 use crate::why::{BackoffKind, Why};
 
 use self::waits::LockWaits;
@@ -54,7 +58,7 @@ pub(crate) struct LockResolver {
     waits: Arc<LockWaits>,
 }
 
-type RegionsResolved = Flights<(Timestamp, u64, bool), Result<()>>;
+type RegionsResolved = Loads<(Timestamp, u64, bool), Result<()>>;
 type SecondariesAsked = Flights<(Timestamp, u64), Result<Option<TxnStatus>>>;
 
 /// The result of resolving the locks that a request met.
@@ -153,6 +157,15 @@ impl Cleanups {
             && self.pessimistic_keys.is_empty()
     }
 
+    /// Replaces slices of responses by copies.
+    fn copy_keys(&mut self) {
+        let keys = self.keys.values_mut().map(|(_, keys)| keys);
+        let keys = keys.chain(self.pessimistic_keys.values_mut()).flatten();
+        let keys = keys.chain(self.regions.iter_mut().map(|(_, _, key)| key));
+        keys.for_each(|key| *key = own(key));
+        self.pessimistic.iter_mut().for_each(copy_keys);
+    }
+
     fn add_key(&mut self, txn: Timestamp, ending: TxnOutcome, key: Key) {
         self.keys
             .entry(txn)
@@ -164,11 +177,12 @@ impl Cleanups {
 
 impl LockResolver {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
+        let config = &cluster.profile.config;
         LockResolver {
+            regions: Loads::new(config, config.txn.max_stalled_tasks),
             cluster,
             ended: Mutex::new(StatusCache::default()),
             under_way: Mutex::default(),
-            regions: Arc::default(),
             secondaries: Arc::default(),
             waits: Arc::default(),
         }
@@ -268,6 +282,7 @@ impl LockResolver {
 
     /// Cleans up in the background what is not being cleaned up already.
     fn clean_up_later(self: &Arc<Self>, call: &Call<'_>, mut cleanups: Cleanups) {
+        cleanups.copy_keys();
         let (resolver, claimed) = (self.clone(), self.claim(&mut cleanups));
         if cleanups.is_empty() {
             return;
@@ -278,7 +293,8 @@ impl LockResolver {
             let call = Call::new(&io, &profile, budget::ASYNC_RESOLVE_MS);
             let mut call = call.in_background();
             // Best effort: the next request that meets these locks does it again.
-            let _ = boxed(resolver.clean_up(&mut call, cleanups)).await;
+            let work = boxed(resolver.clean_up(&mut call, cleanups));
+            let _ = unattended::limit(&io, &resolver.cluster, work).await;
         });
     }
 
@@ -449,16 +465,17 @@ impl LockResolver {
                 rolled_back(self.send(&mut call, &lock.key, request).await?)
             }));
         }
-        let at_once = crate::request::concurrency(call.config(), CLEANUP_CONCURRENCY);
+        let (io, at_once) = (call.io(), concurrency(call.config(), CLEANUP_CONCURRENCY));
         let mut work = stream::iter(work).buffer_unordered(at_once);
         while let Some(ended) = work.next().await {
             ended?;
+            io.advance();
         }
         Ok(())
     }
 
     /// Removes all locks of a transaction from the region that holds `key`. Callers that want this at the
-    /// same time share one request, which does not end with any of them. (client-go: `reqCollapse`)
+    /// same time share one request, which ends with the last of them. (client-go: `reqCollapse`)
     async fn end_in_region(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -470,7 +487,8 @@ impl LockResolver {
         let resolver = self.clone();
         // Such a store can answer at once, and remove the locks later.
         let is_async = call.config().next_gen && call.is_background();
-        let work = move |io: Io<'static>| async move {
+        let key = own(&key);
+        let work = move |io: Arc<Io<'static>>| async move {
             let profile = &resolver.cluster.profile;
             let mut call = Call::new(&io, profile, budget::ASYNC_RESOLVE_MS);
             let request = |_: &Region| kvrpcpb::ResolveLockRequest {
@@ -483,6 +501,13 @@ impl LockResolver {
         let ended = self.regions.join(call.io(), "resolve_region", key, work);
         call.wait(Why::Response, ended).await??
     }
+}
+
+/// Replaces the keys of a lock, which are slices of a response, by copies.
+fn copy_keys(lock: &mut Lock) {
+    let keys = [&mut lock.key, &mut lock.primary].into_iter();
+    keys.chain(&mut lock.secondaries)
+        .for_each(|key| *key = own(key));
 }
 
 /// Removes these pessimistic locks of a transaction, up to a `for_update_ts`; without keys, all that the region has.

@@ -126,8 +126,13 @@ impl SnapshotReader {
         self.known().ignore.insert(txn);
     }
 
-    pub(crate) fn services(&self) -> &ReadServices {
+    pub(crate) fn services(&self) -> &Arc<ReadServices> {
         &self.shared
+    }
+
+    /// Frees the cached values.
+    pub(crate) fn free_cache(&self) {
+        let _values = std::mem::take(&mut *self.cache());
     }
 
     pub(crate) fn version(&self) -> Timestamp {

@@ -202,7 +202,7 @@ impl Transaction {
             flushed,
             for_update_ts,
             heartbeats: Mutex::new(heartbeats),
-            _commit_guard: commit_guard,
+            commit_guard: Mutex::new(commit_guard),
             modes,
             causal_consistency: options.causal_consistency,
             locks_conflict: options.locks_conflict,

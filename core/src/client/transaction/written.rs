@@ -21,6 +21,7 @@ use crate::txn::buffer::{FlagOp, MemBuffer};
 use crate::txn::pessimistic::TxnLocks;
 use crate::txn::pipelined::Pipeline;
 use crate::txn::snapshot::SnapshotReader;
+use crate::txn::unattended::Abandoned;
 
 pub(super) enum Written {
     /// Nothing: the transaction is optimistic.
@@ -71,6 +72,7 @@ impl Written {
                     has_deletions: AtomicBool::new(false),
                     progress: Mutex::default(),
                     turns: Arc::default(),
+                    abandoned: Abandoned::default(),
                 }))
             }
         }
@@ -87,6 +89,15 @@ impl Written {
         match self {
             Written::Pipeline(pipeline) => Some(pipeline),
             Written::Nothing | Written::Locks(_) => None,
+        }
+    }
+
+    /// Whether background work refers to the transaction's buffer.
+    pub(super) fn is_used_in_background(&self) -> bool {
+        match self {
+            Written::Nothing => false,
+            Written::Locks(locks) => Arc::strong_count(locks) > 1,
+            Written::Pipeline(pipeline) => Arc::strong_count(pipeline) > 1,
         }
     }
 

@@ -54,6 +54,17 @@ impl MemBuffer {
         std::mem::replace(self, empty)
     }
 
+    /// Frees everything but the keys that are locked, which is all that a rollback needs.
+    pub(crate) fn keep_only_locks(&mut self) {
+        let all = self.take_writes();
+        for entry in all.iter_with_flags(..) {
+            if entry.flags().is_locked() {
+                // The key was accepted under the same limits before.
+                let _ = self.update_flags(entry.key(), &[FlagOp::SetKeyLocked]);
+            }
+        }
+    }
+
     /// Writes a value, which may be empty unless the transaction is pipelined (client-go: `Set`).
     ///
     /// # Errors

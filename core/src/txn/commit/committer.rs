@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use tikv_proto::kvrpcpb;
 
+use super::cleanup::{Cleanup, commit_request};
 use super::commit_after::CommitAfter;
 use super::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
 use super::lock_wait::LockWaits;
@@ -31,11 +32,10 @@ use crate::committed::{CommitMode, Committed};
 use crate::error::{AssertionFailed, Error, Feature, Result, Undetermined};
 use crate::flight::{Dropped, detached, until};
 use crate::io::Io;
+use crate::key::Key;
 use crate::planted_bug::{Bug, planted};
 use crate::region::Region;
-use crate::request::{
-    CommitPoint, KeyWork, Kind, Options, Policy, cut, fan_out, presplit, send_to,
-};
+use crate::request::{CommitPoint, Kind, Options, SentItems, cut, presplit, send_to};
 use crate::stats::measure::Measure;
 use crate::support::has_shared_lock;
 use crate::sync::Mutex;
@@ -48,6 +48,7 @@ use crate::txn::latch::Latched;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::LockResolver;
 use crate::txn::snapshot::SnapshotReader;
+use crate::txn::unattended::{self, Abandoned};
 use crate::why::{BackoffKind, Why};
 
 /// What a commit is given.
@@ -63,7 +64,7 @@ pub(crate) struct CommitInput {
     /// Those of the pessimistic locks, until the commit sends its own.
     pub(crate) heartbeats: Mutex<Option<Heartbeats>>,
     /// Holds back the removal of locks that late requests have taken.
-    pub(crate) _commit_guard: Option<Turn>,
+    pub(crate) commit_guard: Mutex<Option<Turn>>,
     /// The transaction's reads, which are at its start timestamp.
     pub(crate) reads: Arc<SnapshotReader>,
     /// When the transaction began, on the driver's clock.
@@ -103,7 +104,8 @@ const ABORT_GRACE: Duration = Duration::from_millis(500);
 /// Commits.
 ///
 /// The work runs in the background. Before its commit point it ends with the caller's deadline,
-/// and nothing is committed; from then on only the caller's wait does. It keeps the latches until it ends.
+/// and nothing is committed; from then on only the caller's wait does. Once the caller has left, it continues as
+/// [`unattended`] work. It keeps the latches until it ends.
 ///
 /// # Errors
 ///
@@ -114,24 +116,30 @@ pub(crate) async fn commit(
     input: CommitInput,
     latched: Option<Latched>,
 ) -> Result<Committed> {
-    let Some(running) = input.cluster().background.begin() else {
-        return Err(Error::Closed);
-    };
+    let background = &input.cluster().background;
+    if input.for_update_ts.is_zero() && input.flushed.is_none() {
+        background.admit_transaction()?;
+    }
+    let running = background.begin().ok_or(Error::Closed)?;
+    let queued = background.queue(input.mutations.size());
     let start_ts = input.reads.version();
     let deadline = input.profile.deadline(io.began());
     let point = Arc::new(CommitPoint::new(input.reads.clone()));
     let reads = input.reads.clone();
     let stores = &reads.services().cluster.stores.table;
     let committer = Arc::new(Committer {
+        sent: SentItems::none_of(input.mutations.len()),
+        abandoned: Abandoned::default(),
         input,
         start_ts,
         deadline,
         point: point.clone(),
         lock_waits: Mutex::default(),
     });
+    let mut caller = Caller(Some(committer.clone()));
     let mut work = pin!(detached(io, "commit", move |io| async move {
-        let _running = running;
-        let ended = committer.execute(&io).await;
+        let (_running, _queued) = (running, queued);
+        let ended = committer.execute_within_limits(&io).await;
         let mode = ended.as_ref().ok().map(|committed| committed.mode);
         let call = Call::new(&io, &committer.input.profile, 0);
         if committer.input.purpose == Purpose::Commit {
@@ -160,12 +168,25 @@ pub(crate) async fn commit(
             Err(commit_ts) => return Err(undetermined(commit_ts, point.explain(late, stores))),
         },
     };
+    caller.0 = None;
     match ended {
         Ok(result) => result,
         Err(Dropped) => match point.forbid() {
             Ok(()) => Err(Error::Closed),
             Err(commit_ts) => Err(undetermined(commit_ts, Error::Closed)),
         },
+    }
+}
+
+/// Signals to a commit that its caller has left before the end.
+struct Caller(Option<Arc<Committer>>);
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        if let Some(committer) = &self.0 {
+            committer.input.reads.free_cache();
+            committer.abandoned.set();
+        }
     }
 }
 
@@ -176,10 +197,32 @@ struct Committer {
     deadline: Option<Instant>,
     point: Arc<CommitPoint>,
     lock_waits: Mutex<LockWaits>,
+    /// The mutations that prewrites may have locked.
+    sent: SentItems,
+    abandoned: Abandoned,
 }
 
 impl Committer {
-    async fn execute(self: &Arc<Self>, io: &Io<'_>) -> Result<Committed> {
+    async fn execute_within_limits(&self, io: &Io<'_>) -> Result<Committed> {
+        let ended = {
+            let (abandoned, work) = (self.abandoned.wait(), pin!(self.execute(io)));
+            unattended::limit_after(io, self.input.cluster(), abandoned, work).await
+        };
+        ended.unwrap_or_else(|stopped| match self.point.forbid() {
+            Ok(()) => {
+                self.roll_back(io);
+                Err(stopped)
+            }
+            // It may be committed, so its locks stay.
+            Err(commit_ts) => {
+                io.report_cleanup(self.start_ts, Err(stopped.clone()));
+                let undetermined = Undetermined::new(self.start_ts, commit_ts, stopped);
+                Err(Error::Undetermined(Box::new(undetermined)))
+            }
+        })
+    }
+
+    async fn execute(&self, io: &Io<'_>) -> Result<Committed> {
         let call = Call::new(io, &self.input.profile, 0).with_deadline(self.deadline);
         let (mutations, config) = (&self.input.mutations, &call.config().txn);
         if has_shared_lock(mutations.items()) {
@@ -286,7 +329,7 @@ impl Committer {
     }
 
     /// Removes the pessimistic locks, which are the only ones so far.
-    fn fail_before_prewrites(self: &Arc<Self>, io: &Io<'_>, error: Error) -> Error {
+    fn fail_before_prewrites(&self, io: &Io<'_>, error: Error) -> Error {
         if self.is_pessimistic() {
             self.roll_back(io);
         }
@@ -321,7 +364,7 @@ impl Committer {
 
     /// Goes through the phases.
     async fn run(
-        self: &Arc<Self>,
+        &self,
         call: &Call<'_>,
         params: PrewriteParams,
         modes: AllowedModes,
@@ -386,9 +429,7 @@ impl Committer {
                     if mode != CommitMode::OnePhase {
                         let others = to_commit.iter().copied();
                         let others = others.filter(|item| committed.binary_search(item).is_err());
-                        let others = others.collect();
-                        let ending = TxnOutcome::Committed(commit_ts);
-                        self.end_later(call.io(), "commit_secondaries", others, ending);
+                        self.end_later(call.io(), others, TxnOutcome::Committed(commit_ts));
                     }
                     return Ok(Committed {
                         commit_ts: Some(commit_ts),
@@ -425,10 +466,10 @@ impl Committer {
         !self.input.for_update_ts.is_zero()
     }
 
-    /// Removes all locks in the background.
-    fn roll_back(self: &Arc<Self>, io: &Io<'_>) {
-        let all = (0..self.input.mutations.len()).collect();
-        self.end_later(io, "roll_back", all, TxnOutcome::RolledBack);
+    /// Removes all locks in the background: the pessimistic ones, and those of the prewrites that were sent.
+    fn roll_back(&self, io: &Io<'_>) {
+        let items = self.sent.take(|item| self.input.mutations.is_locked(item));
+        self.end_later(io, items.into_iter(), TxnOutcome::RolledBack);
     }
 
     /// As [`commit_ts`](Self::commit_ts), after a pause if a store refused an earlier one.
@@ -523,10 +564,9 @@ impl Committer {
         let sent = {
             let request = |region: &Region| {
                 let batch = self.primary_batch(region, items, limit);
-                let items = batch
-                    .iter()
-                    .map(|item| &self.input.mutations.items()[*item]);
-                self.commit_request(items, commit_ts)
+                let mutations = self.input.mutations.items();
+                let keys = batch.iter().map(|item| mutations[*item].key.clone());
+                commit_request(keys.collect(), primary.clone(), self.start_ts, commit_ts)
             };
             let (cluster, place) = (self.input.cluster(), Place::At(&primary));
             let mut sending = pin!(send_to(cluster, &mut call, place, &options, request));
@@ -593,103 +633,25 @@ impl Committer {
         batch.unwrap_or(self.input.mutations.primary_alone())
     }
 
-    fn commit_request<'a>(
-        &self,
-        mutations: impl IntoIterator<Item = &'a kvrpcpb::Mutation>,
-        commit_ts: Timestamp,
-    ) -> kvrpcpb::CommitRequest {
-        let primary = self.input.mutations.primary_key();
-        let keys: Vec<_> = mutations.into_iter().map(|item| item.key.clone()).collect();
-        let role = match keys.contains(primary.as_bytes()) {
-            true => kvrpcpb::CommitRole::Primary,
-            false => kvrpcpb::CommitRole::Secondary,
-        };
-        kvrpcpb::CommitRequest {
-            start_version: self.start_ts.as_u64(),
-            keys,
-            commit_version: commit_ts.as_u64(),
-            commit_role: role.into(),
-            primary_key: primary.into_bytes(),
-            ..Default::default()
-        }
-    }
-
-    /// Commits or rolls back mutations in the background. If a lock remains, other transactions resolve
-    /// it by the status of its primary.
-    fn end_later(
-        self: &Arc<Self>,
-        io: &Io<'_>,
-        label: &'static str,
-        items: Vec<usize>,
-        ending: TxnOutcome,
-    ) {
-        if items.is_empty() && self.input.flushed.is_none() {
+    /// Commits or rolls back mutations in the background.
+    fn end_later(&self, io: &Io<'_>, items: impl Iterator<Item = usize>, outcome: TxnOutcome) {
+        let mutations = &self.input.mutations;
+        let key = |item: usize| Key::from(mutations.items()[item].key.clone());
+        let keys: Vec<Key> = items.map(key).collect();
+        if keys.is_empty() && self.input.flushed.is_none() {
             return;
         }
-        let committer = self.clone();
-        let running = self.input.cluster().background.enter();
-        io.spawn(label, move |io| async move {
-            let _running = running;
-            let (cluster, profile) = (committer.input.cluster(), &committer.input.profile);
-            match &committer.input.flushed {
-                Some(locks) => locks.end(&io, cluster, profile, ending).await,
-                None => {
-                    let call = Call::new(&io, profile, 0).in_background();
-                    committer.end(&call, items, ending).await;
-                }
-            }
-        });
-    }
-
-    /// Commits or rolls back mutations, all at once; but what is rolled back begins with the primary's batch,
-    /// whose error stops the others. Any other error stops only its own batch.
-    async fn end(&self, call: &Call<'_>, items: Vec<usize>, ending: TxnOutcome) {
-        let policy = Policy {
-            batch_limit: call.config().txn.commit_batch_bytes,
-            concurrency: call.config().txn.commit_concurrency,
-            // If the primary is committed after all, nothing may be rolled back.
-            first: (ending == TxnOutcome::RolledBack).then(|| self.input.mutations.primary()),
-            continue_on_error: true,
+        let cleanup = Cleanup {
+            services: self.input.reads.services().clone(),
+            profile: self.input.profile.clone(),
+            start_ts: self.start_ts,
+            primary: mutations.primary_key(),
+            keys,
+            flushed: self.input.flushed.clone(),
+            outcome,
+            _commit_guard: self.input.commit_guard.lock().take(),
         };
-        // What fails is left to the next transactions that meet the locks.
-        let removed = match ending {
-            TxnOutcome::Committed(commit_ts) => {
-                let mut call = call.step(budget::COMMIT_SECONDARIES_MS);
-                let work = KeyWork {
-                    items: self.input.mutations.items(),
-                    key: |item| &item.key,
-                    weight: |item| item.key.len(),
-                    options: Options::new(Kind::Write),
-                    request: |items: Vec<&kvrpcpb::Mutation>| self.commit_request(items, commit_ts),
-                    on_answer: |_, reply: kvrpcpb::CommitResponse| ended(reply.error),
-                };
-                fan_out(self.input.cluster(), &mut call, &work, items, policy).await
-            }
-            TxnOutcome::RolledBack => {
-                let mut call = call.step(budget::CLEANUP_MS);
-                let work = KeyWork {
-                    items: self.input.mutations.items(),
-                    key: |item| &item.key,
-                    weight: |item| item.key.len(),
-                    options: Options::new(Kind::Write),
-                    request: |items: Vec<&kvrpcpb::Mutation>| kvrpcpb::BatchRollbackRequest {
-                        start_version: self.start_ts.as_u64(),
-                        keys: items.into_iter().map(|item| item.key.clone()).collect(),
-                        ..Default::default()
-                    },
-                    on_answer: |_, reply: kvrpcpb::BatchRollbackResponse| ended(reply.error),
-                };
-                fan_out(self.input.cluster(), &mut call, &work, items, policy).await
-            }
-        };
-        call.io().report_cleanup(self.start_ts, removed);
-    }
-}
-
-fn ended(error: Option<Box<kvrpcpb::KeyError>>) -> Result<()> {
-    match error {
-        None => Ok(()),
-        Some(error) => Err(KeyFailure::from(*error).into_error()),
+        cleanup.spawn(io);
     }
 }
 

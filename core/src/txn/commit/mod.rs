@@ -9,10 +9,12 @@
 //! | `lock_wait` | what a commit does with its own locks while it waits for another |
 //! | `mutation` `ttl` `commit_after` | what goes into the requests |
 //! | `committer` | sends them |
+//! | `cleanup` | commits or rolls back the locks that are left |
 //! | `heartbeat` | keeps the primary lock alive |
 //!
 //! (client-go: `twoPhaseCommitter`)
 
+mod cleanup;
 mod commit_after;
 mod committer;
 mod heartbeat;

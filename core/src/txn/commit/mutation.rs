@@ -170,6 +170,11 @@ impl Mutations {
         self.checks[item]
     }
 
+    /// Whether an item has a pessimistic lock.
+    pub(crate) fn is_locked(&self, item: usize) -> bool {
+        self.checks[item] == PessimisticAction::DoPessimisticCheck
+    }
+
     /// The `for_update_ts` that the pessimistic lock of an item must have, if any will not do.
     pub(crate) fn locked_at(&self, item: usize) -> Option<Timestamp> {
         self.locked_at.get(&item).copied()

@@ -5,6 +5,7 @@
 //! request that times out is rolled back at once, and again when its response arrives.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,7 +29,7 @@ use crate::key::Key;
 use crate::planted_bug::{Bug, planted};
 use crate::replica::Isolation;
 use crate::request::{
-    Answer, Batch, Failed, Kind, Options, Policy, Work, fan_out, key_of, presplit,
+    Answer, Batch, Failed, Kind, Options, Policy, SentItems, Work, fan_out, key_of, presplit,
 };
 use crate::sync::Mutex;
 use crate::time::{Instant, Timestamp};
@@ -38,6 +39,7 @@ use crate::txn::commit::millis;
 use crate::txn::lock::Lock;
 use crate::txn::lock::verdict::Caller;
 use crate::txn::snapshot::{self, ReadServices, SnapshotReader, Wanted};
+use crate::txn::unattended::{self, Abandoned};
 use crate::why::BackoffKind;
 
 /// An answer that blocks comes after a wait in TiKV. If it comes sooner than this again and again, the client
@@ -97,9 +99,12 @@ impl TxnLocks {
             let asked: Vec<Key> = ask.iter().cloned().collect();
             (state.for_statement(&asked, options)?, state.has_locks())
         };
-        let Some(running) = self.cluster.background.begin() else {
-            return Err(Error::Closed);
-        };
+        let background = &self.cluster.background;
+        if !has_locks {
+            background.admit_transaction()?;
+        }
+        let running = background.begin().ok_or(Error::Closed)?;
+        let queued = background.queue(ask.iter().map(|key| key.len()).sum());
         if options.shared && self.primary().is_none() {
             return Err(Error::invalid_argument(
                 "the first lock of a transaction can't be shared: write a key or lock one exclusively first",
@@ -127,7 +132,9 @@ impl TxnLocks {
             locks: self.clone(),
             profile: profile.clone(),
             found: Mutex::new(vec![None; ask.len()]),
+            sent_keys: SentItems::none_of(ask.len()),
             keys: ask.into_iter().collect(),
+            abandoned: Abandoned::default(),
             options,
             wait: LockWait::new(io.began(), options.timeout, deadline),
             deadline,
@@ -142,7 +149,7 @@ impl TxnLocks {
         });
         let caller = CancelOnDrop(call.clone());
         let locked = detached(io, "lock_keys", move |io| async move {
-            let _running = running;
+            let (_running, _queued) = (running, queued);
             call.run(&io, turn).await
         });
         locked.await??;
@@ -208,6 +215,9 @@ struct LockCall {
     may_have_missed_commit: AtomicBool,
     /// Whether the caller has left, or a part of the call has failed.
     is_cancelled: AtomicBool,
+    abandoned: Abandoned,
+    /// The keys that its requests may have locked.
+    sent_keys: SentItems,
     late: LateRequests,
 }
 
@@ -217,38 +227,21 @@ struct CancelOnDrop(Arc<LockCall>);
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.cancel();
+        self.0.abandoned.set();
     }
 }
 
 impl LockCall {
-    async fn run(self: Arc<Self>, io: &Io<'_>, turn: Turn) -> Result<()> {
-        let call = Call::new(io, &self.profile, budget::PESSIMISTIC_LOCK_MS);
-        let mut call = call
-            .with_deadline(self.deadline)
-            .with_late_requests(&self.late);
-        let cluster = &self.locks.cluster;
-        presplit(cluster, &call, &self.keys, key_of, |key| key.len()).await;
-        let reached = self.locks.reach_for_update_ts(&mut call).await;
-        let policy = Policy {
-            batch_limit: call.config().txn.commit_batch_bytes,
-            concurrency: call.config().txn.commit_concurrency,
-            // The others name it, so it has to be locked, and kept alive while they wait.
-            first: self.is_first.then_some(0),
-            // All are answered before the locks are removed.
-            continue_on_error: true,
-        };
-        let (work, all) = (Locking { call: &self, io }, (0..self.keys.len()).collect());
-        let locked = match reached {
-            Ok(()) => fan_out(&self.locks.cluster, &mut call, &work, all, policy).await,
-            Err(error) => Err(Failed::unsent(error)),
+    async fn run(&self, io: &Io<'_>, turn: Turn) -> Result<()> {
+        let locked = {
+            let (abandoned, work) = (self.abandoned.wait(), pin!(self.lock_all(io)));
+            unattended::limit_after(io, &self.locks.cluster, abandoned, work).await
         };
         self.roll_back_late_requests(io);
         let (error, may_be_applied) = match locked {
-            Ok(()) => match self.finish(&mut call).await {
-                Ok(()) => return Ok(()),
-                Err(error) => (error, true),
-            },
-            Err(failed) => (failed.error, failed.may_be_applied),
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(failed)) => (failed.error, failed.may_be_applied),
+            Err(stopped) => (stopped, true),
         };
         self.note_lost_request(may_be_applied);
         if self.is_first {
@@ -266,40 +259,74 @@ impl LockCall {
             if self.is_first && self.keys.len() > 1 {
                 self.locks.protect_later_locks(&mut self.locks.state.lock());
             }
-            self.roll_back(io, turn, up_to);
+            self.roll_back(io, turn, up_to, was_locked);
         }
         Err(error)
     }
 
-    /// Removes the locks of this call in the background.
-    fn roll_back(self: &Arc<Self>, io: &Io<'_>, turn: Turn, up_to: Timestamp) {
-        let keys = self.keys.clone();
-        let (call, running) = (self.clone(), self.locks.cluster.background.enter());
+    async fn lock_all(&self, io: &Io<'_>) -> Result<(), Failed> {
+        let call = Call::new(io, &self.profile, budget::PESSIMISTIC_LOCK_MS);
+        let mut call = call
+            .with_deadline(self.deadline)
+            .with_late_requests(&self.late);
+        let cluster = &self.locks.cluster;
+        presplit(cluster, &call, &self.keys, key_of, |key| key.len()).await;
+        let reached = self.locks.reach_for_update_ts(&mut call).await;
+        reached.map_err(Failed::unsent)?;
+        let policy = Policy {
+            batch_limit: call.config().txn.commit_batch_bytes,
+            concurrency: call.config().txn.commit_concurrency,
+            // The others name it, so it has to be locked, and kept alive while they wait.
+            first: self.is_first.then_some(0),
+            // All are answered before the locks are removed.
+            continue_on_error: true,
+        };
+        let (work, all) = (Locking { call: self, io }, (0..self.keys.len()).collect());
+        fan_out(cluster, &mut call, &work, all, policy).await?;
+        self.finish(&mut call).await.map_err(|error| Failed {
+            error,
+            may_be_applied: true,
+        })
+    }
+
+    /// Removes the locks of this call in the background: those that were requested, or `all`.
+    fn roll_back(&self, io: &Io<'_>, turn: Turn, up_to: Timestamp, all: bool) {
+        let items = self.sent_keys.take(|_| all);
+        if items.is_empty() {
+            return;
+        }
+        let keys = items.iter().map(|item| unattended::own(&self.keys[*item]));
+        let (keys, locks, profile) = (keys.collect(), self.locks.clone(), self.profile.clone());
+        let running = locks.cluster.background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {
             let (_running, _turn) = (running, turn);
-            call.locks.remove(&io, &call.profile, keys, up_to).await;
+            locks.remove(&io, &profile, keys, up_to).await;
         });
     }
 
     /// Removes the locks that late requests take, in the background.
-    fn roll_back_late_requests(self: &Arc<Self>, io: &Io<'_>) {
-        if self.late.is_empty() || planted(Bug::UndoBeforeResponse) {
+    fn roll_back_late_requests(&self, io: &Io<'_>) {
+        let Some(late) = self
+            .late
+            .take()
+            .filter(|_| !planted(Bug::UndoBeforeResponse))
+        else {
             return;
-        }
+        };
         self.locks.state.lock().after_commit.get_or_insert_default();
-        let (call, running) = (self.clone(), self.locks.cluster.background.enter());
+        let (locks, profile) = (self.locks.clone(), self.profile.clone());
+        let running = locks.cluster.background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {
             let _running = running;
-            let (locks, profile) = (&call.locks, &call.profile);
             let prefix = locks
                 .cluster
                 .regions
                 .codec()
                 .prefix()
                 .map_or(0, |it| it.len());
-            while let Some(keys) = call.late.next().await {
+            while let Some(keys) = late.next().await {
                 let keys = keys.iter().map(|key| Key::from(key.slice(prefix..)));
-                locks.remove_unwanted(&io, profile, keys.collect()).await;
+                locks.remove_unwanted(&io, &profile, keys.collect()).await;
             }
         });
     }
@@ -596,6 +623,10 @@ impl Work for Locking<'_> {
             is_retry: batch.is_retry,
             ..Options::new(Kind::Write)
         }
+    }
+
+    fn on_locks_sent(&self, items: &[usize]) {
+        self.call.sent_keys.add(items);
     }
 
     fn on_answer(

@@ -4,6 +4,7 @@
 mod fair;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
 use crate::txn::commit::{Heartbeats, PrimaryLock};
 use crate::txn::pessimistic::statement::Statement;
 use crate::txn::resolver::{LockResolver, rolled_back};
+use crate::txn::unattended;
 use crate::why::Why;
 
 /// The locks of one pessimistic transaction.
@@ -220,8 +222,9 @@ impl TxnLocks {
             on_answer: |_, reply| rolled_back(reply),
         };
         let all = (0..keys.len()).collect();
-        let removed = fan_out(&self.cluster, &mut call, &work, all, policy).await;
-        io.report_cleanup(self.start_ts, removed);
+        let removal = pin!(fan_out(&self.cluster, &mut call, &work, all, policy));
+        let removed = unattended::limit(io, &self.cluster, removal).await;
+        io.report_cleanup(self.start_ts, removed.and_then(|removed| Ok(removed?)));
     }
 
     /// Removes the locks that a late request may have taken on these keys, unless the transaction has

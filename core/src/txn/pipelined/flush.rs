@@ -77,6 +77,13 @@ impl Work for Flush<'_> {
         }
     }
 
+    fn on_locks_sent(&self, items: &[usize]) {
+        if let (Some(first), Some(last)) = (items.first(), items.last()) {
+            let mut progress = self.pipeline.progress.lock();
+            progress.extend_range(self.key(*first), self.key(*last));
+        }
+    }
+
     fn on_answer(
         &self,
         _: &mut Batch<Vec<Lock>>,

@@ -13,7 +13,7 @@ use super::plan::{FlushTime, Next, PipelineOptions, next};
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::{Call, Profile};
-use crate::cluster::{Cluster, Place, Running};
+use crate::cluster::{Cluster, Counted, Place, Running};
 use crate::error::{Error, Result};
 use crate::flight::until;
 use crate::io::Io;
@@ -33,6 +33,7 @@ use crate::txn::flushed::FlushedLocks;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::LockResolver;
+use crate::txn::unattended::{self, Abandoned};
 use crate::why::Why;
 
 /// The flushed writes of one transaction.
@@ -53,6 +54,8 @@ pub(crate) struct Pipeline {
     pub(crate) progress: Mutex<Progress>,
     /// Flushes, and the removal of the locks, run one after the other.
     pub(crate) turns: Arc<Turns>,
+    /// Set by the rollback: nobody waits for the running flush any more.
+    pub(crate) abandoned: Abandoned,
 }
 
 /// How far a transaction has been flushed.
@@ -62,7 +65,7 @@ pub(crate) struct Progress {
     flushing: Option<Arc<MemBuffer>>,
     /// The first key that was locked, and what is done to it. All locks name it.
     primary: Option<kvrpcpb::Mutation>,
-    /// All locks are in it.
+    /// All keys that were sent are in it.
     range: Option<KeyRange>,
     heartbeats: Option<Heartbeats>,
     time: FlushTime,
@@ -107,14 +110,8 @@ impl Progress {
         self.waits.drain(..).for_each(|wait| wait.abort());
     }
 
-    fn extend_range(&mut self, mutations: &[kvrpcpb::Mutation]) {
-        let (Some(first), Some(last)) = (mutations.first(), mutations.last()) else {
-            return;
-        };
-        let (mut start, mut end) = (
-            Key::from(first.key.clone()),
-            Key::from(last.key.clone()).next(),
-        );
+    pub(super) fn extend_range(&mut self, first: &[u8], last: &[u8]) {
+        let (mut start, mut end) = (Key::from(first.to_vec()), Key::from(last.to_vec()).next());
         if let Some(range) = &self.range {
             start = start.min(range.start().clone());
             end = range
@@ -226,7 +223,12 @@ impl Pipeline {
         progress: &mut Progress,
         buffer: &mut MemBuffer,
     ) -> Result<RunningFlush> {
-        let running = self.cluster.background.begin().ok_or(Error::Closed)?;
+        let background = &self.cluster.background;
+        if self.generation() == 0 {
+            background.admit_transaction()?;
+        }
+        let running = background.begin().ok_or(Error::Closed)?;
+        let queued = background.queue(buffer.size());
         let mut writes = buffer.take_writes();
         writes.seal();
         self.has_deletions
@@ -241,6 +243,7 @@ impl Pipeline {
             result: Err(Error::Closed),
             _turn: self.turns.enter(Key::EMPTY),
             _running: running,
+            _queued: queued,
         })
     }
 
@@ -274,7 +277,6 @@ impl Pipeline {
         }
         let (primary, is_first, pause) = {
             let mut progress = self.progress.lock();
-            progress.extend_range(mutations.items());
             let is_first = progress.primary.is_none();
             // Keys of which only the absence is checked are not locked, and can't be the primary.
             if is_first && !mutations.to_commit().is_empty() {
@@ -547,6 +549,7 @@ impl Pipeline {
             progress.heartbeats = None;
             progress.waits.drain(..).for_each(|wait| wait.abort());
         }
+        self.abandoned.set();
         let (pipeline, running) = (self.clone(), self.cluster.background.enter());
         let turn = self.turns.enter(Key::EMPTY);
         Some(move |io| -> BoxFuture<'static, ()> {
@@ -567,7 +570,9 @@ impl Pipeline {
                 };
                 let ending = TxnOutcome::RolledBack;
                 let removed = locks.end(&io, &pipeline.cluster, &profile, ending);
-                join(primary_rolled_back, removed).await;
+                let both = pin!(join(primary_rolled_back, removed));
+                let removed = unattended::limit(&io, &pipeline.cluster, both).await;
+                io.report_cleanup(locks.start_ts, removed.and_then(|((), removed)| removed));
             })
         })
     }
@@ -623,6 +628,7 @@ struct RunningFlush {
     // Dropped after the end was noted.
     _turn: Turn,
     _running: Running,
+    _queued: Counted,
 }
 
 impl RunningFlush {
@@ -630,8 +636,12 @@ impl RunningFlush {
         io.spawn("flush", move |io| async move {
             let mut this = self;
             let (pipeline, writes) = (this.pipeline.clone(), this.writes.clone());
-            let flushed = pipeline.flush(&io, &profile, this.generation, &writes);
-            this.result = flushed.await;
+            this.result = {
+                let flush = pin!(pipeline.flush(&io, &profile, this.generation, &writes));
+                let abandoned = pipeline.abandoned.wait();
+                let flushed = unattended::limit_after(&io, &pipeline.cluster, abandoned, flush);
+                flushed.await.and_then(|flushed| flushed)
+            };
             // The application may be busy elsewhere, while others wait for locks that can't be committed.
             let removal = this.result.as_ref().err().and_then(|error| {
                 pipeline.progress.lock().fail(error.clone());

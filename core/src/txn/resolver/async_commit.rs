@@ -6,7 +6,7 @@ use std::time::Duration;
 use tikv_proto::kvrpcpb;
 
 use super::status::PrimaryRecord;
-use super::{Cleanups, LockResolver};
+use super::{Cleanups, LockResolver, copy_keys};
 use crate::backoff::budget;
 use crate::boxed::boxed;
 use crate::call::Call;
@@ -21,11 +21,14 @@ use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::status::TxnStatus;
 use crate::txn::lock::verdict::{Caller, TxnOutcome};
 use crate::txn::lock::{Lock, locked};
+use crate::txn::unattended;
 use crate::why::{BackoffKind, Why};
 
 /// Callers share requests if they come in the same interval of so many milliseconds, and wait no longer for them:
 /// one lost response does not hold up everybody.
 const SHARED_MS: u64 = 2_000;
+/// The longest time for which a caller waits for shared requests.
+const WAIT_MAX: Duration = Duration::from_millis(4 * SHARED_MS);
 
 impl LockResolver {
     /// Finds out how a transaction with async commit ended whose primary has expired: by its secondaries.
@@ -50,13 +53,20 @@ impl LockResolver {
             if let Some(status) = self.ended().get(lock.txn) {
                 return Ok(status.clone());
             }
-            let (resolver, primary) = (self.clone(), primary.clone());
-            let work = move |io| async move { resolver.end_by_secondaries(&io, &primary).await };
+            let (resolver, mut primary) = (self.clone(), Lock::clone(primary));
+            copy_keys(&mut primary);
+            let work = move |io: Io<'static>| async move {
+                // By then the last caller has left. Later ones may still use the result.
+                let left = io.now() + Duration::from_millis(SHARED_MS) + WAIT_MAX;
+                let abandoned = io.sleep_until(left, Why::CallerDeadline);
+                let work = boxed(resolver.end_by_secondaries(&io, &primary));
+                unattended::limit_after(&io, &resolver.cluster, abandoned, work).await?
+            };
             let (io, now) = (call.io(), call.now());
             let key = (lock.txn, now.as_millis() / SHARED_MS);
             let asked = self.secondaries.join(io, "check_secondaries", key, work);
             let limit = Some(now + timeout);
-            timeout = (timeout * 2).min(Duration::from_millis(4 * SHARED_MS));
+            timeout = (timeout * 2).min(WAIT_MAX);
             let asked = until(io, limit, Why::Response, asked);
             return match call.wait(Why::Response, asked).await? {
                 Err(Error::DeadlineExceeded(_)) => {

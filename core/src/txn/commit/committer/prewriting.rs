@@ -17,8 +17,9 @@ use crate::txn::commit::mode::{Achieved, AllowedModes, Progress};
 use crate::txn::commit::mutation::Mutations;
 use crate::txn::commit::phase::Event;
 use crate::txn::commit::prewrite::{self, LockConflicts, PrewriteParams, Verdict};
-use crate::txn::lock::Lock;
 use crate::txn::lock::verdict::{Caller, TxnOutcome};
+use crate::txn::lock::{Lock, locked};
+use crate::txn::unattended;
 
 impl Committer {
     /// Prewrites all mutations, all batches at once. The first error stops the others, unless it is a failed
@@ -64,7 +65,7 @@ impl Committer {
                     may_be_committed: false,
                 },
                 // The caller has left with an undetermined commit. Without its end, its locks would stay until
-                // they expire.
+                // they expire. It is unattended work, which limits its time.
                 Err(_) if is_late && !is_again => {
                     call = call.step(budget::PREWRITE_MS).with_deadline(None);
                     is_again = true;
@@ -174,6 +175,10 @@ impl Prewrite<'_> {
         let (committer, now) = (self.committer, call.now());
         let mut waits = committer.lock_waits.lock();
         let waited = now.since(*blocked.since.get_or_insert(now));
+        // Before it is stopped: the refusal of this key settles an undetermined commit, so its locks can be removed.
+        if committer.abandoned.is_set() && waited >= unattended::idle_max(call.config()) / 2 {
+            return Err(locked(std::slice::from_ref(lock)));
+        }
         match committer.waiter(self.modes).rule(&waits, waited) {
             Rule::LetExpire => waits.hold_heartbeats(now),
             Rule::GiveUp => {
@@ -226,6 +231,10 @@ impl Work for Prewrite<'_> {
             commits: self.commits(batch),
             ..Options::new(Kind::Write)
         }
+    }
+
+    fn on_locks_sent(&self, items: &[usize]) {
+        self.committer.sent.add(items);
     }
 
     fn on_answer(

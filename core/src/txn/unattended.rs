@@ -1,0 +1,194 @@
+//! Limits work that no caller waits for: abandoned commits, lock calls and flushes, and the removal of locks.
+//!
+//! Such work is stopped by dropping it. To the cluster that is the same as a client that has crashed, so it is safe at
+//! any point: other transactions resolve the locks by their primary. (client-go: none; only backoff is limited)
+
+use std::future::{pending, poll_fn, ready};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use futures_util::task::AtomicWaker;
+
+use crate::boxed::boxed;
+use crate::cluster::Cluster;
+use crate::config::ProtocolConfig;
+use crate::error::{DeadlineExceeded, Error, Result};
+use crate::flight::until;
+use crate::io::Io;
+use crate::key::Key;
+use crate::planted_bug::{Bug, planted};
+use crate::progress::Progress;
+use crate::time::Instant;
+use crate::why::Why;
+
+/// Runs work for which no caller waits, in a background task, as long as it makes progress.
+///
+/// # Errors
+///
+/// [`Error::DeadlineExceeded`]: the work was stopped. Its requests may still be executed.
+pub(crate) fn limit<F: Future>(
+    io: &Io<'_>,
+    cluster: &Cluster,
+    work: F,
+) -> impl Future<Output = Result<F::Output>> {
+    limit_after(io, cluster, ready(()), work)
+}
+
+/// As [`limit`], from the moment at which `abandoned` is ready.
+///
+/// # Errors
+///
+/// As [`limit`].
+pub(crate) async fn limit_after<F: Future>(
+    io: &Io<'_>,
+    cluster: &Cluster,
+    abandoned: impl Future<Output = ()>,
+    work: F,
+) -> Result<F::Output> {
+    let stopped = async {
+        abandoned.await;
+        match io.record_progress() {
+            Some(progress) if !planted(Bug::UnboundedBackground) => {
+                boxed(watch(io, cluster, progress)).await
+            }
+            _ => pending().await,
+        }
+    };
+    // Polled first, so that the first requests are recorded.
+    match select(pin!(stopped), pin!(work)).await {
+        Either::Left((error, _)) => Err(error),
+        Either::Right((output, _)) => Ok(output),
+    }
+}
+
+/// Returns when the work has to stop.
+async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &Progress) -> Error {
+    let idle_max = idle_max(&cluster.profile.config);
+    let (mut next, mut stall) = (io.now() + STALL, None);
+    loop {
+        let slept = until(io, Some(next), Why::Response, pending::<()>()).await;
+        if matches!(slept, Err(Error::Closed)) {
+            // The requests of the work fail, too.
+            return pending().await;
+        }
+        let (now, state) = (io.now(), progress.state());
+        let stores = state.stores.iter();
+        let stores = stores.filter_map(|id| cluster.stores.table.get(*id));
+        let quietest = stores.min_by_key(|store| store.health().last_cleanup());
+        let silence = quietest
+            .as_ref()
+            .map(|store| now.since(store.health().last_cleanup()));
+        let goes_on = match judge(now.since(state.advanced_at), silence, idle_max) {
+            Verdict::Running => {
+                stall = None;
+                true
+            }
+            Verdict::Stalled => {
+                stall = stall.or_else(|| cluster.background.stall());
+                stall.is_some()
+            }
+            Verdict::Expired => false,
+        };
+        if !goes_on {
+            let last = quietest.map(|store| store.no_answer());
+            return Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(
+                Why::Response,
+                0,
+                last,
+            )));
+        }
+        next = Instant::min(now + STALL, state.advanced_at + idle_max);
+    }
+}
+
+/// The time without progress after which work stops.
+pub(crate) fn idle_max(config: &ProtocolConfig) -> Duration {
+    config.txn.lock_ttl.max(IDLE_MAX_MIN)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// It makes progress, or is queued at stores that do.
+    Running,
+    /// It continues only within `txn.max_stalled_tasks`.
+    Stalled,
+    /// It stops. Its locks have expired, so other transactions no longer wait for it.
+    Expired,
+}
+
+/// Judges work that has made no progress for `idle`. `silence` is the longest time for which a store that it waits for
+/// has not responded to any unattended work; `None` if it has no request in flight.
+fn judge(idle: Duration, silence: Option<Duration>, idle_max: Duration) -> Verdict {
+    if idle >= idle_max {
+        Verdict::Expired
+    } else if idle < STALL || silence.is_some_and(|silence| silence < STALL) {
+        Verdict::Running
+    } else {
+        Verdict::Stalled
+    }
+}
+
+/// Signals to one task that its caller has left.
+#[derive(Default)]
+pub(crate) struct Abandoned {
+    is_set: AtomicBool,
+    waker: AtomicWaker,
+}
+
+impl Abandoned {
+    pub(crate) fn set(&self) {
+        self.is_set.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn wait(&self) -> impl Future<Output = ()> {
+        poll_fn(|cx| {
+            self.waker.register(cx.waker());
+            match self.is_set() {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            }
+        })
+    }
+}
+
+/// A copy of a key for unattended work. The key itself may be a slice of a response frame, and keep all of it.
+pub(crate) fn own(key: &Key) -> Key {
+    key.to_vec().into()
+}
+
+/// The time without progress after which work may be stalled. It covers the first backoff for a busy store.
+const STALL: Duration = Duration::from_secs(2);
+/// The shortest TTL that a prewrite has, whatever `txn.lock_ttl` is.
+const IDLE_MAX_MIN: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_is_judged_by_its_progress_and_by_that_of_its_stores() {
+        for (idle, silence, expected) in [
+            (0, None, Verdict::Running),
+            (1, Some(60), Verdict::Running),
+            (2, Some(1), Verdict::Running),
+            (19, Some(0), Verdict::Running),
+            (2, Some(2), Verdict::Stalled),
+            (2, None, Verdict::Stalled),
+            (19, Some(60), Verdict::Stalled),
+            (20, Some(0), Verdict::Expired),
+            (20, None, Verdict::Expired),
+        ] {
+            let secs = Duration::from_secs;
+            let verdict = judge(secs(idle), silence.map(secs), secs(20));
+            assert_eq!(verdict, expected, "{idle} {silence:?}");
+        }
+    }
+}
