@@ -57,7 +57,8 @@ impl Transaction {
     /// # Dropping the future
     ///
     /// The commit normally continues, and may succeed. But if it is still waiting for a lock call, a flush or a local latch, the
-    /// transaction is rolled back.
+    /// transaction is rolled back. It stops after `txn.lock_ttl` without progress, or sooner if `txn.max_stalled_tasks`
+    /// is reached.
     pub async fn commit(self) -> Result<Committed> {
         self.check_unmanaged()?;
         self.commit_now().await
@@ -215,7 +216,7 @@ impl Transaction {
     }
 
     /// Ends the transaction without writing anything, and waits until its locks are removed, but no longer
-    /// than its timeout says. Locks that can't be removed expire.
+    /// than its timeout says, or than `txn.lock_ttl` without progress. Locks that can't be removed expire.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
