@@ -259,6 +259,12 @@ impl GrpcCluster {
         self.shared.state.faults(Node::Store(id)).slow_down(delay);
     }
 
+    /// Makes the writes to a store hang, as with a stalled disk, or ends that for later ones. They are never executed.
+    /// Reads and health checks get their responses.
+    pub fn hang_writes(&self, id: StoreId, hang: bool) {
+        self.shared.state.faults(Node::Store(id)).hang_writes(hang);
+    }
+
     /// Drops the responses to the next `count` requests to a store. The requests take effect.
     pub fn drop_replies(&self, id: StoreId, count: u64) {
         self.shared

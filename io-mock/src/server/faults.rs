@@ -7,7 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use tikv_core::wire::Command;
 use tokio::sync::watch;
+
+use crate::request::is_write;
 
 /// The faults of one server.
 #[derive(Debug)]
@@ -33,6 +36,8 @@ pub struct ServerFaultStatus {
     pub paused: bool,
     /// It responds to the requests of a batch in a random order.
     pub shuffled: bool,
+    /// Writes get no response.
+    pub writes_hang: bool,
     /// Every request is delayed by this time.
     pub delay: Duration,
     /// Number of responses that will be dropped.
@@ -44,6 +49,7 @@ struct State {
     paused: bool,
     delay: Duration,
     shuffled: bool,
+    writes_hang: bool,
 }
 
 impl Default for ServerFaults {
@@ -79,10 +85,21 @@ impl ServerFaults {
         self.change(|state| state.shuffled = shuffled);
     }
 
+    /// Starts or ends the loss of writes.
+    pub(super) fn hang_writes(&self, hang: bool) {
+        self.change(|state| state.writes_hang = hang);
+    }
+
+    /// Whether a request is never executed, and gets no response.
+    pub(super) fn hangs(&self, command: &Command) -> bool {
+        is_write(command) && self.state.borrow().writes_hang
+    }
+
     fn change(&self, change: impl FnOnce(&mut State)) {
         self.state.send_modify(|state| {
             change(state);
-            let active = state.paused || state.shuffled || !state.delay.is_zero();
+            let active =
+                state.paused || state.shuffled || state.writes_hang || !state.delay.is_zero();
             self.active.store(active, Ordering::Release);
         });
     }
@@ -103,6 +120,7 @@ impl ServerFaults {
         ServerFaultStatus {
             paused: state.paused,
             shuffled: state.shuffled,
+            writes_hang: state.writes_hang,
             delay: state.delay,
             replies_to_drop: self.to_lose.load(Ordering::Relaxed),
         }

@@ -146,7 +146,7 @@ impl Frames {
                     Some(PendingReply::Answered(answer)) => {
                         ready.push((id, arm, told(answer, begun)))
                     }
-                    Some(waits @ PendingReply::Waits(_)) => {
+                    Some(waits) => {
                         waiting.push(late(id, arm, waits, begun).boxed());
                     }
                     None => {}
@@ -221,7 +221,8 @@ async fn hindered(server: Arc<StoreServer>, item: Item) -> Result<Option<Answer>
     let answer = match item.arm {
         0 => Some((item.id, 0, Bytes::new())),
         EMPTY => empty(item).await?,
-        _ => match command(&item)? {
+        // A request that hangs is dropped, so that it holds no memory for the life of the stream.
+        _ => match command(&item)?.filter(|command| !server.faults.hangs(command)) {
             Some(command) => replied(server.dispatch(command).await)?
                 .map(|answer| (item.id, item.arm, told(answer, begun))),
             None => None,

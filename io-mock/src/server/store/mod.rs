@@ -120,6 +120,9 @@ impl StoreServer {
 
     /// Executes a request. It may wait for a lock.
     pub(super) async fn dispatch(&self, command: Command) -> Result<Response, GrpcError> {
+        if self.faults.hangs(&command) {
+            return std::future::pending().await;
+        }
         let asked = self.state.serve(|counter| counter.ask(self.id, command))?;
         asked.answer().await
     }
