@@ -247,6 +247,12 @@ impl Driver for TokioDriver {
         self.handle.inner.cancel(ticket);
     }
 
+    fn withdraw(&self, Ticket(owner, number): Ticket) -> bool {
+        let pool = (owner & 3 == BATCHED).then(|| self.handle.inner.pool(owner >> 2));
+        pool.flatten()
+            .is_some_and(|pool| pool.withdraw(number.into()))
+    }
+
     fn spawn(&self, task: Task) {
         let background = &self.handle.inner.background;
         background[thread::index(background.len())].spawn(task);
@@ -428,10 +434,7 @@ impl Inner {
                 }
             }
             BATCHED => {
-                let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
-                let pool = pools.values().find_map(|shards| shards.find(id)).cloned();
-                drop(pools);
-                if let Some(pool) = pool {
+                if let Some(pool) = self.pool(id) {
                     pool.cancel(number.into());
                 }
             }
@@ -444,6 +447,11 @@ impl Inner {
                 }
             }
         }
+    }
+
+    fn pool(&self, id: u64) -> Option<Arc<Pool>> {
+        let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
+        pools.values().find_map(|shards| shards.find(id)).cloned()
     }
 
     fn next_id(&self) -> u64 {

@@ -6,7 +6,7 @@ use futures_util::stream;
 use http::uri::PathAndQuery;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tonic::client::Grpc;
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::connection::Connection;
 use crate::raw_codec::RawCodec;
@@ -19,37 +19,35 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    /// Opens a stream with its first request. Returns the response, too: a server may accept a stream no
-    /// earlier.
-    pub(crate) async fn open(
+    /// Sends a request on the stream that was kept, or as the first of a new one. Returns the stream with the response.
+    pub(crate) async fn send_on(
+        kept: Option<Self>,
         mut grpc: Grpc<Connection>,
         path: PathAndQuery,
-        first: Request<Bytes>,
-    ) -> Result<(Self, Bytes), Status> {
-        let (requests, mut queue) = mpsc::unbounded_channel();
-        let queue = stream::poll_fn(move |cx| queue.poll_recv(cx));
-        let (metadata, extensions, first) = first.into_parts();
-        // The stream has just been made.
-        let _ = requests.send(first);
-        let request = Request::from_parts(metadata, extensions, queue);
-        let opened = grpc.streaming(request, path, RawCodec::<Bytes>::new());
-        let mut exchange = Exchange {
-            requests,
-            responses: opened.await?.into_inner(),
+        request: Request<Bytes>,
+    ) -> Result<Response<(Self, Bytes)>, Status> {
+        let (metadata, extensions, message) = request.into_parts();
+        let mut exchange = match kept {
+            Some(exchange) => {
+                exchange.requests.send(message).map_err(|_| ended())?;
+                exchange
+            }
+            None => {
+                let (requests, mut queue) = mpsc::unbounded_channel();
+                // First, because a server may accept a stream only with its first response.
+                requests.send(message).map_err(|_| ended())?;
+                let queue = stream::poll_fn(move |cx| queue.poll_recv(cx));
+                let request = Request::from_parts(metadata, extensions, queue);
+                let opened = grpc.streaming(request, path, RawCodec::<Bytes>::new());
+                let responses = opened.await?.into_inner();
+                Exchange {
+                    requests,
+                    responses,
+                }
+            }
         };
-        let response = exchange.response().await?;
-        Ok((exchange, response))
-    }
-
-    /// Sends a request. After an error, or if the future is dropped, the stream is of no more use.
-    pub(crate) async fn send(&mut self, request: Bytes) -> Result<Bytes, Status> {
-        let sent = self.requests.send(request);
-        sent.map_err(|_| ended())?;
-        self.response().await
-    }
-
-    async fn response(&mut self) -> Result<Bytes, Status> {
-        self.responses.message().await?.ok_or_else(ended)
+        let response = exchange.responses.message().await?.ok_or_else(ended)?;
+        Ok(Response::new((exchange, response)))
     }
 }
 

@@ -187,9 +187,25 @@ impl Pool {
 
     /// Takes a request back that nobody waits for any more.
     pub(crate) fn cancel(self: &Arc<Self>, ticket: Ticket) {
+        self.cancel_if(ticket, |_| true);
+    }
+
+    /// Takes a request back if it has not been sent, and returns whether it did.
+    pub(crate) fn withdraw(self: &Arc<Self>, ticket: Ticket) -> bool {
+        self.cancel_if(ticket, |mux| mux.is_queued(ticket))
+    }
+
+    fn cancel_if(
+        self: &Arc<Self>,
+        ticket: Ticket,
+        condition: impl FnOnce(&Mux<Waiter>) -> bool,
+    ) -> bool {
         let now = self.clock.now();
         let (cancelled, follow_ups) = {
             let mut state = self.lock();
+            if !condition(&state.mux) {
+                return false;
+            }
             let cancelled = state.mux.cancel(now, ticket);
             if let Some(cancelled) = &cancelled {
                 state.deadlines.remove(cancelled.completion.slot);
@@ -197,8 +213,8 @@ impl Pool {
             (cancelled, state.follow_ups(now))
         };
         self.follow_up(follow_ups);
-        // Not under the lock: it may wake a task.
-        drop(cancelled);
+        // It is dropped outside of the lock, because that may wake a task.
+        cancelled.is_some()
     }
 
     /// The next frame for the writer of a connection.

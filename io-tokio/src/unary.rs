@@ -65,6 +65,7 @@ impl State {
 }
 
 /// One encoded request.
+#[derive(Clone)]
 pub(crate) struct Request {
     pub(crate) path: &'static str,
     pub(crate) body: Bytes,
@@ -116,18 +117,25 @@ impl UnaryChannel {
         request: Request,
         deadline: Instant,
     ) -> Result<Bytes, TransportError> {
-        let send = async move |grpc, request: tonic::Request<Bytes>, path| {
+        let mut used_kept = false;
+        let send = async |grpc, request: tonic::Request<Bytes>, path| {
             let kept = self.lock().exchange.take();
-            if let Some(mut exchange) = kept
-                && let Ok(response) = exchange.send(request.get_ref().clone()).await
-            {
-                return Ok(Response::new((exchange, response)));
-            }
-            // The server may have ended the one that was kept.
-            let opened = Exchange::open(grpc, path, request).await;
-            opened.map(Response::new)
+            used_kept = kept.is_some();
+            Exchange::send_on(kept, grpc, path, request).await
         };
-        let ((exchange, response), connection) = self.send(request, deadline, send).await?;
+        let mut ended = self.send(request.clone(), deadline, send).await;
+        // The server may have ended the stream that was kept, or its connection. These requests only read.
+        if used_kept
+            && matches!(
+                ended,
+                Err(TransportError::Broken { .. } | TransportError::Status { .. })
+            )
+        {
+            let open =
+                async |grpc, request, path| Exchange::send_on(None, grpc, path, request).await;
+            ended = self.send(request, deadline, open).await;
+        }
+        let ((exchange, response), connection) = ended?;
         let mut state = self.lock();
         if state.uses(&connection) {
             state.exchange = Some(exchange);

@@ -203,6 +203,13 @@ impl<T> Mux<T> {
         }
     }
 
+    /// Whether a request still waits to be sent.
+    pub fn is_queued(&self, ticket: Ticket) -> bool {
+        let index = self.requests.resolve(ticket.0);
+        let request = index.and_then(|index| self.requests.get(index));
+        matches!(request, Some(Request::Queued { .. }))
+    }
+
     /// A connection to start opening, at most once per attempt. Connections are opened when there
     /// is something to send, and again only then.
     pub fn poll_connect(&mut self, now: Instant) -> Option<Link> {
