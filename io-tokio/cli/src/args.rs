@@ -37,6 +37,9 @@ pub(crate) struct Args {
     /// The key of the client's certificate, in PEM.
     #[arg(long, value_name = "FILE", global = true)]
     client_key: Option<PathBuf>,
+    /// Connect to TO in place of the address FROM that PD advertises. Each is host:port or a host. May be repeated.
+    #[arg(long, value_name = "FROM=TO", value_parser = address_pair, value_delimiter = ',', global = true)]
+    address_map: Vec<(String, String)>,
     /// How long connecting may take, and each call with its retries.
     #[arg(long, default_value = "30s", value_parser = humantime::parse_duration, global = true)]
     pub(crate) timeout: Duration,
@@ -218,6 +221,13 @@ fn bench_time(text: &str) -> Result<Duration, String> {
     }
 }
 
+fn address_pair(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text
+        .split_once('=')
+        .map(|(from, to)| (from.into(), to.into()));
+    pair.ok_or("write FROM=TO, such as pd0:2379=127.0.0.1:2379")
+}
+
 impl Args {
     /// Parses the command line, or exits.
     pub(crate) fn from_command_line() -> Self {
@@ -269,6 +279,7 @@ impl Args {
     fn config(&self) -> Config {
         let mut config = Config::default();
         config.connect_timeout = self.timeout;
+        config.grpc.address_map = self.address_map.iter().cloned().collect();
         config.keyspace = self.keyspace.as_deref().map(Into::into);
         config.tls = self.ca.as_ref().map(|ca| {
             let tls = Tls::ca_file(ca);
