@@ -13,6 +13,7 @@ mod forwarding;
 mod impaired;
 mod life_cycle;
 mod malformed_responses;
+mod network;
 #[cfg(unix)]
 mod own_process;
 mod requests;

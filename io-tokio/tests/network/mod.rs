@@ -1,0 +1,81 @@
+//! The driver on a simulated network with faults, in virtual time.
+
+mod connections;
+mod connector;
+mod overload;
+mod pd;
+
+use std::time::Duration;
+
+use tikv::{Config, RawClient};
+use tikv_mock::network::{Connection, Network};
+use tikv_mock::server::GrpcCluster;
+use tokio::time::{Instant, sleep};
+
+use crate::common::simulated::config_on;
+
+/// A cluster with one store, and its network.
+struct Setup {
+    network: Network,
+    cluster: GrpcCluster,
+    store: String,
+    pd: String,
+}
+
+impl Setup {
+    async fn new() -> Self {
+        Setup::with(GrpcCluster::builder()).await
+    }
+
+    async fn with(builder: tikv_mock::server::GrpcClusterBuilder) -> Self {
+        let network = Network::new();
+        let cluster = builder.network(&network).stores(1).start().await.unwrap();
+        let store = cluster.stores().next().unwrap().1.to_string();
+        Setup {
+            pd: cluster.pd_address().to_string(),
+            store,
+            network,
+            cluster,
+        }
+    }
+
+    fn config(&self) -> Config {
+        config_on(&self.network)
+    }
+
+    /// A client that has used each of its connections to the store.
+    async fn raw(&self, config: Config) -> RawClient {
+        let raw = config.connect_raw(&self.pd).await.unwrap();
+        assert_eq!(failed_gets(&raw, 16).await, 0);
+        raw
+    }
+
+    fn store_connections(&self) -> Vec<Connection> {
+        self.network.connections(&self.store)
+    }
+}
+
+fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// Of so many gets, one after the other, how many fail.
+async fn failed_gets(raw: &RawClient, count: usize) -> usize {
+    let mut failed = 0;
+    for _ in 0..count {
+        failed += usize::from(raw.get("k").await.is_err());
+    }
+    failed
+}
+
+/// Gets a key about ten times a second. Returns when the last failure ended.
+async fn last_failure(raw: &RawClient, time: Duration) -> Option<Duration> {
+    let (began, mut last) = (Instant::now(), None);
+    while began.elapsed() < time {
+        if raw.get("k").await.is_err() {
+            last = Some(began.elapsed());
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    last
+}
