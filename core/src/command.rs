@@ -22,7 +22,7 @@ use tikv_proto::{
 };
 
 pub(crate) use self::decoding::Decoding;
-pub use self::pd::PdRequest;
+pub use self::pd::{EtcdRangeRequest, EtcdRangeResponse, PdRequest};
 use self::pd::{RequestHeader, header_error};
 pub(crate) use self::rows::EncodedRows;
 use crate::context::RequestContext;
@@ -482,6 +482,7 @@ catalogue! {
         EstablishMppConnection: "/tikvpb.Tikv/EstablishMPPConnection", mpp::EstablishMppConnectionRequest, mpp::MppDataPacket;
         GetStoreSafeTs: "/tikvpb.Tikv/GetStoreSafeTS", kvrpcpb::StoreSafeTsRequest, kvrpcpb::StoreSafeTsResponse;
         HealthCheck: "/grpc.health.v1.Health/Check", HealthCheckRequest, HealthCheckResponse;
+        EtcdRange: "/etcdserverpb.KV/Range", EtcdRangeRequest, EtcdRangeResponse;
     }
 }
 

@@ -96,8 +96,9 @@ pub mod interceptor {
 /// send a request of their own.
 pub mod wire {
     pub use crate::command::{
-        Command, FromRegionError, HealthCheckRequest, HealthCheckResponse, PdRequest,
-        RegionResponse, Response, ServingStatus, TikvRequest, encode_request,
+        Command, EtcdRangeRequest, EtcdRangeResponse, FromRegionError, HealthCheckRequest,
+        HealthCheckResponse, PdRequest, RegionResponse, Response, ServingStatus, TikvRequest,
+        encode_request,
     };
     pub use tikv_proto as proto;
 }

@@ -554,6 +554,7 @@ pd_calls! {
     GetAllKeyspaces => cluster.pd().get_all_keyspaces(member, request);
     UpdateKeyspaceState => cluster.pd_mut().update_keyspace_state(now_ms, member, request);
     GetMetadata => cluster.pd().meta_get(member, request);
+    EtcdRange => cluster.pd_mut().etcd_get(member, request);
     PutMetadata => cluster.pd_mut().meta_put(member, request);
     DeleteMetadata => cluster.pd_mut().meta_delete(member, request);
     ListResourceGroups => cluster.pd_mut().list_resource_groups(member, request);

@@ -164,6 +164,7 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         | Command::GetRegionProperties(_)
         | Command::EstablishMppConnection(_)
         | Command::HealthCheck(_)
+        | Command::EtcdRange(_)
         | Command::FindGroupByKeyspaceId(_) => {}
         // `pd` encodes the bounds in them.
         pd_command!() | Command::AddResourceGroup(_) | Command::ModifyResourceGroup(_) => {}
@@ -266,6 +267,7 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
         | Response::EstablishMppConnection(_)
         | Response::GetStoreSafeTs(_)
         | Response::HealthCheck(_)
+        | Response::EtcdRange(_)
         | Response::FindGroupByKeyspaceId(_) => {}
         // `cluster` decodes the bounds in them.
         pd_response!() | Response::AddResourceGroup(_) | Response::ModifyResourceGroup(_) => {}

@@ -1,6 +1,8 @@
 //! What requests to PD have in common: a header, which is not the caller's to fill in, and an error in the
-//! header of the response.
+//! header of the response. Also the messages of the one request to the etcd inside PD.
 
+use bytes::Bytes;
+use prost::Message;
 use tikv_proto::{meta_storagepb, pdpb};
 
 use super::{Command, Response};
@@ -23,6 +25,25 @@ impl PdRequest for Command {
     fn response(reply: Response) -> Option<Response> {
         Some(reply)
     }
+}
+
+/// A linearizable read from the etcd inside PD. Every member answers it, also one that does not lead.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct EtcdRangeRequest {
+    /// The first key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// The end of the range, which is excluded. Empty for `key` alone.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: Bytes,
+}
+
+/// The response to an [`EtcdRangeRequest`].
+#[derive(Clone, PartialEq, Message)]
+pub struct EtcdRangeResponse {
+    /// The entries in the range. Those of PD's metadata storage have the same encoding as etcd's.
+    #[prost(message, repeated, tag = "2")]
+    pub kvs: Vec<meta_storagepb::KeyValue>,
 }
 
 /// The header of a request to one of PD's services.

@@ -12,6 +12,7 @@ pub(super) fn is_forwarded(command: &Command) -> bool {
         // The member answers these itself.
         Command::GetMembers(_)
             | Command::GetClusterInfo(_)
+            | Command::EtcdRange(_)
             | Command::LoadGlobalConfig(_)
             | Command::StoreGlobalConfig(_)
             // The leader answers these.

@@ -23,6 +23,7 @@ use tikv_proto::{meta_storagepb, pdpb};
 
 use super::state::{Advanced, GcAdvance, GcState};
 use crate::call::Call;
+use crate::command::{Command, EtcdRangeRequest, Response};
 use crate::error::{Error, Feature, Result};
 use crate::pd::Pd;
 use crate::planted_bug::{Bug, planted};
@@ -224,9 +225,21 @@ impl ServiceSafePoints<'_> {
         call: &mut Call<'_>,
         (key, range_end): (&'static str, &'static str),
     ) -> Result<Vec<meta_storagepb::KeyValue>> {
+        let (key, range_end) = (key.into(), range_end.into());
+        // PD does not forward reads of its metadata, but the etcd of each member has it.
+        if self.pd.forwarder().is_some() {
+            let request = Command::EtcdRange(EtcdRangeRequest { key, range_end });
+            return match self.pd.call_member(call, self.member, request).await? {
+                Response::EtcdRange(found) => Ok(found.kvs),
+                other => Err(Error::protocol(format!(
+                    "PD answered EtcdRange with {}",
+                    other.label()
+                ))),
+            };
+        }
         let request = meta_storagepb::GetRequest {
-            key: key.into(),
-            range_end: range_end.into(),
+            key,
+            range_end,
             ..Default::default()
         };
         Ok(self.pd.call_member(call, self.member, request).await?.kvs)

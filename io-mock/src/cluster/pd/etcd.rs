@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
+use tikv_core::wire::{EtcdRangeRequest, EtcdRangeResponse};
 use tikv_proto::meta_storagepb::{Event, KeyValue};
 
 use super::Pd;
@@ -160,6 +161,21 @@ impl Pd {
             kvs,
             count: count as i64,
         })
+    }
+
+    /// As [`etcd_range`](Self::etcd_range), with the client's messages.
+    pub(crate) fn etcd_get(
+        &mut self,
+        member: usize,
+        EtcdRangeRequest { key, range_end }: EtcdRangeRequest,
+    ) -> Result<EtcdRangeResponse, GrpcError> {
+        let request = RangeRequest {
+            key,
+            range_end,
+            limit: 0,
+        };
+        let kvs = self.etcd_range(member, request)?.kvs;
+        Ok(EtcdRangeResponse { kvs })
     }
 
     pub(crate) fn etcd_put(
