@@ -11,6 +11,7 @@ mod keyspaces;
 mod locking;
 mod next_gen;
 mod pd;
+mod pd_access;
 mod raw;
 mod reads;
 mod refusals;

@@ -1,9 +1,10 @@
 //! Scans, deletions and checksums of ranges, over regions that split under them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_core::{Checksum, ColumnFamily, Error, KeyRange, KvPair};
+use tikv_core::{Checksum, ColumnFamily, Error, KeyRange, KvPair, ProtocolConfig, RawClient};
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::region::errors::region_not_found;
 
@@ -282,4 +283,21 @@ fn a_bound_may_be_the_longest_key() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn reads_of_many_rows_have_the_range_timeout() {
+    calm_raw(&[]).run(async |sim| {
+        let mut config = ProtocolConfig::default();
+        config.requests.timeout = Duration::from_millis(300);
+        config.requests.write_execution_limit = Duration::from_millis(200);
+        let raw = RawClient::connect_on(Arc::new(sim.driver()), sim.pd_endpoints(), config).await?;
+        let raw = raw.with_timeout(Duration::from_secs(5));
+        (1..=3).for_each(|store| sim.delay_replies(store, Duration::from_millis(900)));
+        raw.scan("a".."z").into_vec().await?;
+        raw.batch_get(["a", "b"]).await?;
+        raw.checksum("a".."z").await?;
+        assert!(raw.get("a").await.is_err());
+        Ok(())
+    });
 }
