@@ -236,7 +236,8 @@ bytes_newtype!(Value, Bytes::copy_from_slice);
 
 /// One row of a read.
 ///
-/// Its key and value are slices of the response, and keep all of that in memory. Copy those that you keep for long.
+/// Its key and value are slices of the response, and keep all of that in memory; those of a scan also keep the responses
+/// that arrived with it. Copy those that you keep for long.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct KvPair {
     key: Key,

@@ -330,7 +330,8 @@ fn the_complete_file_has_every_option_at_its_default() {
 
     let uncommented = format!("\n{file}").replace("\n# ", "\n");
     toml::from_str::<tikv::Config>(&uncommented).unwrap();
-    for option in options() {
+    // A connector consists of functions.
+    for option in options().iter().filter(|it| *it != "connector") {
         let line = format!("\n{option} = ");
         assert!(uncommented.contains(&line), "the file lacks {option}");
     }

@@ -202,6 +202,10 @@ impl RawClient {
 
     /// Writes a value, which may be empty.
     ///
+    /// A write whose response is late or lost is sent again. If a proxy or the store has delayed the first attempt, that can
+    /// be applied after this call has succeeded, and undo a newer write. This holds for all raw writes except
+    /// compare-and-swap. Transactions are not affected.
+    ///
     /// # Errors
     ///
     /// The key is too long: nothing was sent. Or the region was not available within the budget, or

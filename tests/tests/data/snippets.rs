@@ -133,6 +133,36 @@ async fn tls() -> Result<()> {
     Ok(())
 }
 
+async fn address_map() -> Result<()> {
+    // ANCHOR: address_map
+    let mut config = Config::default();
+    let map = &mut config.grpc.address_map;
+    map.insert("pd0".into(), "127.0.0.1".into()); // Keeps the port.
+    map.insert("tikv1:20160".into(), "127.0.0.1:20161".into());
+    let client = config.connect("127.0.0.1:2379").await?;
+    // ANCHOR_END: address_map
+    Ok(())
+}
+
+async fn connector() -> Result<()> {
+    use tikv::Connector;
+    use tokio::io::AsyncWriteExt;
+
+    // ANCHOR: connector
+    let connector = Connector::new(|target| async move {
+        // This gateway reads the destination from the first line.
+        let mut stream = target.connect_tcp("gateway:7000").await?;
+        let line = format!("{}\n", target.address());
+        stream.write_all(line.as_bytes()).await?;
+        Ok(stream)
+    })
+    .with_headers(|headers| headers.insert("x-tenant", "shop"));
+    let config = Config::default().with_connector(connector);
+    let client = config.connect("pd0:2379").await?;
+    // ANCHOR_END: connector
+    Ok(())
+}
+
 // ANCHOR: once
 /// Takes a payment once, however often it is called with the same id.
 pub(crate) async fn pay_once(client: &TransactionClient, id: &str) -> Result<()> {
