@@ -10,6 +10,7 @@ mod gc;
 mod keyspaces;
 mod locking;
 mod next_gen;
+mod overload;
 mod pd;
 mod pd_access;
 mod raw;
