@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::error::{DeadlineExceeded, Error, Locked, Result, Unavailable};
+use crate::error::{DeadlineExceeded, Error, Locked, Result, TransportError, Unavailable};
 use crate::planted_bug::{Bug, planted};
 use crate::random::Random;
 use crate::time::Instant;
@@ -272,7 +272,9 @@ impl Backoffer {
 
     /// The deadline passed while waiting for `waiting_for`, after `last` went wrong.
     pub(crate) fn deadline_exceeded(&self, waiting_for: Why, last: Option<Error>) -> Error {
-        let last = last.or_else(|| self.last_cause().cloned());
+        let earlier = self.last_cause();
+        let last = last.filter(|last| !earlier.is_some_and(|it| was_cut_short(last, it)));
+        let last = last.or_else(|| earlier.cloned());
         let exceeded = DeadlineExceeded::new(waiting_for, self.attempts(), last);
         Error::DeadlineExceeded(Box::new(exceeded))
     }
@@ -281,6 +283,21 @@ impl Backoffer {
         let last = self.history.as_ref()?.causes.last()?;
         Some(&last.error)
     }
+}
+
+/// Whether the deadline passed while connecting to an address at which that has just failed. The `earlier` error says
+/// why.
+fn was_cut_short(last: &Error, earlier: &Error) -> bool {
+    let (Error::Transport(last), Error::Transport(earlier)) = (last, earlier) else {
+        return false;
+    };
+    matches!(
+        (&last.error, &earlier.error),
+        (
+            TransportError::Deadline { address, sent: false },
+            TransportError::Connect { address: failed, .. },
+        ) if address == failed
+    )
 }
 
 /// What has happened to an operation so far. A part has a copy.

@@ -322,6 +322,27 @@ fn a_lock_that_stays_is_named_with_how_long_was_waited() {
 }
 
 #[test]
+fn a_connection_attempt_that_the_deadline_cuts_short_keeps_the_earlier_cause() {
+    let refused = TransportError::Connect {
+        address: "a:1".into(),
+        message: "refused".into(),
+    };
+    let refused = refused.at(None);
+    for (address, sent, is_kept) in [
+        ("a:1", false, true),
+        ("a:1", true, false),
+        ("b:1", false, false),
+    ] {
+        let mut backoffer = Backoffer::new(0, ONE);
+        backoffer.remember(refused.clone(), Instant::ZERO);
+        let address = address.into();
+        let late = TransportError::Deadline { address, sent }.at(None);
+        let error = backoffer.deadline_exceeded(Why::Response, Some(late));
+        assert_eq!(error.to_string().contains("refused"), is_kept, "{error}");
+    }
+}
+
+#[test]
 fn no_request_starts_at_the_deadline() {
     let mut backoffer = Backoffer::new(0, ONE);
     backoffer.deadline = Some(Instant::from_millis(5));
