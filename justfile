@@ -26,6 +26,10 @@ replay seed *args:
     mkdir -p target/sim
     cargo run --release -p tikv-tests --bin sim -- --seed {{ seed }} --event-log target/sim/{{ seed }}.txt --html target/sim/{{ seed }}.html {{ args }}
 
+# Workloads through the tokio driver on a simulated network; one seed prints its events
+sim-driver seeds="0..1000" workloads="bank,raw-register":
+    TIKV_DRIVER_SEEDS={{ seeds }} TIKV_DRIVER_WORKLOADS={{ workloads }} cargo test --release -p tikv-tests --test simulation tokio_driver::workloads
+
 # Changes the decision modules in every small way, and runs the tests; needs cargo-mutants and many hours
 mutants *args:
     cargo mutants -p tikv-core {{ args }}

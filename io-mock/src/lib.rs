@@ -29,6 +29,8 @@ mod in_process;
 pub mod network;
 #[doc(hidden)] // For the tests of this workspace.
 pub mod planted_bug;
+#[cfg(all(feature = "serve", feature = "workloads"))]
+pub mod real_driver;
 pub mod request;
 #[cfg(feature = "serve")]
 pub mod server;

@@ -38,12 +38,25 @@ pub struct Found {
 /// Every mistake must be found by one of so many runs of some workload.
 pub const SEEDS: Range<u64> = 0..2_500;
 
+const OF_DRIVER: [client::Bug; 2] = [
+    client::Bug::StreamPanicNotReported,
+    client::Bug::SilentStreamKept,
+];
+
 impl Mistake {
-    /// Every mistake.
+    /// Every mistake that the simulator can find with its own driver.
     pub fn all() -> impl Iterator<Item = Mistake> {
-        let clients = client::Bug::ALL.iter().copied().map(Place::Client);
+        let clients = client::Bug::ALL
+            .iter()
+            .filter(|bug| !OF_DRIVER.contains(bug));
+        let clients = clients.copied().map(Place::Client);
         let clusters = cluster::Bug::ALL.iter().copied().map(Place::ClusterState);
         clients.chain(clusters).map(Mistake)
+    }
+
+    /// The mistakes of the tokio driver. Only runs through that driver find them, so they are not in the table.
+    pub fn of_driver() -> impl Iterator<Item = Mistake> {
+        OF_DRIVER.into_iter().map(Place::Client).map(Mistake)
     }
 
     /// The name on a command line.

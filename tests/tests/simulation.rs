@@ -1,6 +1,9 @@
 //! Whole runs in the simulator: every workload over many seeds with every fault on, the states
 //! that such a set must have reached, and the proof that the checks find real mistakes.
 
+#[path = "simulation/tokio_driver.rs"]
+mod tokio_driver;
+
 use std::ops::Range;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,8 +21,15 @@ fn run(workload: Workload, seed: u64) -> Result<Report, Box<Failure>> {
     workload.run(seed, &RunLimits::default())
 }
 
-/// Runs every seed, on all processors, until one fails.
 fn run_all(workload: Workload, seeds: Range<u64>) -> Result<Coverage, Box<Failure>> {
+    run_each(seeds, |seed| run(workload, seed))
+}
+
+/// Runs every seed, on all processors, until one fails.
+fn run_each<E: Send>(
+    seeds: Range<u64>,
+    run: impl Fn(u64) -> Result<Report, E> + Sync,
+) -> Result<Coverage, E> {
     let next = AtomicU64::new(seeds.start);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
@@ -30,7 +40,7 @@ fn run_all(workload: Workload, seeds: Range<u64>) -> Result<Coverage, Box<Failur
                 if seed >= seeds.end {
                     return Ok(coverage);
                 }
-                match run(workload, seed) {
+                match run(seed) {
                     Ok(report) => coverage = coverage.union(report.coverage),
                     Err(failure) => {
                         next.store(seeds.end, Ordering::Relaxed);

@@ -84,7 +84,7 @@ struct Route {
 
 /// The result of an attempt to connect.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Admission {
+pub(crate) enum Admission {
     #[default]
     Accepted,
     Refused,
@@ -113,7 +113,8 @@ impl Network {
     ) -> impl Future<Output = io::Result<Stream>> + Send + use<> {
         let (network, address) = (self.clone(), address.to_owned());
         async move {
-            network.handshake(&address).await?;
+            let latency = network.lock().link(&address).latency;
+            handshake(latency, || network.lock().route(&address).admission).await?;
             let listener = network.lock().listener(&address).ok_or_else(refused)?;
             let (client, server) = network.open(&address, user_timeout);
             listener.send(server).map_err(|_| refused())?;
@@ -121,30 +122,15 @@ impl Network {
         }
     }
 
-    /// Waits for the response to an attempt to connect. Repeats lost attempts as Linux does.
-    pub(crate) async fn handshake(&self, address: &str) -> io::Result<()> {
-        for backoff_secs in [1, 2, 4, 8, 16, 32, 64] {
-            let link = self.lock().link(address);
-            sleep(link.latency * 2).await;
-            let admission = self.lock().route(address).admission;
-            match admission {
-                Admission::Accepted => return Ok(()),
-                Admission::Refused => return Err(refused()),
-                Admission::Lost => sleep(Duration::from_secs(backoff_secs)).await,
-            }
-        }
-        Err(io::ErrorKind::TimedOut.into())
-    }
-
     /// Creates a connection. Returns the client's end and the server's.
-    pub(crate) fn open(&self, address: &str, user_timeout: Option<Duration>) -> (Stream, Stream) {
+    fn open(&self, address: &str, user_timeout: Option<Duration>) -> (Stream, Stream) {
         let mut state = self.lock();
-        let connection = Connection::new(state.link(address), user_timeout);
+        let (client, server) = Stream::pair(state.link(address), user_timeout);
         let route = state.route(address);
         route.connections_made += 1;
         route.connections.retain(|it| it.upgrade().is_some());
-        route.connections.push(connection.downgrade());
-        Stream::pair(connection)
+        route.connections.push(client.connection().downgrade());
+        (client, server)
     }
 
     /// Listens at an address, until the listener is dropped. Port 0 means a free port.
@@ -291,6 +277,22 @@ impl Listener {
             None => std::future::pending().await,
         }
     }
+}
+
+/// Waits for the response to an attempt to connect. Repeats lost attempts as Linux does.
+pub(crate) async fn handshake(
+    latency: Duration,
+    mut attempt: impl FnMut() -> Admission,
+) -> io::Result<()> {
+    for backoff_secs in [1, 2, 4, 8, 16, 32, 64] {
+        sleep(latency * 2).await;
+        match attempt() {
+            Admission::Accepted => return Ok(()),
+            Admission::Refused => return Err(refused()),
+            Admission::Lost => sleep(Duration::from_secs(backoff_secs)).await,
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
 }
 
 fn refused() -> io::Error {

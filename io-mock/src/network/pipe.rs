@@ -184,7 +184,11 @@ impl Pipe {
             self.in_flight[index].arrives = self.transmit(self.in_flight[index].bytes.len(), now);
         }
         if let Some((end, _)) = self.end {
-            self.end = Some((end, self.transmit(0, now)));
+            let delay = match self.in_flight.is_empty() {
+                true => Duration::ZERO,
+                false => LATE_END,
+            };
+            self.end = Some((end, self.transmit(0, now) + delay));
         }
     }
 
@@ -245,6 +249,10 @@ impl Pipe {
         (self.in_flight.is_empty() && !self.loses_packets && arrives <= now).then_some(end)
     }
 }
+
+/// The time between retransmitted bytes and the end that follows them. A server that sees both at once drops the
+/// requests without executing them, which would hide late writes.
+const LATE_END: Duration = Duration::from_millis(500);
 
 /// The most bytes that arrive at once.
 const SEGMENT_BYTES: usize = 16 << 10;

@@ -3,11 +3,13 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::connection::{Connection, Interest, Side, State};
+use super::pipe::Link;
 
 /// One end of a connection of a [`Network`](super::Network).
 #[derive(Debug)]
@@ -19,8 +21,9 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The client's end and the server's.
-    pub(super) fn pair(connection: Connection) -> (Stream, Stream) {
+    /// Creates a connection. Returns the client's end and the server's.
+    pub(crate) fn pair(link: Link, user_timeout: Option<Duration>) -> (Stream, Stream) {
+        let connection = Connection::new(link, user_timeout);
         let end = |side| Stream {
             connection: connection.clone(),
             side,

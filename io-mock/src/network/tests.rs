@@ -48,6 +48,18 @@ async fn lost_bytes_arrive_late_unless_the_client_has_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_server_has_time_for_late_bytes_before_the_end() {
+    let (network, mut client, mut server) = connected(Link::default(), None).await;
+    network.partition(ADDRESS);
+    client.write_u8(7).await.unwrap();
+    drop(client);
+    network.heal(ADDRESS);
+    assert_eq!(server.read_u8().await.unwrap(), 7);
+    assert!(timeout(SECOND / 10, server.read_u8()).await.is_err());
+    server.write_u8(8).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_user_timeout_wakes_a_reader_when_bytes_make_no_progress() {
     for fault in [
         Connection::lose_packets,

@@ -13,6 +13,7 @@
 //! | `cluster` `builder` | [`GrpcCluster`]: addresses, and access to the cluster |
 //! | [`admin`] | commands that change the cluster, also over HTTP |
 //! | `state` | the cluster, and the requests that wait for a lock |
+//! | `simulated` | serves the cluster of the simulator |
 //! | `store` | the gRPC services of a store |
 //! | `pd` | the gRPC services of a member of PD, its HTTP API, and its etcd |
 //! | `status_http` | the HTTP status endpoints of a store |
@@ -29,6 +30,8 @@ mod grpc;
 mod health;
 mod listener;
 mod pd;
+#[cfg(feature = "workloads")]
+mod simulated;
 mod state;
 mod status_http;
 mod store;
@@ -39,3 +42,8 @@ mod tls;
 pub use builder::GrpcClusterBuilder;
 pub use cluster::GrpcCluster;
 pub use faults::ServerFaultStatus;
+#[cfg(feature = "workloads")]
+pub(crate) use {
+    simulated::serve_simulated,
+    state::{PendingReply, Simulator},
+};

@@ -24,25 +24,46 @@ const REGIONS_AT_ONCE: usize = 1_024;
 
 /// The cluster, shared by all servers.
 pub(super) struct SharedCluster {
-    host: Arc<in_process::Shared>,
-    /// Its thread ends lock waits.
-    _timers: LocalDriver,
+    host: Host,
     /// Notifies watches of changes.
     changed: watch::Sender<()>,
     impairments: Mutex<BTreeMap<Node, Arc<ServerFaults>>>,
 }
 
-/// The locked cluster, for the duration of some requests.
-pub(super) struct StoreHandle<'a> {
-    inner: &'a mut Inner,
-    now_ms: u64,
+/// The owner of the cluster.
+enum Host {
+    InProcess {
+        shared: Arc<in_process::Shared>,
+        /// Its thread ends lock waits.
+        _timers: LocalDriver,
+    },
+    #[cfg_attr(not(feature = "workloads"), allow(dead_code))]
+    Simulator(Box<dyn Simulator>),
+}
+
+/// A cluster that injects faults of its own into requests.
+pub(crate) trait Simulator: Send + Sync {
+    /// Accesses the cluster at the present time.
+    fn with(&self, change: &mut dyn FnMut(&mut ClusterState, u64));
+
+    /// Executes a request. It may have to wait.
+    fn ask(&self, node: Node, command: Command) -> Result<PendingReply, GrpcError>;
+}
+
+/// Access to the cluster for the duration of some requests.
+pub(super) enum StoreHandle<'a> {
+    Locked { inner: &'a mut Inner, now_ms: u64 },
+    Simulator(&'a dyn Simulator),
 }
 
 /// The immediate result of a request.
-pub(super) enum PendingReply {
+pub(crate) enum PendingReply {
     Answered(Response),
     /// The request waits for a lock. As in TiKV, it keeps waiting when its client has disconnected.
     Waits(oneshot::Receiver<Result<Response, GrpcError>>),
+    /// There will be no response.
+    #[cfg_attr(not(feature = "workloads"), allow(dead_code))]
+    Never,
 }
 
 impl StoreHandle<'_> {
@@ -56,6 +77,10 @@ impl StoreHandle<'_> {
         store: StoreId,
         command: Command,
     ) -> Result<PendingReply, GrpcError> {
+        let (inner, now_ms) = match self {
+            StoreHandle::Locked { inner, now_ms } => (inner, *now_ms),
+            StoreHandle::Simulator(simulator) => return simulator.ask(Node::Store(store), command),
+        };
         let mut waits = None;
         let waiter = || -> Waiter {
             let (answered, response) = oneshot::channel();
@@ -65,7 +90,7 @@ impl StoreHandle<'_> {
                 let _ = answered.send(response);
             })
         };
-        let response = self.inner.start(self.now_ms, store, command, waiter)?;
+        let response = inner.start(now_ms, store, command, waiter)?;
         Ok(match (response, waits) {
             (Some(response), _) => PendingReply::Answered(response),
             (None, Some(waits)) => PendingReply::Waits(waits),
@@ -80,6 +105,7 @@ impl PendingReply {
         let stopped = "the server has been stopped";
         match self {
             PendingReply::Answered(response) => Ok(response),
+            PendingReply::Never => std::future::pending().await,
             PendingReply::Waits(waits) => waits
                 .await
                 .unwrap_or_else(|_| Err(GrpcError::new(GrpcCode::Unavailable, stopped))),
@@ -95,24 +121,55 @@ impl SharedCluster {
             notify.send_replace(());
         });
         Arc::new(SharedCluster {
-            _timers: LocalDriver::new(host.clone()),
-            host,
+            host: Host::InProcess {
+                _timers: LocalDriver::new(host.clone()),
+                shared: host,
+            },
             changed,
             impairments: Mutex::default(),
         })
     }
 
+    /// The cluster of a simulator. Its watches see no changes.
+    #[cfg(feature = "workloads")]
+    pub(super) fn simulated(simulator: Box<dyn Simulator>) -> Arc<Self> {
+        Arc::new(SharedCluster {
+            host: Host::Simulator(simulator),
+            changed: watch::Sender::new(()),
+            impairments: Mutex::default(),
+        })
+    }
+
+    pub(super) fn simulator(&self) -> Option<&dyn Simulator> {
+        match &self.host {
+            Host::InProcess { .. } => None,
+            Host::Simulator(simulator) => Some(&**simulator),
+        }
+    }
+
     /// Accesses the cluster at the present time.
     pub(super) fn with<R>(&self, change: impl FnOnce(&mut ClusterState, u64) -> R) -> R {
-        self.serve(|stores| change(&mut stores.inner.cluster, stores.now_ms))
+        self.serve(|stores| match stores {
+            StoreHandle::Locked { inner, now_ms } => change(&mut inner.cluster, *now_ms),
+            StoreHandle::Simulator(simulator) => {
+                let (mut change, mut result) = (Some(change), None);
+                simulator.with(&mut |cluster, now_ms| {
+                    result = change.take().map(|change| change(cluster, now_ms));
+                });
+                result.expect("a simulator calls it once")
+            }
+        })
     }
 
     /// Executes requests on stores at the present time.
     pub(super) fn serve<R>(&self, ask: impl FnOnce(&mut StoreHandle<'_>) -> R) -> R {
-        self.host.change(|inner, now_ms| {
-            inner.cluster.fire_timers(now_ms);
-            ask(&mut StoreHandle { inner, now_ms })
-        })
+        match &self.host {
+            Host::InProcess { shared, .. } => shared.change(|inner, now_ms| {
+                inner.cluster.fire_timers(now_ms);
+                ask(&mut StoreHandle::Locked { inner, now_ms })
+            }),
+            Host::Simulator(simulator) => ask(&mut StoreHandle::Simulator(&**simulator)),
+        }
     }
 
     /// Advances the safe timestamps of all regions now, and then in this interval.
@@ -173,12 +230,18 @@ impl SharedCluster {
     }
 
     pub(super) fn host(&self) -> Arc<in_process::Shared> {
-        self.host.clone()
+        match &self.host {
+            Host::InProcess { shared, .. } => shared.clone(),
+            Host::Simulator(_) => unreachable!("a `GrpcCluster` is in process"),
+        }
     }
 
     /// The cluster's clock.
     pub(super) fn now_ms(&self) -> u64 {
-        self.host.now_ms()
+        match &self.host {
+            Host::InProcess { shared, .. } => shared.now_ms(),
+            Host::Simulator(_) => self.with(|_, now_ms| now_ms),
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use crate::sim::trace::coverage::CoveragePoint;
 /// A running simulation. Cheap to clone.
 #[derive(Clone)]
 pub struct Sim {
-    pub(super) shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     cluster: Cluster,
     recorder: Recorder,
     /// Decides which of the application's calls are dropped, and when clients crash.
@@ -37,6 +37,9 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Longer than any message is late.
 const LATE_MESSAGES: Duration = Duration::from_secs(90);
+
+/// The same on real connections, which deliver their bytes when they are healed.
+const LATE_BYTES: Duration = Duration::from_secs(5);
 
 /// A dropped call is polled at most so often.
 const POLLS_BEFORE_CANCEL: u64 = 12;
@@ -247,7 +250,9 @@ impl Sim {
 
     /// Waits until every message has arrived that faults have delayed.
     pub(crate) async fn late_messages_arrived(&self) {
-        self.sleep(LATE_MESSAGES).await;
+        let is_real = self.shared.lock().network.real_drivers.is_some();
+        self.sleep(if is_real { LATE_BYTES } else { LATE_MESSAGES })
+            .await;
     }
 
     /// Starts the faults, runs `task` so many times at once and returns all results.

@@ -50,15 +50,15 @@ mod lock_expiry;
 mod protocol_checks;
 mod report;
 mod rng;
-mod runtime;
+pub(crate) mod runtime;
 mod seeded_run;
 mod shrink;
 mod simulation;
 mod stale_reads;
 #[cfg(test)]
 mod tests;
-mod trace;
-mod transport;
+pub(crate) mod trace;
+pub(crate) mod transport;
 #[cfg(any(test, feature = "workloads"))]
 mod workload_support;
 

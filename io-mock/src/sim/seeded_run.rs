@@ -12,7 +12,7 @@ use super::faults::list::{Fault, Faults};
 use super::faults::upgrade::DrawnVersions;
 use super::report::{Failure, FailureKind, Report};
 use super::rng::SimRng;
-use super::runtime::executor::Executor;
+use super::runtime::executor::{Executor, HaltReason};
 use super::runtime::state::{EPOCH_MS, Shared, SimState};
 use super::shrink::RunLimits;
 use super::trace::html_timeline::{Form, HtmlTimeline};
@@ -209,6 +209,14 @@ impl SeededRun {
     where
         F: AsyncFnOnce(Sim) -> Result<(), Violation>,
     {
+        self.try_execute(|executor, sim| executor.run(body(sim)))
+    }
+
+    /// Sets the run up, has `execute` drive it, and reports how it has ended.
+    pub(crate) fn try_execute(
+        self,
+        execute: impl FnOnce(&mut Executor, Sim) -> Result<Result<(), Violation>, HaltReason>,
+    ) -> Result<Report, Box<Failure>> {
         let (drawn, described) = (self.draw(), self.drawn_versions());
         let config = self.config;
         let mut cluster = ClusterState::new(
@@ -247,7 +255,7 @@ impl SeededRun {
         }
         let sim = Sim::new(shared.clone(), self.keyspaces.first());
         // After a panic the state is only read.
-        let ended = catch_unwind(AssertUnwindSafe(|| executor.run(body(sim))));
+        let ended = catch_unwind(AssertUnwindSafe(|| execute(&mut executor, sim)));
         let result = match ended {
             Ok(Ok(Ok(()))) => {
                 let state = shared.lock();

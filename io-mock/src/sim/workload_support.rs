@@ -69,7 +69,12 @@ impl Sim {
         let took = state.now.since(began);
         let was_paused = state.faults.paused_clients.contains_key(&client)
             || state.faults.resumed.get(&client) == Some(&state.now);
-        if took > timeout && !was_paused {
+        let limit = match state.network.real_drivers {
+            // Tokio's timers have a resolution of one millisecond.
+            Some(_) => Duration::from_millis(timeout.as_nanos().div_ceil(1_000_000) as u64),
+            None => timeout,
+        };
+        if took > limit && !was_paused {
             let checks = &mut state.protocol_checks;
             checks.on_late_call(method, began, timeout, took);
         }

@@ -244,11 +244,14 @@ impl Workload {
     ///
     /// The failure of the run.
     pub fn try_run(self, simulation: SeededRun) -> Result<Report, Box<Failure>> {
-        simulation.try_run(async |sim| {
-            sim.watch_lock_expiry();
-            self.work(sim.clone()).await?;
-            sim.check_lock_expiry()
-        })
+        simulation.try_run(async |sim| self.check(sim).await)
+    }
+
+    /// Runs the workload and all checks.
+    pub(crate) async fn check(self, sim: Sim) -> CheckResult {
+        sim.watch_lock_expiry();
+        self.work(sim.clone()).await?;
+        sim.check_lock_expiry()
     }
 
     /// Makes the run of a seed within limits.

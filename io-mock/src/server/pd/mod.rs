@@ -130,6 +130,14 @@ impl PdServer {
         follower_allowed: bool,
         body: Bytes,
     ) -> Result<Bytes, Status> {
+        // A simulator injects its faults into the requests that it knows. It knows no follower reads.
+        if let Some(simulator) = self.state.simulator().filter(|_| !follower_allowed)
+            && let Some(command) = Command::decode_request(path, body.clone())
+        {
+            let asked = simulator.ask(Node::Pd(self.member), command.map_err(grpc::unreadable)?);
+            let response = asked.map_err(grpc::status)?.answer().await;
+            return Ok(response.map_err(grpc::status)?.encode());
+        }
         let answer = match unary::find(path) {
             Some(call) => {
                 let call = |at: unary::PdCallContext<'_>| {

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use tikv_core::driver::{Action, Driver, Event, Instant, Responder, Task, Ticket};
+use tikv_core::driver::{Action, Driver, Endpoint, Event, Instant, Responder, Task, Ticket};
 
+use crate::sim::runtime::real_driver::RealDriver;
 use crate::sim::runtime::state::Shared;
 use crate::sim::transport::network::ClientId;
 
@@ -21,6 +22,8 @@ struct Client {
     shared: Arc<Shared>,
     id: ClientId,
     seed: u64,
+    /// Executes the actions in place of the simulator, and has a clock of its own.
+    real: Option<Arc<RealDriver>>,
 }
 
 impl Drop for Client {
@@ -35,17 +38,35 @@ pub(crate) const APPLICATION: ClientId = ClientId(u32::MAX);
 impl SimDriver {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let (id, seed) = shared.lock().open_client();
-        SimDriver {
-            client: Arc::new(Client { shared, id, seed }),
-        }
+        let new_real = shared.lock().network.real_drivers.clone();
+        SimDriver::of(shared, (id, seed), new_real.map(|new| new(id)))
+    }
+
+    /// A new client on the real driver of an earlier one.
+    #[cfg(all(feature = "serve", feature = "workloads"))]
+    pub(crate) fn on_real(shared: Arc<Shared>, real: Arc<RealDriver>) -> Self {
+        let client = shared.lock().open_client();
+        SimDriver::of(shared, client, Some(real))
     }
 
     /// The driver of the application's own sleeps.
     pub(crate) fn of_application(shared: Arc<Shared>) -> Self {
-        let (id, seed) = (APPLICATION, 0);
+        SimDriver::of(shared, (APPLICATION, 0), None)
+    }
+
+    fn of(shared: Arc<Shared>, (id, seed): (ClientId, u64), real: Option<Arc<RealDriver>>) -> Self {
         SimDriver {
-            client: Arc::new(Client { shared, id, seed }),
+            client: Arc::new(Client {
+                shared,
+                id,
+                seed,
+                real,
+            }),
         }
+    }
+
+    fn real(&self) -> Option<&dyn Driver> {
+        self.client.real.as_ref().map(|real| &*real.driver)
     }
 
     /// The id of the client.
@@ -56,6 +77,7 @@ impl SimDriver {
     /// Crashes the client: its background work stops, and it sends nothing any more.
     pub fn crash(&self) {
         self.client.shared.lock().close_client(self.client.id);
+        self.client.real.iter().for_each(|real| real.close());
     }
 
     /// Closes the client while calls are running: its background work stops, and the calls fail.
@@ -64,6 +86,7 @@ impl SimDriver {
             .shared
             .lock()
             .close_client_under_calls(self.client.id);
+        self.client.real.iter().for_each(|real| real.close());
     }
 
     /// Whether the client was neither crashed nor closed.
@@ -74,6 +97,9 @@ impl SimDriver {
 
 impl Driver for SimDriver {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
+        if let Some(real) = self.real() {
+            return real.start(action, reply);
+        }
         let started = self
             .client
             .shared
@@ -83,9 +109,16 @@ impl Driver for SimDriver {
     }
 
     fn cancel(&self, ticket: Ticket) {
+        if let Some(real) = self.real() {
+            return real.cancel(ticket);
+        }
         let cancelled = self.client.shared.lock().cancel(ticket.0);
         // Dropped without the lock: this may wake a task.
         drop(cancelled);
+    }
+
+    fn withdraw(&self, ticket: Ticket) -> bool {
+        self.real().is_some_and(|real| real.withdraw(ticket))
     }
 
     fn spawn(&self, task: Task) {
@@ -101,7 +134,16 @@ impl Driver for SimDriver {
     }
 
     fn now(&self) -> Instant {
-        self.client.shared.lock().now
+        match self.real() {
+            Some(real) => real.now(),
+            None => self.client.shared.lock().now,
+        }
+    }
+
+    fn reconnect(&self, store: &Endpoint) {
+        if let Some(real) = self.real() {
+            real.reconnect(store);
+        }
     }
 
     fn seed(&self) -> u64 {

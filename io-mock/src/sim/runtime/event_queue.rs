@@ -38,6 +38,11 @@ impl<E> EventQueue<E> {
         }));
     }
 
+    #[cfg(all(feature = "serve", feature = "workloads"))]
+    pub(crate) fn next_time(&self) -> Option<Instant> {
+        self.heap.peek().map(|Reverse(next)| next.at)
+    }
+
     pub(crate) fn pop(&mut self) -> Option<(Instant, E)> {
         self.heap.pop().map(|Reverse(next)| (next.at, next.event))
     }

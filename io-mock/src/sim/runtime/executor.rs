@@ -4,7 +4,7 @@
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 use tikv_core::driver::Instant;
@@ -34,6 +34,10 @@ pub(crate) struct Executor {
     tasks: Vec<Option<Task>>,
     free: Vec<usize>,
     started: u64,
+    root: Arc<TaskWaker>,
+    /// The time of the last poll, and the number of polls at that time.
+    instant: Instant,
+    polls: u64,
 }
 
 struct Task {
@@ -52,48 +56,27 @@ const ROOT: usize = usize::MAX;
 impl Executor {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let seed = shared.lock().config.seed;
+        let ready = Arc::<RunQueue>::default();
+        let root = TaskWaker::queued(&ready, ROOT, 1);
         Executor {
             shared,
-            ready: Arc::default(),
+            ready,
             rng: SimRng::stream(seed, "scheduler"),
             tasks: Vec::new(),
             free: Vec::new(),
-            started: 0,
+            started: root.id,
+            root,
+            instant: Instant::ZERO,
+            polls: 0,
         }
     }
 
     /// Runs all tasks until `root` ends.
     pub(crate) fn run<T>(&mut self, root: impl Future<Output = T>) -> Result<T, HaltReason> {
         let mut root = std::pin::pin!(root);
-        let root_waker = self.new_waker(ROOT);
-        let waker = Waker::from(root_waker.clone());
-        self.ready.push(ROOT, root_waker.id);
-        let mut instant = Instant::ZERO;
-        let mut polls = 0;
         loop {
-            self.start_and_stop_tasks();
-            while let Some((index, id)) = self.next_ready() {
-                let kind = self.kind(index);
-                {
-                    let mut state = self.shared.lock();
-                    state.recorder.polled(id);
-                    state.running = (id, kind);
-                }
-                polls += 1;
-                if polls > POLLS_PER_INSTANT {
-                    return Err(HaltReason::Livelock);
-                }
-                if index == ROOT {
-                    root_waker.queued.store(false, Ordering::Relaxed);
-                    if let Poll::Ready(result) =
-                        root.as_mut().poll(&mut Context::from_waker(&waker))
-                    {
-                        return Ok(result);
-                    }
-                } else {
-                    self.poll(index, id);
-                }
-                self.start_and_stop_tasks();
+            if let Some(result) = self.poll_ready(root.as_mut())? {
+                return Ok(result);
             }
             let mut state = self.shared.lock();
             if state.liveness_deadline_passed() {
@@ -102,12 +85,47 @@ impl Executor {
             if !state.step() {
                 return Err(HaltReason::Deadlock);
             }
-            if state.now != instant {
-                (instant, polls) = (state.now, 0);
-            }
-            drop(state);
-            self.complete_replies();
         }
+    }
+
+    /// Polls tasks until none can run, or until `root` ends. It must be the same future in each call.
+    pub(crate) fn poll_ready<T>(
+        &mut self,
+        mut root: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<Option<T>, HaltReason> {
+        self.start_and_stop_tasks();
+        while let Some((index, id)) = self.next_ready() {
+            let kind = self.kind(index);
+            {
+                let mut state = self.shared.lock();
+                state.recorder.polled(id);
+                state.running = (id, kind);
+                if state.now != self.instant {
+                    (self.instant, self.polls) = (state.now, 0);
+                }
+            }
+            self.polls += 1;
+            if self.polls > POLLS_PER_INSTANT {
+                return Err(HaltReason::Livelock);
+            }
+            if index == ROOT {
+                self.root.queued.store(false, Ordering::Relaxed);
+                let waker = Waker::from(self.root.clone());
+                if let Poll::Ready(result) = root.as_mut().poll(&mut Context::from_waker(&waker)) {
+                    return Ok(Some(result));
+                }
+            } else {
+                self.poll(index, id);
+            }
+            self.start_and_stop_tasks();
+        }
+        Ok(None)
+    }
+
+    /// Wakes `waker` once, when the next task is woken. For an executor that runs on another one.
+    #[cfg(all(feature = "serve", feature = "workloads"))]
+    pub(crate) fn notify_on_wake(&self, waker: &Waker) {
+        self.ready.lock().outer = Some(waker.clone());
     }
 
     /// Drops all tasks.
@@ -206,48 +224,48 @@ impl Executor {
             self.tasks.push(None);
             self.tasks.len() - 1
         });
-        let waker = self.new_waker(index);
-        let id = waker.id;
+        self.started += 1;
+        let id = self.started;
+        let waker = TaskWaker::queued(&self.ready, index, id);
         self.tasks[index] = Some(Task {
             id,
             client,
             future,
             waker,
         });
-        self.ready.push(index, id);
-    }
-
-    fn new_waker(&mut self, index: usize) -> Arc<TaskWaker> {
-        self.started += 1;
-        Arc::new(TaskWaker {
-            ready: self.ready.clone(),
-            index,
-            id: self.started,
-            queued: AtomicBool::new(true),
-        })
     }
 }
 
 /// The tasks that can run.
 #[derive(Default)]
-struct RunQueue {
-    tasks: Mutex<Vec<(usize, u64)>>,
+struct RunQueue(Mutex<Ready>);
+
+#[derive(Default)]
+struct Ready {
+    tasks: Vec<(usize, u64)>,
+    /// The task of another executor that runs this one.
+    outer: Option<Waker>,
 }
 
 impl RunQueue {
     fn push(&self, index: usize, id: u64) {
-        self.tasks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push((index, id));
+        let mut ready = self.lock();
+        ready.tasks.push((index, id));
+        if let Some(outer) = ready.outer.take() {
+            outer.wake();
+        }
     }
 
     fn take(&self, rng: &mut SimRng) -> Option<(usize, u64)> {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let tasks = &mut self.lock().tasks;
         match tasks.len() {
             0 | 1 => tasks.pop(),
             more => Some(tasks.swap_remove(rng.index(more))),
         }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Ready> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -256,6 +274,19 @@ struct TaskWaker {
     index: usize,
     id: u64,
     queued: AtomicBool,
+}
+
+impl TaskWaker {
+    /// Queues a new task, and returns its waker.
+    fn queued(ready: &Arc<RunQueue>, index: usize, id: u64) -> Arc<Self> {
+        ready.push(index, id);
+        Arc::new(TaskWaker {
+            ready: ready.clone(),
+            index,
+            id,
+            queued: AtomicBool::new(true),
+        })
+    }
 }
 
 impl Wake for TaskWaker {

@@ -95,6 +95,7 @@ impl SimState {
                         self.send_delayed_response(place, Response::encode(response));
                     }
                 }
+                Some(ReplyRoute::Server(respond)) => respond(result),
                 None => {}
             }
         }

@@ -14,6 +14,7 @@ use crate::sim::config::{Latency, SimConfig};
 use crate::sim::faults::events::FaultEvents;
 use crate::sim::faults::list::Fault;
 use crate::sim::rng::SimRng;
+use crate::sim::runtime::real_driver::NewRealDriver;
 
 /// A client of a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -82,6 +83,10 @@ pub(crate) struct Network {
     slow: BTreeMap<Node, (Instant, Duration)>,
     /// The additional time of all replies of a node.
     late: BTreeMap<Node, Duration>,
+    /// Counts the changes of the [states of links](LinkState).
+    revision: u64,
+    /// Set if clients have real connections, which follow the states of the links.
+    pub(crate) real_drivers: Option<NewRealDriver>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -99,6 +104,19 @@ struct Link {
     has_lost: bool,
     /// When the last delayed message arrives.
     delayed_until: Instant,
+    /// How often its connection was broken.
+    resets: u32,
+}
+
+/// The faults of a link, for real connections.
+#[cfg(all(feature = "serve", feature = "workloads"))]
+pub(crate) struct LinkState {
+    pub(crate) resets: u32,
+    pub(crate) cut_until: Instant,
+    pub(crate) deaf_until: Instant,
+    pub(crate) outage: Option<Outage>,
+    /// Until when the node is slow, and the longest additional delay.
+    pub(crate) slow: Option<(Instant, Duration)>,
 }
 
 /// The additional time of a delayed message; sometimes longer than every deadline.
@@ -124,11 +142,14 @@ impl Network {
             down: BTreeMap::new(),
             slow: BTreeMap::new(),
             late: BTreeMap::new(),
+            revision: 0,
+            real_drivers: None,
         }
     }
 
     /// Ends all outages, partitions and slow phases.
     pub(crate) fn repair(&mut self) {
+        self.revision += 1;
         self.down.clear();
         self.slow.clear();
         for link in self.links.values_mut() {
@@ -139,6 +160,7 @@ impl Network {
 
     /// Makes a node slower until a given time, by at most `more`.
     pub(crate) fn slow_down(&mut self, node: Node, until: Instant, more: Duration) {
+        self.revision += 1;
         self.slow.insert(node, (until, more));
     }
 
@@ -306,26 +328,32 @@ impl Network {
     pub(crate) fn disconnect(&mut self, client: ClientId, node: Node) {
         let link = self.links.entry((client, node)).or_default();
         (link.connected, link.has_lost) = (None, false);
+        link.resets += 1;
+        self.revision += 1;
     }
 
     /// Partitions a link. The connection seems to stay open.
     pub(crate) fn partition_until(&mut self, client: ClientId, node: Node, until: Instant) {
+        self.revision += 1;
         self.links.entry((client, node)).or_default().cut_until = until;
     }
 
     /// Partitions all clients from a node.
     pub(crate) fn partition_all_until(&mut self, node: Node, until: Instant) {
+        self.revision += 1;
         let links = self.links.iter_mut().filter(|((_, to), _)| *to == node);
         links.for_each(|(_, link)| link.cut_until = until);
     }
 
     /// Loses all replies on a link; requests still arrive.
     pub(crate) fn drop_replies_until(&mut self, client: ClientId, node: Node, until: Instant) {
+        self.revision += 1;
         self.links.entry((client, node)).or_default().deaf_until = until;
     }
 
     /// Makes a node unreachable.
     pub(crate) fn take_down(&mut self, node: Node, down: Outage) {
+        self.revision += 1;
         self.down.insert(node, down);
         let links = self.links.iter_mut().filter(|((_, to), _)| *to == node);
         links.for_each(|(_, link)| link.has_lost = true);
@@ -333,6 +361,7 @@ impl Network {
 
     /// Makes a node reachable again.
     pub(crate) fn bring_up(&mut self, node: Node) {
+        self.revision += 1;
         self.down.remove(&node);
     }
 
@@ -361,9 +390,39 @@ impl Network {
         stalled.map(|(ends, _)| *ends).collect()
     }
 
-    /// Removes the links of a closed client.
+    /// Removes the links of a closed client, unless its driver is real: that may outlive it.
     pub(crate) fn forget(&mut self, client: ClientId) {
+        if self.real_drivers.is_none() {
+            self.remove_links(client);
+        }
+    }
+
+    pub(crate) fn remove_links(&mut self, client: ClientId) {
         self.links.retain(|(owner, _), _| *owner != client);
+    }
+}
+
+#[cfg(all(feature = "serve", feature = "workloads"))]
+impl Network {
+    /// Makes a link known, so that faults can hit it.
+    pub(crate) fn add_link(&mut self, client: ClientId, node: Node) {
+        self.links.entry((client, node)).or_default();
+        self.revision += 1;
+    }
+
+    pub(crate) fn link_state(&self, client: ClientId, node: Node) -> LinkState {
+        let link = self.links.get(&(client, node)).copied().unwrap_or_default();
+        LinkState {
+            resets: link.resets,
+            cut_until: link.cut_until,
+            deaf_until: link.deaf_until,
+            outage: self.down.get(&node).copied(),
+            slow: self.slow.get(&node).copied(),
+        }
+    }
+
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
     }
 }
 

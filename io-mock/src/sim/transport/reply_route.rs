@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tikv_core::batch_commands::mux::Link;
+use tikv_core::driver::TransportError;
+use tikv_core::wire::Response;
 
 use super::network::ClientId;
 use crate::address_book::Node;
@@ -14,6 +16,9 @@ pub(crate) enum ReplyRoute {
     UnaryCall(CallId),
     /// In a frame of a `BatchCommands` stream.
     Stream(PendingResponse),
+    /// Through the gRPC server that has received the request.
+    #[cfg_attr(not(all(feature = "serve", feature = "workloads")), allow(dead_code))]
+    Server(Box<dyn FnOnce(Result<Response, TransportError>) + Send>),
 }
 
 /// Names a unary call.

@@ -1,0 +1,131 @@
+//! The workloads through `TokioDriver` and gRPC, on a simulated network in virtual time.
+//!
+//! These variables change what `workloads_survive_every_fault` runs. `just sim-driver` sets them.
+//!
+//! | variable | value |
+//! |---|---|
+//! | `TIKV_DRIVER_SEEDS` | a range such as `0..1000`, or one seed, whose events are printed |
+//! | `TIKV_DRIVER_WORKLOADS` | names separated by commas, or `all` |
+
+use std::cell::RefCell;
+use std::ops::Range;
+use std::sync::Once;
+use std::time::Duration;
+use std::{env, io, panic};
+
+use futures_util::FutureExt;
+use tikv::driver::TokioDriver;
+use tikv::{Config, Connector};
+use tikv_mock::real_driver::{self, Dialer, RealDriver};
+use tikv_mock::sim::{Failure, FailureKind, Report, RunLimits, SeededRun, SimConfig};
+use tikv_mock::workload::Workload;
+use tikv_tests::planted_bugs::Mistake;
+
+use super::run_each;
+
+/// The seeds of every test run. They are short, because gRPC is slow without optimization. Later seeds have full size.
+const SEEDS: Range<u64> = 0..100;
+const WORKLOADS: [Workload; 2] = [Workload::Bank, Workload::RawRegister];
+
+fn new_driver(dialer: Dialer) -> RealDriver {
+    let connector = Connector::new(move |to| dialer.connect(to.address(), Some(to.user_timeout())));
+    let driver = TokioDriver::new(&Config::default().with_connector(connector)).unwrap();
+    // The first poll closes it.
+    RealDriver::new(driver.clone(), move || {
+        driver.close().now_or_never();
+    })
+}
+
+fn simulation(workload: Workload, seed: u64) -> SeededRun {
+    let mut run = workload.simulation(seed, &RunLimits::default());
+    if SEEDS.contains(&seed) {
+        run = run.configure(|config| {
+            (config.clients_max, config.operations_max) = (Some(2), Some(5));
+            config.fault_duration = config.fault_duration.min(Duration::from_secs(4));
+        });
+    }
+    run.replay_command(format!("just sim-driver {seed} {workload}"))
+}
+
+fn try_run(workload: Workload, run: SeededRun) -> Result<Report, Box<Failure>> {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+    real_driver::try_run(workload, run, runtime, new_driver)
+}
+
+/// Returns the result of `run`, and the messages of all panics on this thread, including those that tokio or the driver
+/// has caught.
+fn collect_panics<T>(run: impl FnOnce() -> T) -> (T, Vec<String>) {
+    thread_local!(static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) });
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |panic| {
+            PANICS.with_borrow_mut(|panics| match panics {
+                Some(panics) => panics.push(panic.to_string()),
+                None => print(panic),
+            });
+        }));
+    });
+    PANICS.set(Some(Vec::new()));
+    (run(), PANICS.take().unwrap_or_default())
+}
+
+#[test]
+fn workloads_survive_every_fault() {
+    let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
+    let seeds = env::var("TIKV_DRIVER_SEEDS").map_or(SEEDS, |text| match text.split_once("..") {
+        Some((start, end)) => number(start)..number(end),
+        None => number(&text)..number(&text) + 1,
+    });
+    let workloads = match env::var("TIKV_DRIVER_WORKLOADS").as_deref() {
+        Ok("all") => Workload::ALL.to_vec(),
+        Ok(names) => names.split(',').map(|it| it.parse().unwrap()).collect(),
+        Err(_) => WORKLOADS.to_vec(),
+    };
+    let mut failures = Vec::new();
+    for workload in workloads {
+        let run = |seed| {
+            let run = match seeds.end - seeds.start {
+                1 => simulation(workload, seed).event_log(io::stderr()),
+                _ => simulation(workload, seed),
+            };
+            match collect_panics(|| try_run(workload, run)) {
+                (Ok(report), panics) if panics.is_empty() => Ok(report),
+                (Ok(_), panics) => Err(format!("seed {seed}: {}", panics[0])),
+                (Err(failure), _) => Err(failure.to_string()),
+            }
+        };
+        if let Err(failure) = run_each(seeds.clone(), run) {
+            failures.push(format!("{workload}: {failure}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn one_seed_is_one_run() {
+    for workload in WORKLOADS {
+        let run = |seed| try_run(workload, simulation(workload, seed)).unwrap();
+        let reports = [3, 4].map(run);
+        assert_eq!(reports, [3, 4].map(run), "{workload}");
+        assert_ne!(reports[0].digest, reports[1].digest, "{workload}");
+    }
+}
+
+#[test]
+fn every_mistake_of_the_driver_is_found() {
+    for mistake in Mistake::of_driver() {
+        for workload in WORKLOADS {
+            // A client that hangs is found at this limit.
+            let limit = |config: &mut SimConfig| config.time_limit = Duration::from_secs(600);
+            let run = |seed| try_run(workload, simulation(workload, seed).configure(limit));
+            let search = || SEEDS.into_iter().find_map(|seed| run(seed).err());
+            let (failure, _) = collect_panics(|| Mistake::with(Some(mistake), search));
+            let failure = failure.unwrap_or_else(|| panic!("{workload} does not find {mistake}"));
+            println!("{mistake}, {workload}: {failure}");
+            run(failure.report.config.seed).expect("the seed passes without the mistake");
+            assert!(!matches!(failure.kind, FailureKind::Panic(_)), "{failure}");
+        }
+    }
+}
