@@ -1,10 +1,11 @@
 //! Which certificates of servers and clients are accepted, under a private authority.
 
-use std::time::Duration;
-
+use crate::common::simulated::*;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use tikv::{Config, Tls};
+use tikv::Tls;
+use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
+use tokio::time::Instant;
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 /// A certificate and its key, in PEM.
@@ -28,12 +29,7 @@ fn issue(by: &Authority, name: &str, until_year: i32) -> Identity {
 }
 
 /// Writes a key to a cluster that has the identity `server`. Both sides trust `ca`.
-async fn write(
-    ca: &Authority,
-    server: Identity,
-    client: Option<Identity>,
-    timeout: Duration,
-) -> tikv::Result<()> {
+async fn write(ca: &Authority, server: Identity, client: Option<Identity>) -> tikv::Result<()> {
     let directory = std::env::temp_dir().join(format!("tikv-certificates-{}", std::process::id()));
     std::fs::create_dir_all(&directory).unwrap();
     for (file, pem) in [
@@ -43,7 +39,9 @@ async fn write(
     ] {
         std::fs::write(directory.join(file), pem).unwrap();
     }
+    let network = Network::new();
     let cluster = GrpcCluster::builder()
+        .network(&network)
         .tls(&directory)
         .start()
         .await
@@ -53,30 +51,37 @@ async fn write(
     if let Some((certificate, key)) = client {
         tls = tls.identity_pem(certificate, key);
     }
-    let mut config = Config::default().with_tls(tls);
-    config.connect_timeout = timeout;
-    config
+    config_on(&network)
+        .with_tls(tls)
         .connect_raw(cluster.pd_endpoints())
         .await?
         .put("k", "v")
         .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn both_sides_need_a_valid_certificate_of_the_authority() {
     let (ca, other) = (authority("ours"), authority("other"));
     let valid = || issue(&ca, "tikv", 4000);
-    write(&ca, valid(), Some(valid()), Duration::from_secs(30))
-        .await
-        .unwrap();
+    write(&ca, valid(), Some(valid())).await.unwrap();
 
-    let short = Duration::from_secs(1);
+    let rejection = async |server, client| {
+        let began = Instant::now();
+        let error = write(&ca, server, client).await.unwrap_err();
+        // TCP, TLS, and the server's verdict on the client.
+        assert!(
+            began.elapsed() <= 3 * ROUND_TRIP,
+            "{:?}: {error}",
+            began.elapsed()
+        );
+        error
+    };
     for (server, reason) in [
         (issue(&ca, "tikv", 2000), "expired"),
         (issue(&ca, "elsewhere", 4000), "not valid for name"),
         (issue(&other, "tikv", 4000), "UnknownIssuer"),
     ] {
-        let error = write(&ca, server, Some(valid()), short).await.unwrap_err();
+        let error = rejection(server, Some(valid())).await;
         assert!(error.to_string().contains(reason), "{error}");
     }
     for client in [
@@ -84,7 +89,7 @@ async fn both_sides_need_a_valid_certificate_of_the_authority() {
         Some(issue(&ca, "app", 2000)),
         Some(issue(&other, "app", 4000)),
     ] {
-        let error = write(&ca, valid(), client, short).await.unwrap_err();
+        let error = rejection(valid(), client).await;
         assert!(error.to_string().contains("client certificate"), "{error}");
     }
 }

@@ -2,21 +2,25 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::common::simulated::*;
 use crate::common::*;
 use tikv::{Config, Error, ErrorKind, KeyRange, RawClient, Result, TransactionClient};
 use tikv_core::ProtocolConfig;
 use tikv_core::wire::proto::kvrpcpb::ApiVersion;
+use tikv_mock::network::Network;
+use tikv_mock::server::GrpcCluster;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
-async fn connect(cluster: &tikv_mock::server::GrpcCluster) -> TransactionClient {
+async fn connect(cluster: &GrpcCluster) -> TransactionClient {
     tikv::connect(cluster.pd_endpoints()).await.unwrap()
 }
 
 #[tokio::test]
 async fn what_is_committed_is_read_by_others() {
-    let cluster = tikv_mock::server::GrpcCluster::builder()
+    let cluster = GrpcCluster::builder()
         .regions(["b", "c"])
         .start()
         .await
@@ -50,7 +54,7 @@ async fn what_is_committed_is_read_by_others() {
 
 #[tokio::test]
 async fn raw_calls_reach_every_region() {
-    let cluster = tikv_mock::server::GrpcCluster::builder()
+    let cluster = GrpcCluster::builder()
         .even_regions(16)
         .start()
         .await
@@ -73,7 +77,7 @@ async fn raw_calls_reach_every_region() {
 
 #[tokio::test]
 async fn clients_work_in_the_keyspace_that_they_name() {
-    let builder = tikv_mock::server::GrpcCluster::builder().config(tikv_mock::cluster::Config {
+    let builder = GrpcCluster::builder().config(tikv_mock::cluster::Config {
         api_version: ApiVersion::V2,
         ..Default::default()
     });
@@ -108,23 +112,25 @@ async fn two_clients_may_share_one_driver() {
     raw.put("k", "v").await.unwrap();
 }
 
-async fn fails_within(limit: Duration, pd: String) -> Error {
-    let began = Instant::now();
-    let mut config = Config::default();
-    config.connect_timeout = Duration::from_millis(500);
+/// The error of `connect`, which takes no longer than its timeout.
+async fn error_of_connect(network: &Network, pd: &str) -> Error {
+    let (began, config) = (Instant::now(), config_on(network));
+    let limit = config.connect_timeout;
     let error = config.connect(pd).await.unwrap_err();
-    assert!(began.elapsed() < limit, "{:?}: {error}", began.elapsed());
+    assert_eq!(began.elapsed(), limit, "{error}");
     error
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pd_that_is_not_there_or_does_not_answer_is_a_clear_error_in_time() {
-    let nowhere = nowhere();
-    let error = fails_within(Duration::from_secs(2), nowhere.clone()).await;
+    let network = Network::new();
+    let nowhere = nowhere_on(&network);
+    remove_latency(&network, &nowhere);
+    let error = error_of_connect(&network, &nowhere).await;
     assert!(error.to_string().contains(&nowhere), "{error}");
     assert!(error.to_string().contains("refused"), "{error}");
-    let (mute, _task) = mute().await;
-    let error = fails_within(Duration::from_secs(2), mute.clone()).await;
+    let mute = mute_on(&network);
+    let error = error_of_connect(&network, &mute).await;
     assert!(error.to_string().contains(&mute), "{error}");
     assert_eq!(error.kind(), ErrorKind::DeadlineExceeded, "{error}");
 }
@@ -175,14 +181,19 @@ async fn increment(client: &TransactionClient, key: &str) -> Result<()> {
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn no_increment_is_lost_while_stores_die_and_regions_move() {
-    let cluster = tikv_mock::server::GrpcCluster::builder()
+    let network = Network::new();
+    let cluster = GrpcCluster::builder()
+        .network(&network)
         .regions(["counter/4"])
         .start()
         .await
         .unwrap();
-    let client = connect(&cluster).await;
+    let client = config_on(&network)
+        .connect(cluster.pd_endpoints())
+        .await
+        .unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let done = Arc::new(AtomicU64::new(0));
     let mut callers = JoinSet::new();
@@ -239,12 +250,17 @@ async fn no_increment_is_lost_while_stores_die_and_regions_move() {
     client.close(PATIENCE).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_call_has_the_time_it_was_given() {
-    let cluster = serve().await;
-    let client = connect(&cluster).await;
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let client = config_on(&network)
+        .connect(cluster.pd_endpoints())
+        .await
+        .unwrap();
     let now = client.current_timestamp().await.unwrap();
-    let client = client.with_timeout(Duration::from_millis(300));
+    let timeout = Duration::from_millis(300);
+    let client = client.with_timeout(timeout);
     let snapshot = client.snapshot_at(now);
     for (store, _) in cluster.stores() {
         cluster.stop_store(store).await;
@@ -252,5 +268,5 @@ async fn a_call_has_the_time_it_was_given() {
     let began = Instant::now();
     let error = snapshot.get("k").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::DeadlineExceeded, "{error}");
-    assert!(began.elapsed() < Duration::from_secs(2));
+    assert_eq!(began.elapsed(), timeout);
 }

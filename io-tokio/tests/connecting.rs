@@ -3,24 +3,28 @@
 mod common;
 
 use std::fmt::{self, Write};
+use std::io;
 use std::sync::{Arc, LazyLock, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use common::simulated::*;
 use common::*;
-use tikv::Error;
+use tikv::{Connector, Error};
+use tikv_mock::network::Network;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::time::Instant;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-/// More than an error takes that comes at once, less than connecting may take.
-const AT_ONCE: Duration = Duration::from_secs(5);
+/// The time to connect, exchange HTTP/2 settings and make one request.
+const AT_ONCE: Duration = ROUND_TRIP.saturating_mul(3);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_can_never_be_pd_fails_at_once_and_says_what_to_check() {
+    let network = Network::new();
     LazyLock::force(&LOG);
-    let cluster = serve().await;
+    let cluster = serve_on(&network).await;
     let (_, store) = cluster.stores().next().unwrap();
     let encrypted = format!("https://{}", cluster.pd_address());
     for (endpoint, hint) in [
@@ -29,15 +33,18 @@ async fn an_endpoint_that_can_never_be_pd_fails_at_once_and_says_what_to_check()
         (encrypted, "TLS"),
     ] {
         let began = Instant::now();
-        let error = tikv::connect([endpoint.clone()]).await.unwrap_err();
-        assert!(began.elapsed() < AT_ONCE, "{endpoint}: {error}");
+        let error = config_on(&network)
+            .connect([endpoint.clone()])
+            .await
+            .unwrap_err();
+        assert!(began.elapsed() <= AT_ONCE, "{endpoint}: {error}");
         assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
         assert!(error.to_string().contains(hint), "{error}");
         assert!(error.to_string().contains(&endpoint), "{error}");
     }
     // One wrong endpoint among right ones does no harm.
     let pd = [store.to_string(), cluster.pd_address().to_string()];
-    tikv::connect(pd).await.unwrap();
+    config_on(&network).connect(pd).await.unwrap();
 }
 
 #[tokio::test]
@@ -108,19 +115,35 @@ fn a_tls_error_names_the_wrong_part_and_no_secret() {
 }
 
 /// Where clients and servers start together, names are often known only after the server has started.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_host_is_looked_up_until_the_timeout() {
+    let network = Network::new();
     let unknown = "pd.invalid:2379";
-    let mut config = tikv::Config::default();
-    config.connect_timeout = Duration::from_millis(1_500);
-    let (began, error) = (Instant::now(), config.connect(unknown).await.unwrap_err());
+    let lookups = Arc::new(Mutex::new(Vec::new()));
+    let (known, seen) = (network.clone(), lookups.clone());
+    let config = tikv::Config::default().with_connector(Connector::new(move |to| {
+        let (known, seen) = (known.clone(), seen.clone());
+        async move {
+            if to.address() == unknown {
+                seen.lock().unwrap().push(Instant::now());
+                return Err(io::Error::other("failed to lookup address information"));
+            }
+            known.connect(to.address(), Some(to.user_timeout())).await
+        }
+    }));
+    let (began, error) = (
+        Instant::now(),
+        config.clone().connect(unknown).await.unwrap_err(),
+    );
     assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
     assert!(error.to_string().contains(unknown), "{error}");
-    assert!(began.elapsed() >= Duration::from_millis(500), "{error}");
+    assert_eq!(began.elapsed(), config.connect_timeout, "{error}");
+    let last = *lookups.lock().unwrap().last().unwrap();
+    assert!(last - began > config.connect_timeout / 2, "{lookups:?}");
 
-    let cluster = serve().await;
+    let cluster = serve_on(&network).await;
     let pd = [unknown.to_owned(), cluster.pd_address().to_string()];
-    let client = tikv::connect(pd).await.unwrap();
+    let client = config.connect(pd).await.unwrap();
     client.current_timestamp().await.unwrap();
 }
 
@@ -138,11 +161,12 @@ iEYTFc7NigIhAJROhR/LdL8PyT4WeWvCdMCEvjo3TXtiD9VtWVHzQkMR\n\
 -----END CERTIFICATE-----\n\n";
 
 /// Answers whatever it is sent with these bytes.
-async fn answer_with(bytes: &'static [u8]) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
+fn answer_with(network: &Network, bytes: &'static [u8]) -> String {
+    let mut listener = listen_on(network);
+    let address = listener.address().to_string();
     tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
+        loop {
+            let mut stream = listener.accept().await;
             let mut request = [0; 16];
             let _ = stream.read(&mut request).await;
             let _ = stream.write_all(bytes).await;
@@ -151,20 +175,21 @@ async fn answer_with(bytes: &'static [u8]) -> String {
     address
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_port_with_another_protocol_fails_at_once_and_says_so() {
-    let http = answer_with(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await;
-    let plain = serve().await;
+    let network = Network::new();
+    let http = answer_with(
+        &network,
+        b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n",
+    );
+    let plain = serve_on(&network).await;
     let pd = plain.pd_address().to_string();
-    let mut encrypted = tikv::Config::default();
+    let mut encrypted = config_on(&network);
     encrypted.tls = Some(tikv::Tls::ca_pem(CERTIFICATE));
-    for (config, endpoint, hint) in [
-        (tikv::Config::default(), http, "gRPC"),
-        (encrypted, pd, "TLS"),
-    ] {
+    for (config, endpoint, hint) in [(config_on(&network), http, "gRPC"), (encrypted, pd, "TLS")] {
         let began = Instant::now();
         let error = config.connect([endpoint]).await.unwrap_err();
-        assert!(began.elapsed() < AT_ONCE, "{error}");
+        assert!(began.elapsed() <= AT_ONCE, "{error}");
         assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
         assert!(error.to_string().contains(hint), "{error}");
     }
@@ -223,16 +248,21 @@ impl Subscriber for Log {
     fn exit(&self, _: &Id) {}
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_stores_are_named_by_errors_and_in_the_log() {
+    let network = Network::new();
     let log = &*LOG;
-    let cluster = serve().await;
-    let client = tikv::connect(cluster.pd_endpoints()).await.unwrap();
+    let cluster = serve_on(&network).await;
+    let client = config_on(&network)
+        .connect(cluster.pd_endpoints())
+        .await
+        .unwrap();
     client.ready(PATIENCE).await.unwrap();
     let snapshot = client.snapshot().await.unwrap();
     snapshot.get("k").await.unwrap();
     let stores: Vec<_> = cluster.stores().collect();
-    for (store, _) in &stores {
+    for (store, address) in &stores {
+        remove_latency(&network, address);
         cluster.stop_store(*store).await;
     }
 
@@ -264,6 +294,7 @@ async fn lost_stores_are_named_by_errors_and_in_the_log() {
     let is_back = || log.has(&["INFO", "store is available again"]);
     eventually("the return is logged", is_back).await;
 
+    remove_latency(&network, cluster.pd_address());
     cluster.stop_pd().await;
     let bounded = client.with_timeout(Duration::from_millis(500));
     let error = bounded.begin().await.map(drop).unwrap_err().to_string();

@@ -1,17 +1,19 @@
 //! A cluster whose stores are all stopped, all paused, or restarted one after the other. Every call
 //! ends in its time, and an error names a server and what was seen of it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::common::simulated::*;
 use crate::common::*;
 use tikv::{KeyRange, RawClient, Result, TransactionClient};
+use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
-/// Long enough to ask a store, also on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How much longer a call may take on a busy machine.
-const SLACK: Duration = Duration::from_secs(1);
+/// The time to get a timestamp before the call that is measured.
+const BEGIN: Duration = ROUND_TRIP.saturating_mul(2);
 const CALLS: [&str; 6] = ["get", "batch_get", "scan", "commit", "transact", "raw"];
 
 async fn call(client: TransactionClient, raw: RawClient, name: &str) -> Result<()> {
@@ -47,7 +49,7 @@ async fn call_all(client: &TransactionClient, raw: &RawClient) -> Vec<(&'static 
             let began = Instant::now();
             let result = call(client, raw, name).await;
             let took = began.elapsed();
-            assert!(took < TIMEOUT + SLACK, "{name} took {took:?}: {result:?}");
+            assert!(took <= BEGIN + TIMEOUT, "{name} took {took:?}: {result:?}");
             (name, result)
         });
     }
@@ -56,12 +58,15 @@ async fn call_all(client: &TransactionClient, raw: &RawClient) -> Vec<(&'static 
     failed.collect()
 }
 
-async fn connected() -> (GrpcCluster, TransactionClient, RawClient) {
-    let builder = GrpcCluster::builder().stores(3).regions(["m"]);
+async fn connected(network: &Network) -> (GrpcCluster, TransactionClient, RawClient) {
+    let builder = GrpcCluster::builder()
+        .network(network)
+        .stores(3)
+        .regions(["m"]);
     let cluster = builder.start().await.unwrap();
     let pd = cluster.pd_endpoints();
-    let client = tikv::connect(pd.clone()).await.unwrap();
-    let raw = tikv::connect_raw(pd).await.unwrap();
+    let client = config_on(network).connect(pd.clone()).await.unwrap();
+    let raw = config_on(network).connect_raw(pd).await.unwrap();
     let (client, raw) = (client.with_timeout(TIMEOUT), raw.with_timeout(TIMEOUT));
     assert_eq!(call_all(&client, &raw).await, []);
     (cluster, client, raw)
@@ -77,11 +82,13 @@ fn all_failed(failed: &[(&str, String)], words: &[&str]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn calls_end_while_all_stores_are_down() {
-    let (cluster, client, raw) = connected().await;
+    let network = Network::new();
+    let (cluster, client, raw) = connected(&network).await;
     let stores: Vec<u64> = cluster.stores().map(|(store, _)| store).collect();
     for store in &stores {
+        remove_latency(&network, address(&cluster, *store));
         cluster.stop_store(*store).await;
     }
     for _ in 0..2 {
@@ -94,9 +101,10 @@ async fn calls_end_while_all_stores_are_down() {
     assert_eq!(call_all(&client, &raw).await, []);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn calls_end_while_all_stores_are_paused() {
-    let (cluster, client, raw) = connected().await;
+    let network = Network::new();
+    let (cluster, client, raw) = connected(&network).await;
     let stores: Vec<u64> = cluster.stores().map(|(store, _)| store).collect();
     stores.iter().for_each(|store| cluster.pause_store(*store));
     for _ in 0..2 {
@@ -107,9 +115,10 @@ async fn calls_end_while_all_stores_are_paused() {
     assert_eq!(call_all(&client, &raw).await, []);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn calls_end_while_stores_are_restarted_one_after_the_other() {
-    let (cluster, client, raw) = connected().await;
+    let network = Network::new();
+    let (cluster, client, raw) = connected(&network).await;
     let stores: Vec<u64> = cluster.stores().map(|(store, _)| store).collect();
     for store in stores {
         cluster.stop_store(store).await;

@@ -2,47 +2,61 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::common::simulated::*;
 use crate::common::*;
 use futures_util::FutureExt;
 use tikv::Config;
 use tikv::driver::TokioDriver;
 use tikv_core::driver::{Driver, TransportError};
 use tikv_core::wire::Response;
+use tikv_mock::network::Network;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
-#[tokio::test]
-async fn an_address_where_nobody_listens_is_an_error_at_once() {
-    let driver = driver();
-    let nowhere = nowhere();
-    let began = Instant::now();
-    let deadline = within(&driver, 10_000);
-    for operation in [
-        to_address(&nowhere, deadline),
-        to_pd(&nowhere, get_members(), deadline),
-    ] {
-        let error = send(&driver, operation).await.unwrap_err();
+/// Checks that a store, PD and the oracle at this address refuse connections. Each request has its own driver, because
+/// a driver backs off after a failed attempt.
+async fn assert_refused(config: &Config, nowhere: &str) {
+    let [store, pd, oracle] = [(); 3].map(|()| TokioDriver::new(config).unwrap());
+    let (store, pd, oracle) = tokio::join!(
+        send(&store, to_address(nowhere, within(&store, 10_000))),
+        send(&pd, to_pd(nowhere, get_members(), within(&pd, 10_000))),
+        timestamp(&oracle, nowhere, within(&oracle, 10_000)),
+    );
+    for error in [store.unwrap_err(), pd.unwrap_err(), oracle.unwrap_err()] {
         assert!(matches!(error, TransportError::Connect { .. }), "{error:?}");
         assert!(!error.may_have_been_sent());
-        assert!(error.to_string().contains(&nowhere), "{error}");
+        assert!(error.to_string().contains(nowhere), "{error}");
         assert!(error.to_string().contains("refused"), "{error}");
     }
-    let error = timestamp(&driver, &nowhere, deadline).await.unwrap_err();
-    assert!(matches!(error, TransportError::Connect { .. }), "{error:?}");
-    assert!(began.elapsed() < Duration::from_secs(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_address_where_nobody_listens_is_an_error_at_once() {
+    let network = Network::new();
+    let began = Instant::now();
+    assert_refused(&config_on(&network), &nowhere_on(&network)).await;
+    assert_eq!(began.elapsed(), ROUND_TRIP);
 }
 
 #[tokio::test]
+async fn a_refused_socket_is_named_with_its_cause() {
+    let (nowhere, _socket) = nowhere();
+    assert_refused(&Config::default(), &nowhere).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_is_no_address_is_an_error_that_says_so() {
-    let driver = driver();
+    let network = Network::new();
+    let driver = driver_on(&network);
     for nonsense in ["", "a b", "http://"] {
         let rpc = to_pd(nonsense, get_members(), within(&driver, 10_000));
         let error = send(&driver, rpc).await.unwrap_err();
         assert!(matches!(error, TransportError::Address { .. }), "{error:?}");
     }
     let rpc = to_pd(
-        "https://127.0.0.1:1",
+        &format!("https://{}", nowhere_on(&network)),
         get_members(),
         within(&driver, 10_000),
     );
@@ -50,10 +64,11 @@ async fn what_is_no_address_is_an_error_that_says_so() {
     assert!(error.to_string().contains("TLS"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_never_answers_costs_no_more_than_the_deadline() {
-    let driver = driver();
-    let (mute, _task) = mute().await;
+    let network = Network::new();
+    let driver = driver_on(&network);
+    let mute = mute_on(&network);
     let began = Instant::now();
     let deadline = within(&driver, 100);
     let (store, pd, look_up, oracle) = tokio::join!(
@@ -71,12 +86,38 @@ async fn a_server_that_never_answers_costs_no_more_than_the_deadline() {
         );
         assert!(error.to_string().contains(&mute), "{error}");
     }
-    let took = began.elapsed();
-    assert!(
-        (Duration::from_millis(100)..Duration::from_secs(2)).contains(&took),
-        "{took:?}"
-    );
+    assert_eq!(began.elapsed(), Duration::from_millis(100));
     assert_eq!(driver.stats().queued, 0);
+}
+
+/// A tunnel accepts a connection before it has reached the server.
+#[tokio::test(start_paused = true)]
+async fn nothing_is_sent_to_a_server_that_accepts_and_stays_silent() {
+    let network = Network::new();
+    let connect_timeout = config_on(&network).grpc.connect_timeout;
+    // The deadline passes before the attempt to connect ends, or after it.
+    for timeout in [connect_timeout / 2, connect_timeout * 2] {
+        let (driver, silent) = (driver_on(&network), greet_on(&network, b""));
+        let (began, deadline) = (Instant::now(), driver.now() + timeout);
+        let (store, pd, look_up, oracle) = tokio::join!(
+            send(&driver, to_address(&silent, deadline)),
+            send(&driver, to_pd(&silent, get_members(), deadline)),
+            send(&driver, to_pd(&silent, query_region("k"), deadline)),
+            timestamp(&driver, &silent, deadline),
+        );
+        assert_eq!(began.elapsed(), timeout.min(connect_timeout));
+        for error in [store.err(), pd.err(), look_up.err(), oracle.err()] {
+            let error = error.unwrap();
+            assert!(!error.may_have_been_sent(), "{error:?}");
+            let text = error.to_string();
+            assert!(text.contains(&silent), "{text}");
+            match error {
+                TransportError::Deadline { .. } => assert!(timeout < connect_timeout, "{text}"),
+                TransportError::Connect { .. } => assert!(text.contains("sent nothing"), "{text}"),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
 }
 
 #[tokio::test]
@@ -92,11 +133,17 @@ async fn a_deadline_that_has_passed_sends_nothing() {
     assert_eq!(driver.stats().requests, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn later_deadlines_do_not_hide_earlier_ones() {
-    let driver = driver();
-    let (mute, _task) = mute().await;
-    let get = |millis| send(&driver, to_address(&mute, within(&driver, millis)));
+    let network = Network::new();
+    let driver = driver_on(&network);
+    let mute = mute_on(&network);
+    let get = async |millis| {
+        let began = Instant::now();
+        let outcome = send(&driver, to_address(&mute, within(&driver, millis))).await;
+        assert_eq!(began.elapsed(), Duration::from_millis(millis));
+        outcome
+    };
     let earlier = async {
         eventually("the first is sent", || driver.stats().in_flight == 1).await;
         let (second, third) = tokio::join!(get(100), get(50));
@@ -109,14 +156,15 @@ async fn later_deadlines_do_not_hide_earlier_ones() {
     };
     tokio::select! {
         answer = get(60_000) => panic!("the first has time left: {answer:?}"),
-        ended = tokio::time::timeout(PATIENCE / 4, earlier) => ended.unwrap(),
+        () = earlier => {}
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_store_that_is_killed_and_comes_back_is_found_again() {
-    let cluster = serve().await;
-    let driver = driver();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let driver = driver_on(&network);
     let (stop, succeeded, failed) = (
         Arc::new(AtomicBool::new(false)),
         Arc::new(AtomicUsize::new(0)),
@@ -159,10 +207,40 @@ async fn a_store_that_is_killed_and_comes_back_is_found_again() {
     assert_eq!((stats.queued, stats.in_flight), (0, 0), "{stats:?}");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_of_all_workers_fail_when_their_store_is_killed() {
+    for _ in 0..3 {
+        let (cluster, driver) = (serve().await, driver());
+        let mut callers = JoinSet::new();
+        for _ in 0..64 {
+            let get = to_leader(&cluster, raw_get("k"), driver.now() + PATIENCE);
+            let driver = driver.clone();
+            callers.spawn(async move {
+                loop {
+                    if let Err(error) = send(&driver, get.clone()).await {
+                        return error;
+                    }
+                }
+            });
+        }
+        eventually("requests are answered", || driver.stats().answers > 200).await;
+        cluster.stop_store(1).await;
+        for error in callers.join_all().await {
+            assert!(
+                !matches!(error, TransportError::Deadline { .. }),
+                "{error:?}"
+            );
+        }
+        let stats = driver.stats();
+        assert_eq!((stats.queued, stats.in_flight), (0, 0), "{stats:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_oracle_that_is_killed_and_comes_back_is_found_again() {
-    let cluster = serve().await;
-    let driver = driver();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let driver = driver_on(&network);
     let url = cluster.pd_address().to_string();
     let first = timestamp(&driver, &url, within(&driver, 5_000))
         .await
@@ -210,15 +288,18 @@ async fn regions_are_looked_up_on_a_new_stream_after_pd_has_restarted() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_look_up_ends_at_its_deadline_if_its_stream_hangs() {
-    let cluster = serve().await;
-    let driver = driver();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let driver = driver_on(&network);
     let url = cluster.pd_address().to_string();
     let look_up = |ms| send(&driver, to_pd(&url, query_region("k"), within(&driver, ms)));
     look_up(5_000).await.unwrap();
     cluster.pause_pd(0, true);
+    let began = Instant::now();
     let error = look_up(100).await.unwrap_err();
+    assert_eq!(began.elapsed(), Duration::from_millis(100));
     assert!(
         matches!(error, TransportError::Deadline { sent: true, .. }),
         "{error:?}"
@@ -227,17 +308,15 @@ async fn a_look_up_ends_at_its_deadline_if_its_stream_hangs() {
     look_up(5_000).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_connections_close_and_open_again() {
-    let cluster = serve().await;
-    let mut config = Config::default();
-    config.grpc.idle_timeout = Duration::from_millis(20);
-    let driver = TokioDriver::new(&config).unwrap();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let (driver, idle_timeout) = (driver_on(&network), config_on(&network).grpc.idle_timeout);
     let url = cluster.pd_address().to_string();
     for _ in 0..3 {
         let deadline = within(&driver, 5_000);
         let get = to_leader(&cluster, raw_get("k"), deadline);
-        // Checked while the request is pending: later, the connection may be idle already.
         let mut get = Box::pin(send(&driver, get));
         assert!(get.as_mut().now_or_never().is_none());
         assert_eq!(driver.stats().stores, 1);
@@ -245,10 +324,11 @@ async fn idle_connections_close_and_open_again() {
         timestamp(&driver, &url, deadline).await.unwrap();
         let look_up = to_pd(&url, query_region("k"), deadline);
         send(&driver, look_up).await.unwrap();
-        eventually("nothing is left open", || {
-            let stats = driver.stats();
-            stats.stores == 0 && stats.tasks == 0
-        })
-        .await;
+        tokio::time::sleep(idle_timeout - 10 * ROUND_TRIP).await;
+        assert_eq!(driver.stats().stores, 1);
+        tokio::time::sleep(11 * ROUND_TRIP).await;
+        let stats = driver.stats();
+        assert_eq!((stats.stores, stats.tasks), (0, 0), "{stats:?}");
+        assert_eq!(network.connections_open(), 0);
     }
 }

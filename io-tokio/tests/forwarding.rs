@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::common::simulated::*;
 use crate::common::*;
 use futures_util::StreamExt;
 use tikv_core::driver::{Endpoint, Io, Rpc, TransportError};
 use tikv_core::wire::{Command, Response};
+use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
 use tikv_proto::kvrpcpb;
 use tokio::task::JoinSet;
@@ -86,10 +88,11 @@ async fn forward_metadata_by_unary_call() {
 }
 
 /// Whatever happens to the stores, each request ends, and nothing is left in flight.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn random_restart_store_and_forwarding() {
-    let cluster = serve().await;
-    let driver = driver();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let driver = driver_on(&network);
     let (first, second) = (endpoint(&cluster, 1), endpoint(&cluster, 2));
     let (stop, counts) = (
         Arc::new(AtomicBool::new(false)),

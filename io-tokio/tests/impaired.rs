@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use crate::common::simulated::*;
 use crate::common::*;
 use tikv::{Error, Result, TransactionClient};
+use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
 use tokio::task::JoinSet;
 
@@ -21,11 +23,15 @@ async fn count(client: &TransactionClient, key: &str) -> Result<u64> {
         .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leadership_of_pd_moves_and_timestamps_go_on() {
-    let builder = GrpcCluster::builder().pd_members(3);
+    let network = Network::new();
+    let builder = GrpcCluster::builder().network(&network).pd_members(3);
     let cluster = builder.start().await.unwrap();
-    let client = tikv::connect(cluster.pd_endpoints()).await.unwrap();
+    let client = config_on(&network)
+        .connect(cluster.pd_endpoints())
+        .await
+        .unwrap();
     assert_eq!(count(&client, "k").await.unwrap(), 1);
     cluster.set_pd_leader(Some(2));
     assert_eq!(count(&client, "k").await.unwrap(), 2);
@@ -35,19 +41,19 @@ async fn leadership_of_pd_moves_and_timestamps_go_on() {
     cluster.start_pd_member(2).await.unwrap();
     cluster.set_pd_leader(None);
     let (counted, ()) = tokio::join!(count(&client, "k"), async {
-        tokio::task::yield_now().await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
         cluster.set_pd_leader(Some(1));
     });
     assert_eq!(counted.unwrap(), 4);
 }
 
 /// Its connections stay open. Only the missing responses show that it has stopped.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_of_pd_that_hangs_is_replaced() {
-    let builder = GrpcCluster::builder().pd_members(3);
+    let network = Network::new();
+    let builder = GrpcCluster::builder().network(&network).pd_members(3);
     let cluster = builder.start().await.unwrap();
-    let mut config = tikv::Config::default();
-    config.pd.timeout = Duration::from_millis(200);
+    let config = config_on(&network);
     let client = config.connect(cluster.pd_endpoints()).await.unwrap();
     cluster.set_pd_leader(Some(0));
     assert_eq!(count(&client, "k").await.unwrap(), 1);
@@ -80,18 +86,22 @@ async fn answers_in_any_order_reach_who_asked() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_call_outlives_a_pause() {
-    let cluster = serve().await;
-    let client = tikv::connect_raw(cluster.pd_endpoints()).await.unwrap();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let client = config_on(&network)
+        .connect_raw(cluster.pd_endpoints())
+        .await
+        .unwrap();
     client.put("k", "before").await.unwrap();
     cluster.pause_store(1);
     let mut call = tokio::spawn({
         let client = client.clone();
         async move { client.put("k", "after").await }
     });
-    // Long enough for the request to be there, far too short for its deadline.
-    let early = tokio::time::timeout(Duration::from_millis(20), &mut call).await;
+    // Longer than keepalive takes to give up a connection, shorter than the request's timeout.
+    let early = tokio::time::timeout(Duration::from_secs(20), &mut call).await;
     assert!(early.is_err(), "{early:?}");
     cluster.resume_store(1);
     call.await.unwrap().unwrap();
@@ -129,141 +139,108 @@ async fn connections_to_stores_and_pd_are_encrypted() {
     let cluster = builder.start().await.unwrap();
     let file = directory.join("cert.pem");
     let ca = std::fs::read(&file).unwrap();
-    let short = Duration::from_millis(500);
-    let connect = |tls, timeout| {
+    let connect = |tls| {
         let mut config = Config::default();
-        config.connect_timeout = timeout;
         config.tls = tls;
         config.connect_raw(cluster.pd_endpoints())
     };
-    let client = connect(Some(Tls::ca_pem(ca.clone())), PATIENCE)
-        .await
-        .unwrap();
+    let client = connect(Some(Tls::ca_pem(ca.clone()))).await.unwrap();
     client.put("k", "v").await.unwrap();
     cluster.set_pd_leader(Some(1));
     let found = client.get("k").await.unwrap();
     assert_eq!(found.as_deref(), Some(&b"v"[..]));
 
     let elsewhere = Tls::ca_pem(ca.clone()).server_name("elsewhere");
-    assert!(connect(Some(elsewhere), short).await.is_err());
-    assert!(connect(None, short).await.is_err(), "without TLS");
+    assert!(connect(Some(elsewhere)).await.is_err());
+    assert!(connect(None).await.is_err(), "without TLS");
 
     // Files are read when they are needed, not when they are named.
     let from_file = Tls::ca_file(&file).identity_files(&file, directory.join("key.pem"));
     std::fs::write(&file, "").unwrap();
-    let error = connect(Some(from_file.clone()), short).await.unwrap_err();
+    let error = connect(Some(from_file.clone())).await.unwrap_err();
     assert!(error.to_string().contains("cert.pem"), "{error}");
     std::fs::write(&file, ca).unwrap();
-    let client = connect(Some(from_file), PATIENCE).await.unwrap();
+    let client = connect(Some(from_file)).await.unwrap();
     client.get("k").await.unwrap();
     std::fs::remove_dir_all(&directory).unwrap();
 }
 
 #[cfg(feature = "tls")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn renewed_certificates_are_read_when_servers_restart_with_theirs() {
-    use tikv::{Config, Tls};
+    use tikv::Tls;
 
+    let network = Network::new();
     let name = format!("tikv-renewal-{}", std::process::id());
     let directory = std::env::temp_dir().join(name);
-    let before = GrpcCluster::builder().tls(&directory).start().await;
+    let before = GrpcCluster::builder()
+        .network(&network)
+        .tls(&directory)
+        .start()
+        .await;
     let before = before.unwrap();
-    let config = Config::default().with_tls(Tls::ca_file(directory.join("cert.pem")));
+    let config = config_on(&network).with_tls(Tls::ca_file(directory.join("cert.pem")));
     let client = config.connect(before.pd_endpoints()).await.unwrap();
     client.current_timestamp().await.unwrap();
 
     before.stop().await;
     std::fs::remove_dir_all(&directory).unwrap();
-    let builder = GrpcCluster::builder().pd_address(before.pd_address());
+    let builder = GrpcCluster::builder()
+        .network(&network)
+        .pd_address(before.pd_address());
     let _after = builder.tls(&directory).start().await.unwrap();
     client.current_timestamp().await.unwrap();
     std::fs::remove_dir_all(&directory).unwrap();
 }
 
-/// Passes bytes on after `delay`, in order.
-#[cfg(feature = "tls")]
-async fn pass_on(
-    mut from: tokio::net::tcp::OwnedReadHalf,
-    mut to: tokio::net::tcp::OwnedWriteHalf,
-    delay: Duration,
-) {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::time::{Instant, sleep_until};
-
-    let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-    tokio::spawn(async move {
-        let mut bytes = vec![0; 16 * 1024];
-        while let Ok(count @ 1..) = from.read(&mut bytes).await {
-            let part = bytes[..count].to_vec();
-            if sender.send((Instant::now() + delay, part)).is_err() {
-                return;
-            }
-        }
-    });
-    while let Some((at, part)) = receiver.recv().await {
-        sleep_until(at).await;
-        if to.write_all(&part).await.is_err() {
-            return;
-        }
-    }
-}
-
 /// A handshake and a request together take longer than one request to PD may. The second attempt
 /// goes on with the connection of the first.
 #[cfg(feature = "tls")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_link_is_connected_in_several_attempts() {
-    use tikv::{Config, Tls};
-    use tokio::net::{TcpListener, TcpStream};
+    use tikv::Tls;
+    use tikv_mock::network::Link;
 
-    const DELAY: Duration = Duration::from_millis(300);
-
+    let network = Network::new();
     let name = format!("tikv-slow-{}", std::process::id());
     let directory = std::env::temp_dir().join(name);
-    let cluster = GrpcCluster::builder().tls(&directory).start().await;
+    let cluster = GrpcCluster::builder()
+        .network(&network)
+        .tls(&directory)
+        .start()
+        .await;
     let cluster = cluster.unwrap();
     let ca = std::fs::read(directory.join("cert.pem")).unwrap();
     std::fs::remove_dir_all(&directory).unwrap();
-    let pd = cluster.pd_endpoints().remove(0);
-    let (_, address) = pd.rsplit_once('/').unwrap_or(("", &pd));
-    let address = address.to_owned();
 
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let near = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let server = TcpStream::connect(&address).await.unwrap();
-            let (from_client, to_client) = client.into_split();
-            let (from_server, to_server) = server.into_split();
-            tokio::spawn(pass_on(from_client, to_server, DELAY));
-            tokio::spawn(pass_on(from_server, to_client, DELAY));
-        }
-    });
-    let config = Config::default().with_tls(Tls::ca_pem(ca));
+    let near = "tunnel:2379";
+    network.alias(near, cluster.pd_address());
+    network.set_link(near, Link::default().latency(Duration::from_millis(300)));
+    let config = config_on(&network).with_tls(Tls::ca_pem(ca).server_name("localhost"));
     let client = config.connect_raw(format!("https://{near}"));
     client.await.unwrap().put("k", "v").await.unwrap();
+    assert_eq!(network.connections_made(near), 1);
 }
 
 /// At first, the address of each store leads to another one, as outdated DNS records do after a restart.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn close_connection_on_store_not_match() {
-    let cluster = serve().await;
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
     let stores: Vec<_> = cluster.stores().collect();
     for (&(id, right), &(_, wrong)) in stores.iter().zip(stores.iter().cycle().skip(1)) {
-        let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = proxy.local_addr().unwrap().to_string();
-        cluster.with(|cluster, _| cluster.store_mut(id).unwrap().meta.address = address);
+        let name = format!("tikv{id}:20160");
+        network.alias(&name, wrong);
+        cluster.advertise_store(id, &name);
+        let network = network.clone();
         tokio::spawn(async move {
-            for target in std::iter::once(wrong).chain(std::iter::repeat(right)) {
-                let (mut near, _) = proxy.accept().await.unwrap();
-                let mut far = tokio::net::TcpStream::connect(target).await.unwrap();
-                tokio::spawn(
-                    async move { tokio::io::copy_bidirectional(&mut near, &mut far).await },
-                );
+            while network.connections_made(&name) == 0 {
+                tokio::time::sleep(ROUND_TRIP / 2).await;
             }
+            network.alias(name, right);
         });
     }
-    let mut config = tikv::Config::default();
+    let mut config = config_on(&network);
     config.grpc.connections = 1;
     let client = config.connect_raw(cluster.pd_endpoints()).await.unwrap();
     let stats = tikv::stats::Stats::new();
@@ -277,11 +254,15 @@ async fn close_connection_on_store_not_match() {
     assert!(report.contains("store_not_match"), "{report}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn regions_come_from_followers_of_pd_and_else_from_its_leader() {
-    let builder = GrpcCluster::builder().pd_members(3).raw_regions(["b", "c"]);
+    let network = Network::new();
+    let builder = GrpcCluster::builder()
+        .network(&network)
+        .pd_members(3)
+        .raw_regions(["b", "c"]);
     let cluster = builder.start().await.unwrap();
-    let mut config = tikv::Config::default();
+    let mut config = config_on(&network);
     config.pd.follower_reads = true;
     let client = config
         .connect_raw(cluster.pd_endpoints())

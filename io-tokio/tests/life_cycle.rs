@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::common::simulated::*;
 use crate::common::*;
 use futures_util::future::join_all;
 use tikv::driver::TokioDriver;
 use tikv_core::driver::{Io, TransportError, TsoRequest, Why};
+use tikv_mock::network::Network;
 
 /// Polls a future so often, then drops it.
 async fn poll_and_drop<F: Future>(times: usize, future: F) {
@@ -33,12 +35,13 @@ fn is_quiet(driver: &TokioDriver) -> bool {
     ) == (0, 0, 0, 0)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_future_dropped_at_any_point_leaves_nothing() {
-    let cluster = serve().await;
-    let driver = driver();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let driver = driver_on(&network);
     let url = cluster.pd_address().to_string();
-    for polls in 0..200 {
+    for point in 0..200 {
         let deadline = within(&driver, 10_000);
         let gets: Vec<_> = (0..3)
             .map(|_| to_leader(&cluster, raw_get("k"), deadline))
@@ -59,17 +62,25 @@ async fn a_future_dropped_at_any_point_leaves_nothing() {
             io.sleep_until(until, Why::CallerDeadline).await;
             io.send(members.rpc()).await.unwrap();
         };
-        poll_and_drop(polls, all).await;
+        // Time stands still during polls, so both vary.
+        let mut all = Box::pin(all);
+        if tokio::time::timeout(Duration::from_millis(point / 10), &mut all)
+            .await
+            .is_err()
+        {
+            poll_and_drop(point as usize % 10, all).await;
+        }
     }
     eventually("nothing is queued or in flight", || is_quiet(&driver)).await;
     let get = to_leader(&cluster, raw_get("k"), within(&driver, 10_000));
     assert_eq!(value(send(&driver, get).await), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_not_sent_is_taken_back() {
-    let driver = driver();
-    let (mute, _task) = mute().await;
+    let network = Network::new();
+    let driver = driver_on(&network);
+    let mute = mute_on(&network);
     for polls in 0..4 {
         let rpc = to_address(&mute, within(&driver, 60_000));
         poll_and_drop(polls, send(&driver, rpc)).await;
@@ -116,10 +127,11 @@ async fn close_ends_all_tasks_and_later_requests() {
     driver.close().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn close_fails_what_is_in_flight() {
-    let driver = driver();
-    let (mute, _task) = mute().await;
+    let network = Network::new();
+    let driver = driver_on(&network);
+    let mute = mute_on(&network);
     let waiting: Vec<_> = (0..3)
         .map(|n| {
             let driver = driver.clone();
@@ -141,28 +153,28 @@ async fn close_fails_what_is_in_flight() {
         stats.in_flight == 1 && stats.timestamps_pending == 1
     })
     .await;
+    // A timestamp also counts as pending while it waits for its connection.
+    tokio::time::sleep(2 * ROUND_TRIP).await;
     driver.close().await;
-    for (n, waiting) in waiting.into_iter().enumerate() {
+    for waiting in waiting {
         let error = waiting.await.unwrap().unwrap_err();
-        // A timestamp also counts as pending while it waits for its connection.
-        let sent = n != 1 || error.may_have_been_sent();
-        assert_eq!(error, TransportError::Closed { sent });
+        assert_eq!(error, TransportError::Closed { sent: true });
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn error_halfway_in_new_kv_store() {
-    let cluster = serve().await;
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
     let alive = || {
         tokio::runtime::Handle::current()
             .metrics()
             .num_alive_tasks()
     };
     let before = alive();
-    let mut config = tikv::Config::default();
-    config.connect_timeout = Duration::from_millis(50);
+    let config = config_on(&network);
     // A store is no member of PD, and nobody answers at the other address.
-    for endpoint in [address(&cluster, 1).to_string(), nowhere()] {
+    for endpoint in [address(&cluster, 1).to_string(), nowhere_on(&network)] {
         config.clone().connect(endpoint).await.unwrap_err();
         eventually("no task of the client is left", || alive() == before).await;
     }

@@ -1,10 +1,10 @@
 //! Responses that are valid HTTP/2 but not valid gRPC, as from a proxy, and servers that close connections.
 
-use std::time::Duration;
-
+use crate::common::simulated::*;
 use crate::common::*;
 use tikv_core::driver::TransportError;
 use tikv_core::wire::Command;
+use tikv_mock::network::Network;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -93,33 +93,37 @@ async fn a_message_that_is_no_protobuf_can_not_be_decoded() {
 
 /// The error of a client of a server that closes each connection after it has read so many bytes at most. PD does that
 /// if only one side uses TLS, or if it requires a certificate.
-async fn error_of_connect(mut config: tikv::Config, reads: usize) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
+async fn error_of_connect(tls: Option<tikv::Tls>, reads: usize) -> String {
+    let network = Network::new();
+    let mut listener = listen_on(&network);
+    let address = listener.address().to_string();
     tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
+        loop {
+            let mut stream = listener.accept().await;
             let _ = stream.read(&mut vec![0; reads]).await;
         }
     });
-    config.connect_timeout = Duration::from_secs(1);
+    remove_latency(&network, &address);
+    let mut config = config_on(&network);
+    config.tls = tls;
     config.connect(address).await.unwrap_err().to_string()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_without_tls_is_told_that_pd_may_require_it() {
     for reads in [5, 65_536] {
-        let error = error_of_connect(tikv::Config::default(), reads).await;
+        let error = error_of_connect(None, reads).await;
         assert!(error.contains("PD may require TLS"), "{error}");
     }
 }
 
 #[cfg(feature = "tls")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_with_tls_is_told_that_pd_may_not_use_it() {
     let made = rcgen::generate_simple_self_signed(["pd".to_owned()]).unwrap();
-    let config = tikv::Config::default().with_tls(tikv::Tls::ca_pem(made.cert.pem()));
+    let tls = tikv::Tls::ca_pem(made.cert.pem());
     for reads in [5, 65_536] {
-        let error = error_of_connect(config.clone(), reads).await;
+        let error = error_of_connect(Some(tls.clone()), reads).await;
         assert!(error.contains("check that TLS is enabled"), "{error}");
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::common::simulated::*;
 use crate::common::*;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -13,10 +14,12 @@ use tikv::config::Compression;
 use tikv::driver::TokioDriver;
 use tikv_core::driver::{Driver, Endpoint, Io, Rpc, TransportError, Why};
 use tikv_core::wire::{Command, Response};
+use tikv_mock::network::Network;
 use tikv_proto::kvrpcpb;
 use tikv_proto::resource_manager::{TokenBucketRequest, TokenBucketsRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::Instant;
 
 #[tokio::test]
 async fn what_was_put_is_read_through_frames() {
@@ -87,10 +90,11 @@ async fn a_stream_of_one_request_and_one_response_is_a_plain_call() {
     assert_eq!(answer.responses[0].resource_group_name, "default");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_store_is_reached_through_another_one() {
-    let cluster = serve().await;
-    let driver = driver();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let driver = driver_on(&network);
     let deadline = within(&driver, 10_000);
     let put = to_leader(&cluster, raw_put("k", "v"), deadline);
     let io = shared(&driver);
@@ -111,7 +115,7 @@ async fn a_store_is_reached_through_another_one() {
         .await;
     assert!(matches!(answer, Ok(Response::GetMembers(_))), "{answer:?}");
 
-    let gone = to_address(&nowhere(), deadline);
+    let gone = to_address(&nowhere_on(&network), deadline);
     let refused = io.send(gone.rpc().with_via(&other)).await.unwrap_err();
     assert!(
         refused.to_string().contains("can't be reached"),
@@ -119,10 +123,11 @@ async fn a_store_is_reached_through_another_one() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_is_answered_by_a_stream() {
-    let cluster = serve().await;
-    let driver = driver();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let driver = driver_on(&network);
     let deadline = within(&driver, 10_000);
     let io = shared(&driver);
     let io = Io::new(&io, "stream");
@@ -137,7 +142,7 @@ async fn a_request_is_answered_by_a_stream() {
         );
     }
 
-    let gone = Endpoint::store(1, nowhere());
+    let gone = Endpoint::store(1, nowhere_on(&network));
     let refused = io.open(Rpc::new(&gone, &command, deadline)).await;
     assert!(
         matches!(refused, Err(TransportError::Connect { .. })),
@@ -221,9 +226,10 @@ async fn timestamps_grow_and_none_is_given_twice() {
     assert_eq!(driver.stats().timestamps_pending, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sleeps_take_their_time_and_spawned_work_goes_on() {
-    let driver = driver();
+    let network = Network::new();
+    let driver = driver_on(&network);
     let done = Arc::new(AtomicBool::new(false));
     let until = within(&driver, 20);
     let seen = done.clone();
@@ -238,7 +244,7 @@ async fn sleeps_take_their_time_and_spawned_work_goes_on() {
         done.load(Ordering::Acquire)
     })
     .await;
-    assert!(driver.now() >= until);
+    assert!((until..=until + Duration::from_millis(1)).contains(&driver.now()));
     eventually("and is forgotten", || driver.stats().background == 0).await;
 }
 
@@ -280,8 +286,8 @@ fn any_executor_may_poll_what_a_driver_runs() {
     assert_eq!(value(futures_executor::block_on(all)), None);
 }
 
-/// Another address of a server, and how many bytes were sent to it there. Those after the first `limit` are lost.
-async fn counting(server: String, limit: usize) -> (String, Arc<AtomicUsize>) {
+/// Another address of a server, and how many bytes were sent to it there.
+async fn counting(server: String) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, sent) = (
         listener.local_addr().unwrap(),
@@ -298,9 +304,8 @@ async fn counting(server: String, limit: usize) -> (String, Arc<AtomicUsize>) {
             tokio::spawn(async move {
                 let mut buffer = vec![0; 1 << 16];
                 while let Ok(len @ 1..) = from_client.read(&mut buffer).await {
-                    if counter.fetch_add(len, Ordering::Relaxed) + len <= limit {
-                        to_server.write_all(&buffer[..len]).await.unwrap();
-                    }
+                    counter.fetch_add(len, Ordering::Relaxed);
+                    to_server.write_all(&buffer[..len]).await.unwrap();
                 }
             });
         }
@@ -320,7 +325,7 @@ async fn requests_are_compressed_if_the_client_is_told_so() {
         let mut config = Config::default();
         config.grpc.compression = compression;
         let driver = TokioDriver::new(&config).unwrap();
-        let (near, sent) = counting(address(&cluster, 1).to_string(), usize::MAX).await;
+        let (near, sent) = counting(address(&cluster, 1).to_string()).await;
         let deadline = within(&driver, 10_000);
         let swap = kvrpcpb::RawCasRequest {
             key: "k".into(),
@@ -340,24 +345,31 @@ async fn requests_are_compressed_if_the_client_is_told_so() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keepalive_pings_end_a_stream_whose_packets_are_lost() {
-    let cluster = serve().await;
-    let mut config = Config::default();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let mut config = config_on(&network);
     config.grpc.connections = 1;
-    config.grpc.keepalive_interval = Duration::from_millis(100);
+    // Without a user timeout, as on other systems than Linux, only pings show the loss.
+    let sockets = network.clone();
+    config.connector = tikv::Connector::new(move |to| sockets.connect(to.address(), None));
     let driver = TokioDriver::new(&config).unwrap();
-    let (near, _) = counting(address(&cluster, 1).to_string(), 1 << 16).await;
     let put = |value: &str| {
         let request = to_leader(&cluster, raw_put("k", value), within(&driver, 30_000));
-        send(&driver, through(&near, request))
+        send(&driver, request)
     };
     put("short").await.unwrap();
+    network.partition(address(&cluster, 1));
+    let began = Instant::now();
     let error = put(&"v".repeat(1 << 16)).await.unwrap_err();
     assert!(
         matches!(error, TransportError::Broken { sent: true, .. }),
         "{error:?}"
     );
+    assert!(error.to_string().contains("ping"), "{error}");
+    let limit = config.grpc.keepalive_interval + config.grpc.keepalive_timeout;
+    assert_eq!(began.elapsed(), limit);
 }
 
 #[tokio::test]
@@ -381,17 +393,17 @@ async fn no_more_requests_are_in_flight_than_allowed() {
     assert!(answers.into_iter().all(|answer| value(answer).is_none()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn closing_idle_connections_keeps_the_totals() {
-    let cluster = serve().await;
-    let mut config = Config::default();
-    config.grpc.idle_timeout = Duration::from_millis(50);
-    let driver = TokioDriver::new(&config).unwrap();
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let (driver, idle_timeout) = (driver_on(&network), config_on(&network).grpc.idle_timeout);
     for sent in 1..=3 {
         let get = to_leader(&cluster, raw_get("k"), within(&driver, 10_000));
         send(&driver, get).await.unwrap();
-        eventually("it is idle", || driver.stats().stores == 0).await;
+        tokio::time::sleep(idle_timeout + ROUND_TRIP).await;
         let stats = driver.stats();
+        assert_eq!(stats.stores, 0);
         let totals = (stats.frames, stats.requests, stats.answers);
         assert_eq!(totals, (sent, sent, sent));
     }

@@ -3,13 +3,19 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::common::simulated::*;
 use tikv_mock::cluster::pd::tso::service::TsoService;
+use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
 use tokio::task::JoinSet;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn timestamps_rise_whoever_allocates_them() {
-    let cluster = GrpcCluster::builder().stores(1).pd_members(3);
+    let network = Network::new();
+    let cluster = GrpcCluster::builder()
+        .network(&network)
+        .stores(1)
+        .pd_members(3);
     let cluster = cluster.start().await.unwrap();
     let allocate_at = |server: Option<usize>| {
         let service = server.map(|server| TsoService {
@@ -18,7 +24,10 @@ async fn timestamps_rise_whoever_allocates_them() {
         cluster.with(|cluster, now_ms| cluster.pd_mut().set_tso_service(now_ms, service));
     };
     allocate_at(Some(1));
-    let client = tikv::connect(cluster.pd_endpoints()).await.unwrap();
+    let client = config_on(&network)
+        .connect(cluster.pd_endpoints())
+        .await
+        .unwrap();
     let (newest, is_over) = (
         Arc::new(AtomicU64::new(0)),
         Arc::new(AtomicBool::new(false)),

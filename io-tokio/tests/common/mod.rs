@@ -19,7 +19,7 @@ use tikv_mock::cluster::region::StoreId;
 use tikv_mock::server::GrpcCluster;
 use tikv_proto::{kvrpcpb, pdpb};
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
 /// How long a test waits for what must happen.
@@ -221,7 +221,9 @@ pub(crate) async fn mute() -> (String, JoinHandle<()>) {
     (address, task)
 }
 
-/// An address at which nobody listens. A port that was just released could be assigned to another test.
-pub(crate) fn nowhere() -> String {
-    "127.0.0.1:1".to_owned()
+/// An address that refuses connections. The socket does not listen, and keeps other tests from getting the port.
+pub(crate) fn nowhere() -> (String, TcpSocket) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    (socket.local_addr().unwrap().to_string(), socket)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tikv::driver::TokioDriver;
 use tikv::{Config, Connector};
-use tikv_mock::network::{Listener, Network};
+use tikv_mock::network::{Link, Listener, Network};
 use tikv_mock::server::GrpcCluster;
 use tokio::io::AsyncWriteExt;
 
@@ -30,6 +30,12 @@ pub(crate) fn driver_on(network: &Network) -> TokioDriver {
 pub(crate) async fn serve_on(network: &Network) -> GrpcCluster {
     let builder = GrpcCluster::builder().stores(3).network(network);
     builder.start().await.unwrap()
+}
+
+/// For tests of the cause in an error. With latency, the deadline may pass during an attempt, and is then reported as
+/// the last cause.
+pub(crate) fn remove_latency(network: &Network, address: impl ToString) {
+    network.set_link(address, Link::default().latency(Duration::ZERO));
 }
 
 /// Listens at a free address.
