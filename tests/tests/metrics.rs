@@ -1,10 +1,12 @@
 //! What the recorder of an application gets.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
-use tikv::{Config, Transaction, TransactionOptions};
+use tikv::{Config, Connector, Transaction, TransactionOptions};
 use tikv_mock::Failure;
+use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
 
 /// The names in an expression of the dashboard, without what Prometheus adds to them.
@@ -16,12 +18,16 @@ fn names(text: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_panel_of_the_dashboard_has_data() {
     let recorder = PrometheusBuilder::new().build_recorder();
     let _installed = metrics::set_default_local_recorder(&recorder);
-    let cluster = GrpcCluster::builder().start().await.unwrap();
-    let config = Config::default();
+    let network = Network::new();
+    let cluster = GrpcCluster::builder().network(&network);
+    let cluster = cluster.start().await.unwrap();
+    let connector =
+        Connector::new(move |to| network.connect(to.address(), Some(to.user_timeout())));
+    let config = Config::default().with_connector(connector);
     let client = config
         .clone()
         .connect(cluster.pd_address().to_string())
@@ -53,7 +59,7 @@ async fn every_panel_of_the_dashboard_has_data() {
     late.put("k", "4").await.unwrap();
     let release = async {
         while client.locks().resolving().is_empty() {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
         holder.commit().await
     };

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tikv::{Error, Result, TransactionClient};
+use tikv::{Config, Connector, Error, Result, TransactionClient};
+use tikv_mock::network::Network;
+use tikv_mock::server::GrpcCluster;
 use tikv_mock::{Cluster, Failure, Simulation};
 
 /// Sells seats until none is left; how many were sold.
@@ -87,17 +89,22 @@ async fn sell_out_in_trouble(tikv: &Cluster, client: &TransactionClient) -> Resu
     asked.await?.map(drop)
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_same_function_runs_over_grpc() -> Result<()> {
+    let network = Network::new();
+    let served = GrpcCluster::builder().stores(3).network(&network);
+    let served = served.start().await.unwrap();
+    let connector =
+        Connector::new(move |to| network.connect(to.address(), Some(to.user_timeout())));
+    let config = Config::default().with_connector(connector);
+    let client = config.connect(served.pd_endpoints()).await?;
+    sell_out_in_trouble(&served.cluster(), &client).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_function_runs_on_every_cluster() -> Result<()> {
     let in_process = Cluster::start();
     sell_out_in_trouble(&in_process, &in_process.client().await?).await?;
-
-    let served = Cluster::start();
-    let pd = served
-        .serve()
-        .await
-        .expect("ports of the loopback address are free");
-    sell_out_in_trouble(&served, &tikv::connect(pd).await?).await?;
 
     for seed in 0..10 {
         let run = Simulation::seed(seed).configure(|drawn| drawn.stores = 3);
