@@ -175,11 +175,14 @@ impl Connections {
     /// Injects one fault. Returns `None` if none is due.
     fn inject(&mut self, state: &mut SimState) -> Option<()> {
         let (fault, rng) = self.schedule.take_due(state.now)?;
-        if self.open.is_empty() {
+        // Most connections to PD are idle, so stores get the larger share.
+        let to_store = rng.below(3) > 0;
+        let is_meant = |open: &&mut Open| matches!(open.node, Node::Store(_)) == to_store;
+        let count = self.open.iter_mut().filter(is_meant).count();
+        let index = rng.index(count.max(1));
+        let Some(open) = self.open.iter_mut().filter(is_meant).nth(index) else {
             return Some(());
-        }
-        let index = rng.index(self.open.len());
-        let open = &mut self.open[index];
+        };
         let (client, node) = (open.client, open.node);
         let until = state.now + Duration::from_millis(rng.log_uniform(FAULT_MS));
         let code = HTTP2_CODES[rng.index(HTTP2_CODES.len())];
