@@ -118,7 +118,14 @@ impl Driver for SimDriver {
     }
 
     fn withdraw(&self, ticket: Ticket) -> bool {
-        self.real().is_some_and(|real| real.withdraw(ticket))
+        if let Some(real) = self.real() {
+            return real.withdraw(ticket);
+        }
+        let is_queued = self.client.shared.lock().is_queued(ticket.0);
+        if is_queued {
+            self.cancel(ticket);
+        }
+        is_queued
     }
 
     fn spawn(&self, task: Task) {

@@ -162,6 +162,11 @@ impl RunningOperations {
         Some(self.pending.remove(&waiter.action)?.reply)
     }
 
+    /// The place of a pending action on a stream.
+    pub(crate) fn seat_of(&self, action: u64) -> Option<StreamSlot> {
+        self.pending.get(&action)?.seat
+    }
+
     /// Removes a cancelled action. Returns its responder and its place on a stream.
     pub(crate) fn cancel(&mut self, action: u64) -> Option<(Responder, Option<StreamSlot>)> {
         let pending = self.pending.remove(&action)?;

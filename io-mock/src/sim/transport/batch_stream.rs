@@ -239,6 +239,18 @@ impl SimState {
         self.drain_stream(stream, Vec::new());
     }
 
+    /// Whether the request of an action still waits in its client's queue.
+    pub(crate) fn is_queued(&mut self, action: u64) -> bool {
+        let Some(StreamSlot::Request(place)) = self.operations.seat_of(action) else {
+            return false;
+        };
+        let Some(&PendingRequest { stream, ticket, .. }) = self.streams.places.get(&place) else {
+            return false;
+        };
+        let open = self.streams.stream(stream);
+        open.is_some_and(|open| open.mux.is_queued(ticket))
+    }
+
     /// Takes back the request of a cancelled action.
     pub(crate) fn cancel_batched(&mut self, place: u64) {
         let now = self.now;

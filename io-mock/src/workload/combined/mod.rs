@@ -11,12 +11,14 @@
 //! | `transactions`, `steps`, `scans`, `statements` | the calls |
 //! | `caller` | timeouts, drops and errors of a single call |
 //! | `disturbances` | late requests and leader changes in the first part |
+//! | `overload` | commits against stores whose writes hang, at the end |
 //! | `model`, `verify` | what a transaction has written and seen, and whether that can be true |
 
 mod caller;
 mod disturbances;
 mod mix;
 mod model;
+mod overload;
 mod scans;
 mod statements;
 mod steps;
@@ -122,7 +124,8 @@ pub async fn run(sim: Sim) -> CheckResult {
     for model in lock(&run.models).iter() {
         verify::transaction(&lock(model), check.ground_truth(), &applied)?;
     }
-    skip_locked_finds_free_rows(&sim, &mut auditor, check.ground_truth()).await
+    skip_locked_finds_free_rows(&sim, &mut auditor, check.ground_truth()).await?;
+    overload::run(&sim).await
 }
 
 /// Checks that `skip_locked` skips nothing once no lock is left. Beside other clients it may skip any row.
