@@ -30,7 +30,7 @@ pub struct ProtocolConfig {
     pub connect_timeout: Duration,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
-    /// Whether a request whose leader can't be reached goes through another store. Default off
+    /// Whether a request whose leader can't be reached goes through another store, or another member of PD. Default off
     /// (client-go: `enable-forwarding`).
     pub forwarding: bool,
     /// Whether requests with a resource group wait for its request units. Default on. If it is off, only TiKV looks
@@ -314,8 +314,8 @@ pub struct TxnConfig {
     /// number on, a transaction without locks fails to commit, lock or flush with [`Error::TooManyRequests`], before
     /// anything is sent. Default 100,000.
     pub max_background_tasks: usize,
-    /// How many tasks that no caller waits for may be stalled: without progress for 2 s, and not queued at a store
-    /// that responds. Further ones stop, and other transactions resolve their locks. No call fails because of this
+    /// How many tasks that no caller waits for may be stalled: without progress for 2 s, and with a request at a store
+    /// that does not respond. Further ones stop, and other transactions resolve their locks. No call fails because of this
     /// limit. Default 64.
     pub max_stalled_tasks: usize,
 }

@@ -36,15 +36,15 @@ impl StoreHealth {
     }
 
     /// The store has responded to work that no caller waits for.
-    pub(crate) fn on_cleanup(&self, now: Instant) {
+    pub(crate) fn on_unattended_response(&self, now: Instant) {
         // Written seldom, since all threads read this cache line.
         if now.as_millis() >= self.cleanup_ms.load(Ordering::Relaxed) + 100 {
             self.cleanup_ms.store(now.as_millis(), Ordering::Relaxed);
         }
     }
 
-    /// The time of the last [`on_cleanup`](Self::on_cleanup), up to 100 ms early.
-    pub(crate) fn last_cleanup(&self) -> Instant {
+    /// The time of the last [`on_unattended_response`](Self::on_unattended_response), up to 100 ms early.
+    pub(crate) fn last_unattended_response(&self) -> Instant {
         Instant::from_millis(self.cleanup_ms.load(Ordering::Relaxed))
     }
 

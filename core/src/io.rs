@@ -143,21 +143,18 @@ impl<'d> Io<'d> {
         }
     }
 
-    /// Starts to record the progress of this background task. `None` for a call of the application.
-    pub(crate) fn record_progress(&self) -> Option<&Progress> {
-        let DriverRef::Task(task) = &self.driver else {
-            return None;
-        };
-        task.progress.start(self.now());
-        Some(&task.progress)
+    /// The progress of this background task, also before it is recorded. `None` for a call of the application.
+    pub(crate) fn task_progress(&self) -> Option<&Progress> {
+        match &self.driver {
+            DriverRef::Task(task) => Some(&task.progress),
+            _ => None,
+        }
     }
 
     /// The progress of this background task, if it is recorded.
     pub(crate) fn progress(&self) -> Option<&Progress> {
-        match &self.driver {
-            DriverRef::Task(task) if task.progress.is_started() => Some(&task.progress),
-            _ => None,
-        }
+        self.task_progress()
+            .filter(|progress| progress.is_started())
     }
 
     /// Records that a batch is complete, if progress is recorded.
@@ -431,6 +428,10 @@ impl<'a> Perform<'a, '_> {
         if let Some(sent) = self.sent.take() {
             *sent = true;
         }
+    }
+
+    pub(crate) fn is_in_flight(&self) -> bool {
+        matches!(self.stage, Stage::Started(..))
     }
 
     /// Cancels the request if it is still queued. Returns whether it was.

@@ -2,6 +2,7 @@
 //!
 //! Requests record it, and `txn::unattended` reads it. No decision is made here.
 
+use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use smallvec::SmallVec;
@@ -20,17 +21,28 @@ pub(crate) struct Progress {
 pub(crate) struct State {
     /// When the last batch was completed, or recording began.
     pub(crate) advanced_at: Instant,
-    /// The store of each request in flight.
-    pub(crate) stores: SmallVec<[u64; 2]>,
+    /// The store of each request in flight, and when it was sent.
+    pub(crate) requests: SmallVec<[(u64, Instant); 2]>,
+    /// Alive for as long as a caller waits for the task.
+    pub(crate) caller: Weak<()>,
+    /// Whether one request may handle a whole region.
+    pub(crate) has_slow_requests: bool,
 }
 
 impl Progress {
     pub(crate) fn start(&self, now: Instant) {
         self.is_started.store(true, Ordering::Relaxed);
-        *self.state.lock() = State {
-            advanced_at: now,
-            stores: SmallVec::new(),
-        };
+        let mut state = self.state.lock();
+        state.advanced_at = now;
+        state.requests.clear();
+    }
+
+    pub(crate) fn set_caller(&self, caller: Weak<()>) {
+        self.state.lock().caller = caller;
+    }
+
+    pub(crate) fn expect_slow_requests(&self) {
+        self.state.lock().has_slow_requests = true;
     }
 
     pub(crate) fn is_started(&self) -> bool {
@@ -42,14 +54,14 @@ impl Progress {
         self.state.lock().advanced_at = now;
     }
 
-    pub(crate) fn on_request(&self, store: u64) {
-        self.state.lock().stores.push(store);
+    pub(crate) fn on_request(&self, store: u64, now: Instant) {
+        self.state.lock().requests.push((store, now));
     }
 
     pub(crate) fn on_request_ended(&self, store: u64) {
-        let stores = &mut self.state.lock().stores;
-        if let Some(index) = stores.iter().position(|id| *id == store) {
-            stores.swap_remove(index);
+        let requests = &mut self.state.lock().requests;
+        if let Some(index) = requests.iter().position(|(id, _)| *id == store) {
+            requests.remove(index);
         }
     }
 

@@ -16,7 +16,7 @@ use super::pending::{Pending, PendingCalls};
 use crate::action::{Action, Reply, Rpc};
 use crate::error::{Error, TransportError};
 use crate::flight::until;
-use crate::io::Io;
+use crate::io::{Io, Perform};
 use crate::responder::Wait;
 use crate::sync::Mutex;
 use crate::why::Why;
@@ -39,6 +39,30 @@ struct LateRequest {
     _counted: Pending,
 }
 
+/// Keeps a request open that is still in flight when its attempt times out, or when its task is stopped.
+struct KeepOpen<'a, 'io> {
+    late: &'a LateRequests,
+    request: &'a PessimisticLockRequest,
+    sending: Perform<'a, 'io>,
+}
+
+impl Drop for KeepOpen<'_, '_> {
+    fn drop(&mut self) {
+        if !self.sending.withdraw()
+            && self.sending.is_in_flight()
+            && self.late.all.count() < OPEN_MAX
+            && let Some(reply) = self.sending.detach()
+        {
+            let keys = self.request.mutations.iter();
+            self.late.requests.lock().push(LateRequest {
+                reply,
+                keys: keys.map(|it| Bytes::copy_from_slice(&it.key)).collect(),
+                _counted: self.late.all.enter(),
+            });
+        }
+    }
+}
+
 impl LateRequests {
     pub(crate) fn new(limit: Duration, all: PendingCalls) -> Self {
         LateRequests {
@@ -57,33 +81,24 @@ impl LateRequests {
         request: &PessimisticLockRequest,
         sent: &mut bool,
     ) -> Option<Reply> {
-        let deadline = io.now() + self.limit;
-        if deadline <= rpc.deadline {
-            return io.perform(Action::Send(rpc)).noting_sent(Some(sent)).await;
-        }
+        let deadline = rpc.deadline.max(io.now() + self.limit);
         let sending = io.perform(Action::Send(Rpc { deadline, ..rpc }));
-        let mut sending = sending.noting_sent(Some(sent));
-        match until(io, Some(rpc.deadline), Why::Response, &mut sending).await {
+        let mut open = KeepOpen {
+            late: self,
+            request,
+            sending: sending.noting_sent(Some(sent)),
+        };
+        if deadline == rpc.deadline {
+            return (&mut open.sending).await;
+        }
+        match until(io, Some(rpc.deadline), Why::Response, &mut open.sending).await {
             Ok(reply) => return reply,
             Err(Error::Closed) => {
                 return Some(Reply::Response(Err(TransportError::Closed { sent: true })));
             }
             Err(_) => {}
         }
-        let sent = !sending.withdraw();
-        if self.all.count() < OPEN_MAX
-            && let Some(reply) = sending.detach()
-        {
-            self.requests.lock().push(LateRequest {
-                reply,
-                keys: request
-                    .mutations
-                    .iter()
-                    .map(|it| Bytes::copy_from_slice(&it.key))
-                    .collect(),
-                _counted: self.all.enter(),
-            });
-        }
+        let sent = !open.sending.withdraw();
         let address = rpc.via.unwrap_or(rpc.to).address().clone();
         Some(Reply::Response(Err(TransportError::Deadline {
             address,

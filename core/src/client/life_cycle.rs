@@ -124,12 +124,16 @@ async fn find_leader(io: &Io<'_>, pd: &Arc<Pd>, profile: &Profile, until: Instan
     }
 }
 
-/// Says what to check if connecting has timed out on connections that broke. PD closes those that lack TLS or a
+/// Says what to check if connecting has timed out on connections that were closed before any request. PD closes those that lack TLS or a
 /// client certificate, often without a message.
 fn with_tls_hint(mut error: Error, tls: bool) -> Error {
     if let Error::DeadlineExceeded(exceeded) = &mut error
         && let Some(Error::Transport(failure)) = &mut exceeded.last
-        && let TransportError::Broken { message, .. } = &mut failure.error
+        && let TransportError::Broken {
+            message,
+            sent: false,
+            ..
+        } = &mut failure.error
     {
         let hint = match tls {
             true => "PD may require a valid client certificate (Tls::identity_files)",
@@ -196,7 +200,7 @@ pub(super) fn close<'a>(
         let idle = cluster.background.idle();
         let _ = until(io, deadline, Why::CloseGrace, idle).await;
         Closed {
-            left: cluster.background.running(),
+            left: cluster.background.unfinished(),
         }
     })
 }

@@ -55,8 +55,8 @@ pub use transactions::{DiskFullPolicy, TransactionClient, TransactionOptions};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Closed {
-    /// How many background commits and rollbacks had not finished. Their locks are resolved by
-    /// the next transactions that meet them.
+    /// How many background commits and rollbacks had not finished, or were stopped meanwhile for lack of progress. Their
+    /// locks are resolved by the next transactions that meet them.
     pub left: usize,
 }
 

@@ -24,6 +24,8 @@ pub(crate) struct Background {
     bytes: Gauge,
     /// How many more tasks may stall.
     stalls_left: AtomicUsize,
+    /// How many tasks were stopped for lack of progress after the client was closed.
+    stopped: AtomicUsize,
 }
 
 type Counter = Arc<Padded<Mutex<State>>>;
@@ -50,6 +52,7 @@ impl Background {
             counters: Default::default(),
             tasks: Gauge::new(config.txn.max_background_tasks),
             bytes: Gauge::new(config.requests.max_queued_bytes),
+            stopped: AtomicUsize::new(0),
             stalls_left: AtomicUsize::new(config.txn.max_stalled_tasks),
         }
     }
@@ -133,6 +136,17 @@ impl Background {
     /// How many pieces of work are not over.
     pub(crate) fn running(&self) -> usize {
         self.lock_all().iter().map(|state| state.running).sum()
+    }
+
+    /// Records that a task was stopped for lack of progress.
+    pub(crate) fn on_stopped(&self) {
+        self.stopped
+            .fetch_add(self.is_closed().into(), Ordering::Relaxed);
+    }
+
+    /// How many tasks are running, or were stopped since the client was closed.
+    pub(crate) fn unfinished(&self) -> usize {
+        self.running() + self.stopped.load(Ordering::Relaxed)
     }
 
     /// Waits until all work is over.

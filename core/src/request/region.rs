@@ -313,7 +313,7 @@ impl<'a> Attempts<'a> {
                 }
                 rpc.via = target.via.as_ref().map(|via| &via.endpoint);
                 if let Some(progress) = call.io().progress() {
-                    progress.on_request(target.store.id());
+                    progress.on_request(target.store.id(), call.now());
                 }
                 let sent = call.send(rpc.with_context(&context)).await;
                 if let Some(progress) = call.io().progress() {
@@ -333,7 +333,10 @@ impl<'a> Attempts<'a> {
                 Ok(mut response) => match self.accept(&target, command, &mut response) {
                     Ok(()) => {
                         if call.io().progress().is_some() {
-                            target.store.health().on_cleanup(call.ended_at());
+                            target
+                                .store
+                                .health()
+                                .on_unattended_response(call.ended_at());
                         }
                         return Ok(Outcome::Answer(response));
                     }

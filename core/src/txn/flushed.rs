@@ -69,6 +69,9 @@ impl FlushedLocks {
         profile: &Profile,
         ending: TxnOutcome,
     ) -> Result<()> {
+        if let Some(progress) = io.task_progress() {
+            progress.expect_slow_requests();
+        }
         let mut call = Call::new(io, profile, budget::LOCATE_MS).in_background();
         let ranges = std::slice::from_ref(&self.range);
         let regions = cluster.regions.locate_ranges(&mut call, ranges).await?;

@@ -39,7 +39,7 @@ use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::status::{StatusCache, TxnStatus};
 use crate::txn::lock::verdict::{Caller, Cleanup, LockAction, LowResolution, TxnOutcome, judge};
 use crate::txn::lock::{Lock, LockKind, locked};
-use crate::txn::unattended::{self, own};
+use crate::txn::unattended::{self, copy_key};
 use crate::why::{BackoffKind, Why};
 
 use self::waits::LockWaits;
@@ -162,7 +162,7 @@ impl Cleanups {
         let keys = self.keys.values_mut().map(|(_, keys)| keys);
         let keys = keys.chain(self.pessimistic_keys.values_mut()).flatten();
         let keys = keys.chain(self.regions.iter_mut().map(|(_, _, key)| key));
-        keys.for_each(|key| *key = own(key));
+        keys.for_each(|key| *key = copy_key(key));
         self.pessimistic.iter_mut().for_each(copy_keys);
     }
 
@@ -282,11 +282,11 @@ impl LockResolver {
 
     /// Cleans up in the background what is not being cleaned up already.
     fn clean_up_later(self: &Arc<Self>, call: &Call<'_>, mut cleanups: Cleanups) {
-        cleanups.copy_keys();
         let (resolver, claimed) = (self.clone(), self.claim(&mut cleanups));
         if cleanups.is_empty() {
             return;
         }
+        cleanups.copy_keys();
         let profile = call.profile().clone();
         call.io().spawn("resolve_locks", move |io| async move {
             let _claimed = claimed;
@@ -294,7 +294,14 @@ impl LockResolver {
             let mut call = call.in_background();
             // Best effort: the next request that meets these locks does it again.
             let work = boxed(resolver.clean_up(&mut call, cleanups));
-            let _ = unattended::limit(&io, &resolver.cluster, work).await;
+            if unattended::limit(&io, &resolver.cluster, work)
+                .await
+                .is_err()
+            {
+                // Its requests may still be queued at the store, so the claim keeps other readers from repeating them.
+                let until = io.began() + unattended::progress_timeout(&profile.config);
+                io.sleep_until(until, Why::Response).await;
+            }
         });
     }
 
@@ -307,8 +314,15 @@ impl LockResolver {
             |key: &Key| Target::Region(self.cluster.regions.cached(key).map(|region| region.id()));
         let mut claim = |txn: Timestamp, target: Target| {
             let item = (txn, target);
-            let is_new = under_way.len() < UNDER_WAY_MAX && under_way.insert(item.clone());
-            is_new && items.insert(item.clone()) || items.contains(&item)
+            if under_way.len() >= UNDER_WAY_MAX || under_way.contains(&item) {
+                return items.contains(&item);
+            }
+            let item = match item {
+                (txn, Target::Key(key)) => (txn, Target::Key(copy_key(&key))),
+                item => item,
+            };
+            under_way.insert(item.clone());
+            items.insert(item)
         };
         cleanups.keys.retain(|txn, (_, keys)| {
             keys.retain(|key| claim(*txn, Target::Key(key.clone())));
@@ -487,7 +501,7 @@ impl LockResolver {
         let resolver = self.clone();
         // Such a store can answer at once, and remove the locks later.
         let is_async = call.config().next_gen && call.is_background();
-        let key = own(&key);
+        let key = copy_key(&key);
         let work = move |io: Arc<Io<'static>>| async move {
             let profile = &resolver.cluster.profile;
             let mut call = Call::new(&io, profile, budget::ASYNC_RESOLVE_MS);
@@ -507,7 +521,7 @@ impl LockResolver {
 fn copy_keys(lock: &mut Lock) {
     let keys = [&mut lock.key, &mut lock.primary].into_iter();
     keys.chain(&mut lock.secondaries)
-        .for_each(|key| *key = own(key));
+        .for_each(|key| *key = copy_key(key));
 }
 
 /// Removes these pessimistic locks of a transaction, up to a `for_update_ts`; without keys, all that the region has.

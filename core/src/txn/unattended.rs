@@ -50,8 +50,9 @@ pub(crate) async fn limit_after<F: Future>(
 ) -> Result<F::Output> {
     let stopped = async {
         abandoned.await;
-        match io.record_progress() {
+        match io.task_progress() {
             Some(progress) if !planted(Bug::UnboundedBackground) => {
+                progress.start(io.now());
                 boxed(watch(io, cluster, progress)).await
             }
             _ => pending().await,
@@ -66,7 +67,7 @@ pub(crate) async fn limit_after<F: Future>(
 
 /// Returns when the work has to stop.
 async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &Progress) -> Error {
-    let idle_max = idle_max(&cluster.profile.config);
+    let config = &cluster.profile.config;
     let (mut next, mut stall) = (io.now() + STALL, None);
     loop {
         let slept = until(io, Some(next), Why::Response, pending::<()>()).await;
@@ -75,13 +76,25 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &Progress) -> Error {
             return pending().await;
         }
         let (now, state) = (io.now(), progress.state());
-        let stores = state.stores.iter();
-        let stores = stores.filter_map(|id| cluster.stores.table.get(*id));
-        let quietest = stores.min_by_key(|store| store.health().last_cleanup());
+        let progress_timeout = match state.has_slow_requests {
+            true => progress_timeout(config).max(config.requests.timeout.saturating_add(STALL)),
+            false => progress_timeout(config),
+        };
+        // A request that was just sent, as after a backoff, says nothing about its store.
+        let overdue = state
+            .requests
+            .iter()
+            .filter(|(_, sent_at)| now.since(*sent_at) >= STALL / 2);
+        let stores = overdue.filter_map(|(id, _)| cluster.stores.table.get(*id));
+        let quietest = stores.min_by_key(|store| store.health().last_unattended_response());
         let silence = quietest
             .as_ref()
-            .map(|store| now.since(store.health().last_cleanup()));
-        let goes_on = match judge(now.since(state.advanced_at), silence, idle_max) {
+            .map(|store| now.since(store.health().last_unattended_response()));
+        let (idle, has_caller) = (
+            now.since(state.advanced_at),
+            state.caller.strong_count() > 0,
+        );
+        let goes_on = match judge(idle, silence, has_caller, progress_timeout) {
             Verdict::Running => {
                 stall = None;
                 true
@@ -93,6 +106,7 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &Progress) -> Error {
             Verdict::Expired => false,
         };
         if !goes_on {
+            cluster.background.on_stopped();
             let last = quietest.map(|store| store.no_answer());
             return Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(
                 Why::Response,
@@ -100,18 +114,18 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &Progress) -> Error {
                 last,
             )));
         }
-        next = Instant::min(now + STALL, state.advanced_at + idle_max);
+        next = Instant::min(now + STALL, state.advanced_at + progress_timeout);
     }
 }
 
 /// The time without progress after which work stops.
-pub(crate) fn idle_max(config: &ProtocolConfig) -> Duration {
-    config.txn.lock_ttl.max(IDLE_MAX_MIN)
+pub(crate) fn progress_timeout(config: &ProtocolConfig) -> Duration {
+    config.txn.lock_ttl.max(PROGRESS_TIMEOUT_MIN)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// It makes progress, or is queued at stores that do.
+    /// It makes progress, backs off, is queued at stores that respond, or has a caller.
     Running,
     /// It continues only within `txn.max_stalled_tasks`.
     Stalled,
@@ -120,11 +134,16 @@ enum Verdict {
 }
 
 /// Judges work that has made no progress for `idle`. `silence` is the longest time for which a store that it waits for
-/// has not responded to any unattended work; `None` if it has no request in flight.
-fn judge(idle: Duration, silence: Option<Duration>, idle_max: Duration) -> Verdict {
-    if idle >= idle_max {
+/// has not responded to any unattended work; `None` if none of its requests is overdue.
+fn judge(
+    idle: Duration,
+    silence: Option<Duration>,
+    has_caller: bool,
+    progress_timeout: Duration,
+) -> Verdict {
+    if idle >= progress_timeout {
         Verdict::Expired
-    } else if idle < STALL || silence.is_some_and(|silence| silence < STALL) {
+    } else if has_caller || idle < STALL || silence.is_none_or(|silence| silence < STALL) {
         Verdict::Running
     } else {
         Verdict::Stalled
@@ -160,14 +179,14 @@ impl Abandoned {
 }
 
 /// A copy of a key for unattended work. The key itself may be a slice of a response frame, and keep all of it.
-pub(crate) fn own(key: &Key) -> Key {
+pub(crate) fn copy_key(key: &Key) -> Key {
     key.to_vec().into()
 }
 
-/// The time without progress after which work may be stalled. It covers the first backoff for a busy store.
+/// The time without progress after which work may be stalled.
 const STALL: Duration = Duration::from_secs(2);
 /// The shortest TTL that a prewrite has, whatever `txn.lock_ttl` is.
-const IDLE_MAX_MIN: Duration = Duration::from_secs(3);
+const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {
@@ -181,14 +200,23 @@ mod tests {
             (2, Some(1), Verdict::Running),
             (19, Some(0), Verdict::Running),
             (2, Some(2), Verdict::Stalled),
-            (2, None, Verdict::Stalled),
+            (19, None, Verdict::Running),
             (19, Some(60), Verdict::Stalled),
             (20, Some(0), Verdict::Expired),
             (20, None, Verdict::Expired),
         ] {
             let secs = Duration::from_secs;
-            let verdict = judge(secs(idle), silence.map(secs), secs(20));
+            let verdict = judge(secs(idle), silence.map(secs), false, secs(20));
             assert_eq!(verdict, expected, "{idle} {silence:?}");
+            let awaited = judge(secs(idle), silence.map(secs), true, secs(20));
+            assert_eq!(
+                awaited,
+                if idle < 20 {
+                    Verdict::Running
+                } else {
+                    Verdict::Expired
+                }
+            );
         }
     }
 }

@@ -1,5 +1,6 @@
 //! How a transaction ends.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
@@ -234,7 +235,7 @@ impl Transaction {
     ///
     /// # Dropping the future
     ///
-    /// The locks are removed all the same.
+    /// The rollback continues in the background while it makes progress.
     pub async fn rollback(self) -> Result<()> {
         self.check_unmanaged()?;
         if self.inner.ended.swap(true, Ordering::AcqRel) {
@@ -275,7 +276,14 @@ impl Inner {
         boxed(async move {
             let profile = self.profile.lock().clone();
             if let Some(removal) = self.written.roll_back(&profile) {
-                let removed = detached(io, "rollback", removal);
+                let caller = Arc::new(());
+                let waiting = Arc::downgrade(&caller);
+                let removed = detached(io, "rollback", move |io| {
+                    if let Some(progress) = io.task_progress() {
+                        progress.set_caller(waiting);
+                    }
+                    removal(io)
+                });
                 let _ = until(io, profile.deadline(io.began()), Why::Response, removed).await;
             }
         })

@@ -295,7 +295,9 @@ impl LockCall {
         if items.is_empty() {
             return;
         }
-        let keys = items.iter().map(|item| unattended::own(&self.keys[*item]));
+        let keys = items
+            .iter()
+            .map(|item| unattended::copy_key(&self.keys[*item]));
         let (keys, locks, profile) = (keys.collect(), self.locks.clone(), self.profile.clone());
         let running = locks.cluster.background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {

@@ -54,8 +54,8 @@ impl LockResolver {
                 return Ok(status.clone());
             }
             let (resolver, mut primary) = (self.clone(), Lock::clone(primary));
-            copy_keys(&mut primary);
             let work = move |io: Io<'static>| async move {
+                copy_keys(&mut primary);
                 // By then the last caller has left. Later ones may still use the result.
                 let left = io.now() + Duration::from_millis(SHARED_MS) + WAIT_MAX;
                 let abandoned = io.sleep_until(left, Why::CallerDeadline);

@@ -1,6 +1,7 @@
 //! Clients whose requests hang: the work, memory and requests that they keep, and the calls that they refuse.
 
 mod background;
+mod brief_faults;
 mod limits;
 mod memory;
 mod unsent;

@@ -176,7 +176,8 @@ impl Prewrite<'_> {
         let mut waits = committer.lock_waits.lock();
         let waited = now.since(*blocked.since.get_or_insert(now));
         // Before it is stopped: the refusal of this key settles an undetermined commit, so its locks can be removed.
-        if committer.abandoned.is_set() && waited >= unattended::idle_max(call.config()) / 2 {
+        if committer.abandoned.is_set() && waited >= unattended::progress_timeout(call.config()) / 2
+        {
             return Err(locked(std::slice::from_ref(lock)));
         }
         match committer.waiter(self.modes).rule(&waits, waited) {
