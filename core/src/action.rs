@@ -198,9 +198,9 @@ impl Endpoint {
             true => Advertiser::Tikv,
             false => Advertiser::Tiflash,
         };
-        let is_unproven = !self.was_reached.load(Ordering::Relaxed);
+        let was_never_reached = !self.was_reached.load(Ordering::Relaxed);
         let error = error.at(self.store_id);
-        error.advertised_by(|| is_unproven.then_some(advertiser))
+        error.advertised_by(|| was_never_reached.then_some(advertiser))
     }
 
     /// Keeps what a driver has for this server, such as its connections, so that it is looked up

@@ -26,7 +26,8 @@ impl Address {
         let authority: Authority = rest.parse().map_err(|_| invalid())?;
         let (host, port) = (authority.host(), authority.port_u16());
         // `Authority` accepts any text as a port.
-        if host.is_empty() || (port.is_none() && host != rest) {
+        let is_port_or_empty = host.bytes().all(|byte| byte.is_ascii_digit());
+        if is_port_or_empty || host.contains('*') || (port.is_none() && host != rest) {
             return Err(invalid());
         }
         let host = host.to_ascii_lowercase();
@@ -125,6 +126,8 @@ mod tests {
             (&[("pd0:port", "a")][..], "\"pd0:port\" is not an address"),
             (&[("pd0", "a:65536")], "\"a:65536\""),
             (&[("pd0", ":2379")], "\":2379\""),
+            (&[("pd0:2379", "12379")], "\"12379\""),
+            (&[("*", "a")], "\"*\""),
             (&[("pd0", "")], "\"\""),
             (&[("pd0", "a:1,b:2")], "\"a:1,b:2\""),
             (&[("pd0", "ann:hunter2@a:1")], "password"),

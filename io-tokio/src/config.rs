@@ -44,7 +44,7 @@ pub struct Config {
     pub connect_timeout: Duration,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
-    /// Whether a request whose leader can't be reached goes through another store. Default off
+    /// Whether a request whose leader can't be reached goes through another store, or another member of PD. Default off
     /// (client-go: `enable-forwarding`).
     pub forwarding: bool,
     /// Whether requests with a resource group wait for request units of it. Default on. If it is off, only
@@ -137,7 +137,7 @@ pub struct GrpcConfig {
     /// How long a connection in use may receive nothing before a keepalive ping is sent. Default 10 s
     /// (client-go: `grpc-keepalive-time`). Below 5 s, PD may close a quiet connection for too many pings.
     ///
-    /// A stream to a store that owes a response for this long gets an empty request, too, because a proxy responds to
+    /// A stream to a store that is silent for this long gets an empty request, too, because a proxy responds to
     /// pings itself.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub keepalive_interval: Duration,

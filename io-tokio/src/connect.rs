@@ -17,15 +17,15 @@ use crate::address::{Address, AddressMap};
 use crate::config::{Config, GrpcConfig};
 use crate::connect_error::{Failure, Stage};
 use crate::connection::Connection;
-use crate::connector::{BoxStream, Connector, Target};
+use crate::connector::{Connector, Target};
 use crate::tasks::{Tasks, catch_panic};
 use crate::tcp::Tcp;
 use crate::tls::Tls;
 
-/// After how long without a result another attempt to open a stream begins.
+/// After how long without a result another attempt to connect begins.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long each of the additional attempts may take. This limits their number.
-const EXTRA_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many attempts run beside each other.
+const ATTEMPTS_MAX: usize = 5;
 
 /// Makes the connections of a driver, and the headers of their calls.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Dialer {
     pub(crate) fn new(config: &Config) -> tikv_core::Result<Self> {
         Ok(Dialer {
             address_map: config.grpc.parsed_address_map()?,
-            tcp: Tcp::new(config.grpc.keepalive_timeout),
+            tcp: Tcp::new(config.grpc.connect_timeout, config.grpc.keepalive_timeout),
             config: config.grpc.clone(),
             tls: config.tls.clone(),
             connector: config.connector.clone(),
@@ -56,7 +56,26 @@ impl Dialer {
 
     /// Connects to a store's address or a URL of PD, and waits for the server's HTTP/2 settings. Ends after
     /// [`connect_timeout`](GrpcConfig::connect_timeout) at the latest. The connection's tasks belong to `tasks`.
+    ///
+    /// While one attempt hangs, others begin beside it: lost packets are retransmitted so seldom that a server that has come
+    /// back would be noticed late, and a load balancer may choose another server.
     pub(crate) async fn connect(
+        &self,
+        address: &Arc<str>,
+        tasks: &Tasks,
+    ) -> Result<Connection, TransportError> {
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            if attempts.len() < ATTEMPTS_MAX {
+                attempts.push(self.attempt(address, tasks));
+            }
+            if let Ok(Some(result)) = timeout(ATTEMPT_INTERVAL, attempts.next()).await {
+                return result;
+            }
+        }
+    }
+
+    async fn attempt(
         &self,
         address: &Arc<str>,
         tasks: &Tasks,
@@ -68,7 +87,11 @@ impl Dialer {
         let mapped = self.address_map.get(&server);
         let (mut stage, limit) = (Stage::Stream, self.config.connect_timeout);
         let connecting = async {
-            let stream = self.open(mapped.as_ref().unwrap_or(&server)).await?;
+            let target = mapped.as_ref().unwrap_or(&server).to_string();
+            let stream = self
+                .connector
+                .open(Target::new(target, self.tcp.clone()))
+                .await?;
             let stream = match &self.tls {
                 Some(tls) => {
                     stage = Stage::Tls;
@@ -95,21 +118,6 @@ impl Dialer {
             has_connected: self.has_connected.load(Ordering::Relaxed),
         };
         Err(failure.into_error(address))
-    }
-
-    /// Opens a byte stream. While one attempt hangs, others begin beside it: lost packets are retransmitted so seldom
-    /// that a server that has come back would be noticed late.
-    async fn open(&self, address: &Address) -> io::Result<BoxStream> {
-        let target = Target::new(address.to_string(), self.tcp.clone());
-        let attempt = |limit| timeout(limit, self.connector.open(target.clone()));
-        let mut attempts = FuturesUnordered::new();
-        attempts.push(attempt(Duration::MAX));
-        loop {
-            match timeout(ATTEMPT_INTERVAL, attempts.next()).await {
-                Ok(Some(Ok(result))) => return result,
-                _ => attempts.push(attempt(EXTRA_ATTEMPT_TIMEOUT)),
-            }
-        }
     }
 
     /// TLS is used when the driver has been given an authority to trust, and never otherwise: a

@@ -90,8 +90,12 @@ impl Connection {
             .handshake(TokioIo::new(transport))
             .await;
         let sender = started.map(|(sender, dispatch)| {
-            // Each call gets the error of the connection.
-            shared.tasks.spawn(async { drop(dispatch.await) });
+            let calls = shared.calls.clone();
+            shared.tasks.spawn(async move {
+                // Each call gets the error of the connection.
+                drop(dispatch.await);
+                calls.on_draining();
+            });
             sender
         });
         // After an I/O error, this has the original one.

@@ -57,9 +57,9 @@ impl Connector {
     /// A connector that calls `open` for each connection to PD or to a store. The client runs TLS, if
     /// [`Config::tls`](crate::Config::tls) is set, and HTTP/2 on the stream.
     ///
-    /// The future is dropped after [`connect_timeout`](crate::config::GrpcConfig::connect_timeout). While it is
-    /// pending, `open` is called again each second, and the first result counts. An error or a panic fails
-    /// one attempt to connect.
+    /// The future is dropped after [`connect_timeout`](crate::config::GrpcConfig::connect_timeout). Until the server
+    /// responds, `open` is called again each second, five times at most, and the first result counts. An error or a panic
+    /// fails one attempt to connect.
     ///
     /// The client drops a stream to give it up, and repeats its requests on another one. A dropped stream should discard
     /// what it has not delivered, or a repeated raw write may be applied late. Streams from [`Target::connect_tcp`] do.
@@ -79,7 +79,7 @@ impl Connector {
     }
 
     /// Calls `add` before each gRPC call, in place of an earlier function. It must not block. If it fails, the call is
-    /// not sent, and its error reports the cause.
+    /// not sent. The client retries as after a failed connection, and its error has the cause.
     ///
     /// Most requests share a few long streams, each of which is one call. A new header value, such as a renewed token,
     /// is sent when a stream is opened again.
@@ -101,8 +101,10 @@ impl Connector {
 
     pub(crate) async fn open(&self, target: Target) -> io::Result<BoxStream> {
         match &self.open {
-            Some(open) => open.0(target).await,
-            None => Ok(Box::new(target.connect_tcp(target.address()).await?)),
+            Some(open) => open.0(target)
+                .await
+                .map_err(|error| with_context(error, "Config::connector")),
+            None => Ok(Box::new(target.tcp.connect(target.address()).await?)),
         }
     }
 
@@ -118,6 +120,11 @@ impl Connector {
         }
         Ok(headers.map)
     }
+}
+
+/// Without it, a proxy that is down would look like a server that is down.
+fn with_context(error: io::Error, context: &str) -> io::Error {
+    io::Error::new(error.kind(), format!("{context}: {error}"))
 }
 
 impl fmt::Debug for Connector {
@@ -174,7 +181,8 @@ impl Target {
     ///
     /// No connection is left behind. A name lookup continues, and later calls for that name share it.
     pub async fn connect_tcp(&self, address: &str) -> io::Result<TcpStream> {
-        self.tcp.connect(address).await
+        let connected = self.tcp.connect(address).await;
+        connected.map_err(|error| with_context(error, address))
     }
 }
 

@@ -119,6 +119,7 @@ pub(crate) struct Inner {
     calls: Mutex<BTreeMap<u64, Option<AbortHandle>>>,
     #[cfg(feature = "metrics")]
     metrics: Metrics,
+    warnings: log::Throttle,
     /// Numbers pools, oracles and calls.
     next_id: AtomicU64,
     closed: AtomicBool,
@@ -194,6 +195,7 @@ impl TokioDriver {
             calls: Mutex::default(),
             #[cfg(feature = "metrics")]
             metrics: Metrics::new(&config.metrics),
+            warnings: log::Throttle::default(),
             next_id: AtomicU64::new(1),
             closed: AtomicBool::new(false),
         };
@@ -275,7 +277,8 @@ impl Driver for TokioDriver {
     }
 
     fn report(&self, event: &Event) {
-        log::write(event);
+        let is_repeated = self.handle.inner.warnings.is_repeated(event, || self.now());
+        log::write(event, is_repeated);
         #[cfg(feature = "metrics")]
         self.handle.inner.metrics.on_event(event);
     }

@@ -1,6 +1,24 @@
 //! Writes the core's spans and events to `tracing`, if the feature is on. The target is `tikv`.
 
-use tikv_core::driver::Event;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tikv_core::driver::{Event, Instant};
+
+/// Allows one warning per second of a kind that an outage causes for each transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Throttle {
+    next_second: AtomicU64,
+}
+
+impl Throttle {
+    /// Whether an event repeats one of the same second.
+    pub(crate) fn is_repeated(&self, event: &Event, now: impl FnOnce() -> Instant) -> bool {
+        matches!(event, Event::LocksLeft { .. }) && {
+            let second = now().as_nanos() / 1_000_000_000;
+            self.next_second.fetch_max(second + 1, Ordering::Relaxed) > second
+        }
+    }
+}
 
 /// The span of a call.
 #[cfg(feature = "tracing")]
@@ -25,7 +43,7 @@ impl tikv_core::driver::Span for CallSpan {
 
 /// Hands an event to the application's subscriber.
 #[cfg(feature = "tracing")]
-pub(crate) fn write(event: &Event) {
+pub(crate) fn write(event: &Event, is_repeated: bool) {
     use std::fmt::Display;
 
     use tracing::{debug, info, warn};
@@ -56,6 +74,9 @@ pub(crate) fn write(event: &Event) {
             elapsed,
             failure,
         } => debug!(target: "tikv", command, region, store, ?elapsed, failure, "attempt"),
+        Event::LocksLeft { start_ts, cause } if is_repeated => {
+            debug!(target: "tikv", %start_ts, %cause, "locks were not removed");
+        }
         Event::LocksLeft { start_ts, cause } => {
             warn!(target: "tikv", %start_ts, %cause, "locks were not removed");
         }
@@ -91,4 +112,28 @@ pub(crate) fn write(event: &Event) {
 
 /// Nothing is written without the feature.
 #[cfg(not(feature = "tracing"))]
-pub(crate) fn write(_: &Event) {}
+pub(crate) fn write(_: &Event, _: bool) {}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tikv_core::{Error, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn locks_that_are_left_cause_one_warning_per_second() {
+        let event = Event::LocksLeft {
+            start_ts: Timestamp::MAX,
+            cause: Error::Closed,
+        };
+        let throttle = Throttle::default();
+        let at =
+            |millis| throttle.is_repeated(&event, || Instant::ZERO + Duration::from_millis(millis));
+        assert_eq!(
+            [0, 999, 1_000, 1_001, 5_000].map(at),
+            [false, true, false, true, false]
+        );
+    }
+}

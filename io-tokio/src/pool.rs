@@ -242,7 +242,7 @@ impl Pool {
         is_wanted
     }
 
-    /// Since when a connection has owed a response.
+    /// Since when a connection has been silent with a request in flight.
     fn silence(&self, link: Link) -> Option<Silence> {
         self.lock().mux.silence(link)
     }

@@ -23,13 +23,15 @@ use crate::status;
 #[derive(Clone, Debug)]
 pub(crate) struct Tcp {
     resolver: Resolver,
+    connect_timeout: Duration,
     user_timeout: Duration,
 }
 
 impl Tcp {
-    pub(crate) fn new(user_timeout: Duration) -> Self {
+    pub(crate) fn new(connect_timeout: Duration, user_timeout: Duration) -> Self {
         Tcp {
             resolver: Resolver::new(|name| Ok((name, 0).to_socket_addrs()?.collect())),
+            connect_timeout,
             user_timeout,
         }
     }
@@ -42,8 +44,10 @@ impl Tcp {
         let invalid = |message| io::Error::new(io::ErrorKind::InvalidInput, message);
         let uri = Address::parse(address).and_then(|address| address.uri(false));
         let uri = uri.map_err(invalid)?;
-        let connecting = HttpConnector::new_with_resolver(self.resolver.clone()).call(uri);
-        let stream = connecting.await.map_err(|error| {
+        let mut connector = HttpConnector::new_with_resolver(self.resolver.clone());
+        // It is divided among the addresses of a name, so that one that drops packets does not hide the others.
+        connector.set_connect_timeout(Some(self.connect_timeout));
+        let stream = connector.call(uri).await.map_err(|error| {
             let kind = status::io_error(&error).map_or(io::ErrorKind::Other, io::Error::kind);
             io::Error::new(kind, &*status::cause(&error))
         })?;
@@ -126,12 +130,37 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let timeout = Duration::from_secs(3);
-        let stream = Tcp::new(timeout).connect(&address).await.unwrap();
+        let stream = Tcp::new(timeout, timeout).connect(&address).await.unwrap();
         let socket = SockRef::from(&stream);
         assert!(stream.nodelay().unwrap());
         assert_eq!(socket.linger().unwrap(), Some(Duration::ZERO));
         #[cfg(target_os = "linux")]
         assert_eq!(socket.tcp_user_timeout().unwrap(), Some(timeout));
+    }
+
+    /// Linux drops attempts to connect to a listener whose backlog is full.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn an_address_that_drops_packets_does_not_hide_the_next_one() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+        let full = socket.listen(0).unwrap();
+        let address = full.local_addr().unwrap();
+        let _queued = TcpStream::connect(address).await.unwrap();
+        let working = TcpListener::bind(("127.0.0.3", address.port()))
+            .await
+            .unwrap();
+        let tcp = Tcp {
+            resolver: Resolver::new(|_| {
+                Ok([2, 3].map(|host| ([127, 0, 0, host], 0).into()).into())
+            }),
+            ..Tcp::new(Duration::from_secs(1), Duration::from_secs(3))
+        };
+        let stream = tcp.connect(&format!("pd:{}", address.port())).await;
+        assert_eq!(
+            stream.unwrap().peer_addr().unwrap(),
+            working.local_addr().unwrap()
+        );
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::status;
 use crate::tasks::{Tasks, catch_panic};
 
 /// The least time between a failed attempt to connect and the next one.
-const CONNECT_PAUSE: Duration = Duration::from_millis(100);
+const CONNECT_BACKOFF: Duration = Duration::from_millis(100);
 /// A connection that has not answered for so long may be dead.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
@@ -224,7 +224,7 @@ impl UnaryChannel {
         let (this, (ended, result)) = (self.clone(), oneshot::channel());
         self.tasks.spawn(async move {
             if let Some(failed_at) = failed_at {
-                tokio::time::sleep_until(failed_at + CONNECT_PAUSE).await;
+                tokio::time::sleep_until(failed_at + CONNECT_BACKOFF).await;
             }
             let connected = this.dialer.connect(&this.address, &this.tasks).await;
             this.on_connected(&connected);

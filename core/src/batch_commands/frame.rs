@@ -625,7 +625,7 @@ const RESPONSE_SENT: u32 = 5;
 
 /// The arm of `BatchCommandsEmptyRequest`.
 const EMPTY_ARM: u32 = 255;
-/// A response of this size is a large part of most frames.
+/// Smaller responses are copied out of their frame.
 const COPIED_BELOW: usize = 1 << 20;
 
 const HEALTH_STORE: u32 = 1;

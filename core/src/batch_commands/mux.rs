@@ -393,14 +393,22 @@ impl<T> Mux<T> {
         self.connections[link.connection].on_received(now);
     }
 
-    /// Since when a connection has owed a response without receiving a frame; `None` if it owes none.
+    /// Since when a connection has had a request in flight without receiving a frame; `None` if it has none. Walks its
+    /// requests, so call it at intervals of seconds.
     pub fn silence(&self, link: Link) -> Option<Silence> {
         let connection = self.connections.get(link.connection)?;
+        let deadlines = self
+            .requests
+            .iter(&connection.sent)
+            .filter_map(|request| match request {
+                Request::Sent { deadline, .. } => Some(*deadline),
+                _ => None,
+            });
         Some(Silence {
             since: connection
                 .silent_since
                 .filter(|_| connection.life == link.life)?,
-            last_deadline: connection.last_deadline,
+            last_deadline: deadlines.max().unwrap_or(Instant::ZERO),
         })
     }
 
@@ -572,11 +580,12 @@ impl<T> Mux<T> {
                 connection,
                 is_limited: is_normal,
                 at: now,
+                deadline,
             };
             self.requests.replace(index, sent);
             let list = &mut self.connections[connection].sent;
             self.requests.push_back(list, index);
-            self.connections[connection].on_sent(now, deadline);
+            self.connections[connection].silent_since.get_or_insert(now);
             self.by_id.insert(id, index);
             if is_normal {
                 available -= 1;

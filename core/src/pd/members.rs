@@ -90,7 +90,7 @@ impl Members {
     }
 
     /// Whether a URL was learned from PD, and no server has ever responded there.
-    pub(crate) fn is_unproven(&self, url: &Arc<str>) -> bool {
+    pub(crate) fn was_never_reached(&self, url: &Arc<str>) -> bool {
         !self.reached.contains(url) && !self.given.contains(url)
     }
 
@@ -279,10 +279,10 @@ mod tests {
         assert_eq!(members.fallbacks().count(), 0);
         members.learn(&x, &reply(7, Some(1))).unwrap();
         assert_eq!(members.fallbacks().collect::<Vec<_>>(), [&x]);
-        let unproven = [&x, &a, &b].map(|url| members.is_unproven(url));
+        let unproven = [&x, &a, &b].map(|url| members.was_never_reached(url));
         assert_eq!(unproven, [false, false, true]);
         members.on_reached(&b);
-        assert!(!members.is_unproven(&b));
+        assert!(!members.was_never_reached(&b));
     }
 
     #[test]

@@ -341,7 +341,7 @@ impl Pd {
 
     /// Notes that a server has responded at `url`.
     fn on_reached(&self, url: &Arc<str>) {
-        if self.members.read(|members| members.is_unproven(url)) {
+        if self.members.read(|members| members.was_never_reached(url)) {
             self.members.write(|members| members.on_reached(url));
         }
     }
@@ -356,8 +356,8 @@ impl Pd {
         if let Some(via) = via {
             self.members.write(|members| members.skip_forwarder(via));
         }
-        let is_unproven = |members: &Members| members.is_unproven(via.unwrap_or(url));
-        let advertiser = || self.members.read(is_unproven).then_some(advertiser);
+        let was_never_reached = |members: &Members| members.was_never_reached(via.unwrap_or(url));
+        let advertiser = || self.members.read(was_never_reached).then_some(advertiser);
         error.at(None).advertised_by(advertiser)
     }
 

@@ -4,7 +4,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ pub(super) struct Calls {
     open: AtomicU64,
     /// How often the last open call has ended.
     idle_periods: AtomicU64,
+    is_draining: AtomicBool,
 }
 
 impl Calls {
@@ -28,6 +29,7 @@ impl Calls {
         Arc::new(Calls {
             created_at: Instant::now(),
             consumed_at: AtomicU64::new(0),
+            is_draining: AtomicBool::new(false),
             open: AtomicU64::new(0),
             idle_periods: AtomicU64::new(0),
         })
@@ -58,9 +60,16 @@ impl Calls {
         }
     }
 
-    /// A number that is the same for as long as some call is open.
+    /// The connection accepts no more calls, as after `GOAWAY`. hyper may send no ping for the last one, so only their
+    /// deadlines and the user timeout limit the open calls.
+    pub(super) fn on_draining(&self) {
+        self.is_draining.store(true, Ordering::SeqCst);
+    }
+
+    /// A number that is the same for as long as hyper pings.
     fn busy_period(&self) -> Option<u64> {
-        let is_busy = self.open.load(Ordering::SeqCst) > 0;
+        let is_busy =
+            self.open.load(Ordering::SeqCst) > 0 && !self.is_draining.load(Ordering::SeqCst);
         is_busy.then(|| self.idle_periods.load(Ordering::SeqCst))
     }
 }

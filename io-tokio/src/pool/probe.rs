@@ -23,7 +23,7 @@ impl Probe {
         is_due.then(RequestFrame::probe)
     }
 
-    /// Sends a probe whenever the stream has owed a response for the keepalive interval. Returns if that stays unanswered.
+    /// Sends a probe whenever the stream has been silent for the keepalive interval. Returns if that gets no response.
     ///
     /// The probe may wait behind a slow upload or download. So it has the keepalive timeout, or until the last deadline
     /// of the requests before it if that is later.

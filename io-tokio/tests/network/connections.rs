@@ -132,6 +132,54 @@ async fn a_stream_that_a_proxy_ends_costs_one_connection_and_no_call() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_deadline_of_a_finished_request_does_not_keep_a_silent_stream() {
+    let setup = Setup::new().await;
+    let mut config = setup.config();
+    (config.grpc.connections, config.requests.range_timeout) = (1, secs(3600));
+    let raw = setup.raw(config).await;
+    let delay = Failure::Delay(Duration::from_millis(400));
+    setup
+        .cluster
+        .cluster()
+        .on_request(move |it| it.store.map(|_| delay.clone()));
+    let bounded = raw.with_timeout(secs(1));
+    // The gets overlap, so that the stream is never idle.
+    let gets = async |after| {
+        sleep(Duration::from_millis(after)).await;
+        last_failure(&bounded, secs(40)).await.unwrap()
+    };
+    let fault = async {
+        raw.scan("a".."z").try_next().await.unwrap();
+        sleep(secs(5)).await;
+        setup.store_connections()[0].mute();
+    };
+    let (last, _, ()) = tokio::join!(gets(0), gets(250), fault);
+    assert!(last < secs(25), "{last:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_call_finishes_on_a_connection_that_is_drained() {
+    let setup = Setup::new().await;
+    let raw = setup.raw(setup.config()).await.with_atomic();
+    setup
+        .cluster
+        .cluster()
+        .fail_next("slow", Failure::Delay(secs(20)));
+    let drain = async {
+        sleep(secs(1)).await;
+        setup.store_connections().last().unwrap().go_away(0);
+        sleep(secs(1)).await;
+        raw.compare_and_swap("fast", None::<&str>, "1")
+            .await
+            .unwrap();
+    };
+    let began = Instant::now();
+    let (slow, ()) = tokio::join!(raw.compare_and_swap("slow", None::<&str>, "1"), drain);
+    slow.unwrap();
+    assert!(began.elapsed() >= secs(20));
+}
+
 /// Responds to a batch with as many messages of 64 KiB as its `start_ts` says.
 struct Rows;
 

@@ -18,7 +18,23 @@ async fn a_tunnel_that_takes_seconds_to_open_is_used_with_the_default_options() 
     setup.network.set_default_link(tunnel);
     let client = connect(&setup).await;
     client.snapshot().await.unwrap().get("k").await.unwrap();
-    assert_eq!(setup.network.connections_made(&setup.pd), 1);
+    // One attempt began in each second, and the first has succeeded.
+    assert_eq!(setup.network.connections_made(&setup.pd), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_server_behind_a_load_balancer_does_not_delay_connecting_for_long() {
+    let setup = Setup::new().await;
+    let silent = crate::common::simulated::greet_on(&setup.network, b"");
+    setup.network.alias("balancer:2379", silent);
+    let began = Instant::now();
+    let next_server = async {
+        sleep(Duration::from_millis(1_500)).await;
+        setup.network.alias("balancer:2379", &setup.pd);
+    };
+    let (client, ()) = tokio::join!(setup.config().connect("balancer:2379"), next_server);
+    client.unwrap();
+    assert!(began.elapsed() < secs(4), "{:?}", began.elapsed());
 }
 
 /// A proxy that speaks HTTP/2 completes the handshake by itself, before it has reached the server.
@@ -36,8 +52,8 @@ async fn a_new_connection_survives_the_timeout_of_its_first_request() {
 
 #[tokio::test(start_paused = true)]
 async fn timestamps_resume_after_a_fault_of_their_stream() {
-    let faults: [(fn(&Connection), u64); 5] = [
-        (Connection::send_malformed_trailers, 1),
+    let faults = [
+        (Connection::send_malformed_trailers as fn(&Connection), 1),
         (Connection::reset, 1),
         (|it| it.go_away(0), 1),
         (Connection::lose_packets, 5),

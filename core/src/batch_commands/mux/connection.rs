@@ -18,8 +18,6 @@ pub(super) struct Connection {
     pub(super) highest_answered: u64,
     /// The last frame that left a response outstanding, or the first request after one that left none.
     pub(super) silent_since: Option<Instant>,
-    /// The latest deadline of the requests that were sent since no response was outstanding.
-    pub(super) last_deadline: Instant,
     pub(super) sent: List,
     /// How many of the requests sent don't count towards the limit, and how many of the cancelled ones.
     pub(super) unlimited: usize,
@@ -56,7 +54,6 @@ impl Connection {
             has_received: false,
             highest_answered: 0,
             silent_since: None,
-            last_deadline: Instant::ZERO,
             sent: List::EMPTY,
             unlimited: 0,
             unlimited_abandoned: 0,
@@ -69,23 +66,15 @@ impl Connection {
         self.state = State::Connecting;
         self.has_received = false;
         self.highest_answered = 0;
-        (self.silent_since, self.last_deadline) = (None, Instant::ZERO);
+        self.silent_since = None;
         self.life
-    }
-
-    pub(super) fn on_sent(&mut self, now: Instant, deadline: Instant) {
-        self.silent_since.get_or_insert(now);
-        self.last_deadline = self.last_deadline.max(deadline);
     }
 
     /// A frame was received, and its responses were retired.
     pub(super) fn on_received(&mut self, now: Instant) {
         self.has_received = true;
         self.failures = 0;
-        match self.sent.len() + self.abandoned.len() {
-            0 => (self.silent_since, self.last_deadline) = (None, Instant::ZERO),
-            _ => self.silent_since = Some(now),
-        }
+        self.silent_since = (self.sent.len() + self.abandoned.len() > 0).then_some(now);
     }
 
     pub(super) fn fail(&mut self, now: Instant) {

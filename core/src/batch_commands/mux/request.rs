@@ -82,6 +82,7 @@ pub(super) enum Request<T> {
         /// Whether it counts towards the limit of requests in flight.
         is_limited: bool,
         at: Instant,
+        deadline: Instant,
     },
     /// Cancelled after it was sent, at `at`.
     Abandoned {

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use crate::time::Instant;
 
-/// A connection that owes a response. A driver that finds it silent for long can test it with a
+/// A connection with a request in flight. A driver that finds it silent for long can test it with a
 /// [probe](crate::batch_commands::frame::RequestFrame::probe).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Silence {
     /// Since when it has received nothing.
     pub since: Instant,
-    /// No request that was sent on it has a later deadline.
+    /// The latest deadline of its requests that still have a waiter.
     pub last_deadline: Instant,
 }
 
