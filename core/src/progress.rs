@@ -19,7 +19,7 @@ pub(crate) struct Progress {
 
 #[derive(Clone, Default)]
 pub(crate) struct State {
-    /// When the last batch was completed, or recording began.
+    /// When the last batch was completed, or the limit began to apply.
     pub(crate) advanced_at: Instant,
     /// The store of each request in flight, and when it was sent.
     pub(crate) requests: SmallVec<[(u64, Instant); 2]>,
@@ -30,11 +30,9 @@ pub(crate) struct State {
 }
 
 impl Progress {
-    pub(crate) fn start(&self, now: Instant) {
+    pub(crate) fn start(&self) {
         self.is_started.store(true, Ordering::Relaxed);
-        let mut state = self.state.lock();
-        state.advanced_at = now;
-        state.requests.clear();
+        self.state.lock().requests.clear();
     }
 
     pub(crate) fn set_caller(&self, caller: Weak<()>) {

@@ -70,7 +70,7 @@ metrics! {
     units = "resource_group_request_units", describe_histogram, Count, "request units of a request, by `type` (`read`, `write`)";
     units_wait = "resource_group_wait_seconds", describe_histogram, Seconds, "requests that wait until their resource group has request units again";
     queued = "batch_pending_requests", describe_gauge, Count, "requests that wait to be sent";
-    in_flight = "requests_in_flight", describe_gauge, Count, "requests that wait for a response";
+    in_flight = "requests_in_flight", describe_gauge, Count, "requests without a response, for 20 s also those that timed out";
     background = "background_tasks", describe_gauge, Count, "tasks that go on after the call that began them";
     frames = "batch_frames_total", describe_counter, Count, "messages to stores, each with one or more requests";
 }

@@ -219,7 +219,8 @@ async fn a_slow_link_is_connected_in_several_attempts() {
     let config = config_on(&network).with_tls(Tls::ca_pem(ca).server_name("localhost"));
     let client = config.connect_raw(format!("https://{near}"));
     client.await.unwrap().put("k", "v").await.unwrap();
-    assert_eq!(network.connections_made(near), 1);
+    // After a second, another attempt began beside the first.
+    assert_eq!(network.connections_made(near), 2);
 }
 
 /// At first, the address of each store leads to another one, as outdated DNS records do after a restart.

@@ -48,17 +48,17 @@ pub(crate) async fn limit_after<F: Future>(
     abandoned: impl Future<Output = ()>,
     work: F,
 ) -> Result<F::Output> {
+    let progress = io.task_progress();
+    let progress = progress.filter(|_| !planted(Bug::UnboundedBackground));
+    // From now on, because a request that hangs was usually sent before the caller left.
+    progress.inspect(|progress| progress.start());
     let stopped = async {
         abandoned.await;
-        match io.task_progress() {
-            Some(progress) if !planted(Bug::UnboundedBackground) => {
-                progress.start(io.now());
-                boxed(watch(io, cluster, progress)).await
-            }
-            _ => pending().await,
+        match progress {
+            Some(progress) => boxed(watch(io, cluster, progress)).await,
+            None => pending().await,
         }
     };
-    // Polled first, so that the first requests are recorded.
     match select(pin!(stopped), pin!(work)).await {
         Either::Left((error, _)) => Err(error),
         Either::Right((output, _)) => Ok(output),
@@ -68,6 +68,7 @@ pub(crate) async fn limit_after<F: Future>(
 /// Returns when the work has to stop.
 async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &Progress) -> Error {
     let config = &cluster.profile.config;
+    progress.advance(io.now());
     let (mut next, mut stall) = (io.now() + STALL, None);
     loop {
         let slept = until(io, Some(next), Why::Response, pending::<()>()).await;

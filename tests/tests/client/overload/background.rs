@@ -46,8 +46,9 @@ fn tasks_do_not_pile_up_while_writes_hang_and_end_within_a_minute() {
             let first = probe.tasks();
             load(&sim, &client, options, (1, drops), 60 * SECOND).await;
             let second = probe.tasks();
-            let case = format!("{options:?}, dropped: {drops}; {first}, then {second} tasks");
-            assert!(second <= first + first / 4 && second <= 80, "{case}");
+            let case = format!("{first}, then {second} tasks; dropped: {drops}, {options:?}");
+            // Up to 60 are the late lock requests of 30 s.
+            assert!(second <= first + first / 4 && second <= 100, "{case}");
             sim.sleep(60 * SECOND).await;
             assert_eq!(probe.tasks(), idle, "{case}");
             Ok(())

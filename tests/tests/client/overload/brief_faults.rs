@@ -79,6 +79,9 @@ fn a_lock_call_that_is_stopped_rolls_back_its_late_request() {
             .map(|(number, txn)| txn.put(format!("z{number}"), "1"));
         assert!(sim.within(TIMEOUT, join_all(puts)).await.is_none());
         sim.sleep(6 * SECOND).await;
+        assert!(locks(&sim, "z") < MANY, "no call was stopped");
+        drop(all);
+        sim.sleep(SECOND).await;
         assert_eq!(locks(&sim, "z"), 0);
         Ok(())
     });

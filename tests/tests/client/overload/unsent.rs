@@ -122,7 +122,8 @@ fn a_prewrite_that_is_dropped_while_it_is_queued_is_not_rolled_back() {
         probe.is_blocked.store(true, Relaxed);
         let written = sim.within(TIMEOUT, write(&client, two_phase(), "")).await;
         assert!(written.is_none());
-        assert_eq!(client.close(30 * SECOND).await.left, 0);
+        // The commit is stopped.
+        assert_eq!(client.close(30 * SECOND).await.left, 1);
         assert_eq!(received.named("BatchRollback"), NONE);
         Ok(())
     });
