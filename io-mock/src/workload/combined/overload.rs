@@ -56,7 +56,9 @@ pub(super) async fn run(sim: &Sim) -> CheckResult {
     for commit in commits.collect::<Vec<_>>() {
         commit.await;
     }
-    let left = client.close(WORK_MAX).await.left;
+    // Not as the grace period of `close`, which also counts the tasks that stop meanwhile.
+    sim.sleep(WORK_MAX).await;
+    let left = client.close(Duration::ZERO).await.left;
     if left > 0 {
         let detail = format!("{left} tasks still run {WORK_MAX:?} after their callers have left");
         return Err(Violation::new("background work without end", detail));
