@@ -17,6 +17,10 @@ pub struct SimDriver {
     client: Arc<Client>,
 }
 
+// Programs rely on these, and the trait object of a real driver would remove them.
+impl std::panic::UnwindSafe for SimDriver {}
+impl std::panic::RefUnwindSafe for SimDriver {}
+
 /// The client that all clones of a driver share.
 struct Client {
     shared: Arc<Shared>,
