@@ -72,7 +72,7 @@ fn every_state_is_reached_under_every_fault() {
     };
     let coverage = run_all(Workload::Bank, SEEDS);
     // Only who locks before the commit waits for locks.
-    let coverage = coverage.union(run_all(Workload::Queues, 0..50));
+    let coverage = coverage.union(run_all(Workload::Queues, 0..60));
     assert_eq!(missing(coverage), [], "never reached");
 }
 
