@@ -11,9 +11,9 @@ use tikv_core::driver::Instant;
 use super::faults::{NetworkFault, Schedule};
 use crate::address_book::Node;
 use crate::network::{Admission, Connection, Link, Stream};
-use crate::sim::runtime::real_driver::RealDriver;
-use crate::sim::runtime::state::{Phase, SimState};
-use crate::sim::transport::network::Outage;
+use crate::sim::real_driver::RealDriver;
+use crate::sim::state::transport::network::Outage;
+use crate::sim::state::{Phase, SimState};
 use crate::sim::{ClientId, SimConfig, SimRng};
 
 /// The duration of a fault. Some are longer than the user timeout and the timeout of pings.

@@ -28,7 +28,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
-pub use crate::sim::runtime::real_driver::RealDriver;
+pub use crate::sim::real_driver::RealDriver;
 
 use self::world::World;
 use crate::check::CheckResult;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tikv_core::{RawClient, Result, TransactionClient};
 
 use crate::check::{CheckResult, Violation};
-use crate::sim::runtime::real_driver::RealDriver;
+use crate::sim::real_driver::RealDriver;
 use crate::sim::{ClientId, Sim, SimDriver};
 
 /// Twice the number of connections to a store.

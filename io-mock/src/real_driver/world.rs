@@ -18,9 +18,9 @@ use crate::request;
 use crate::server::{self, PendingReply, Simulator};
 use crate::sim::ClientId;
 use crate::sim::runtime::executor::HaltReason;
-use crate::sim::runtime::state::{ServeResult, Shared, SimState};
+use crate::sim::state::transport::reply_route::ReplyRoute;
+use crate::sim::state::{ServeResult, Shared, SimState};
 use crate::sim::trace::describe::RequestRef;
-use crate::sim::transport::reply_route::ReplyRoute;
 
 /// The longest sleep of the executor, after which it checks the time limit.
 const IDLE_MAX: Duration = Duration::from_secs(60);

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use crate::sim::faults::events::FaultEvent;
-use crate::sim::faults::list::{EnabledFaults, Faults};
+use crate::sim::fault_plan::events::FaultEvent;
+use crate::sim::fault_plan::list::{EnabledFaults, Faults};
 use crate::sim::rng::{Ppm, SimRng};
 
 /// The configuration of one run.

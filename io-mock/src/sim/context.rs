@@ -15,11 +15,11 @@ use crate::cluster::types::StoreId;
 use crate::handle::Cluster;
 use crate::history::Recorder;
 use crate::sim::config::SimConfig;
-use crate::sim::faults::list::{Fault, Faults};
+use crate::sim::fault_plan::list::{Fault, Faults};
 use crate::sim::rng::SimRng;
 use crate::sim::runtime::driver::SimDriver;
-use crate::sim::runtime::state::Phase;
-use crate::sim::runtime::state::Shared;
+use crate::sim::state::Phase;
+use crate::sim::state::Shared;
 use crate::sim::trace::coverage::CoveragePoint;
 
 /// A running simulation. Cheap to clone.

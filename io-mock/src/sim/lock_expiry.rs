@@ -12,7 +12,7 @@ use tikv_core::wire::{Command, Response};
 use tikv_proto::kvrpcpb::{Action, KeyError};
 
 use crate::check::{CheckResult, Violation};
-use crate::sim::transport::network::ClientId;
+use crate::sim::client_id::ClientId;
 
 /// The transactions of a run, as the stores have seen them.
 #[derive(Debug)]

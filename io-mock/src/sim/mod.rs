@@ -26,13 +26,12 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `runtime` | tasks, virtual time, the state of a run, the driver of its clients |
-//! | `transport` | requests and replies on their way |
-//! | `faults` | what goes wrong, and when |
-//! | `trace` | digest, coverage, event log, HTML timeline |
-//! | `protocol_checks` | what clients must not do to a cluster |
-//! | `lock_expiry` | locks must not expire in runs without faults |
-//! | `stale_reads` | the stale reads that TiKV itself gets wrong |
+//! | `fault_plan`, `config` | the faults, the cluster and the network that a seed draws |
+//! | `digest`, `trace` | digest, coverage, event log, HTML timeline |
+//! | `protocol_checks` | checks of the requests that clients send |
+//! | `lock_expiry` | the check that no lock expires in a run without faults |
+//! | `state` | virtual time, the cluster, messages in flight, and the injection of faults |
+//! | `runtime` | the executor of tasks, and the driver of clients |
 //!
 //! # Determinism
 //!
@@ -42,30 +41,38 @@
 //! thread or the order of a hash map. A digest of all events shows it: two runs of one seed have
 //! equal digests.
 
+mod client_id;
 mod config;
 mod context;
-mod corrupt;
-pub(crate) mod faults;
+mod digest;
+mod fault_plan;
 mod lock_expiry;
+mod operations;
 mod protocol_checks;
+#[cfg_attr(
+    not(all(feature = "serve", feature = "workloads")),
+    allow(dead_code, unreachable_pub)
+)]
+pub(crate) mod real_driver;
 mod report;
 mod rng;
 pub(crate) mod runtime;
 mod seeded_run;
 mod shrink;
 mod simulation;
-mod stale_reads;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trace;
-pub(crate) mod transport;
 #[cfg(any(test, feature = "workloads"))]
 mod workload_support;
 
+pub use self::client_id::ClientId;
 pub use self::config::{Latency, SimConfig};
 pub use self::context::{Checker, Sim, SpawnedTask};
-pub use self::faults::events::FaultEvent;
-pub use self::faults::list::{EnabledFaults, Fault, Faults, Intensity};
+pub use self::digest::Digest;
+pub use self::fault_plan::events::FaultEvent;
+pub use self::fault_plan::list::{EnabledFaults, Fault, Faults, Intensity};
 pub use self::report::{Failure, FailureKind, Report};
 pub use self::rng::SimRng;
 pub use self::runtime::driver::SimDriver;
@@ -74,6 +81,4 @@ pub(crate) use self::shrink::shrink_fault_events;
 pub use self::shrink::{MinimalFailure, RunLimits, shrink};
 pub use self::simulation::Simulation;
 pub use self::trace::coverage::{Coverage, CoveragePoint};
-pub use self::trace::digest::Digest;
 pub use self::trace::recorder::Stats;
-pub use self::transport::network::ClientId;

@@ -15,8 +15,8 @@ use tikv_proto::metapb::Region;
 
 use crate::check::{CheckResult, Violation};
 use crate::request::region_error;
-use crate::sim::runtime::operations::RequestCount;
-use crate::sim::transport::network::ClientId;
+use crate::sim::client_id::ClientId;
+use crate::sim::operations::RequestCount;
 
 /// The region and version that a request names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,11 +8,11 @@ use tikv_core::driver::Instant;
 
 use crate::check::Violation;
 use crate::sim::config::SimConfig;
-use crate::sim::faults::events::FaultEvent;
+use crate::sim::digest::Digest;
+use crate::sim::fault_plan::events::FaultEvent;
 use crate::sim::runtime::executor::HaltReason;
-use crate::sim::runtime::state::SimState;
+use crate::sim::state::SimState;
 use crate::sim::trace::coverage::Coverage;
-use crate::sim::trace::digest::Digest;
 use crate::sim::trace::recorder::Stats;
 
 /// A run that succeeded.

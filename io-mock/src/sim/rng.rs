@@ -10,7 +10,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::sim::trace::digest::Digest;
+use crate::sim::digest::Digest;
 
 /// Parts per million, the unit of all probabilities.
 pub(crate) type Ppm = u32;

@@ -8,13 +8,13 @@ use tikv_proto::kvrpcpb::ApiVersion;
 
 use super::config::SimConfig;
 use super::context::Sim;
-use super::faults::list::{Fault, Faults};
-use super::faults::upgrade::DrawnVersions;
+use super::fault_plan::list::{Fault, Faults};
 use super::report::{Failure, FailureKind, Report};
 use super::rng::SimRng;
 use super::runtime::executor::{Executor, HaltReason};
-use super::runtime::state::{EPOCH_MS, Shared, SimState};
 use super::shrink::RunLimits;
+use super::state::faults::upgrade::DrawnVersions;
+use super::state::{EPOCH_MS, Shared, SimState};
 use super::trace::html_timeline::{Form, HtmlTimeline};
 use super::trace::recorder::TraceRecorder;
 use crate::check::Violation;

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::sim::faults::events::FaultEvent;
-use crate::sim::faults::list::{Fault, Faults};
+use crate::sim::fault_plan::events::FaultEvent;
+use crate::sim::fault_plan::list::{Fault, Faults};
 use crate::sim::report::Failure;
 
 /// Limits of a run. The default allows all faults.

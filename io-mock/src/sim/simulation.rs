@@ -1,6 +1,6 @@
 //! [`Simulation`], which names a simulation test and its options. [`simulate`](crate::simulate) runs it.
 
-use super::faults::list::Faults;
+use super::fault_plan::list::Faults;
 use super::seeded_run::SeededRun;
 use crate::start_versions::{StartVersions, version_setters};
 

@@ -7,10 +7,10 @@ use tikv_core::driver::Instant;
 use tikv_core::{Key, ProtocolConfig, Timestamp, Value};
 
 use crate::check::{CheckResult, GroundTruth};
+use crate::sim::client_id::ClientId;
 use crate::sim::context::Sim;
-use crate::sim::faults::list::Faults;
+use crate::sim::fault_plan::list::Faults;
 use crate::sim::lock_expiry::LockExpiry;
-use crate::sim::transport::network::ClientId;
 
 /// A lock is resolved within so many messages.
 const MESSAGES_TO_RESOLVE: u32 = 8;

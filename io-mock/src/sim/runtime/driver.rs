@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use tikv_core::driver::{Action, Driver, Endpoint, Event, Instant, Responder, Task, Ticket};
 
-use crate::sim::runtime::real_driver::RealDriver;
-use crate::sim::runtime::state::Shared;
-use crate::sim::transport::network::ClientId;
+use crate::sim::client_id::ClientId;
+use crate::sim::real_driver::RealDriver;
+use crate::sim::state::Shared;
 
 /// Drives one client of a [`Simulation`](crate::sim::Simulation).
 ///

@@ -9,11 +9,11 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use tikv_core::driver::Instant;
 
+use crate::sim::client_id::ClientId;
+use crate::sim::operations::Kind;
 use crate::sim::rng::SimRng;
-use crate::sim::runtime::operations::Kind;
-use crate::sim::runtime::state::Shared;
-use crate::sim::runtime::state::Spawned;
-use crate::sim::transport::network::ClientId;
+use crate::sim::state::Shared;
+use crate::sim::state::Spawned;
 
 /// Why a run was stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

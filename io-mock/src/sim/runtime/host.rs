@@ -11,11 +11,11 @@ use crate::address_book::Node;
 use crate::cluster::ClusterState;
 use crate::cluster::types::StoreId;
 use crate::handle::Host;
-use crate::sim::faults::gc::AGE_MAX;
-use crate::sim::faults::list::Fault;
+use crate::sim::fault_plan::list::Fault;
 use crate::sim::runtime::driver::SimDriver;
-use crate::sim::runtime::state::Shared;
-use crate::sim::transport::network::Outage;
+use crate::sim::state::Shared;
+use crate::sim::state::faults::gc::AGE_MAX;
+use crate::sim::state::transport::network::Outage;
 
 impl Host for Shared {
     fn change(&self, act: &mut dyn FnMut(&mut ClusterState, u64)) {

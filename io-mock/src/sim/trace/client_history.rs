@@ -16,7 +16,7 @@ use tikv_proto::kvrpcpb::{self, KvPair, Op};
 use crate::cluster::request_hook;
 use crate::history::{History, Outcome, Query, RawId, Recorder, TxnId};
 use crate::request::region_error;
-use crate::sim::transport::network::ClientId;
+use crate::sim::client_id::ClientId;
 
 type Row = (Key, Value);
 

@@ -12,8 +12,8 @@ use tikv_proto::kvrpcpb::{self, Action, Context, KeyError};
 
 use crate::cluster::request_hook;
 use crate::request::region_error;
+use crate::sim::digest::Digest;
 use crate::sim::trace::coverage::{Coverage, CoveragePoint};
-use crate::sim::trace::digest::Digest;
 
 type Outcome = Result<Response, TransportError>;
 

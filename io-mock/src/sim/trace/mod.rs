@@ -3,6 +3,5 @@
 pub(crate) mod client_history;
 pub(crate) mod coverage;
 pub(crate) mod describe;
-pub(crate) mod digest;
 pub(crate) mod html_timeline;
 pub(crate) mod recorder;

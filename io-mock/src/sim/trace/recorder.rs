@@ -10,11 +10,11 @@ use tikv_core::driver::{Instant, TransportError};
 use tikv_core::wire::Response;
 
 use crate::address_book::Node;
+use crate::sim::client_id::ClientId;
+use crate::sim::digest::Digest;
 use crate::sim::trace::coverage::{Coverage, CoveragePoint};
 use crate::sim::trace::describe::{self, RequestRef};
-use crate::sim::trace::digest::Digest;
 use crate::sim::trace::html_timeline::HtmlTimeline;
-use crate::sim::transport::network::ClientId;
 
 /// Counts of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 
 use super::{HtmlTimeline, RpcSpan};
 use crate::address_book::Node;
-use crate::sim::transport::network::ClientId;
+use crate::sim::client_id::ClientId;
 
 /// Sizes in pixels at zoom 1.
 const ROW: usize = 16;

@@ -14,9 +14,9 @@ use std::io::{self, Write};
 use tikv_core::driver::{Instant, Reply};
 
 use crate::address_book::Node;
-use crate::sim::runtime::operations::Waiter;
+use crate::sim::client_id::ClientId;
+use crate::sim::operations::Waiter;
 use crate::sim::trace::describe::RequestRef;
-use crate::sim::transport::network::ClientId;
 
 /// The recorded timeline of a run.
 #[derive(Debug, Default)]

@@ -24,10 +24,10 @@ use crate::cluster::mvcc::write_record::WriteKind;
 use crate::cluster::region::{Region, RegionId, StoreId};
 use crate::cluster::version::Feature;
 use crate::request;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::list::Fault;
-use crate::sim::faults::state::{CommitProtocol, CompetingTxn};
-use crate::sim::runtime::state::{Event, Phase, SimState};
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::faults::state::{CommitProtocol, CompetingTxn};
+use crate::sim::state::{Event, Phase, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 
 const PROTOCOLS: [CommitProtocol; 7] = [

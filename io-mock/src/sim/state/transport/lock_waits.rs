@@ -15,11 +15,11 @@ use tikv_proto::kvrpcpb::Context;
 use crate::address_book::Node;
 use crate::cluster::lock_wait::WaiterId;
 use crate::request;
-use crate::sim::runtime::state::{Event, SimState};
+use crate::sim::client_id::ClientId;
+use crate::sim::state::transport::reply_route::ReplyRoute;
+use crate::sim::state::{Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 use crate::sim::trace::describe::RequestRef;
-use crate::sim::transport::network::ClientId;
-use crate::sim::transport::reply_route::ReplyRoute;
 
 /// All requests that wait for a lock.
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! A driver with connections and timers of its own, to which a [`SimDriver`](super::driver::SimDriver) hands its actions.
+//! A driver with connections and timers of its own, to which a [`SimDriver`](super::SimDriver) hands its actions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tikv_core::driver::Driver;
 
-use crate::sim::transport::network::ClientId;
+use crate::sim::client_id::ClientId;
 
 /// The driver under test, for one client.
 pub struct RealDriver {

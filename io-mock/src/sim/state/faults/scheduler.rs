@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use crate::cluster::region::RegionId;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::list::Fault;
-use crate::sim::runtime::state::{Event, Phase, SimState};
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::{Event, Phase, SimState};
 
 impl SimState {
     /// Starts the faults that the seed drew.

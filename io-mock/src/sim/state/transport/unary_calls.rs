@@ -14,13 +14,14 @@ use tikv_core::wire::{Command, Response};
 
 use crate::address_book::Node;
 use crate::request;
+use crate::sim::client_id::ClientId;
+use crate::sim::operations::Waiter;
 use crate::sim::protocol_checks::{RegionVersion, SentRequest};
-use crate::sim::runtime::operations::Waiter;
-use crate::sim::runtime::state::{Event, ServeResult, SimState};
+use crate::sim::state::transport::network::Delivery;
+use crate::sim::state::transport::reply_route::{CallId, ReplyRoute};
+use crate::sim::state::{Event, ServeResult, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 use crate::sim::trace::describe::RequestRef;
-use crate::sim::transport::network::{ClientId, Delivery};
-use crate::sim::transport::reply_route::{CallId, ReplyRoute};
 
 /// A unary call.
 struct UnaryCall {

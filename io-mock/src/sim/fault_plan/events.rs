@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use tikv_core::driver::Instant;
 
-use crate::sim::faults::list::{EnabledFaults, Fault, kebab_case};
+use crate::sim::fault_plan::list::{EnabledFaults, Fault, kebab_case};
 use crate::sim::rng::{Ppm, SimRng};
 
 /// The n-th event of one fault in a run, from 0, suppressed ones included.

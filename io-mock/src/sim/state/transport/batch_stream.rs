@@ -17,17 +17,20 @@ use tikv_core::wire::Command;
 
 use crate::address_book::Node;
 use crate::request;
+use crate::sim::client_id::ClientId;
 use crate::sim::config::SimConfig;
-use crate::sim::faults::list::Fault;
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::operations::{StreamSlot, Waiter};
 use crate::sim::protocol_checks::{RegionVersion, SentRequest};
 use crate::sim::rng::SimRng;
-use crate::sim::runtime::operations::{StreamSlot, Waiter};
-use crate::sim::runtime::state::{Event, ServeResult, SimState};
+use crate::sim::state::transport::network::{Direction, StreamDelivery, delay};
+use crate::sim::state::transport::reply_route::{
+    DeliveryCount, Frame, PendingResponse, ReplyRoute,
+};
+use crate::sim::state::transport::unary_calls::was_applied;
+use crate::sim::state::{Event, ServeResult, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 use crate::sim::trace::describe::RequestRef;
-use crate::sim::transport::network::{ClientId, Direction, StreamDelivery, delay};
-use crate::sim::transport::reply_route::{DeliveryCount, Frame, PendingResponse, ReplyRoute};
-use crate::sim::transport::unary_calls::was_applied;
 
 /// All `BatchCommands` streams.
 pub(crate) struct Streams {

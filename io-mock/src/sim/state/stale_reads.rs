@@ -10,7 +10,7 @@ use tikv_proto::kvrpcpb::Context;
 use crate::address_book::Node;
 use crate::check::Violation;
 use crate::request;
-use crate::sim::runtime::state::SimState;
+use crate::sim::state::SimState;
 use crate::sim::trace::describe::RequestRef;
 
 const RETRY: &str = "retry_";

@@ -10,11 +10,11 @@ use tikv_proto::metapb::{PeerRole, StoreState};
 
 use crate::address_book::{AddressBook, Node};
 use crate::cluster::region::{RegionId, StoreId};
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::list::Fault;
-use crate::sim::runtime::state::{Event, SimState};
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::transport::network::Outage;
+use crate::sim::state::{Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
-use crate::sim::transport::network::Outage;
 
 const LEAVING: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_secs(2);
 /// Faults add no store if there are so many.

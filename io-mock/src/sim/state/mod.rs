@@ -4,10 +4,16 @@
 //! It is plain data behind one lock. Nothing here polls a future or wakes a task; replies are
 //! collected for the executor.
 //!
-//! Requests travel as [unary calls](crate::sim::transport::unary_calls) or in
-//! [batches](crate::sim::transport::batch_stream), timestamps on [streams of their
-//! own](crate::sim::transport::tso_stream). The [scheduler](crate::sim::faults::scheduler) injects
+//! Requests travel as [unary calls](crate::sim::state::transport::unary_calls) or in
+//! [batches](crate::sim::state::transport::batch_stream), timestamps on [streams of their
+//! own](crate::sim::state::transport::tso_stream). The [scheduler](crate::sim::state::faults::scheduler) injects
 //! faults.
+
+mod event_queue;
+pub(crate) mod faults;
+mod planted;
+mod stale_reads;
+pub(crate) mod transport;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,26 +33,26 @@ use crate::cluster::ClusterState;
 use crate::cluster::lock_wait::{CommandReply, WaiterId};
 use crate::cluster::store::CrashPoint;
 use crate::request;
+use crate::sim::client_id::ClientId;
 use crate::sim::config::SimConfig;
-use crate::sim::corrupt;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::events::FaultEvents;
-use crate::sim::faults::list::Fault;
-use crate::sim::faults::state::FaultState;
+use crate::sim::fault_plan::events::FaultEvents;
+use crate::sim::fault_plan::list::Fault;
 use crate::sim::lock_expiry::LockExpiry;
+use crate::sim::operations::{Kind, RunningOperations, StreamSlot, WaitReason, Waiter};
 use crate::sim::protocol_checks::ProtocolChecks;
 use crate::sim::rng::SimRng;
-use crate::sim::runtime::event_queue::EventQueue;
-use crate::sim::runtime::operations::{Kind, RunningOperations, StreamSlot, WaitReason, Waiter};
+use crate::sim::state::event_queue::EventQueue;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::faults::state::FaultState;
+use crate::sim::state::transport::batch_stream::{StreamEvent, Streams};
+use crate::sim::state::transport::lock_waits::LockWaits;
+use crate::sim::state::transport::network::{Network, Outage};
+use crate::sim::state::transport::reply_route::CallId;
+use crate::sim::state::transport::tso_stream::{TsoEvent, TsoStreams};
+use crate::sim::state::transport::unary_calls::UnaryCalls;
 use crate::sim::trace::client_history::ClientHistory;
 use crate::sim::trace::describe::{self, RequestRef};
 use crate::sim::trace::recorder::TraceRecorder;
-use crate::sim::transport::batch_stream::{StreamEvent, Streams};
-use crate::sim::transport::lock_waits::LockWaits;
-use crate::sim::transport::network::{ClientId, Network, Outage};
-use crate::sim::transport::reply_route::CallId;
-use crate::sim::transport::tso_stream::{TsoEvent, TsoStreams};
-use crate::sim::transport::unary_calls::UnaryCalls;
 
 /// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -596,13 +602,13 @@ impl SimState {
         whole: Command,
         address: &Arc<str>,
     ) -> Result<CommandReply<Response>, TransportError> {
-        let whole = match corrupt::fake_reply(&whole) {
+        let whole = match planted::fake_reply(&whole) {
             Some(lie) => return Ok(CommandReply::Ready(lie)),
-            None => corrupt::corrupt_request(whole),
+            None => planted::corrupt_request(whole),
         };
         let answer = request::call(&mut self.cluster, now_ms, node, whole, address)?;
         let answer = match answer {
-            CommandReply::Ready(response) => CommandReply::Ready(corrupt::corrupt_reply(response)),
+            CommandReply::Ready(response) => CommandReply::Ready(planted::corrupt_reply(response)),
             CommandReply::Waiting(ticket) => CommandReply::Waiting(ticket),
         };
         Ok(answer)

@@ -6,7 +6,7 @@ use std::fmt;
 use tikv_core::driver::{Instant, Reply, Responder, TransportError, Why};
 
 use crate::address_book::Node;
-use crate::sim::transport::network::ClientId;
+use crate::sim::client_id::ClientId;
 
 /// Names an action and the call that waits for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,8 +14,8 @@ use crate::cluster::region::errors::{region_not_found, stale_command};
 use crate::cluster::region::{RegionId, StoreId};
 use crate::cluster::store::{CrashKind, CrashPoint};
 use crate::request;
-use crate::sim::faults::list::Fault;
-use crate::sim::runtime::state::SimState;
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::state::SimState;
 use crate::sim::trace::coverage::CoveragePoint;
 use crate::sim::trace::describe::{self, RequestRef};
 

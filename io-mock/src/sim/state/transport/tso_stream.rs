@@ -13,13 +13,14 @@ use tikv_core::tso::{TsoBatcher, TsoConfig, TsoDone, TsoGrant, TsoRejected, TsoT
 
 use crate::address_book::Node;
 use crate::request;
+use crate::sim::client_id::ClientId;
 use crate::sim::config::SimConfig;
-use crate::sim::faults::list::Fault;
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::operations::{StreamSlot, Waiter};
 use crate::sim::rng::SimRng;
-use crate::sim::runtime::operations::{StreamSlot, Waiter};
-use crate::sim::runtime::state::{Event, SimState};
+use crate::sim::state::transport::network::{Direction, StreamDelivery, TSO_DELAY};
+use crate::sim::state::{Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
-use crate::sim::transport::network::{ClientId, Direction, StreamDelivery, TSO_DELAY};
 
 /// All TSO streams.
 pub(crate) struct TsoStreams {
@@ -318,7 +319,8 @@ impl SimState {
         if target != node && result.is_ok() {
             self.recorder.hit(CoveragePoint::TsoForwarded);
         }
-        let result = result.map(|last| crate::sim::corrupt::corrupt_timestamp(client.0, last));
+        let result =
+            result.map(|last| crate::sim::state::planted::corrupt_timestamp(client.0, last));
         self.recorder
             .timestamp(self.now, client, node, count, &result);
         if request.group.is_some() && result.is_ok() {

@@ -7,8 +7,8 @@ use tikv_core::batch_commands::mux::Link;
 use tikv_core::driver::TransportError;
 use tikv_core::wire::Response;
 
-use super::network::ClientId;
 use crate::address_book::Node;
+use crate::sim::client_id::ClientId;
 
 /// How a response returns.
 pub(crate) enum ReplyRoute {

@@ -1,7 +1,7 @@
 //! What follows a fault after a while: most often its end.
 
 use crate::cluster::region::{RegionId, StoreId};
-use crate::sim::transport::network::ClientId;
+use crate::sim::client_id::ClientId;
 
 /// A scheduled consequence of a fault.
 #[derive(Clone, Copy, Debug)]

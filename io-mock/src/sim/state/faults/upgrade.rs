@@ -10,10 +10,10 @@ use crate::address_book::Node;
 use crate::cluster::ClusterState;
 use crate::cluster::version::ServerVersion;
 use crate::sim::config::SimConfig;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::state::RollingUpgrade;
 use crate::sim::rng::SimRng;
-use crate::sim::runtime::state::{Event, Phase, SimState};
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::faults::state::RollingUpgrade;
+use crate::sim::state::{Event, Phase, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 
 const OLDEST: ServerVersion = ServerVersion::release(8, 5, 0);

@@ -14,11 +14,11 @@ use crate::cluster::pd::tso::service::TsoService;
 use crate::cluster::region::RegionId;
 use crate::cluster::version::Feature;
 use crate::request;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::list::Fault;
-use crate::sim::faults::region::HEARTBEAT;
-use crate::sim::faults::state::PdFaults;
-use crate::sim::runtime::state::{Event, SimState};
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::faults::region::HEARTBEAT;
+use crate::sim::state::faults::state::PdFaults;
+use crate::sim::state::{Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 
 const DOWN: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(5);

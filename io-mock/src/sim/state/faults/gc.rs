@@ -12,9 +12,9 @@ use bytes::Bytes;
 
 use crate::cluster::mvcc::lock::KeyLock;
 use crate::cluster::region::RegionId;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::list::Fault;
-use crate::sim::runtime::state::{EPOCH_MS, Event, SimState};
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::{EPOCH_MS, Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 
 /// The age at which clients give up transactions, in runs with garbage collection.

@@ -10,13 +10,13 @@ use std::time::Duration;
 use tikv_core::driver::Reply;
 
 use crate::address_book::Node;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::list::Fault;
-use crate::sim::faults::state::BufferedReply;
-use crate::sim::runtime::operations::Waiter;
-use crate::sim::runtime::state::{Event, SimState};
+use crate::sim::client_id::ClientId;
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::operations::Waiter;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::faults::state::BufferedReply;
+use crate::sim::state::{Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
-use crate::sim::transport::network::ClientId;
 
 const CUT: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_secs(6);
 const HALF_OPEN: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_secs(6);

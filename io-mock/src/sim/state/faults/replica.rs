@@ -18,10 +18,10 @@ use crate::cluster::region::errors::{format_epoch, region_not_found, stale_comma
 use crate::cluster::region::joint_consensus::PeerChange;
 use crate::cluster::region::{Region, RegionId, StoreId};
 use crate::request;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::list::Fault;
-use crate::sim::faults::state::UnappliedSplit;
-use crate::sim::runtime::state::{Event, SimState};
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::faults::state::UnappliedSplit;
+use crate::sim::state::{Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 use crate::sim::trace::describe::{self, RequestRef};
 

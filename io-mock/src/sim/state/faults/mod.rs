@@ -1,4 +1,4 @@
-//! Faults: which there are, when they happen, what they do and how they end.
+//! Injects the faults of the [plan](crate::sim::fault_plan), and repairs their effects.
 //!
 //! | module | faults |
 //! |---|---|
@@ -13,17 +13,15 @@
 //! | [`upgrade`] | versions of stores and PD members, rolling upgrades |
 //! | [`competing_txns`] | transactions of other clients |
 //!
-//! Each module adds methods to the [simulation's state](super::runtime::state); what they leave to
+//! Each module adds methods to the [simulation's state](super); what they leave to
 //! be repaired is in [`state`]. Faults that hit single messages are applied by the
 //! [network](super::transport::network).
 
 pub(crate) mod competing_txns;
 mod connection;
 pub(crate) mod effect;
-pub(crate) mod events;
 pub(crate) mod gc;
 pub(crate) mod leader_step_down;
-pub(crate) mod list;
 mod pd;
 mod region;
 mod replica;

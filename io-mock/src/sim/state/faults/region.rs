@@ -11,9 +11,9 @@ use tikv_proto::kvrpcpb::ApiVersion;
 use crate::cluster::key;
 use crate::cluster::mvcc::engine::ColumnFamily;
 use crate::cluster::region::RegionId;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::list::Fault;
-use crate::sim::runtime::state::{Event, SimState};
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::{Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 use crate::sim::trace::describe::{self, RequestRef};
 

@@ -10,10 +10,10 @@ use tikv_proto::metapb;
 
 use crate::cluster::region::{RegionId, StoreId};
 use crate::cluster::version::ServerVersion;
+use crate::sim::client_id::ClientId;
+use crate::sim::operations::Waiter;
 use crate::sim::rng::SimRng;
-use crate::sim::runtime::operations::Waiter;
-use crate::sim::stale_reads::ReadOnUnknownLeader;
-use crate::sim::transport::network::ClientId;
+use crate::sim::state::stale_reads::ReadOnUnknownLeader;
 
 /// The unrepaired effects of faults.
 #[derive(Default)]

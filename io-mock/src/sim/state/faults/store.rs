@@ -11,11 +11,11 @@ use crate::cluster::store::CrashPoint;
 use crate::cluster::store::DiskUsage;
 use crate::cluster::store::StoreLoad;
 use crate::request;
-use crate::sim::faults::effect::FaultEffect;
-use crate::sim::faults::list::Fault;
-use crate::sim::runtime::state::{Event, SimState};
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::state::faults::effect::FaultEffect;
+use crate::sim::state::transport::network::Outage;
+use crate::sim::state::{Event, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
-use crate::sim::transport::network::Outage;
 
 const STORE_DOWN: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(8);
 const SLOW: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(5);

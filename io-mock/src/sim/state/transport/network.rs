@@ -4,27 +4,17 @@
 //! Each client has one link to each node. Traffic between nodes does not exist.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use tikv_core::driver::Instant;
 
 use crate::address_book::Node;
+use crate::sim::client_id::ClientId;
 use crate::sim::config::{Latency, SimConfig};
-use crate::sim::faults::events::FaultEvents;
-use crate::sim::faults::list::Fault;
+use crate::sim::fault_plan::events::FaultEvents;
+use crate::sim::fault_plan::list::Fault;
+use crate::sim::real_driver::NewRealDriver;
 use crate::sim::rng::SimRng;
-use crate::sim::runtime::real_driver::NewRealDriver;
-
-/// A client of a simulation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClientId(pub(crate) u32);
-
-impl fmt::Display for ClientId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "c{}", self.0)
-    }
-}
 
 /// Why a node is unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,0 +1,6 @@
+//! The faults of a run as data: which kinds are enabled, and when each one happens.
+//!
+//! [`state::faults`](super::state::faults) injects them.
+
+pub(crate) mod events;
+pub(crate) mod list;
