@@ -41,12 +41,14 @@ pub mod pd;
 mod propose;
 pub mod protocol_violations;
 pub mod raw;
+mod read_request;
 pub mod region;
 pub mod request_hook;
 pub mod store;
 pub mod types;
 pub mod unapplied_writes;
 pub(crate) mod version;
+mod write_options;
 
 #[cfg(test)]
 mod tests;
@@ -102,7 +104,8 @@ impl ClusterState {
         let mut stores = BTreeMap::new();
         for _ in 0..config.stores.max(1) {
             let id = pd.alloc_id();
-            stores.insert(id, store::lifecycle::new_store(&config, id, now_ms));
+            let store = store::lifecycle::new_store(&config.store_version, id, now_ms);
+            stores.insert(id, store);
         }
         let region_id = pd.alloc_id();
         let peers = stores

@@ -1,6 +1,6 @@
 //! The checks before a write is proposed: queues, disks, merges, and the size of the log entry.
 
-use tikv_proto::kvrpcpb::{CommandPri, Context, DiskFullOpt};
+use tikv_proto::kvrpcpb::{Context, DiskFullOpt};
 use tikv_proto::metapb::PeerRole;
 
 use super::ClusterState;
@@ -20,31 +20,6 @@ const CHANGE_OVERHEAD: usize = 16;
 /// Size of a key with its value in an entry.
 pub(super) fn pair_size(key: usize, value: usize) -> usize {
     key + value + CHANGE_OVERHEAD
-}
-
-/// The context of a command that writes new data, other than a prewrite: only a prewrite may ask for
-/// `AllowedOnAlreadyFull`.
-pub(super) fn write_context(context: Option<Box<Context>>) -> Context {
-    let mut context = *context.unwrap_or_default();
-    if context.disk_full_opt() == DiskFullOpt::AllowedOnAlreadyFull {
-        context.set_disk_full_opt(DiskFullOpt::NotAllowedOnFull);
-    }
-    context
-}
-
-/// The context of a command that commits, rolls back or deletes. It is allowed on an almost full
-/// disk.
-pub(super) fn cleanup_context(context: Option<Box<Context>>) -> Context {
-    let mut context = *context.unwrap_or_default();
-    context.set_disk_full_opt(DiskFullOpt::AllowedOnAlmostFull);
-    context
-}
-
-/// The same, and the command is also accepted when the scheduler is full.
-pub(super) fn high_priority_context(context: Option<Box<Context>>) -> Context {
-    let mut context = cleanup_context(context);
-    context.set_priority(CommandPri::High);
-    context
 }
 
 impl ClusterState {

@@ -24,3 +24,21 @@ pub enum Access {
     /// Changes the region. The request must know its present peers.
     Admin,
 }
+
+/// Identifies a request that waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WaiterId(pub(crate) u64);
+
+/// How full the disk of a store is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "serve", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serve", serde(rename_all = "snake_case"))]
+pub enum DiskUsage {
+    /// There is space.
+    #[default]
+    Normal,
+    /// Only commits, rollbacks and deletions are accepted.
+    AlmostFull,
+    /// No writes are accepted.
+    AlreadyFull,
+}

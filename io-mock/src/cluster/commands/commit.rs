@@ -6,8 +6,8 @@ use crate::cluster::ClusterState;
 use crate::cluster::key::Key;
 use crate::cluster::mvcc::commit_rollback::commit;
 use crate::cluster::mvcc::error::MvccError;
-use crate::cluster::propose::cleanup_context;
 use crate::cluster::types::StoreId;
+use crate::cluster::write_options::cleanup_context;
 
 impl ClusterState {
     /// Commits the keys of one region.

@@ -7,7 +7,6 @@ use tikv_proto::coprocessor::{
 };
 use tikv_proto::kvrpcpb::{ApiVersion, Context, RawCoprocessorRequest, RawCoprocessorResponse};
 
-use super::read::ReadRequest;
 use crate::cluster::ClusterState;
 use crate::cluster::error::CommandError;
 use crate::cluster::key;
@@ -15,6 +14,7 @@ use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::mvcc::lock::KeyLock;
 use crate::cluster::mvcc::read::ScanRange;
 use crate::cluster::raw::encoding::error_text;
+use crate::cluster::read_request::ReadRequest;
 use crate::cluster::region::errors::bucket_version_not_match;
 use crate::cluster::types::Access;
 use crate::cluster::types::StoreId;

@@ -4,10 +4,11 @@ use crate::cluster::ClusterState;
 use crate::cluster::api_version::{ApiCheck, KeyMode};
 use crate::cluster::error::CommandError;
 use crate::cluster::key;
-use crate::cluster::propose::{cleanup_context, pair_size};
+use crate::cluster::propose::pair_size;
 use crate::cluster::raw::write::check_deleted_range;
 use crate::cluster::types::Access;
 use crate::cluster::types::StoreId;
+use crate::cluster::write_options::cleanup_context;
 use tikv_proto::kvrpcpb::{
     DeleteRangeRequest, DeleteRangeResponse, UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse,
 };

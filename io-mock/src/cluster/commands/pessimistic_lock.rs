@@ -11,13 +11,11 @@ use crate::cluster::ClusterState;
 use crate::cluster::api_version::{ApiCheck, KeyMode, check_key_len};
 use crate::cluster::error::CommandError;
 use crate::cluster::key::Key;
-use crate::cluster::lock_wait::CommandReply;
-use crate::cluster::lock_wait::wait_ms;
 use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::mvcc::pessimistic::{Granted, LockRequest, acquire};
 use crate::cluster::mvcc::write_batch::TxnContext;
-use crate::cluster::propose::write_context;
 use crate::cluster::types::StoreId;
+use crate::cluster::write_options::write_context;
 
 /// One key to lock.
 struct LockTarget {
@@ -60,31 +58,19 @@ impl ClusterState {
         store: StoreId,
         request: PessimisticLockRequest,
     ) -> PessimisticLockResponse {
-        let force = forces(&request);
-        let result = self.try_pessimistic_lock(now_ms, store, &request, Attempt::First { force });
-        response(&request, force, result)
+        let result = self.first_pessimistic_lock(now_ms, store, &request);
+        response(&request, forces(&request), result)
     }
 
-    /// Locks keys of one region. If another transaction holds a lock and the request allows
-    /// waiting, [`take_finished_waits`](ClusterState::take_finished_waits) returns the response later.
-    pub fn begin_pessimistic_lock(
+    /// Runs a request that has not waited yet.
+    pub(in crate::cluster) fn first_pessimistic_lock(
         &mut self,
         now_ms: u64,
         store: StoreId,
-        request: PessimisticLockRequest,
-    ) -> CommandReply<PessimisticLockResponse> {
-        let force = forces(&request);
-        let result = self.try_pessimistic_lock(now_ms, store, &request, Attempt::First { force });
-        match (result, wait_ms(&request)) {
-            (Ok(LockOutcome::Blocked(blocked)), Some(wait_ms)) if blocked.waitable => {
-                let deadline_ms = now_ms + wait_ms;
-                match self.wait_for_lock(deadline_ms, store, request, force, blocked) {
-                    Ok(waiter_id) => CommandReply::Waiting(waiter_id),
-                    Err(error) => CommandReply::Ready(failed_response(&error, force)),
-                }
-            }
-            (result, _) => CommandReply::Ready(response(&request, force, result)),
-        }
+        request: &PessimisticLockRequest,
+    ) -> Result<LockOutcome, CommandError> {
+        let force = forces(request);
+        self.try_pessimistic_lock(now_ms, store, request, Attempt::First { force })
     }
 
     /// Runs a request again after it has waited. As in TiKV it asks for an exclusive lock now, even
@@ -202,7 +188,8 @@ fn lock_all(
     Ok(LockOutcome::Granted(granted))
 }
 
-fn forces(request: &PessimisticLockRequest) -> bool {
+/// Whether the request acquires its lock even if there is a newer version.
+pub(in crate::cluster) fn forces(request: &PessimisticLockRequest) -> bool {
     request.wake_up_mode() == PessimisticLockWakeUpMode::WakeUpModeForceLock
 }
 

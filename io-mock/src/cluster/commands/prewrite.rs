@@ -24,9 +24,9 @@ use crate::cluster::mvcc::read::has_versions;
 use crate::cluster::mvcc::reader::CommitRecord;
 use crate::cluster::mvcc::write_batch::TxnContext;
 use crate::cluster::mvcc::write_record::{WriteKind, WriteRecord};
-use crate::cluster::propose::write_context;
 use crate::cluster::region::errors;
 use crate::cluster::types::StoreId;
+use crate::cluster::write_options::write_context;
 
 /// With more keys than this, a request first checks whether the whole range has no versions.
 const EMPTY_RANGE_CHECK_ABOVE: usize = 12;

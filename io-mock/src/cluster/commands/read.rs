@@ -18,28 +18,9 @@ use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::mvcc::lock::LockCheck;
 use crate::cluster::mvcc::read::{ReadOptions, Row, ScanRange, ValueEntry, get, get_flushed, scan};
 use crate::cluster::mvcc::reader::Reader;
+use crate::cluster::read_request::ReadRequest;
 use crate::cluster::types::Access;
 use crate::cluster::types::StoreId;
-
-/// What all reads need.
-pub(in crate::cluster) struct ReadRequest<'a> {
-    pub(in crate::cluster) context: &'a Context,
-    pub(in crate::cluster) command: &'static str,
-    pub(in crate::cluster) ts: u64,
-    pub(in crate::cluster) bypass: &'a [u64],
-}
-
-impl<'a> ReadRequest<'a> {
-    pub(in crate::cluster) fn rules(&self, access: &'a [u64]) -> LockCheck<'a> {
-        LockCheck {
-            ts: self.ts,
-            isolation: self.context.isolation_level(),
-            bypass: self.bypass,
-            access,
-            replica: false,
-        }
-    }
-}
 
 impl ClusterState {
     /// Reads one key.

@@ -7,8 +7,8 @@ use crate::cluster::key::Key;
 use crate::cluster::mvcc::commit_rollback::cleanup;
 use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::mvcc::lock::{KeyLock, Lock};
-use crate::cluster::propose::cleanup_context;
 use crate::cluster::types::StoreId;
+use crate::cluster::write_options::cleanup_context;
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::{
     BatchRollbackRequest, BatchRollbackResponse, CleanupRequest, CleanupResponse,

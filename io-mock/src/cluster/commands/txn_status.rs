@@ -13,9 +13,9 @@ use crate::cluster::mvcc::check_txn_status::{
 };
 use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::mvcc::lock::KeyLock;
-use crate::cluster::propose::cleanup_context;
 use crate::cluster::store::LargeTxn;
 use crate::cluster::types::StoreId;
+use crate::cluster::write_options::cleanup_context;
 use tikv_proto::kvrpcpb::{BroadcastTxnStatusRequest, BroadcastTxnStatusResponse};
 
 impl ClusterState {

@@ -17,6 +17,7 @@ use tikv_proto::kvrpcpb::{LockInfo, PessimisticLockRequest};
 
 use super::key::Key;
 use super::types::StoreId;
+pub use super::types::WaiterId;
 use deadlock_detector::Detector;
 
 /// The longest wait, and the default.
@@ -33,10 +34,6 @@ pub(crate) fn wait_ms(request: &PessimisticLockRequest) -> Option<u64> {
             .map(|asked| asked.min(WAIT_MS_MAX)),
     }
 }
-
-/// Identifies a request that waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WaiterId(pub(crate) u64);
 
 /// The immediate result of a request.
 #[derive(Clone, Debug, PartialEq)]

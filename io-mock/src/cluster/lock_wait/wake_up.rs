@@ -1,5 +1,5 @@
-//! Wakes up waiters: the first one when a lock is released, the others after a delay. Also handles
-//! timeouts and deadlocks.
+//! Queues lock requests and wakes them up: the first one when a lock is released, the others after
+//! a delay. Also handles timeouts and deadlocks.
 //!
 //! In normal mode a waiter gets an error and must send its request again. In force-lock mode it
 //! acquires the lock here, by [`pessimistic_lock`](crate::cluster::commands::pessimistic_lock).
@@ -11,10 +11,10 @@ use tikv_proto::kvrpcpb::{
 };
 
 use super::deadlock_detector::{DetectorLocation, wait_for_entry};
-use super::{LockRelease, TimerEvent, Waiter, WaiterId};
+use super::{CommandReply, LockRelease, TimerEvent, Waiter, WaiterId, wait_ms};
 use crate::cluster::ClusterState;
 use crate::cluster::commands::pessimistic_lock::{
-    LockConflict, LockOutcome, failed_response, failed_results, response,
+    LockConflict, LockOutcome, failed_response, failed_results, forces, response,
 };
 use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::cluster::key::Key;
@@ -36,6 +36,28 @@ enum HiddenLock {
 }
 
 impl ClusterState {
+    /// Locks keys of one region. If another transaction holds a lock and the request allows
+    /// waiting, [`take_finished_waits`](ClusterState::take_finished_waits) returns the response later.
+    pub fn begin_pessimistic_lock(
+        &mut self,
+        now_ms: u64,
+        store: StoreId,
+        request: PessimisticLockRequest,
+    ) -> CommandReply<PessimisticLockResponse> {
+        let force = forces(&request);
+        let result = self.first_pessimistic_lock(now_ms, store, &request);
+        match (result, wait_ms(&request)) {
+            (Ok(LockOutcome::Blocked(blocked)), Some(wait_ms)) if blocked.waitable => {
+                let deadline_ms = now_ms + wait_ms;
+                match self.wait_for_lock(deadline_ms, store, request, force, blocked) {
+                    Ok(waiter_id) => CommandReply::Waiting(waiter_id),
+                    Err(error) => CommandReply::Ready(failed_response(&error, force)),
+                }
+            }
+            (result, _) => CommandReply::Ready(response(&request, force, result)),
+        }
+    }
+
     /// Takes the responses of finished waits, in the order in which they finished. As in TiKV, a
     /// request keeps waiting when its client has disconnected.
     pub fn take_finished_waits(&mut self, now_ms: u64) -> Vec<FinishedWait> {
@@ -88,7 +110,7 @@ impl ClusterState {
     }
 
     /// Adds a request to the queue, unless that would cause a deadlock.
-    pub(in crate::cluster) fn wait_for_lock(
+    fn wait_for_lock(
         &mut self,
         deadline_ms: u64,
         store: StoreId,

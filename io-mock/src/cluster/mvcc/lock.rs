@@ -7,10 +7,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::{self, IsolationLevel, LockInfo};
 
-use super::error::MvccError;
 use super::shared_order::listed;
 use super::write_record::LastChange;
-use crate::cluster::key::Key;
 
 /// The kind of change that a lock prepares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,49 +120,6 @@ impl Lock {
             min_commit_ts: self.min_commit_ts,
             secondaries: self.secondaries.clone(),
             ..LockInfo::default()
-        }
-    }
-
-    /// Fails if this lock blocks a read.
-    pub fn check_ts_conflict(&self, key: &Key, read: &LockCheck<'_>) -> Result<(), MvccError> {
-        if matches!(self.kind, LockKind::Lock | LockKind::Pessimistic) {
-            return Ok(());
-        }
-        match read.isolation {
-            IsolationLevel::Rc => Ok(()),
-            IsolationLevel::RcCheckTs => {
-                if read.bypass.contains(&self.start_ts) {
-                    return Ok(());
-                }
-                Err(MvccError::WriteConflict {
-                    start_ts: read.ts,
-                    conflict_start_ts: self.start_ts,
-                    conflict_commit_ts: 0,
-                    key: key.decode(),
-                    primary: self.primary.clone(),
-                    reason: kvrpcpb::write_conflict::Reason::RcCheckTs,
-                })
-            }
-            IsolationLevel::Si => {
-                if self.start_ts > read.ts
-                    || self.min_commit_ts > read.ts
-                    || read.bypass.contains(&self.start_ts)
-                {
-                    return Ok(());
-                }
-                // A read at the maximum version sees the newest committed version. If the primary
-                // itself has a plain 2PC lock, its transaction is not committed. A replica cannot
-                // know that.
-                if read.ts == u64::MAX
-                    && !read.replica
-                    && !self.async_commit
-                    && !self.one_pc
-                    && key.is_user(&self.primary)
-                {
-                    return Ok(());
-                }
-                Err(MvccError::KeyIsLocked(Box::new(self.info(key.decode()))))
-            }
         }
     }
 }

@@ -5,7 +5,7 @@ use tikv_proto::kvrpcpb::IsolationLevel;
 use tikv_proto::kvrpcpb::write_conflict::Reason;
 
 use super::error::MvccError;
-use super::lock::{KeyLock, LockCheck, LockKind};
+use super::lock::{KeyLock, Lock, LockCheck, LockKind};
 use super::reader::Reader;
 use crate::cluster::key::Key;
 
@@ -27,6 +27,51 @@ pub struct ReadOptions {
     pub key_only: bool,
     /// Search the versions of a key from the oldest one, as TiKV's backward scan does.
     pub upwards: bool,
+}
+
+impl Lock {
+    /// Fails if this lock blocks a read.
+    pub fn check_ts_conflict(&self, key: &Key, read: &LockCheck<'_>) -> Result<(), MvccError> {
+        if matches!(self.kind, LockKind::Lock | LockKind::Pessimistic) {
+            return Ok(());
+        }
+        match read.isolation {
+            IsolationLevel::Rc => Ok(()),
+            IsolationLevel::RcCheckTs => {
+                if read.bypass.contains(&self.start_ts) {
+                    return Ok(());
+                }
+                Err(MvccError::WriteConflict {
+                    start_ts: read.ts,
+                    conflict_start_ts: self.start_ts,
+                    conflict_commit_ts: 0,
+                    key: key.decode(),
+                    primary: self.primary.clone(),
+                    reason: Reason::RcCheckTs,
+                })
+            }
+            IsolationLevel::Si => {
+                if self.start_ts > read.ts
+                    || self.min_commit_ts > read.ts
+                    || read.bypass.contains(&self.start_ts)
+                {
+                    return Ok(());
+                }
+                // A read at the maximum version sees the newest committed version. If the primary
+                // itself has a plain 2PC lock, its transaction is not committed. A replica cannot
+                // know that.
+                if read.ts == u64::MAX
+                    && !read.replica
+                    && !self.async_commit
+                    && !self.one_pc
+                    && key.is_user(&self.primary)
+                {
+                    return Ok(());
+                }
+                Err(MvccError::KeyIsLocked(Box::new(self.info(key.decode()))))
+            }
+        }
+    }
 }
 
 /// Number of versions that a backward scan checks one by one before it seeks.

@@ -61,9 +61,9 @@ impl ClusterState {
             return Err((ErrorType::Unknown, message));
         }
         self.pd.last_id = self.pd.last_id.max(put.id);
-        let config = &self.config;
+        let version = &self.config.store_version;
         let store = self.stores.entry(put.id).or_insert_with(|| {
-            let mut foreign = new_store(config, put.id, now_ms);
+            let mut foreign = new_store(version, put.id, now_ms);
             foreign.up = false;
             foreign
         });

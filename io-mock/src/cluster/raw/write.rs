@@ -14,11 +14,12 @@ use crate::cluster::api_version::KEY_LEN_MAX;
 use crate::cluster::error::CommandError;
 use crate::cluster::mvcc::engine::RawChange;
 use crate::cluster::mvcc::engine::RawValue;
-use crate::cluster::propose::{cleanup_context, pair_size};
+use crate::cluster::propose::pair_size;
 use crate::cluster::region::Region;
 use crate::cluster::region::errors::{key_not_in_region, max_ts_not_synced};
 use crate::cluster::types::StoreId;
 use crate::cluster::types::{Access, RegionError};
+use crate::cluster::write_options::cleanup_context;
 
 /// What all raw writes need. They are allowed on an almost full disk.
 struct RawWrite<'a> {

@@ -18,10 +18,21 @@ use tikv_core::wire::Command;
 use super::Region;
 use super::errors::{deadline_exceeded, read_index_not_ready};
 use crate::cluster::ClusterState;
-use crate::cluster::lock_wait::WaiterId;
 use crate::cluster::mvcc::engine::Engine;
-use crate::cluster::store::LaggingPeer;
-use crate::cluster::types::{RegionError, RegionId, StoreId};
+use crate::cluster::types::{RegionError, RegionId, StoreId, WaiterId};
+
+/// A peer that does not apply new log entries.
+#[derive(Clone, Debug)]
+pub struct LaggingPeer {
+    /// The region as the peer knows it.
+    pub region: Region,
+    /// The region's data as the peer has it.
+    pub(in crate::cluster) data: Engine,
+    /// Number of log entries that the peer has not applied.
+    pub entries: u64,
+    /// Reads that need the missing entries wait.
+    pub blocked: bool,
+}
 
 /// A replica that misses this many entries rejects reads instead of letting them wait.
 const LOG_GAP_MAX: u64 = 100;

@@ -14,13 +14,12 @@ use super::errors::{
 };
 use super::{PeerState, Region};
 use crate::cluster::ClusterState;
-use crate::cluster::commands::read::ReadRequest;
 use crate::cluster::error::CommandError;
 use crate::cluster::key::Key;
 use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::mvcc::lock::LockCheck;
-use crate::cluster::store::DiskUsage;
-use crate::cluster::types::{Access, RegionError};
+use crate::cluster::read_request::ReadRequest;
+use crate::cluster::types::{Access, DiskUsage, RegionError};
 use crate::cluster::types::{RegionId, StoreId};
 use crate::planted_bug::{Bug, planted};
 

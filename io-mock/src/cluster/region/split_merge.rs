@@ -13,9 +13,9 @@ use crate::cluster::ClusterState;
 use crate::cluster::key;
 use crate::cluster::mvcc::engine::Modify;
 use crate::cluster::mvcc::lock::KeyLock;
-use crate::cluster::propose::cleanup_context;
 use crate::cluster::types::{Access, RegionError};
 use crate::cluster::types::{RegionId, StoreId};
+use crate::cluster::write_options::cleanup_context;
 
 /// The term of a new region.
 const TERM_AFTER_SPLIT: u64 = 5;

@@ -7,12 +7,12 @@ use tikv_proto::kvrpcpb::{
 use tikv_proto::metapb;
 
 use super::Store;
+use crate::cluster::ClusterState;
 use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::cluster::types::StoreId;
-use crate::cluster::{ClusterState, Config};
 
 /// A new store after its first start.
-pub(in crate::cluster) fn new_store(config: &Config, id: StoreId, now_ms: u64) -> Store {
+pub(in crate::cluster) fn new_store(version: &str, id: StoreId, now_ms: u64) -> Store {
     let address = format!("127.0.0.1:{}", 20_160 + id);
     let mut store = Store {
         meta: metapb::Store {
@@ -20,7 +20,7 @@ pub(in crate::cluster) fn new_store(config: &Config, id: StoreId, now_ms: u64) -
             peer_address: address.clone(),
             status_address: format!("127.0.0.1:{}", 20_180 + id),
             address,
-            version: config.store_version.clone(),
+            version: version.to_owned(),
             node_state: metapb::NodeState::Serving.into(),
             ..metapb::Store::default()
         },
@@ -35,7 +35,7 @@ impl ClusterState {
     /// Adds an empty store and returns its id.
     pub fn add_store(&mut self, now_ms: u64) -> StoreId {
         let id = self.pd.alloc_id();
-        let mut store = new_store(&self.config, id, now_ms);
+        let mut store = new_store(&self.config.store_version, id, now_ms);
         store.meta.version = self.default_reported_version();
         self.stores.insert(id, store);
         id

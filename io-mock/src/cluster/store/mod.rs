@@ -12,10 +12,10 @@ use tikv_proto::metapb;
 
 use self::txn_status_cache::TxnStatusCache;
 use super::key::Key;
-use super::mvcc::engine::Engine;
 use super::mvcc::lock::Lock;
 use super::mvcc::max_ts::MaxTs;
-use super::region::Region;
+pub use super::region::lagging_peers::LaggingPeer;
+pub use super::types::DiskUsage;
 use super::types::RegionId;
 
 /// One store.
@@ -80,9 +80,7 @@ impl Store {
         self.ending = None;
         self.feedback_seq_no = self.feedback_seq_no.max(now_ms);
     }
-}
 
-impl Store {
     /// The lagging peer whose region contains an encoded key.
     pub(in crate::cluster) fn lagging_peer_at(&self, encoded: &[u8]) -> Option<&LaggingPeer> {
         let mut peers = self.lagging_peers.values();
@@ -100,20 +98,6 @@ impl Store {
             *known = told;
         }
     }
-}
-
-/// How full the disk of a store is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(feature = "serve", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(feature = "serve", serde(rename_all = "snake_case"))]
-pub enum DiskUsage {
-    /// There is space.
-    #[default]
-    Normal,
-    /// Only commits, rollbacks and deletions are accepted.
-    AlmostFull,
-    /// No writes are accepted.
-    AlreadyFull,
 }
 
 /// The load of a store. Each field makes it reject some requests.
@@ -174,17 +158,4 @@ pub struct CrashInProgress {
     pub(in crate::cluster) loses: bool,
     /// It has proposed something.
     pub(in crate::cluster) proposed: bool,
-}
-
-/// A peer that does not apply new log entries. See [`lagging_peers`](super::region::lagging_peers).
-#[derive(Clone, Debug)]
-pub struct LaggingPeer {
-    /// The region as the peer knows it.
-    pub region: Region,
-    /// The region's data as the peer has it.
-    pub(in crate::cluster) data: Engine,
-    /// Number of log entries that the peer has not applied.
-    pub entries: u64,
-    /// Reads that need the missing entries wait.
-    pub blocked: bool,
 }
