@@ -3,6 +3,8 @@
 //! The simulator, the cluster in process and the gRPC servers call this module.
 //! Deliberately absent: delivery, and any state.
 
+mod planted;
+
 use std::sync::Arc;
 
 use tikv_core::Timestamp;
@@ -21,7 +23,6 @@ use crate::cluster::region::errors::{deadline_exceeded, stale_command};
 use crate::cluster::region::lagging_peers::PendingReplicaRead;
 use crate::cluster::request_hook::Failure;
 use crate::cluster::store::{CrashKind, CrashPoint};
-use crate::planted_bug::{Bug, planted};
 
 /// Executes a request with its context on a store. Cannot wait for a lock.
 ///
@@ -287,8 +288,7 @@ fn step_down(
     let reply = execute(cluster, now_ms, store, command, wait_policy);
     let has_proposed = cluster.finish_crash(store);
     cluster.clear_leader(id);
-    let stale = stale.filter(|_| !planted(Bug::AnswerBeforeApply));
-    match stale {
+    match planted::step_down_error(stale) {
         Some(stale) if has_proposed && point != CrashPoint::Answered => {
             Ok(CommandReply::Ready(stale))
         }

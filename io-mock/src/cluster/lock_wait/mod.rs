@@ -9,6 +9,7 @@
 //! time that [`next_timer_ms`](super::ClusterState::next_timer_ms) returns.
 
 pub mod deadlock_detector;
+mod planted;
 pub mod wake_up;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,7 +11,7 @@ use tikv_proto::kvrpcpb::{
 };
 
 use super::deadlock_detector::{DetectorLocation, wait_for_entry};
-use super::{CommandReply, LockRelease, TimerEvent, Waiter, WaiterId, wait_ms};
+use super::{CommandReply, LockRelease, TimerEvent, Waiter, WaiterId, planted, wait_ms};
 use crate::cluster::ClusterState;
 use crate::cluster::commands::pessimistic_lock::{
     LockConflict, LockOutcome, failed_response, failed_results, forces, response,
@@ -24,7 +24,6 @@ use crate::cluster::mvcc::lock::{KeyLock, Lock};
 use crate::cluster::mvcc::write_batch::ReleasedLock;
 use crate::cluster::types::{RegionId, StoreId};
 use crate::cluster::version::Feature;
-use crate::planted_bug::{Bug, planted};
 
 /// The response to a request that has waited, or an error if its store was stopped.
 pub type FinishedWait = (WaiterId, Result<PessimisticLockResponse, GrpcError>);
@@ -138,7 +137,7 @@ impl ClusterState {
 
     /// Adds the edges of a waiter to the deadlock detector.
     fn detect(&mut self, waiter: &mut Waiter) -> Result<(), MvccError> {
-        if planted(Bug::FindNoDeadlock) {
+        if planted::skips_deadlock_detection() {
             return Ok(());
         }
         // A transaction without other locks cannot cause a deadlock.
@@ -222,10 +221,7 @@ impl ClusterState {
         store: StoreId,
         released: Vec<ReleasedLock>,
     ) {
-        if planted(Bug::WakeNobody) {
-            return;
-        }
-        for one in released {
+        for one in planted::released_locks(released) {
             let release = LockRelease {
                 start_ts: one.start_ts,
                 commit_ts: one.commit_ts,

@@ -9,11 +9,11 @@ use super::commit_rollback::{
 };
 use super::error::MvccError;
 use super::lock::{KeyLock, Lock};
+use super::planted;
 use super::reader::{CommitRecord, OverlappedWrite};
 use super::write_batch::TxnContext;
 use super::write_record::WriteKind;
 use crate::cluster::key::Key;
-use crate::planted_bug::{Bug, planted};
 
 /// The parameters of a status check.
 #[derive(Clone, Copy, Debug)]
@@ -122,20 +122,15 @@ fn status_of_lock(
     let caller = query.caller_start_ts;
     if lock.min_commit_ts != 0 && caller != u64::MAX && caller >= lock.min_commit_ts {
         lock.min_commit_ts = (caller + 1).max(query.current_ts);
-        if planted(Bug::ForgetPush) {
-            return Ok(alive(&lock, Action::MinCommitTsPushed));
-        }
         work.changes.put_lock(key.clone(), lock.clone());
     }
     let pushed = caller == u64::MAX || (caller != 0 && lock.min_commit_ts > caller);
-    Ok(alive(
-        &lock,
-        if pushed {
-            Action::MinCommitTsPushed
-        } else {
-            Action::NoAction
-        },
-    ))
+    let action = match pushed {
+        true => Action::MinCommitTsPushed,
+        false => Action::NoAction,
+    };
+    planted::drop_push(work);
+    Ok(alive(&lock, action))
 }
 
 fn alive(lock: &Lock, action: Action) -> Status {

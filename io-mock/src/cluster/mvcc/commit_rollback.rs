@@ -2,11 +2,11 @@
 
 use super::error::MvccError;
 use super::lock::{KeyLock, Lock, LockKind, SharedLocks};
+use super::planted;
 use super::reader::{CommitRecord, OverlappedWrite};
 use super::write_batch::TxnContext;
 use super::write_record::{WriteKind, WriteRecord};
 use crate::cluster::key::Key;
-use crate::planted_bug::{Bug, planted};
 
 /// Why a lock is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +41,7 @@ pub fn commit(
     secondary: bool,
 ) -> Result<(), MvccError> {
     let start_ts = work.start_ts;
-    let (lock, rest) = match work.current_lock(key)? {
-        Some(KeyLock::Exclusive(lock)) if planted(Bug::CommitAnyLock) => (lock, None),
+    let (lock, rest) = match planted::lock_to_commit(work.current_lock(key)?, start_ts) {
         Some(KeyLock::Exclusive(lock)) if lock.start_ts == start_ts => (lock, None),
         Some(KeyLock::Shared(mut shared)) => match shared.members.remove(&start_ts) {
             Some(lock) => (lock, Some(shared)),
@@ -52,11 +51,7 @@ pub fn commit(
             return commit_without_lock(work, key, commit_ts, secondary);
         }
     };
-    let commit_ts_floor = match planted(Bug::CommitBelowPush) {
-        true => 0,
-        false => lock.min_commit_ts,
-    };
-    if commit_ts < commit_ts_floor {
+    if commit_ts < lock.min_commit_ts {
         // Only the primary's `min_commit_ts` can be pushed. On another key this is unexpected.
         let mvcc = (!key.is_user(&lock.primary)).then(|| super::mvcc_info::info(&work.reader, key));
         return Err(MvccError::CommitTsExpired {
@@ -256,7 +251,7 @@ pub fn put_rollback(
     protected: bool,
     overlapped: Option<OverlappedWrite>,
 ) {
-    if planted(Bug::ForgetRollbacks) {
+    if planted::omits_rollback_record() {
         return;
     }
     let write = match overlapped {

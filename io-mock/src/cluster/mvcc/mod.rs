@@ -13,6 +13,7 @@ pub mod lock;
 pub mod max_ts;
 pub mod mvcc_info;
 pub mod pessimistic;
+mod planted;
 pub mod prewrite;
 pub mod read;
 pub mod reader;

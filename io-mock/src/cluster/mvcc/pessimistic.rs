@@ -7,11 +7,11 @@ use tikv_proto::kvrpcpb::write_conflict::Reason;
 
 use super::error::MvccError;
 use super::lock::{KeyLock, Lock, LockKind, SharedLocks};
+use super::planted;
 use super::prewrite::check_absent;
 use super::write_batch::TxnContext;
 use super::write_record::{WriteKind, WriteRecord};
 use crate::cluster::key::Key;
-use crate::planted_bug::{Bug, planted};
 
 /// The parameters of a lock request that are the same for all keys.
 #[derive(Clone, Debug)]
@@ -63,11 +63,7 @@ pub fn acquire(
         work.max_ts.raise(request.for_update_ts)?;
     }
     let mut shared = None;
-    match work.reader.lock(key)? {
-        Some(KeyLock::Exclusive(lock))
-            if lock.start_ts != work.start_ts
-                && lock.is_pessimistic()
-                && planted(Bug::GrantTwice) => {}
+    match planted::lock_to_wait_for(work.reader.lock(key)?, work.start_ts) {
         Some(KeyLock::Exclusive(lock)) if shared_request || lock.start_ts != work.start_ts => {
             return Err(MvccError::KeyIsLocked(Box::new(lock.info(key.decode()))));
         }
@@ -103,8 +99,7 @@ pub fn acquire(
         .reader
         .last_change_for_new_record(key, above, work.start_ts)?;
     if let Some((commit_ts, write)) = newest {
-        let is_newer = commit_ts > for_update_ts && !planted(Bug::GrantOverNewer);
-        if is_newer {
+        if is_conflict(request, commit_ts) {
             let error = conflict_error(work, request, key, commit_ts, &write);
             if !request.allow_conflict {
                 return Err(error);
@@ -158,6 +153,11 @@ fn new_lock(
             request.ttl,
         )
     }
+}
+
+/// Whether a version was committed after the transaction has read the key.
+fn is_conflict(request: &LockRequest, commit_ts: u64) -> bool {
+    planted::lock_conflict(commit_ts > request.for_update_ts)
 }
 
 fn conflict_error(

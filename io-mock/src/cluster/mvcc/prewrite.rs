@@ -10,11 +10,11 @@ use tikv_proto::kvrpcpb::{Assertion, AssertionLevel, Op};
 
 use super::error::{MvccError, PessimisticLockNotFoundReason};
 use super::lock::{KeyLock, Lock, LockKind, SharedLocks};
+use super::planted;
 use super::write_batch::TxnContext;
 use super::write_record::LastChange;
 use super::write_record::{WriteKind, WriteRecord};
 use crate::cluster::key::Key;
-use crate::planted_bug::{Bug, planted};
 
 /// Maximum length of a value that locks and write records contain. Longer values are stored
 /// separately.
@@ -500,19 +500,12 @@ impl Step<'_> {
         out: &mut Prewritten,
         lock: &mut Lock,
     ) -> Result<u64, MvccError> {
+        let max_ts = planted::max_ts(work.max_ts.get());
         let limit = match self.props.commit {
             CommitKind::TwoPhase => 0,
             CommitKind::Async(max) | CommitKind::OnePhase(max) => max,
         };
-        let floor = work
-            .max_ts
-            .get()
-            .max(self.start_ts)
-            .max(self.props.for_update_ts);
-        let floor = match planted(Bug::ForgetReads) {
-            true => self.start_ts.max(self.props.for_update_ts),
-            false => floor,
-        };
+        let floor = max_ts.max(self.start_ts).max(self.props.for_update_ts);
         let min_commit_ts = lock.min_commit_ts.max(floor.saturating_add(1));
         if limit != 0 && min_commit_ts > limit {
             return Err(MvccError::CommitTsTooLarge { min_commit_ts });

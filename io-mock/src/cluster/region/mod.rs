@@ -10,6 +10,7 @@ pub mod joint_consensus;
 pub mod lagging_peers;
 pub mod leadership;
 pub mod membership;
+mod planted;
 pub mod replica_read;
 pub mod resolved_ts;
 pub mod split_merge;

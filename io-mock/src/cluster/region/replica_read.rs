@@ -12,7 +12,7 @@ use super::errors::{
     data_is_not_ready, disk_full, is_witness, not_leader, read_index_not_ready,
     region_not_initialized, unknown_leader,
 };
-use super::{PeerState, Region};
+use super::{PeerState, Region, planted};
 use crate::cluster::ClusterState;
 use crate::cluster::error::CommandError;
 use crate::cluster::key::Key;
@@ -21,7 +21,6 @@ use crate::cluster::mvcc::lock::LockCheck;
 use crate::cluster::read_request::ReadRequest;
 use crate::cluster::types::{Access, DiskUsage, RegionError};
 use crate::cluster::types::{RegionId, StoreId};
-use crate::planted_bug::{Bug, planted};
 
 impl ClusterState {
     /// Fails if a replica cannot get a read index.
@@ -174,9 +173,8 @@ pub(in crate::cluster) fn can_serve_locally(
     if !asked || region.peer_state(store).uninitialized {
         return Ok(false);
     }
-    match ts {
+    let result = match ts {
         Some(ts) if region.has_all_data_up_to(store, ts) => Ok(true),
-        Some(_) if stale && planted(Bug::IgnoreSafeTs) => Ok(true),
         Some(_) if stale => {
             let safe_ts = region.safe_ts_on(store);
             Err(data_is_not_ready(region.meta.id, peer.id, safe_ts).into())
@@ -184,7 +182,8 @@ pub(in crate::cluster) fn can_serve_locally(
         // Raw data has no versions, so any state is old enough.
         None if stale => Ok(true),
         Some(_) | None => Ok(false),
-    }
+    };
+    planted::local_read(result)
 }
 
 /// Fails if a follower cannot serve the request at all.
@@ -230,7 +229,7 @@ fn must_ask(store: StoreId, context: &Context, region: &Region, ts: Option<u64>)
     let stale = is_stale(context, ts);
     let complete = ts.is_some_and(|ts| region.has_all_data_up_to(store, ts));
     let is_behind = !complete && region.leader != Some(store);
-    context.replica_read && !stale && is_behind && !planted(Bug::SkipReadIndex)
+    planted::needs_read_index(context.replica_read && !stale && is_behind)
 }
 
 /// The leader does not get the list of locks that the read may ignore, and does not know whether

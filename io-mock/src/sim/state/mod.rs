@@ -602,16 +602,8 @@ impl SimState {
         whole: Command,
         address: &Arc<str>,
     ) -> Result<CommandReply<Response>, TransportError> {
-        let whole = match planted::fake_reply(&whole) {
-            Some(lie) => return Ok(CommandReply::Ready(lie)),
-            None => planted::corrupt_request(whole),
-        };
-        let answer = request::call(&mut self.cluster, now_ms, node, whole, address)?;
-        let answer = match answer {
-            CommandReply::Ready(response) => CommandReply::Ready(planted::corrupt_reply(response)),
-            CommandReply::Waiting(ticket) => CommandReply::Waiting(ticket),
-        };
-        Ok(answer)
+        let execute = |command| request::call(&mut self.cluster, now_ms, node, command, address);
+        planted::execute(whole, execute)
     }
 
     /// Breaks the connections between a client and a node. Requests on them fail.

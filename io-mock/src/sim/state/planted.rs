@@ -1,9 +1,13 @@
-//! The planted bugs of the cluster that change a request before a node executes it, or its response.
+//! The [planted bugs](crate::planted_bug) of the cluster that change a request or a response.
+//!
+//! Without the feature `mutations`, these functions have no effect.
 
 use tikv_core::Timestamp;
+use tikv_core::driver::TransportError;
 use tikv_core::wire::{Command, Response};
 use tikv_proto::kvrpcpb::{self, IsolationLevel, prewrite_request::PessimisticAction};
 
+use crate::cluster::lock_wait::CommandReply;
 use crate::planted_bug::{Bug, active, planted};
 
 /// The position of the physical part of a timestamp.
@@ -11,28 +15,42 @@ const PHYSICAL: u32 = 18;
 /// Some bugs affect one in so many requests, chosen by timestamp.
 const ONE_IN: u64 = 8;
 
-fn now_and_then(ts: u64) -> bool {
+fn is_affected(ts: u64) -> bool {
     (ts >> PHYSICAL).is_multiple_of(ONE_IN)
 }
 
+/// Runs `execute` with a changed request or changes its response, or fakes a response instead.
+pub(super) fn execute(
+    command: Command,
+    execute: impl FnOnce(Command) -> Result<CommandReply<Response>, TransportError>,
+) -> Result<CommandReply<Response>, TransportError> {
+    if let Some(response) = fake_reply(&command) {
+        return Ok(CommandReply::Ready(response));
+    }
+    Ok(match execute(corrupt_request(command))? {
+        CommandReply::Ready(response) => CommandReply::Ready(corrupt_reply(response)),
+        waiting => waiting,
+    })
+}
+
 /// The response that replaces the execution of a request.
-pub(crate) fn fake_reply(command: &Command) -> Option<Response> {
+fn fake_reply(command: &Command) -> Option<Response> {
     match (active()?, command) {
-        (Bug::LoseCommits, Command::Commit(commit)) if now_and_then(commit.start_version) => {
-            let answer = kvrpcpb::CommitResponse {
+        (Bug::LoseCommits, Command::Commit(commit)) if is_affected(commit.start_version) => {
+            let response = kvrpcpb::CommitResponse {
                 commit_version: commit.commit_version,
                 ..Default::default()
             };
-            Some(Response::Commit(answer))
+            Some(Response::Commit(response))
         }
         (Bug::LoseCommits, Command::Prewrite(prewrite))
-            if prewrite.try_one_pc && now_and_then(prewrite.start_version) =>
+            if prewrite.try_one_pc && is_affected(prewrite.start_version) =>
         {
-            let answer = kvrpcpb::PrewriteResponse {
+            let response = kvrpcpb::PrewriteResponse {
                 one_pc_commit_ts: prewrite.min_commit_ts,
                 ..Default::default()
             };
-            Some(Response::Prewrite(answer))
+            Some(Response::Prewrite(response))
         }
         (Bug::LoseRawDeletes, Command::RawDelete(_)) => {
             Some(Response::RawDelete(kvrpcpb::RawDeleteResponse::default()))
@@ -42,7 +60,7 @@ pub(crate) fn fake_reply(command: &Command) -> Option<Response> {
 }
 
 /// Changes a request before it is executed.
-pub(crate) fn corrupt_request(mut command: Command) -> Command {
+fn corrupt_request(mut command: Command) -> Command {
     let Some(bug) = active() else {
         return command;
     };
@@ -76,7 +94,7 @@ fn read_committed(context: &mut Option<Box<kvrpcpb::Context>>) {
 }
 
 /// Changes a response before it is sent.
-pub(crate) fn corrupt_reply(mut response: Response) -> Response {
+fn corrupt_reply(mut response: Response) -> Response {
     match (active(), &mut response) {
         (Some(Bug::LoseLastRow), Response::Scan(scan)) if scan.pairs.len() > 1 => {
             scan.pairs.pop();
@@ -96,7 +114,7 @@ pub(crate) fn corrupt_reply(mut response: Response) -> Response {
 }
 
 /// Changes a timestamp before it is sent.
-pub(crate) fn corrupt_timestamp(client: u32, last: Timestamp) -> Timestamp {
+pub(super) fn timestamp(client: u32, last: Timestamp) -> Timestamp {
     if planted(Bug::TimestampsBehind) && client.is_multiple_of(2) {
         return Timestamp::from_u64(last.as_u64() - (2_000 << PHYSICAL));
     }

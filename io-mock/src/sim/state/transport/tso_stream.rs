@@ -19,7 +19,7 @@ use crate::sim::fault_plan::list::Fault;
 use crate::sim::operations::{StreamSlot, Waiter};
 use crate::sim::rng::SimRng;
 use crate::sim::state::transport::network::{Direction, StreamDelivery, TSO_DELAY};
-use crate::sim::state::{Event, SimState};
+use crate::sim::state::{Event, SimState, planted};
 use crate::sim::trace::coverage::CoveragePoint;
 
 /// All TSO streams.
@@ -319,8 +319,7 @@ impl SimState {
         if target != node && result.is_ok() {
             self.recorder.hit(CoveragePoint::TsoForwarded);
         }
-        let result =
-            result.map(|last| crate::sim::state::planted::corrupt_timestamp(client.0, last));
+        let result = result.map(|last| planted::timestamp(client.0, last));
         self.recorder
             .timestamp(self.now, client, node, count, &result);
         if request.group.is_some() && result.is_ok() {
