@@ -19,54 +19,40 @@
     )
 )]
 
-mod action;
-mod backoff;
-pub mod batch_commands;
-mod boxed;
-mod call;
-mod client;
-mod cluster;
-pub mod codec;
-mod command;
-mod committed;
-pub mod config;
-mod context;
-pub mod driver;
-pub mod error;
-mod event;
-mod flight;
-mod health;
-mod interface;
-mod io;
-mod key;
-mod keyspace;
-mod loads;
-mod pd;
-mod per_thread;
-#[doc(hidden)] // For the tests of this workspace.
-pub mod planted_bug;
-mod progress;
-mod random;
-mod raw;
-mod region;
-mod replica;
-mod request;
-mod resource_control;
-mod responder;
-pub mod stats;
-mod store;
-mod support;
-mod sync;
-#[cfg(test)]
-mod testing;
-mod time;
-pub mod tso;
-mod turns;
-pub mod txn;
-mod why;
+// From the bottom up: a module imports only those above it in this list.
+mod base;
 
-pub use call::{RequestSource, TraceContext};
-pub use client::{
+pub mod wire;
+
+mod telemetry;
+
+mod backoff;
+
+pub mod driver;
+
+mod task;
+
+mod routing;
+
+mod replica;
+
+mod call;
+
+mod pd;
+
+mod cluster;
+
+mod dispatch;
+
+pub mod txn;
+
+mod commit;
+
+mod raw;
+
+mod api;
+
+pub use api::{
     AssertionLevel, Barrier, Burstable, Closed, DiskFullPolicy, Endpoints, FairLocking, Gc,
     GcReport, GcRun, GcWorker, JoinHandle, KeyspaceInfo, Lock, LockKeys, LockScan, LockedKeys,
     Locks, Mode, Oracle, Pd, Peer, Progress, RangeTask, RawClient, Region, RegionEpoch, Regions,
@@ -74,36 +60,31 @@ pub use client::{
     Savepoint, Scan, ScanForUpdate, Snapshot, Split, Store, Transaction, TransactionClient,
     TransactionOptions, TxnStatus,
 };
-pub use committed::{CommitMode, Committed};
-pub use config::{CircuitBreaker, Priority, ProtocolConfig};
-pub use error::{Error, ErrorKind, Result};
-pub use key::{Key, KeyRange, KvPair, Value, redact_keys};
-pub use keyspace::{KeyMode, Keyspace};
+pub use base::committed::{CommitMode, Committed};
+pub use base::config::{CircuitBreaker, Priority, ProtocolConfig};
+pub use base::error::{Error, ErrorKind, Result};
+pub use base::key::{Key, KeyRange, KvPair, Value, redact_keys};
+pub use base::keyspace::{KeyMode, Keyspace};
+#[doc(hidden)] // For the tests of this workspace.
+pub use base::planted_bug;
+pub use base::time::Timestamp;
+pub use base::{codec, config, error};
+pub use call::{RequestSource, TraceContext};
+pub use dispatch::{Page, PageIter};
 pub use raw::{Checksum, ColumnFamily, Swap, Ttl};
 pub use replica::{Isolation, ReplicaRead};
-pub use request::{Page, PageIter};
-pub use store::{Engine, Liveness};
-pub use time::Timestamp;
+pub use routing::store::{Engine, Liveness};
+pub use telemetry::stats;
 pub use txn::pessimistic::LockedKey;
+pub use wire::{batch_commands, tso};
 
 /// What sees each request to TiKV that the calls of a caller send.
 pub mod interceptor {
     pub use crate::call::Interceptor;
-    pub use crate::stats::measure::{RequestInfo, ResponseInfo};
-}
-
-/// The wire: requests and responses as TiKV and PD know them. For drivers and for callers that
-/// send a request of their own.
-pub mod wire {
-    pub use crate::command::{
-        Command, EtcdRangeRequest, EtcdRangeResponse, FromRegionError, HealthCheckRequest,
-        HealthCheckResponse, PdRequest, RegionResponse, Response, ServingStatus, TikvRequest,
-        encode_request,
-    };
-    pub use tikv_proto as proto;
+    pub use crate::telemetry::metrics::{RequestInfo, ResponseInfo};
 }
 
 #[doc(hidden)] // What benchmarks reach below the public API for. No promise holds here.
 pub mod internal {
-    pub use crate::region::RegionTable;
+    pub use crate::routing::RegionTable;
 }

@@ -12,22 +12,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::kvrpcpb;
 
+use crate::base::config::ProtocolConfig;
+use crate::base::error::refusal::refused;
+use crate::base::error::{Error, Result, Undetermined};
+use crate::base::key::{Key, KeyRange, KvPair, Value};
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::sync::Mutex;
+use crate::base::time::Timestamp;
 use crate::call::Call;
 use crate::cluster::{Cluster, Counted, Place};
-use crate::command::{Command, Response};
-use crate::config::ProtocolConfig;
-use crate::error::refusal::refused;
-use crate::error::{Error, Result, Undetermined};
-use crate::key::{Key, KeyRange, KvPair, Value};
-use crate::planted_bug::{Bug, planted};
-use crate::region::Region;
-use crate::request::{
+use crate::dispatch::{
     Failed, KeyWork, Kind, Need, Options, Page, Policy, Probe, ScanCursor, Work, fan_out, index_of,
     key_of, require, response_to, send_to, to_bytes,
 };
-use crate::sync::Mutex;
-use crate::time::Timestamp;
+use crate::routing::Region;
 use crate::txn::key_error::KeyFailure;
+use crate::wire::command::{Command, Response};
 
 /// How many keys travel in one batch request (client-go: `rawBatchPairCount`).
 const BATCH_KEYS: usize = 512;

@@ -41,7 +41,7 @@ use crate::config::Config;
 ///
 /// # Errors
 ///
-/// As [`tikv::connect`](crate::connect); or this is inside of a tokio runtime.
+/// As [`tikv::connect`](crate::grpc::connect); or this is inside of a tokio runtime.
 pub fn connect(pd: impl Into<Endpoints>) -> Result<TransactionClient> {
     Config::default().connect_blocking(pd)
 }

@@ -9,9 +9,9 @@ pub use tikv_core::config::{
 };
 use tikv_core::{Error, Keyspace, ProtocolConfig, Result};
 
-use crate::address::AddressMap;
-use crate::connector::Connector;
-use crate::tls::Tls;
+use crate::net::address::AddressMap;
+use crate::net::connector::Connector;
+use crate::net::tls::Tls;
 
 /// The options of one client. Nothing is process-wide.
 ///

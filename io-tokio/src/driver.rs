@@ -32,21 +32,21 @@ use tokio::task::AbortHandle;
 pub use tikv_core::ProtocolConfig;
 pub use tikv_core::driver::*;
 
-use crate::clock::Clock;
+use crate::batch::pool::{Pool, Submission};
+use crate::batch::shards::Shards;
 use crate::config::Config;
-use crate::connect::Dialer;
-use crate::log;
+use crate::grpc::connect::Dialer;
+use crate::grpc::tso::TsoStream;
+use crate::grpc::unary::{Request, UnaryChannel};
+use crate::net::status;
+use crate::runtime::clock::Clock;
+use crate::runtime::tasks::Tasks;
+use crate::runtime::thread;
+use crate::runtime::timers::Timers;
+use crate::telemetry::log;
 #[cfg(feature = "metrics")]
-use crate::metrics::Metrics;
-use crate::pool::{Pool, Submission};
-use crate::shards::Shards;
-use crate::stats::IoStats;
-use crate::status;
-use crate::tasks::Tasks;
-use crate::thread;
-use crate::timers::Timers;
-use crate::tso::TsoStream;
-use crate::unary::{Request, UnaryChannel};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::stats::IoStats;
 
 /// Runs the protocol on tokio: sockets, timers, tasks.
 ///

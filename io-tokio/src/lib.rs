@@ -55,42 +55,34 @@
     )
 )]
 
-mod address;
+// From the bottom up: a module imports only those above it in this list.
+mod runtime;
+
+mod net;
+
+pub mod config;
+
+mod grpc;
+
+mod batch;
+
+mod telemetry;
+
+pub mod driver;
+
+mod client;
+
 #[cfg(feature = "blocking")]
 pub mod blocking;
-mod client;
-mod clock;
-pub mod config;
-mod connect;
-mod connect_error;
-mod connection;
-pub mod connector;
-mod deadlines;
-pub mod driver;
-mod exchange;
-mod log;
-#[cfg(feature = "metrics")]
-mod metrics;
-mod pool;
-mod raw_codec;
-mod shards;
-pub mod stats;
-mod status;
-mod tasks;
-mod tcp;
-mod thread;
-mod timers;
-mod tls;
-mod tso;
-mod unary;
-mod writer;
 
 pub use client::{connect, connect_raw};
 pub use config::Config;
 #[cfg(feature = "metrics")]
 pub use config::MetricsConfig;
-pub use connector::Connector;
-pub use tls::Tls;
+pub use net::connector;
+pub use net::connector::Connector;
+pub use net::tls::Tls;
+pub use telemetry::stats;
 
 pub use tikv_core::{
     AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, Committed,

@@ -285,7 +285,7 @@ fn public_fields(source: &str, start: &str) -> Vec<String> {
 
 /// The names of all options, with their sections.
 fn options() -> Vec<String> {
-    let (core, tokio) = (read("core/src/config.rs"), read("io-tokio/src/config.rs"));
+    let (core, tokio) = (read("core/src/base/config.rs"), read("io-tokio/src/config.rs"));
     let mut rows = Vec::new();
     for (section, source, of) in [
         ("", &tokio, "Config"),
@@ -408,7 +408,7 @@ fn every_package_has_its_readme_and_licence() {
 #[test]
 fn every_error_is_in_the_table() {
     let page = read("docs/src/errors.md");
-    let source = read("core/src/error.rs");
+    let source = read("core/src/base/error/mod.rs");
     let (_, body) = source
         .split_once("pub enum Error {")
         .expect("there is an error type");

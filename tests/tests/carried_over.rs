@@ -301,9 +301,9 @@ fn each_name_of_a_cell_is_looked_up() {
 fn a_row_has_one_of_three_fates() {
     assert_eq!(fate("pending: raw"), Ok(Fate::Pending));
     assert_eq!(fate("n/a: there is no such thing"), Ok(Fate::Impossible));
-    let carried = fate("core/src/tso.rs::one, core/src/time.rs::two");
-    let one = ("core/src/tso.rs".to_owned(), "one".to_owned());
-    let two = ("core/src/time.rs".to_owned(), "two".to_owned());
+    let carried = fate("core/src/wire/tso/mod.rs::one, core/src/base/time.rs::two");
+    let one = ("core/src/wire/tso/mod.rs".to_owned(), "one".to_owned());
+    let two = ("core/src/base/time.rs".to_owned(), "two".to_owned());
     assert_eq!(carried, Ok(Fate::Carried(vec![one, two])));
     for nonsense in ["", "pending", "pending: later", "n/a: no", "some words"] {
         assert!(fate(nonsense).is_err(), "{nonsense}");

@@ -232,7 +232,7 @@ fn no_runtime_is_under_the_core() {
 
 #[test]
 fn a_region_error_cannot_go_unjudged() {
-    let path = "core/src/region/verdict.rs";
+    let path = "core/src/routing/region_error.rs";
     let text = fs::read_to_string(root().join(path)).expect("the verdicts on region errors");
     assert!(
         text.contains("deny(clippy::wildcard_enum_match_arm)"),

@@ -360,7 +360,7 @@ fn the_pauses_of_a_part_go_on_growing() {
 #[test]
 fn a_short_lock_wait_is_not_blamed_for_an_outage() {
     let mut backoffer = Backoffer::new(1_000, ONE);
-    let lock = crate::error::Locked {
+    let lock = crate::base::error::Locked {
         key: "k".into(),
         primary: "k".into(),
         held_by: 1.into(),

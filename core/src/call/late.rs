@@ -13,13 +13,13 @@ use bytes::Bytes;
 use tikv_proto::kvrpcpb::PessimisticLockRequest;
 
 use super::pending::{Pending, PendingCalls};
-use crate::action::{Action, Reply, Rpc};
-use crate::error::{Error, TransportError};
-use crate::flight::until;
-use crate::io::{Io, Perform};
-use crate::responder::Wait;
-use crate::sync::Mutex;
-use crate::why::Why;
+use crate::base::error::{Error, TransportError};
+use crate::base::sync::Mutex;
+use crate::base::wait_reason::Why;
+use crate::driver::action::{Action, Reply, Rpc};
+use crate::driver::io::{Io, Perform};
+use crate::driver::responder::Wait;
+use crate::task::singleflight::until;
 
 /// How many late requests a client keeps open. The locks of further ones expire by their TTL.
 const OPEN_MAX: usize = 256;

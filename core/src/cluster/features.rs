@@ -9,15 +9,15 @@ use futures_util::future::BoxFuture;
 
 use super::Stores;
 use crate::backoff::budget;
-use crate::boxed::boxed;
+use crate::base::boxed::boxed;
+use crate::base::error::{Feature, Result};
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::Instant;
+use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
-use crate::command::Command;
-use crate::error::{Feature, Result};
-use crate::io::Io;
+use crate::driver::io::Io;
 use crate::pd::is_final;
-use crate::planted_bug::{Bug, planted};
-use crate::time::Instant;
-use crate::why::{BackoffKind, Why};
+use crate::wire::command::Command;
 
 impl Stores {
     /// Checks that all stores have a feature.

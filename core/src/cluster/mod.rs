@@ -17,10 +17,10 @@ mod background;
 mod features;
 mod oracle;
 mod preflight;
-mod regions;
-mod resource_groups;
+mod region_loader;
+mod resource_control;
 mod safe_timestamps;
-mod stores;
+mod store_monitor;
 #[cfg(test)]
 mod tests;
 
@@ -32,10 +32,10 @@ use crate::pd::Pd;
 
 pub(crate) use background::{Background, Counted, Running};
 pub(crate) use oracle::Oracle;
-pub(crate) use regions::{Part, Place, Regions};
-pub(crate) use resource_groups::ResourceGroups;
+pub(crate) use region_loader::{Part, Place, Regions};
+pub(crate) use resource_control::controller::ResourceGroups;
 pub(crate) use safe_timestamps::SafeTimestamps;
-pub(crate) use stores::Stores;
+pub(crate) use store_monitor::Stores;
 
 /// The parts of a client that all its transactions, snapshots and calls share.
 pub(crate) struct Cluster {

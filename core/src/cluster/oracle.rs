@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::base::error::{Error, Result};
+use crate::base::sync::{Mutex, MutexGuard};
+use crate::base::time::{Instant, Timestamp};
 use crate::call::Call;
-use crate::error::{Error, Result};
 use crate::pd::Pd;
-use crate::sync::{Mutex, MutexGuard};
-use crate::time::{Instant, Timestamp};
 
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct Oracle {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::Cluster;
-use crate::boxed::boxed;
+use crate::base::boxed::boxed;
+use crate::base::error::Result;
 use crate::call::Call;
-use crate::command::Command;
-use crate::error::Result;
+use crate::wire::command::Command;
 
 impl Cluster {
     /// The checks that a request has to pass. `None` for nearly all requests, which need not wait for any.

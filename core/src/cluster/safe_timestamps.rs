@@ -11,17 +11,17 @@ use futures_util::future::join_all;
 use tikv_proto::{kvrpcpb, metapb};
 
 use super::Stores;
-use crate::action::Endpoint;
 use crate::backoff::budget;
+use crate::base::error::{Advertiser, Error, Result};
+use crate::base::sync::Mutex;
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::Why;
 use crate::call::{Call, Profile};
-use crate::command::{Command, Response};
-use crate::error::{Advertiser, Error, Result};
-use crate::io::Io;
-use crate::loads::Loads;
-use crate::store::{Engine, Store};
-use crate::sync::Mutex;
-use crate::time::{Instant, Timestamp};
-use crate::why::Why;
+use crate::driver::action::Endpoint;
+use crate::driver::io::Io;
+use crate::routing::store::{Engine, Store};
+use crate::task::shared_load::Loads;
+use crate::wire::command::{Command, Response};
 
 /// How long the answers of the stores are used (client-go: `safeTSUpdateInterval`).
 const TTL: Duration = Duration::from_secs(2);

@@ -8,17 +8,17 @@ use futures_util::FutureExt;
 use tikv_proto::{metapb, pdpb};
 
 use super::*;
+use crate::base::config::ProtocolConfig;
+use crate::base::error::Error;
+use crate::base::key::{Key, KeyRange};
+use crate::base::keyspace::KeyMode;
+use crate::base::sync::Mutex;
 use crate::call::Call;
-use crate::command::{Command, Response};
-use crate::config::ProtocolConfig;
 use crate::driver::Driver;
-use crate::error::Error;
-use crate::io::Io;
-use crate::key::{Key, KeyRange};
-use crate::keyspace::KeyMode;
-use crate::region::{Flag, InvalidReason, Region};
-use crate::sync::Mutex;
-use crate::testing::{TestDriver, region_per_letter, regions_found};
+use crate::driver::io::Io;
+use crate::driver::test_driver::{TestDriver, region_per_letter, regions_found};
+use crate::routing::{Flag, InvalidReason, Region};
+use crate::wire::command::{Command, Response};
 
 fn cluster() -> (Arc<TestDriver>, Cluster) {
     cluster_on(TestDriver::new(region_per_letter))
@@ -275,7 +275,7 @@ fn splitting_cluster() -> (Arc<TestDriver>, Cluster, Arc<AtomicBool>) {
 #[test]
 fn split_then_locate_key() {
     let marks: [fn(&Region); 2] = [
-        |region| region.invalidate(InvalidReason::Other, crate::time::Instant::ZERO),
+        |region| region.invalidate(InvalidReason::Other, crate::base::time::Instant::ZERO),
         |region| region.set_flag(Flag::DelayedReady),
     ];
     for mark in marks {
@@ -338,32 +338,35 @@ fn set_last_ts_always_push_ts() {
 #[test]
 fn follower_get_stale_region() {
     let mut answers = [("a", "b", 2), ("a", "", 1), ("b", "", 2)].into_iter();
-    let driver = TestDriver::new(move |command| match crate::testing::one_region(command) {
-        Response::GetMembers(mut response) => {
-            let client_urls = vec!["http://pd:2".into()];
-            response.members.push(pdpb::Member {
-                client_urls,
-                ..Default::default()
-            });
-            Response::GetMembers(response)
-        }
-        Response::QueryRegion(mut response) => {
-            let (start, end, version) = answers.next().unwrap();
-            let region = response
-                .regions_by_id
-                .values_mut()
-                .next()
-                .unwrap()
-                .region
-                .as_mut()
-                .unwrap();
-            (region.id, region.start_key, region.end_key) =
-                (start.as_bytes()[0].into(), start.into(), end.into());
-            region.region_epoch.get_or_insert_default().version = version;
-            Response::QueryRegion(response)
-        }
-        other => other,
-    });
+    let driver =
+        TestDriver::new(
+            move |command| match crate::driver::test_driver::one_region(command) {
+                Response::GetMembers(mut response) => {
+                    let client_urls = vec!["http://pd:2".into()];
+                    response.members.push(pdpb::Member {
+                        client_urls,
+                        ..Default::default()
+                    });
+                    Response::GetMembers(response)
+                }
+                Response::QueryRegion(mut response) => {
+                    let (start, end, version) = answers.next().unwrap();
+                    let region = response
+                        .regions_by_id
+                        .values_mut()
+                        .next()
+                        .unwrap()
+                        .region
+                        .as_mut()
+                        .unwrap();
+                    (region.id, region.start_key, region.end_key) =
+                        (start.as_bytes()[0].into(), start.into(), end.into());
+                    region.region_epoch.get_or_insert_default().version = version;
+                    Response::QueryRegion(response)
+                }
+                other => other,
+            },
+        );
     let mut config = ProtocolConfig::default();
     config.pd.follower_reads = true;
     driver.block_on(async {
@@ -383,7 +386,7 @@ fn follower_get_stale_region() {
         !driver
             .sleeps()
             .iter()
-            .any(|(_, why)| matches!(why, crate::why::Why::Backoff(_)))
+            .any(|(_, why)| matches!(why, crate::base::wait_reason::Why::Backoff(_)))
     );
 }
 

@@ -10,9 +10,9 @@
 //! TiKV RFC 115)
 
 use super::rate_limit::RESOURCE_EXHAUSTED;
-use crate::config::CircuitBreaker;
-use crate::error::{Error, TransportError};
-use crate::time::Instant;
+use crate::base::config::CircuitBreaker;
+use crate::base::error::{Error, TransportError};
+use crate::base::time::Instant;
 
 /// The state, and what became of the requests in it.
 #[derive(Debug, Default)]

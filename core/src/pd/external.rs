@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tikv_proto::pdpb;
 
 use super::Pd;
+use crate::base::error::{Error, Result};
+use crate::base::time::Timestamp;
+use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
-use crate::error::{Error, Result};
-use crate::time::Timestamp;
-use crate::why::BackoffKind;
 
 impl Pd {
     /// The timestamp that was last [set](Self::set_external_timestamp), zero if none was.

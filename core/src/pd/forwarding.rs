@@ -1,6 +1,6 @@
 //! The requests that a member of PD can take for the leader. (PD: `unaryMiddleware`)
 
-use crate::command::Command;
+use crate::wire::command::Command;
 
 /// Whether a request that can't reach the leader may go to another member, with `pd-forwarded-host`.
 ///

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tikv_proto::resource_manager::{KeyspaceIdValue, ListResourceGroupsRequest};
 
 use super::Pd;
+use crate::base::error::{Feature, Result};
 use crate::call::Call;
-use crate::command::{Command, Response};
-use crate::error::{Feature, Result};
-use crate::support::unsupported_by_pd;
+use crate::wire::command::{Command, Response};
+use crate::wire::support::unsupported_by_pd;
 
 impl Pd {
     /// Sends any request to the leader, until it responds or the budget is used up.

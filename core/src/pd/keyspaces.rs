@@ -8,10 +8,10 @@ use tikv_proto::keyspacepb::{
 };
 
 use super::{Pd, is_final, says};
+use crate::base::error::{Error, Result};
+use crate::base::keyspace::{ID_MAX, Keyspace};
+use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
-use crate::error::{Error, Result};
-use crate::keyspace::{ID_MAX, Keyspace};
-use crate::why::BackoffKind;
 
 /// How many keyspaces are listed at a time. PD reads them in one etcd transaction, which takes 128 keys at most.
 const PAGE: u32 = 100;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tikv_proto::pdpb;
 
-use crate::error::{Error, Result};
+use crate::base::error::{Error, Result};
 
 /// What is known of PD.
 #[derive(Clone, Debug, PartialEq, Eq)]

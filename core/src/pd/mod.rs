@@ -15,7 +15,7 @@ macro_rules! retry_on_leader {
             };
             match attempt {
                 Err(error) if !$crate::pd::is_refused(&error) => {
-                    let kind = $crate::why::BackoffKind::PdRpc;
+                    let kind = $crate::base::wait_reason::BackoffKind::PdRpc;
                     $call.back_off(kind, error).await?;
                 }
                 ended => break ended,
@@ -30,13 +30,13 @@ mod forwarding;
 mod gc;
 mod ignored_fields;
 mod keyspaces;
+mod lookup_batch;
 mod members;
-mod queries;
 mod rate_limit;
-mod regions;
+mod region_lookup;
 mod resource_groups;
 mod scatter;
-mod single_look_ups;
+mod single_lookups;
 #[cfg(test)]
 mod tests;
 mod timestamps;
@@ -48,30 +48,30 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tikv_proto::{metapb, pdpb};
 
-use crate::action::{Endpoint, Rpc};
-use crate::boxed::boxed;
+use crate::base::boxed::boxed;
+use crate::base::error::{Advertiser, Error, Feature, Result, TransportError};
+use crate::base::keyspace::{KeyCodec, KeyMode};
+use crate::base::per_thread::ReadMostly;
+use crate::base::sync::Mutex;
+use crate::base::time::Instant;
+use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::{Call, Profile};
-use crate::command::{Command, PdRequest, Response};
-use crate::error::{Advertiser, Error, Feature, Result, TransportError};
-use crate::event::Event;
-use crate::flight::Flights;
-use crate::io::Io;
-use crate::keyspace::{KeyCodec, KeyMode};
-use crate::per_thread::ReadMostly;
-use crate::support::{PdSupport, unsupported_by_pd};
-use crate::sync::Mutex;
-use crate::time::Instant;
-use crate::why::{BackoffKind, Why};
+use crate::driver::action::{Endpoint, Rpc};
+use crate::driver::io::Io;
+use crate::task::singleflight::Flights;
+use crate::telemetry::event::Event;
+use crate::wire::command::{Command, PdRequest, Response};
+use crate::wire::support::{PdSupport, unsupported_by_pd};
 
 use breaker::{Breaker, is_overload};
 use forwarding::is_forwarded;
 pub(crate) use gc::{Advanced, GcAdvance, GcState};
 pub(crate) use keyspaces::{KeyspaceFound, keyspace_id};
+use lookup_batch::Queries;
 use members::{Members, means_leader_changed};
-use queries::Queries;
 use rate_limit::with_rate_limit_as_status;
 pub(crate) use resource_groups::DEFAULT_GROUP;
-use single_look_ups::Lanes;
+use single_lookups::Lanes;
 use timestamps::Timestamps;
 
 /// How long one member may take to say who leads.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::command::Response;
-use crate::error::TransportError;
+use crate::base::error::TransportError;
+use crate::wire::command::Response;
 
 pub(super) const RESOURCE_EXHAUSTED: u32 = 8;
 

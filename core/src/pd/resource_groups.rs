@@ -11,9 +11,9 @@ use tikv_proto::resource_manager::{
 };
 
 use super::{Pd, says};
+use crate::base::error::{Error, Result};
 use crate::call::Call;
-use crate::command::Command;
-use crate::error::{Error, Result};
+use crate::wire::command::Command;
 
 /// The group that always exists.
 pub(crate) const DEFAULT_GROUP: &str = "default";

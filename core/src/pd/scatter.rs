@@ -6,9 +6,9 @@ use std::sync::Arc;
 use tikv_proto::pdpb;
 
 use super::{Pd, is_final};
+use crate::base::error::{Error, Result};
+use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
-use crate::error::{Error, Result};
-use crate::why::BackoffKind;
 
 /// What PD calls the operator that scatters a region.
 const SCATTER: &[u8] = b"scatter-region";

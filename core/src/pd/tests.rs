@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use tikv_proto::{keyspacepb, metapb, pdpb, resource_manager};
 
 use super::*;
-use crate::config::ProtocolConfig;
+use crate::base::config::ProtocolConfig;
+use crate::base::keyspace::Keyspace;
 use crate::driver::Driver;
-use crate::keyspace::Keyspace;
-use crate::testing::TestDriver;
+use crate::driver::test_driver::TestDriver;
 
 fn pd() -> Arc<Pd> {
     let endpoints = ["http://pd:1".to_owned()];

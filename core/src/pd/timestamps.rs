@@ -17,17 +17,17 @@ use tikv_proto::{pdpb, tsopb};
 
 use super::gc::NULL_KEYSPACE;
 use super::{Pd, is_final, is_unimplemented};
-use crate::action::{TsoGroup, TsoRequest};
 use crate::backoff::budget;
-use crate::boxed::boxed;
+use crate::base::boxed::boxed;
+use crate::base::error::{Advertiser, Error, Result};
+use crate::base::per_thread::ReadMostly;
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
-use crate::command::{Command, Response};
-use crate::error::{Advertiser, Error, Result};
-use crate::flight::Flights;
-use crate::io::Io;
-use crate::per_thread::ReadMostly;
-use crate::time::{Instant, Timestamp};
-use crate::why::{BackoffKind, Why};
+use crate::driver::action::{TsoGroup, TsoRequest};
+use crate::driver::io::Io;
+use crate::task::singleflight::Flights;
+use crate::wire::command::{Command, Response};
 
 /// How long after it was asked PD is asked again who allocates timestamps (PD Go client:
 /// `serviceModeUpdateInterval`).

@@ -2,9 +2,9 @@
 //! (client-go: `ReplicaSelectLeaderWithProxyStrategy`)
 
 use super::{ReplicaRead, Selector};
-use crate::region::{InvalidReason, ReplicaFlag};
-use crate::store::Liveness;
-use crate::time::Instant;
+use crate::base::time::Instant;
+use crate::routing::store::Liveness;
+use crate::routing::{InvalidReason, ReplicaFlag};
 
 impl Selector<'_> {
     /// Whether the leader must be asked through another store. If not, the next failure begins with the first

@@ -6,7 +6,7 @@
 //! reads no clock. (client-go: `replicaSelector`)
 
 mod forward;
-mod read;
+mod read_options;
 mod score;
 #[cfg(test)]
 mod tests;
@@ -18,19 +18,19 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tikv_proto::metapb;
 
-pub use self::read::{Isolation, ReplicaRead};
-pub(crate) use self::read::{ReadOptions, ReplicaChoice};
-use crate::action::Endpoint;
-use crate::error::{Error, TransportError};
-use crate::random::Random;
-use crate::region::{
+pub use self::read_options::{Isolation, ReplicaRead};
+pub(crate) use self::read_options::{ReadOptions, ReplicaChoice};
+use crate::base::error::{Error, TransportError};
+use crate::base::random::Random;
+use crate::base::time::Instant;
+use crate::base::wait_reason::BackoffKind;
+use crate::driver::action::Endpoint;
+use crate::replica::score::{Candidate, Criteria};
+use crate::routing::store::{Label, Liveness, ResolveState, Store};
+use crate::routing::{
     Effect, Flag, Hint, InvalidReason, Region, RegionError, ReplicaFlag, Route, Then, Verdict,
     has_store_failed, judge, transport_verdict,
 };
-use crate::replica::score::{Candidate, Criteria};
-use crate::store::{Label, Liveness, ResolveState, Store};
-use crate::time::Instant;
-use crate::why::BackoffKind;
 
 /// What a request wants of its replicas. The default is a write: only the leader can take it.
 #[derive(Clone, Copy, Debug, Default)]

@@ -6,11 +6,13 @@
 use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 
 use super::lock::Lock;
-use crate::codec;
-use crate::error::refusal::{Refusal, locks_lost, rejection, summary};
-use crate::error::{AssertionFailed, ConflictReason, Deadlock, Error, WaitFor, WriteConflict};
-use crate::key::Key;
-use crate::time::Timestamp;
+use crate::base::codec;
+use crate::base::error::refusal::{Refusal, locks_lost, rejection, summary};
+use crate::base::error::{
+    AssertionFailed, ConflictReason, Deadlock, Error, WaitFor, WriteConflict,
+};
+use crate::base::key::Key;
+use crate::base::time::Timestamp;
 
 /// One key's failure.
 #[derive(Clone, Debug, PartialEq)]

@@ -9,17 +9,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::backoff::budget;
-use crate::boxed::boxed;
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::sync::{Mutex, MutexGuard};
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
 use crate::cluster::Cluster;
-use crate::error::{Error, Result};
-use crate::flight::{Flights, until};
-use crate::io::Io;
+use crate::driver::io::Io;
 use crate::pd::is_lasting_refusal;
-use crate::planted_bug::{Bug, planted};
-use crate::sync::{Mutex, MutexGuard};
-use crate::time::{Instant, Timestamp};
-use crate::why::{BackoffKind, Why};
+use crate::task::singleflight::{Flights, until};
 
 /// A snapshot of this age may be below the safe point.
 const OLD: Duration = Duration::from_secs(1);

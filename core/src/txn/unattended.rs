@@ -12,17 +12,17 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use futures_util::task::AtomicWaker;
 
-use crate::boxed::boxed;
+use crate::base::boxed::boxed;
+use crate::base::config::ProtocolConfig;
+use crate::base::error::{DeadlineExceeded, Error, Result};
+use crate::base::key::Key;
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::Instant;
+use crate::base::wait_reason::Why;
 use crate::cluster::Cluster;
-use crate::config::ProtocolConfig;
-use crate::error::{DeadlineExceeded, Error, Result};
-use crate::flight::until;
-use crate::io::Io;
-use crate::key::Key;
-use crate::planted_bug::{Bug, planted};
-use crate::progress::Progress;
-use crate::time::Instant;
-use crate::why::Why;
+use crate::driver::io::Io;
+use crate::driver::task_progress::Progress;
+use crate::task::singleflight::until;
 
 /// Runs work for which no caller waits, in a background task, as long as it makes progress.
 ///

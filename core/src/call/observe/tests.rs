@@ -3,12 +3,12 @@ use std::time::Duration;
 use tikv_proto::{errorpb, kvrpcpb};
 
 use super::*;
-use crate::client::TransactionClient;
-use crate::config::ProtocolConfig;
-use crate::error::Error;
-use crate::sync::Mutex;
-use crate::testing::{TestDriver, one_region};
-use crate::time::Timestamp;
+use crate::api::TransactionClient;
+use crate::base::config::ProtocolConfig;
+use crate::base::error::Error;
+use crate::base::sync::Mutex;
+use crate::base::time::Timestamp;
+use crate::driver::test_driver::{TestDriver, one_region};
 
 type Log = Arc<Mutex<Vec<String>>>;
 
@@ -286,7 +286,10 @@ fn statistics_sum_up_reads_and_commits() {
         assert_eq!((report.commit.keys, report.commit.bytes), (2, 12));
         assert_eq!(report.slowest.map(|slowest| slowest.store), Some(1));
         client.snapshot_at(Timestamp::MAX).get("k").await.unwrap();
-        assert_eq!(stats.report(), crate::stats::StatsReport::default());
+        assert_eq!(
+            stats.report(),
+            crate::telemetry::stats::StatsReport::default()
+        );
     });
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::per_thread::{Padded, SLOTS, slot};
+use crate::base::per_thread::{Padded, SLOTS, slot};
 
 /// A number of tasks or bytes.
 pub(super) struct Gauge {
@@ -80,7 +80,7 @@ mod tests {
     use quickcheck::quickcheck;
 
     use super::*;
-    use crate::per_thread::set_slot;
+    use crate::base::per_thread::set_slot;
 
     quickcheck! {
         fn it_is_full_from_its_limit_on_however_threads_share_the_sum(limit: u16, parts: Vec<(u8, u8)>) -> bool {

@@ -17,12 +17,12 @@ use tikv_proto::pdpb;
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
 pub(crate) use self::state::{Advanced, GcAdvance, GcState};
 use super::{Pd, says};
+use crate::base::error::{Error, Feature, Result};
+use crate::base::time::Timestamp;
+use crate::base::wait_reason::Why;
 use crate::call::Call;
-use crate::error::{Error, Feature, Result};
-use crate::flight::detached;
-use crate::support::unsupported_by_pd;
-use crate::time::Timestamp;
-use crate::why::Why;
+use crate::task::singleflight::detached;
+use crate::wire::support::unsupported_by_pd;
 
 /// The keyspace of data without one.
 pub(super) const NULL_KEYSPACE: u32 = u32::MAX;

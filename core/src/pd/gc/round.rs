@@ -5,9 +5,9 @@
 
 use tikv_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 
-use crate::error::{Error, Feature, Result};
+use crate::base::error::{Error, Feature, Result};
 use crate::pd::{KeyspaceFound, keyspace_id};
-use crate::support::unsupported;
+use crate::wire::support::unsupported;
 
 /// Checks a round in a keyspace. PD itself refuses one in a keyspace that shares the cluster's state.
 pub(super) fn check_in_keyspace(keyspace: &KeyspaceFound, is_next_gen: bool) -> Result<()> {

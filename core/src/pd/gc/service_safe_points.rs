@@ -22,13 +22,13 @@ use futures_util::future::join;
 use tikv_proto::{meta_storagepb, pdpb};
 
 use super::state::{Advanced, GcAdvance, GcState};
+use crate::base::error::{Error, Feature, Result};
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::Timestamp;
 use crate::call::Call;
-use crate::command::{Command, EtcdRangeRequest, Response};
-use crate::error::{Error, Feature, Result};
 use crate::pd::Pd;
-use crate::planted_bug::{Bug, planted};
-use crate::support::unsupported_by_pd;
-use crate::time::Timestamp;
+use crate::wire::command::{Command, EtcdRangeRequest, Response};
+use crate::wire::support::unsupported_by_pd;
 
 const SAFE_POINT_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
 /// The range of keys in which each TiDB server keeps the start of its oldest transaction.

@@ -2,7 +2,7 @@
 
 use tikv_proto::pdpb;
 
-use crate::time::Timestamp;
+use crate::base::time::Timestamp;
 
 /// How far garbage collection has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -350,7 +350,7 @@ fn a_store_fails_if_no_other_can_forward_to_it() {
 #[test]
 fn the_first_peer_is_known_to_lead_once_it_has_served_a_request() {
     let world = World::new(&["read"]);
-    world.region.set_flag(crate::region::Flag::Leaderless);
+    world.region.set_flag(crate::routing::Flag::Leaderless);
     assert_eq!(world.run(options(&["read"]), "").0, "1L");
     assert!(world.region.has_leader());
 }

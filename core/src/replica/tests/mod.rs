@@ -37,8 +37,8 @@ mod limits;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::region::{RegionData, Ttl};
-use crate::store::StoreTable;
+use crate::routing::store::StoreTable;
+use crate::routing::{RegionData, Ttl};
 use tikv_proto::errorpb;
 
 struct World {

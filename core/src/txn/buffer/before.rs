@@ -9,8 +9,8 @@ use super::MemBuffer;
 use super::index::Range;
 use super::merge::Overlay;
 use super::table::{EntryId, Position};
-use crate::error::{Error, Result};
-use crate::key::KeyRange;
+use crate::base::error::{Error, Result};
+use crate::base::key::KeyRange;
 
 /// A view of a buffer's values that writes in stages do not change.
 ///

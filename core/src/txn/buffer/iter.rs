@@ -11,8 +11,8 @@ use super::before::BufferSnapshot;
 use super::flags::KeyFlags;
 use super::index::Range;
 use super::table::EntryId;
-use crate::error::{Error, Result};
-use crate::key::{Key, KeyRange};
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, KeyRange};
 
 /// Which way to go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

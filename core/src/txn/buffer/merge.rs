@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::iter::{Buffered, Direction, Write};
-use crate::key::{Key, KvPair};
+use crate::base::key::{Key, KvPair};
 
 /// What the buffer says of a key that is read.
 #[derive(Clone, Debug, PartialEq, Eq)]

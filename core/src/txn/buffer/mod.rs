@@ -48,9 +48,9 @@ pub use stages::{Checkpoint, History, StageEntries, StageHandle};
 pub(crate) use undos::UndoMark;
 pub use write::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 
-use crate::error::{Error, Result};
-use crate::key::Key;
-use crate::planted_bug::{Bug, planted};
+use crate::base::error::{Error, Result};
+use crate::base::key::Key;
+use crate::base::planted_bug::{Bug, planted};
 use index::Index;
 use log::ValueLog;
 use merge::Overlay;

@@ -9,7 +9,7 @@ use super::MemBuffer;
 use super::iter::Entry;
 use super::log::ValueLog;
 use super::table::{NO_RECORD, Position, Table};
-use crate::error::{Error, Result};
+use crate::base::error::{Error, Result};
 
 use bytes::Bytes;
 

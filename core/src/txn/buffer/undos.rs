@@ -2,7 +2,7 @@
 
 use super::MemBuffer;
 use super::table::Position;
-use crate::key::KeyRange;
+use crate::base::key::KeyRange;
 
 /// The state of a buffer when a reader copied from it.
 #[derive(Clone, Copy, Debug)]

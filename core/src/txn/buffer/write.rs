@@ -6,7 +6,7 @@ use super::MemBuffer;
 use super::arena::Source;
 use super::flags::{FlagOp, KeyFlags};
 use super::table::EntryId;
-use crate::error::{Error, Result};
+use crate::base::error::{Error, Result};
 
 /// Bytes a key may have (client-go: `MaxKeyLen`).
 pub const KEY_SIZE_MAX: usize = u16::MAX as usize;

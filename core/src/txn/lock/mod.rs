@@ -3,16 +3,19 @@
 //! `status` holds what is known of a transaction and the cache of it, `verdict` decides about one
 //! lock, `resolver` asks and acts. (client-go: `txnlock`)
 
+pub(crate) mod broadcast;
+pub(crate) mod heartbeat;
 pub(crate) mod status;
+pub(crate) mod ttl;
 pub(crate) mod verdict;
 
 use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
 
-use crate::error::{Error, Locked};
-use crate::key::Key;
-use crate::time::Timestamp;
+use crate::base::error::{Error, Locked};
+use crate::base::key::Key;
+use crate::base::time::Timestamp;
 
 /// A lock, as a server reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]

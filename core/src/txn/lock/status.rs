@@ -8,8 +8,8 @@ use hashbrown::HashMap;
 use tikv_proto::kvrpcpb::{Action, CheckTxnStatusResponse};
 
 use super::Lock;
-use crate::error::{Error, Result};
-use crate::time::Timestamp;
+use crate::base::error::{Error, Result};
+use crate::base::time::Timestamp;
 
 /// How a transaction stands.
 #[derive(Clone, Debug, PartialEq, Eq)]

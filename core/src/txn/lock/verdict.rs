@@ -4,8 +4,8 @@
 
 use super::status::TxnStatus;
 use super::{Lock, LockKind};
-use crate::planted_bug::{Bug, planted};
-use crate::time::Timestamp;
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::Timestamp;
 
 /// From how many keys in one region on a transaction is cleaned up by region instead of by key
 /// (client-go: `bigTxnThreshold`, `liteResolveLocksThreshold`).

@@ -13,34 +13,34 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
-use super::answer::{Blocker, Found, Verdict, judge};
 use super::locks::TxnLocks;
 use super::plan::{LockOptions, LockedKey, Plan, plan};
 use super::request::{LockParams, request};
+use super::response::{Blocker, Found, Verdict, judge};
 use super::statement::Held;
 use super::wait::LockWait;
 use crate::backoff::budget;
-use crate::boxed::boxed;
+use crate::base::boxed::boxed;
+use crate::base::error::{ConflictReason, Error, Feature, Result, WriteConflict};
+use crate::base::key::Key;
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::sync::Mutex;
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::BackoffKind;
 use crate::call::{Call, LateRequests, Profile};
-use crate::error::{ConflictReason, Error, Feature, Result, WriteConflict};
-use crate::flight::detached;
-use crate::io::Io;
-use crate::key::Key;
-use crate::planted_bug::{Bug, planted};
-use crate::replica::Isolation;
-use crate::request::{
+use crate::dispatch::{
     Answer, Batch, Failed, Kind, Options, Policy, SentItems, Work, fan_out, key_of, presplit,
 };
-use crate::sync::Mutex;
-use crate::time::{Instant, Timestamp};
-use crate::turns::Turn;
+use crate::driver::io::Io;
+use crate::replica::Isolation;
+use crate::task::key_queue::Turn;
+use crate::task::singleflight::detached;
 use crate::txn::buffer::FlagOp;
-use crate::txn::commit::millis;
 use crate::txn::lock::Lock;
+use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::Caller;
 use crate::txn::snapshot::{self, ReadServices, SnapshotReader, Wanted};
 use crate::txn::unattended::{self, Abandoned};
-use crate::why::BackoffKind;
 
 /// An answer that blocks comes after a wait in TiKV. If it comes sooner than this again and again, the client
 /// waits.

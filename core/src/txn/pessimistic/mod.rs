@@ -12,11 +12,11 @@
 //!
 //! (client-go: `actionPessimisticLock`, `actionPessimisticRollback`, `KVTxn.lockKeys`)
 
-mod answer;
 mod call;
 mod locks;
 mod plan;
 mod request;
+mod response;
 mod statement;
 mod wait;
 

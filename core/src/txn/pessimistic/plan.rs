@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::error::{Error, Result};
-use crate::key::{Key, Value};
-use crate::time::Timestamp;
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, Value};
+use crate::base::time::Timestamp;
+use crate::commit::no_upgrade;
 use crate::txn::buffer::KeyFlags;
-use crate::txn::commit::no_upgrade;
 
 /// What a lock call wants. (client-go: `kv.LockCtx`)
 #[derive(Clone, Copy, Debug, Default)]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tikv_proto::kvrpcpb::{self, PessimisticLockWakeUpMode};
 
 use super::plan::LockOptions;
-use crate::time::Timestamp;
+use crate::base::time::Timestamp;
 
 /// What differs between the requests of a transaction, besides the keys.
 #[derive(Clone, Debug)]

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::answer::Found;
 use super::plan::{LockOptions, LockedKey};
-use crate::key::Key;
-use crate::planted_bug::{Bug, planted};
-use crate::time::{Instant, Timestamp};
+use super::response::Found;
+use crate::base::key::Key;
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::{Instant, Timestamp};
 use crate::txn::buffer::KeyFlags;
 
 /// A statement, and what it has locked one key at a time.

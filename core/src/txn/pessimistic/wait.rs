@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::Instant;
+use crate::base::time::Instant;
 
 /// How long before the caller's deadline the wait ends, so that the caller still learns who holds the lock: a
 /// tenth of the time left, at most.

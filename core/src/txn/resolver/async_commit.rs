@@ -8,21 +8,21 @@ use tikv_proto::kvrpcpb;
 use super::status::PrimaryRecord;
 use super::{Cleanups, LockResolver, copy_keys};
 use crate::backoff::budget;
-use crate::boxed::boxed;
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::key::Key;
+use crate::base::sync::Mutex;
+use crate::base::time::Timestamp;
+use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
-use crate::error::{Error, Result};
-use crate::flight::until;
-use crate::io::Io;
-use crate::key::Key;
-use crate::request::to_bytes;
-use crate::sync::Mutex;
-use crate::time::Timestamp;
+use crate::dispatch::to_bytes;
+use crate::driver::io::Io;
+use crate::task::singleflight::until;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::status::TxnStatus;
 use crate::txn::lock::verdict::{Caller, TxnOutcome};
 use crate::txn::lock::{Lock, locked};
 use crate::txn::unattended;
-use crate::why::{BackoffKind, Why};
 
 /// Callers share requests if they come in the same interval of so many milliseconds, and wait no longer for them:
 /// one lost response does not hold up everybody.

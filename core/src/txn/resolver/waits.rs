@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::sync::Mutex;
-use crate::time::Timestamp;
+use crate::base::sync::Mutex;
+use crate::base::time::Timestamp;
 use crate::txn::lock::Lock;
 
 /// The calls that have met locks and have not ended.

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use crate::error::{Feature, Result};
-use crate::key::Key;
-use crate::support::unsupported;
-use crate::time::Timestamp;
+use crate::base::error::{Feature, Result};
+use crate::base::key::Key;
+use crate::base::time::Timestamp;
+use crate::wire::support::unsupported;
 
 /// How many bytes of keys and values a snapshot keeps.
 const CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;

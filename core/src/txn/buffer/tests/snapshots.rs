@@ -197,7 +197,7 @@ fn batched_snapshot_iter_edge_case() {
     buffer.page(&mut cursor, 1).unwrap();
     buffer.release(stage).unwrap();
     let gone = buffer.page(&mut cursor, 1).unwrap_err();
-    assert_eq!(gone.kind(), crate::error::ErrorKind::InvalidArgument);
+    assert_eq!(gone.kind(), crate::base::error::ErrorKind::InvalidArgument);
 }
 
 #[test]

@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use super::{State, TxnLocks};
 use crate::backoff::budget;
+use crate::base::error::{Error, Result};
+use crate::base::key::Key;
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::BackoffKind;
 use crate::call::{Call, Profile};
 use crate::driver::Driver;
-use crate::error::{Error, Result};
-use crate::io::{Io, spawn};
-use crate::key::Key;
-use crate::time::{Instant, Timestamp};
-use crate::turns::Turn;
+use crate::driver::io::{Io, spawn};
+use crate::task::key_queue::Turn;
 use crate::txn::buffer::FlagOp;
 use crate::txn::pessimistic::plan::{LockOptions, LockedKey};
 use crate::txn::pessimistic::statement::{Ending, Held, Settled, Statement};
-use crate::why::BackoffKind;
 
 impl TxnLocks {
     /// Begins a statement, which reads at the present `for_update_ts`.

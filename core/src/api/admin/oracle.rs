@@ -1,0 +1,219 @@
+//! PD's time, and how far the replicas have followed it.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::locks::Lock;
+use super::regions::Regions;
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::Result;
+use crate::base::time::Timestamp;
+use crate::call::Call;
+
+/// PD's time without a request for each timestamp, for builders of databases (client-go: `oracle.Oracle`).
+/// New timestamps come from [`current_timestamp`](crate::api::TransactionClient::current_timestamp).
+///
+/// Cheap to clone. The client's timeout applies to each call.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// // Usually sends no request to PD. The snapshot may miss the latest commits.
+/// let recent = client.oracle().low_resolution().await?;
+/// let price = client.snapshot_at(recent).get("price/7").await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Oracle {
+    /// The same cluster and options.
+    regions: Regions,
+}
+
+impl Oracle {
+    pub(crate) fn new(regions: Regions) -> Self {
+        Oracle { regions }
+    }
+
+    /// The newest timestamp that this client has got from PD, if that was less than two seconds ago
+    /// ([`OracleConfig::low_resolution_interval`](crate::config::OracleConfig::low_resolution_interval)),
+    /// else a new one. Use it where a slightly stale timestamp is acceptable; it usually needs no request
+    /// (client-go: `GetLowResolutionTimestamp`). Do not use it as the [`start_ts`](crate::TransactionOptions::start_ts)
+    /// of a transaction that writes: another transaction may have the same start timestamp.
+    ///
+    /// # Errors
+    ///
+    /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn low_resolution(&self) -> Result<Timestamp> {
+        self.recent().await
+    }
+
+    /// The timestamp up to which all replicas have the data: a stale read of this version, or an older one, succeeds
+    /// on any of them. With a `zone`, only replicas on stores with this label `zone` count
+    /// (client-go: `GetMinSafeTS`).
+    ///
+    /// It lags a few seconds behind PD's time. Stores are asked, at most every two seconds. One that has
+    /// stopped holds the result back until it is removed from the cluster. [`Timestamp::ZERO`] means that
+    /// no replica is known to be complete yet.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let version = client.oracle().safe_timestamp(Some("eu-1")).await?;
+    /// if !version.is_zero() {
+    ///     let snapshot = client.snapshot_at(version).with_stale_read(true);
+    ///     let price = snapshot.with_labels([("zone", "eu-1")]).get("price/7").await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// No store has this label, or one of the stores has never answered, or PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn safe_timestamp(&self, zone: Option<&str>) -> Result<Timestamp> {
+        self.least_safe(zone).await
+    }
+
+    /// How long a lock still lives, by an estimate of PD's time; zero once others may remove it
+    /// (client-go: `UntilExpired`).
+    pub fn time_left(&self, lock: &Lock) -> Duration {
+        let now = self.regions.driver.now();
+        let age = self.regions.cluster.oracle.age_of(lock.held_by(), now);
+        lock.ttl().saturating_sub(age)
+    }
+
+    /// The external timestamp that was [set](Self::set_external) for all clients of the cluster, and
+    /// [`Timestamp::ZERO`] if none was set. An example is the latest timestamp at which a replicated cluster can be
+    /// read (client-go: `GetExternalTimestamp`).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let replicated = client.oracle().external().await?;
+    /// if !replicated.is_zero() {
+    ///     let value = client.snapshot_at(replicated).get("user/7").await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn external(&self) -> Result<Timestamp> {
+        self.external_timestamp().await
+    }
+
+    /// Sets the timestamp that [`external`](Self::external) returns (client-go: `SetExternalTimestamp`).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// // After replication has applied a consistent set of changes:
+    /// let consistent = client.current_timestamp().await?;
+    /// client.oracle().set_external(consistent).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Pd`](crate::Error::Pd): it is below the last one, or in the future. Others: PD did not answer
+    /// in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// It may be set.
+    pub async fn set_external(&self, at: Timestamp) -> Result<()> {
+        self.set_external_timestamp(at).await
+    }
+
+    /// The minimum current timestamp of the timestamp oracles of all keyspace groups. It is not ahead of any keyspace's
+    /// time. Keyspaces whose oracle is ahead may have later commits (client-go: `GetAllTSOKeyspaceGroupMinTS`).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// // Clients of all keyspaces can read at this version.
+    /// let version = client.oracle().min_of_keyspace_groups().await?;
+    /// let snapshot = client.snapshot_at(version);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// PD did not answer in time, or does not know the timestamps of all groups yet.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn min_of_keyspace_groups(&self) -> Result<Timestamp> {
+        self.min_timestamp().await
+    }
+}
+
+/// The calls themselves, without type parameters: compiled once.
+impl Oracle {
+    fn recent(&self) -> BoxFuture<'_, Result<Timestamp>> {
+        boxed(async move {
+            let io = self.regions.io("timestamp")?;
+            let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
+            self.regions.cluster.oracle.low_resolution(&mut call).await
+        })
+    }
+
+    fn external_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
+        boxed(async move {
+            let io = self.regions.io("external_timestamp")?;
+            let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
+            self.regions.cluster.pd.external_timestamp(&mut call).await
+        })
+    }
+
+    fn set_external_timestamp(&self, at: Timestamp) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let io = self.regions.io("set_external_timestamp")?;
+            let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
+            self.regions
+                .cluster
+                .pd
+                .set_external_timestamp(&mut call, at)
+                .await
+        })
+    }
+
+    fn min_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
+        boxed(async move {
+            let io = self.regions.io("min_timestamp")?;
+            let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
+            self.regions.cluster.pd.min_timestamp(&mut call).await
+        })
+    }
+
+    fn least_safe<'a>(&'a self, zone: Option<&'a str>) -> BoxFuture<'a, Result<Timestamp>> {
+        boxed(async move {
+            let io = self.regions.io("safe_timestamp")?;
+            let call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let safe = &self.regions.cluster.safe_timestamps;
+            safe.least(&call, zone).await
+        })
+    }
+}
+
+impl fmt::Debug for Oracle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Oracle").finish_non_exhaustive()
+    }
+}

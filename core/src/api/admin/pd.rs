@@ -1,0 +1,400 @@
+//! PD, for those who administer a cluster or build a database on it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use futures_util::future::BoxFuture;
+use tikv_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use tikv_proto::resource_manager::{
+    self, GroupMode, GroupRequestUnitSettings, TokenBucket, TokenLimitSettings,
+};
+
+use super::regions::Regions;
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::call::Call;
+use crate::pd::keyspace_id;
+use crate::wire::command::{Command, PdRequest, Response};
+
+/// PD, which manages the cluster, for operators and builders of databases. From `pd()` of a client
+/// (client-go: `GetPDClient`).
+///
+/// For PD requests that have no method here, use [`send`](Self::send).
+///
+/// Cheap to clone. The client's timeout applies to each call.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// let pd = client.pd();
+/// for keyspace in pd.keyspaces().await? {
+///     println!("keyspace {} has the id {}", keyspace.name, keyspace.id);
+/// }
+/// for group in pd.resource_groups().await? {
+///     println!("resource group {}", group.name);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Pd {
+    /// The same cluster and options.
+    regions: Regions,
+}
+
+/// A keyspace, as PD has it (client-go: `KeyspaceMeta`).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyspaceInfo {
+    /// Its id, of which a [`Keyspace`](crate::Keyspace) can be made.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+    /// Whether clients can use it. One that is being created or was given up can't be used.
+    pub is_enabled: bool,
+    /// Its settings, such as `gc_management_type`.
+    pub config: BTreeMap<String, String>,
+}
+
+/// A budget of request units, shared by all clients that
+/// [name](crate::api::TransactionClient::with_resource_group) the group.
+///
+/// A small read costs about half a unit, a small write 1.7 units for each replica. Each 64 KiB read by a
+/// transaction, each 3 ms of CPU time, and each 1 KiB written to a replica, adds one. Requests that are sent to a
+/// store instead of a region cost nothing.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// # use tikv_core::{Burstable, ResourceGroup};
+/// let mut group = ResourceGroup::new("reports", 500);
+/// group.burstable = Burstable::Moderated;
+/// group.priority = 1;
+/// client.pd().put_resource_group(group).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ResourceGroup {
+    /// Its name, up to 32 bytes.
+    pub name: String,
+    /// How many request units there are each second; at least 1.
+    pub fill_rate: u64,
+    /// Whether requests may use more. Default [`Burstable::Off`].
+    pub burstable: Burstable,
+    /// Its priority in TiKV's queues, from 1 (lowest) to 16 (highest). Default 8.
+    pub priority: u32,
+    /// Requests whose [source](crate::RequestSource) ends with one of these words, such as `br`, are work in the
+    /// background: they use no units, and TiKV holds them back when it is busy. Groups that never had a list use that of the
+    /// group `default`.
+    pub background: Vec<String>,
+    /// As PD has it, with all that is not above.
+    wire: resource_manager::ResourceGroup,
+}
+
+/// How far a [`ResourceGroup`] may exceed its rate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Burstable {
+    /// Not at all.
+    #[default]
+    Off,
+    /// By 10,000 request units a second. PD 8.5 lacks this mode, and treats it as [`Unlimited`](Self::Unlimited).
+    Moderated,
+    /// Without limit: units are only counted.
+    Unlimited,
+}
+
+/// Compares the public fields, so that a group equals what PD returns for it.
+impl PartialEq for ResourceGroup {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            name,
+            fill_rate,
+            burstable,
+            priority,
+            background,
+            wire: _,
+        } = self;
+        *name == other.name
+            && *fill_rate == other.fill_rate
+            && *burstable == other.burstable
+            && *priority == other.priority
+            && *background == other.background
+    }
+}
+
+impl ResourceGroup {
+    /// A group with so many request units each second.
+    pub fn new(name: impl Into<String>, fill_rate: u64) -> Self {
+        ResourceGroup {
+            name: name.into(),
+            fill_rate,
+            burstable: Burstable::Off,
+            priority: 8,
+            background: Vec::new(),
+            wire: resource_manager::ResourceGroup {
+                mode: GroupMode::RuMode.into(),
+                ..Default::default()
+            },
+        }
+    }
+
+    fn from_wire(wire: resource_manager::ResourceGroup) -> Self {
+        let bucket = wire.r_u_settings.and_then(|settings| settings.r_u);
+        let limits = bucket.and_then(|bucket| bucket.settings);
+        let limits = limits.unwrap_or_default();
+        let background = wire.background_settings.clone().unwrap_or_default();
+        ResourceGroup {
+            name: wire.name.clone(),
+            fill_rate: limits.fill_rate,
+            burstable: match limits.burst_limit {
+                -1 => Burstable::Unlimited,
+                -2 => Burstable::Moderated,
+                _ => Burstable::Off,
+            },
+            priority: wire.priority,
+            background: background.job_types,
+            wire,
+        }
+    }
+
+    fn into_wire(self) -> resource_manager::ResourceGroup {
+        let before = ResourceGroup::from_wire(self.wire.clone());
+        let is_same = (before.fill_rate, before.burstable) == (self.fill_rate, self.burstable);
+        let kept = self
+            .wire
+            .r_u_settings
+            .and_then(|it| it.r_u?.settings)
+            .filter(|_| is_same);
+        let limits = TokenLimitSettings {
+            fill_rate: self.fill_rate,
+            burst_limit: match self.burstable {
+                Burstable::Off => self.fill_rate.try_into().unwrap_or(i64::MAX),
+                Burstable::Moderated => -2,
+                Burstable::Unlimited => -1,
+            },
+            ..Default::default()
+        };
+        let mut wire = self.wire;
+        (wire.name, wire.priority) = (self.name, self.priority);
+        // PD adds the tokens that are given here to those that it has.
+        wire.r_u_settings = Some(GroupRequestUnitSettings {
+            r_u: Some(TokenBucket {
+                settings: kept.or(Some(limits)),
+                tokens: 0.0,
+            }),
+        });
+        if wire.background_settings.is_some() || !self.background.is_empty() {
+            wire.background_settings.get_or_insert_default().job_types = self.background;
+        }
+        wire
+    }
+}
+
+impl Pd {
+    pub(crate) fn new(regions: Regions) -> Self {
+        Pd { regions }
+    }
+
+    /// Sends any request to PD's leader, and returns the response. The client fills in the header.
+    ///
+    /// PD keeps a [global configuration](tikv_proto::pdpb::StoreGlobalConfigRequest), and
+    /// [metadata](tikv_proto::meta_storagepb) of any kind, for the processes of a database:
+    ///
+    /// ```
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::meta_storagepb::{GetRequest, PutRequest};
+    ///
+    /// /// Announces a node of a database. Returns how many there are.
+    /// async fn announce(client: tikv_core::RawClient, address: &'static str) -> tikv_core::Result<usize> {
+    ///     let pd = client.pd();
+    ///     let key = format!("/shop/nodes/{address}").into();
+    ///     pd.send(PutRequest { key, value: "up".into(), ..Default::default() }).await?;
+    ///     // All keys from `/shop/nodes/` to the first one that begins otherwise.
+    ///     let (key, range_end) = ("/shop/nodes/".into(), "/shop/nodes0".into());
+    ///     let nodes = pd.send(GetRequest { key, range_end, ..Default::default() }).await?;
+    ///     Ok(nodes.kvs.len())
+    /// }
+    /// ```
+    ///
+    /// Keys of data in a message are as PD has them: behind the prefix of the keyspace, and, except for raw keys
+    /// without a keyspace, [encoded](crate::codec::encode).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Pd`]: PD refused the request. [`Error::Unsupported`]: PD lacks the method, or would ignore
+    /// `AllocID`'s count or the keyspace of a resource group that is changed. Others: PD did not answer in time. Some responses have errors of their
+    /// own, for instance for each item of the global configuration; these are no error of the call.
+    ///
+    /// If a response is lost, the request is sent again, so PD may execute it twice.
+    ///
+    /// # Dropping the future
+    ///
+    /// The request may be executed or not.
+    pub async fn send<M: PdRequest>(&self, message: M) -> Result<M::Response> {
+        let response = self.send_command(message.into()).await?;
+        crate::pd::read::<M>(response)
+    }
+
+    /// All keyspaces, in the order of their ids (client-go: `GetAllKeyspaces`).
+    ///
+    /// # Errors
+    ///
+    /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
+        self.list_keyspaces().await
+    }
+
+    /// The resource groups of the client's keyspace, by name (client-go: `ListResourceGroups`). On PD 8.5, all
+    /// keyspaces share the groups of the cluster.
+    ///
+    /// # Errors
+    ///
+    /// PD did not answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn resource_groups(&self) -> Result<Vec<ResourceGroup>> {
+        self.list_resource_groups().await
+    }
+
+    /// Adds a resource group, or changes the one of that name (client-go: `AddResourceGroup`,
+    /// `ModifyResourceGroup`). Clients that use it follow within five seconds.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// # use tikv_core::ResourceGroup;
+    /// client.pd().put_resource_group(ResourceGroup::new("batch", 500)).await?;
+    /// let batch = client.with_resource_group("batch");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`] if the name is empty or the fill rate is 0. [`Error::Unsupported`] in a keyspace, if PD has
+    /// only the groups of the cluster: use a client without a keyspace. PD refused the settings, or did not
+    /// answer in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// The group may have been changed or not.
+    pub async fn put_resource_group(&self, group: ResourceGroup) -> Result<()> {
+        self.put(group).await
+    }
+
+    /// Deletes a resource group, if there is one of that name (client-go: `DeleteResourceGroup`). Clients that use it
+    /// go on, each at the group's last rate; new ones fail.
+    ///
+    /// # Errors
+    ///
+    /// It is the group `default`, or PD did not answer in time. [`Error::Unsupported`] as for
+    /// [`put_resource_group`](Self::put_resource_group).
+    ///
+    /// # Dropping the future
+    ///
+    /// The group may have been deleted or not.
+    pub async fn delete_resource_group(&self, name: &str) -> Result<()> {
+        self.delete(name).await
+    }
+
+    fn send_command(&self, command: Command) -> BoxFuture<'_, Result<Response>> {
+        boxed(async move {
+            let io = self.regions.io(command.label())?;
+            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let pd = &self.regions.cluster.pd;
+            pd.send_checked(&mut call, command).await
+        })
+    }
+
+    fn list_keyspaces(&self) -> BoxFuture<'_, Result<Vec<KeyspaceInfo>>> {
+        boxed(async move {
+            let io = self.regions.io("keyspaces")?;
+            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let all = self.regions.cluster.pd.keyspaces(&mut call).await?;
+            let info = |meta: KeyspaceMeta| {
+                Some(KeyspaceInfo {
+                    id: keyspace_id(&meta)?,
+                    is_enabled: meta.state() == KeyspaceState::Enabled,
+                    name: meta.name,
+                    config: meta.config,
+                })
+            };
+            Ok(all.into_iter().filter_map(info).collect())
+        })
+    }
+
+    fn list_resource_groups(&self) -> BoxFuture<'_, Result<Vec<ResourceGroup>>> {
+        boxed(async move {
+            let io = self.regions.io("resource_groups")?;
+            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let groups = self.regions.cluster.pd.resource_groups(&mut call).await?;
+            Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
+        })
+    }
+
+    fn put(&self, group: ResourceGroup) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            if group.name.is_empty() {
+                return Err(Error::invalid_argument("a resource group must have a name"));
+            }
+            // PD treats 0 as the default fill rate.
+            if group.fill_rate == 0 {
+                return Err(Error::invalid_argument(
+                    "the fill rate of a resource group must be at least 1",
+                ));
+            }
+            let io = self.regions.io("put_resource_group")?;
+            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let pd = &self.regions.cluster.pd;
+            pd.put_resource_group(&mut call, group.into_wire()).await
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
+        boxed(async move {
+            let io = self.regions.io("delete_resource_group")?;
+            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let pd = &self.regions.cluster.pd;
+            pd.delete_resource_group(&mut call, name).await
+        })
+    }
+}
+
+impl fmt::Debug for Pd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pd").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_changed_stays_as_pd_has_it() {
+        let mut new = ResourceGroup::new("batch", 100);
+        new.background.push("br".into());
+        let mut wire = new.into_wire();
+        assert_eq!((wire.mode(), wire.priority), (GroupMode::RuMode, 8));
+        let bucket = wire.r_u_settings.as_mut().unwrap().r_u.as_mut().unwrap();
+        bucket.settings.as_mut().unwrap().burst_limit = 50_000;
+        wire.runaway_settings = Some(Default::default());
+        for burstable in [Burstable::Off, Burstable::Moderated, Burstable::Unlimited] {
+            let mut group = ResourceGroup::from_wire(wire.clone());
+            assert_eq!((group.fill_rate, group.burstable), (100, Burstable::Off));
+            assert_eq!(group.clone().into_wire(), wire);
+            (group.priority, group.burstable) = (16, burstable);
+            let changed = group.into_wire();
+            assert_eq!(changed.priority, 16);
+            assert_eq!(changed.runaway_settings, wire.runaway_settings);
+            assert_eq!(ResourceGroup::from_wire(changed).burstable, burstable);
+        }
+    }
+}

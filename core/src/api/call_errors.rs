@@ -1,0 +1,40 @@
+//! The errors of a transaction's calls that decide what `transact` does after its closure has failed.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use crate::base::error::{Error, Result};
+
+/// What the calls of a transaction have returned, its scans included.
+#[derive(Clone, Default)]
+pub(crate) struct Conflict(Arc<Noted>);
+
+#[derive(Default)]
+struct Noted {
+    /// The first retryable error.
+    retryable: OnceLock<Error>,
+    has_failed_temporarily: AtomicBool,
+}
+
+impl Conflict {
+    pub(super) fn note<T>(&self, result: Result<T>) -> Result<T> {
+        let error = result.as_ref().err();
+        if let Some(error) = error.filter(|error| error.is_retryable()) {
+            let _ = self.0.retryable.set(error.clone());
+        }
+        let is_temporary = error.is_some_and(Error::is_temporary);
+        self.0
+            .has_failed_temporarily
+            .store(is_temporary, Ordering::Relaxed);
+        result
+    }
+
+    pub(super) fn get(&self) -> Option<Error> {
+        self.0.retryable.get().cloned()
+    }
+
+    /// Whether the last call failed with a temporary error.
+    pub(super) fn has_failed_temporarily(&self) -> bool {
+        self.0.has_failed_temporarily.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,262 @@
+//! The call options that every handle has, each defined once: `with_x` of clients and snapshots returns a
+//! changed clone, `set_x` changes a running transaction, and `x` is set on a request.
+//!
+//! `timeout` is defined by each handle, since it means something else for each.
+
+macro_rules! call_options {
+    ($form:ident $Handle:ident) => {
+        call_options! { @$form $Handle
+            /// a priority for its requests, by which they queue in this process and in TiKV
+            /// (client-go: `SetPriority`).
+            with_priority set_priority priority
+            (to: crate::base::config::Priority) profile => profile.set_priority(to);
+
+            /// a source for its requests: a name, such as `"ddl"`, by which TiKV's metrics tell them
+            /// apart. For reads the metrics also say which replica was asked, and whether for the first
+            /// time (client-go: `SetRequestSourceType`).
+            with_request_source set_request_source request_source
+            (source: impl Into<crate::call::RequestSource>) profile => profile.set_source(&source.into());
+
+            /// the resource group whose request units its requests use (client-go: `SetResourceGroupName`).
+            ///
+            /// Requests wait while the group has none, and fail with
+            /// [`Error::Throttled`](crate::Error::Throttled) if that would take too long. A group that PD does not
+            /// have is an error of the first call. An empty name ends it.
+            with_resource_group set_resource_group resource_group
+            (name: impl Into<String>) profile => profile.set_resource_group(name.into());
+
+            /// a tag for its requests, by which TiKV sums up in its top statements what they cost: any
+            /// bytes, such as the digest of a statement (client-go: `SetResourceGroupTag`).
+            with_resource_tag set_resource_tag resource_tag
+            (tag: impl Into<bytes::Bytes>) profile => {
+                let tag = tag.into();
+                profile.set_context(|context| context.resource_group_tag = tag);
+            };
+
+            /// the trace that its requests belong to (client-go: `ContextWithTraceID`).
+            with_trace set_trace trace
+            (trace: crate::call::TraceContext) profile => profile.set_context(|context| {
+                context.trace_id = trace.id;
+                context.trace_control_flags = trace.flags;
+            });
+
+            /// another factor for the time that its calls may spend on retries than the client's
+            /// [`backoff_weight`](crate::ProtocolConfig::backoff_weight) (client-go: `Variables.BackOffWeight`).
+            with_backoff_weight set_backoff_weight backoff_weight
+            (weight: std::num::NonZeroU32) profile => {
+                std::sync::Arc::make_mut(&mut profile.config).backoff_weight = weight;
+            };
+
+            /// one more [`Interceptor`](crate::interceptor::Interceptor) of its requests. It is the
+            /// innermost: it sees requests after those that are there already, and responses before them
+            /// (client-go: `AddRPCInterceptor`).
+            with_interceptor set_interceptor interceptor
+            (interceptor: impl crate::interceptor::Interceptor) profile => {
+                profile.set_observers(|observers| observers.add_interceptor(interceptor));
+            };
+
+            /// [`Stats`](crate::stats::Stats) that sum up what its calls cost, instead of those that it may
+            /// have already (client-go: `SetRuntimeStats`).
+            with_stats set_stats stats
+            (stats: &crate::telemetry::stats::Stats) profile => {
+                profile.set_observers(|observers| observers.set_stats(stats));
+            };
+        }
+    };
+    (@clone $Handle:ident $(
+        #[doc = $first:literal] $(#[$rest:meta])*
+        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $profile:ident => $change:expr;
+    )*) => {
+        /// Options of the requests that calls send.
+        impl $Handle {$(
+            #[doc = concat!(" Returns a clone with", $first)]
+            $(#[$rest])*
+            pub fn $with(&self, $arg: $type) -> Self {
+                let mut changed = self.clone();
+                let $profile = std::sync::Arc::make_mut(&mut changed.profile);
+                $change;
+                changed
+            }
+        )*}
+    };
+    (@transaction $Handle:ident $(
+        #[doc = $first:literal] $(#[$rest:meta])*
+        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $profile:ident => $change:expr;
+    )*) => {
+        /// Options of the requests that calls send from now on, the commit included.
+        impl $Handle {$(
+            #[doc = concat!(" Sets", $first)]
+            $(#[$rest])*
+            pub fn $set(&self, $arg: $type) {
+                let mut shared = self.inner.profile.lock();
+                let $profile = std::sync::Arc::make_mut(&mut shared);
+                $change;
+            }
+        )*}
+    };
+    (@request $Handle:ident $(
+        #[doc = $first:literal] $(#[$rest:meta])*
+        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $profile:ident => $change:expr;
+    )*) => {
+        /// Options. Fields set in the message's context take precedence, except for `max_execution_duration_ms`.
+        impl<M: TikvRequest> $Handle<M> {$(
+            #[doc = concat!(" Sets", $first)]
+            $(#[$rest])*
+            pub fn $bare(mut self, $arg: $type) -> Self {
+                let $profile = std::sync::Arc::make_mut(&mut self.sender.regions.profile);
+                $change;
+                self
+            }
+        )*}
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tikv_proto::kvrpcpb::{self, CommandPri};
+
+    use crate::api::TransactionClient;
+    use crate::driver::test_driver::{TestDriver, one_region};
+    use crate::interceptor::{Interceptor, RequestInfo};
+    use crate::wire::command::{Command, Response};
+    use crate::{
+        Priority, ProtocolConfig, RequestSource, Result, Timestamp, TraceContext, Transaction,
+    };
+
+    fn connected() -> (Arc<TestDriver>, TransactionClient) {
+        let driver = TestDriver::with_one_region();
+        let connecting =
+            TransactionClient::connect_on(driver.clone(), "pd:1", ProtocolConfig::default());
+        let client = driver.block_on(connecting).unwrap();
+        (driver, client)
+    }
+
+    #[test]
+    fn each_handle_sends_its_options_along() {
+        let (driver, client) = connected();
+        let last = || driver.last_context().unwrap().to_message();
+        let trace = || TraceContext::new("id").flags(TraceContext::READ_DETAILS);
+        driver.block_on(async {
+            let changed = client
+                .with_priority(Priority::Low)
+                .with_request_source("ddl")
+                .with_resource_tag("digest")
+                .with_trace(trace());
+            let txn = changed.begin().await.unwrap();
+            txn.get("k").await.unwrap();
+            let read = last();
+            assert_eq!(read.priority(), CommandPri::Low);
+            assert_eq!(read.request_source, "leader_external_ddl");
+            assert_eq!(read.resource_group_tag, "digest");
+            assert_eq!(
+                (&read.trace_id[..], read.trace_control_flags),
+                (&b"id"[..], 8)
+            );
+
+            txn.set_request_source(RequestSource::internal("gc"));
+            txn.set_priority(Priority::High);
+            txn.put("k", "v").await.unwrap();
+            txn.commit().await.unwrap();
+            let write = last();
+            assert_eq!(write.request_source, "internal_gc");
+            assert_eq!(write.priority(), CommandPri::High);
+            assert_eq!(write.resource_group_tag, "digest");
+
+            let snapshot = client.snapshot_at(Timestamp::MAX);
+            snapshot.with_request_source("br").get("k").await.unwrap();
+            assert_eq!(last().request_source, "leader_external_br");
+            snapshot.get("k").await.unwrap();
+            assert_eq!(last().request_source, "");
+        });
+    }
+
+    /// What a get, a batch get and a scan of a transaction say of themselves.
+    fn contexts_of_reads(set: impl Fn(&Transaction)) -> Vec<kvrpcpb::Context> {
+        let driver = TestDriver::new(|command| match command {
+            Command::BatchGet(_) => Response::BatchGet(Default::default()),
+            Command::Scan(_) => Response::Scan(Default::default()),
+            other => one_region(other),
+        });
+        let config = ProtocolConfig {
+            resource_control: false,
+            ..Default::default()
+        };
+        driver.block_on(async {
+            let client = TransactionClient::connect_on(driver.clone(), "pd:1", config);
+            let txn = client.await.unwrap().begin().await.unwrap();
+            set(&txn);
+            let last = || driver.last_context().unwrap().to_message();
+            txn.get("k").await.unwrap();
+            let get = last();
+            txn.batch_get(["l", "m"]).await.unwrap();
+            let batch_get = last();
+            txn.scan("a".."z").into_vec().await.unwrap();
+            vec![get, batch_get, last()]
+        })
+    }
+
+    #[test]
+    fn resource_group_name() {
+        for context in contexts_of_reads(|txn| txn.set_resource_group("test")) {
+            let of = context.resource_control_context.unwrap();
+            assert_eq!(of.resource_group_name, "test");
+        }
+    }
+
+    #[test]
+    fn resource_group_tag() {
+        /// Tags the requests that have no tag.
+        struct Tagger;
+        impl Interceptor for Tagger {
+            fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
+                if request.resource_tag.is_empty() {
+                    request.resource_tag = "tagger".into();
+                }
+                Ok(())
+            }
+        }
+        for (has_tag, has_tagger, expected) in [
+            (true, false, "tag"),
+            (false, true, "tagger"),
+            (true, true, "tag"),
+        ] {
+            let set = |txn: &Transaction| {
+                if has_tag {
+                    txn.set_resource_tag("tag");
+                }
+                if has_tagger {
+                    txn.set_interceptor(Tagger);
+                }
+            };
+            for context in contexts_of_reads(set) {
+                assert_eq!(context.resource_group_tag, expected);
+            }
+        }
+    }
+
+    #[test]
+    fn the_context_of_a_message_comes_before_the_options_of_its_request() {
+        let (driver, client) = connected();
+        let message = kvrpcpb::GetRequest {
+            context: Some(Box::new(kvrpcpb::Context {
+                request_source: "own".into(),
+                ..Default::default()
+            })),
+            ..Default::default()
+        };
+        for (message, expected) in [
+            (message, "own"),
+            (kvrpcpb::GetRequest::default(), "leader_external_ddl"),
+        ] {
+            let request = client.send(message).to_key("k").request_source("ddl");
+            driver
+                .block_on(request.resource_tag("digest").into_future())
+                .unwrap();
+            let sent = driver.last_context().unwrap().to_message();
+            assert_eq!(sent.request_source, expected);
+            assert_eq!(sent.resource_group_tag, "digest");
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! How a client begins and ends: connecting, waiting for the whole cluster, closing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
+use futures_util::future::try_join_all;
+use tikv_proto::{kvrpcpb, metapb};
+
+use super::endpoints::one_of;
+use super::{Closed, Endpoints};
+use crate::base::boxed::boxed;
+use crate::base::config::ProtocolConfig;
+use crate::base::error::{Error, Feature, Result, TransportError};
+use crate::base::keyspace::{KeyCodec, KeyMode};
+use crate::base::time::Instant;
+use crate::base::wait_reason::{BackoffKind, Why};
+use crate::call::{Call, Observers, Profile};
+use crate::cluster::Cluster;
+use crate::driver::Driver;
+use crate::driver::io::Io;
+use crate::pd::{KeyspaceFound, Pd, is_not_pd};
+use crate::routing::store::{Engine, Liveness};
+use crate::task::singleflight::until;
+
+/// What a new client knows of its cluster, once a member of PD has answered.
+pub(super) fn connect(
+    driver: &Arc<dyn Driver>,
+    pd: Endpoints,
+    mode: KeyMode,
+    mut config: ProtocolConfig,
+) -> BoxFuture<'_, Result<Arc<Cluster>>> {
+    boxed(async move {
+        let tls = pd.tls;
+        let (urls, keyspace) = pd.parse()?;
+        config.keyspace = one_of(config.keyspace, keyspace)?;
+        config.validate()?;
+        let mut profile = Profile::new(config, driver.seed());
+        if driver.measures() {
+            profile.set_observers(Observers::measure);
+        }
+        let mut profile = Arc::new(profile);
+        let pd = Arc::new(Pd::new(urls, tls, mode, profile.clone())?);
+        let io = Io::new(driver, "connect");
+        let until = io.now() + profile.config.connect_timeout;
+        let found = boxed(find_leader(&io, &pd, &profile, until)).await;
+        found.map_err(|error| with_tls_hint(error, tls))?;
+        if let Some(keyspace) = &profile.config.keyspace {
+            let mut call = Call::new(&io, &profile, 0).with_deadline(Some(until));
+            let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
+            profile = Arc::new(in_keyspace(&profile, pd.codec(), entered?));
+        }
+        let cluster = Arc::new(Cluster::new(pd, profile));
+        boxed(check_versions(&io, &cluster, until)).await?;
+        let regions = Arc::downgrade(&cluster.regions);
+        let sweep = move |now| {
+            if let Some(regions) = regions.upgrade() {
+                regions.sweep_many(now);
+            }
+        };
+        cluster.stores.keep_current(&io, &cluster.background, sweep);
+        Ok(cluster)
+    })
+}
+
+/// Refuses a cluster that is too old. If PD can't list the stores now, as before the first one has started, each
+/// request checks the stores that are known by then.
+async fn check_versions(io: &Io<'_>, cluster: &Cluster, deadline: Instant) -> Result<()> {
+    let listed = cluster.stores.list_once(io);
+    let _ = until(io, Some(deadline), Why::Connect, listed).await;
+    let refusal = cluster.stores.table.refusal(Feature::MinimumVersion);
+    refusal.map_or(Ok(()), Err)
+}
+
+/// The options of a client in a keyspace.
+fn in_keyspace(profile: &Profile, codec: KeyCodec, keyspace: KeyspaceFound) -> Profile {
+    let mut profile = profile.clone();
+    if codec.mode() == KeyMode::Raw {
+        // Raw calls check the caller's keys.
+        let limit = &mut Arc::make_mut(&mut profile.config).requests.max_key_bytes;
+        *limit = codec.key_len_max(*limit);
+    }
+    profile.set_context(|context| {
+        context.api_version = kvrpcpb::ApiVersion::V2.into();
+        context.keyspace = Some(kvrpcpb::context::Keyspace::KeyspaceId(keyspace.id));
+        context.keyspace_name = keyspace.name;
+    });
+    profile
+}
+
+/// Asks PD's members for their leader until one is known.
+async fn find_leader(io: &Io<'_>, pd: &Arc<Pd>, profile: &Profile, until: Instant) -> Result<()> {
+    let mut call = Call::new(io, profile, 0).with_deadline(Some(until));
+    let mut last = None;
+    loop {
+        call.count_attempt();
+        let refresh = pd.refresh(io);
+        match call.wait(Why::Connect, refresh).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error @ (Error::ClusterIdMismatch { .. } | Error::Closed))) => {
+                return Err(error);
+            }
+            Ok(Err(error)) if is_not_pd(&error) => {
+                return Err(Error::invalid_argument(format!(
+                    "no PD endpoint is usable ({error}); PD listens on port 2379 by default, a \
+                     TiKV store on 20160"
+                )));
+            }
+            Ok(Err(error)) => {
+                last = Some(error.clone());
+                let paused = call.back_off(BackoffKind::PdRpc, error).await;
+                if paused.is_err() {
+                    return Err(call.deadline_exceeded(Why::Connect, last));
+                }
+            }
+            Err(Error::Closed) => return Err(Error::Closed),
+            // The endpoints are named: a wrong address is the likely cause.
+            Err(_) => {
+                let cause = last.unwrap_or_else(|| pd.no_answer().at(None));
+                return Err(call.deadline_exceeded(Why::Connect, Some(cause)));
+            }
+        }
+    }
+}
+
+/// Says what to check if connecting has timed out on connections that were closed before any request. PD closes those that lack TLS or a
+/// client certificate, often without a message.
+fn with_tls_hint(mut error: Error, tls: bool) -> Error {
+    if let Error::DeadlineExceeded(exceeded) = &mut error
+        && let Some(Error::Transport(failure)) = &mut exceeded.last
+        && let TransportError::Broken {
+            message,
+            sent: false,
+            ..
+        } = &mut failure.error
+    {
+        let hint = match tls {
+            true => "PD may require a valid client certificate (Tls::identity_files)",
+            false => "PD may require TLS (Config::with_tls)",
+        };
+        *message = format!("{message}; {hint}").into();
+    }
+    error
+}
+
+/// Waits until PD gives timestamps and every store that sends PD heartbeats answers.
+pub(super) async fn ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant) -> Result<()> {
+    let mut call = Call::new(io, &cluster.profile, 0).with_deadline(Some(deadline));
+    loop {
+        if cluster.background.is_closed() {
+            return Err(Error::Closed);
+        }
+        cluster.oracle.timestamp(&mut call).await?;
+        let listed = cluster.stores.list(&mut call).await?;
+        let stores: Vec<_> = with_heartbeat(&listed)
+            .filter_map(|id| cluster.stores.table.get(id))
+            .filter(|store| store.engine() == Engine::Tikv)
+            .collect();
+        let probes = stores.iter().map(|store| {
+            let answered = call.wait(Why::Readiness, cluster.stores.probe(io, store));
+            answered.map_err(|error| error.or_last(|| store.no_answer()))
+        });
+        let found: Vec<Liveness> = try_join_all(probes).await?;
+        let silent = found.iter().position(|found| *found != Liveness::Reachable);
+        let cause = match silent {
+            Some(place) => stores[place].loss(),
+            None if stores.is_empty() => None,
+            None => return Ok(()),
+        };
+        let cause = cause.unwrap_or(Error::Pd {
+            call: "GetAllStores",
+            message: "no store is up".into(),
+        });
+        call.back_off(BackoffKind::TikvRpc, cause).await?;
+    }
+}
+
+/// The stores that still sent heartbeats at the time of the newest one; PD counts others as
+/// disconnected.
+fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
+    let newest = listed.iter().map(|store| store.last_heartbeat).max();
+    let oldest = newest.unwrap_or(0).saturating_sub(DISCONNECTED_NANOS);
+    let connected = move |store: &&metapb::Store| store.last_heartbeat >= oldest;
+    listed.iter().filter(connected).map(|store| store.id)
+}
+
+/// After so long without a heartbeat PD counts a store as disconnected.
+const DISCONNECTED_NANOS: i64 = 20_000_000_000;
+
+/// Lets nothing new begin and waits up to `grace` for the work in the background.
+pub(super) fn close<'a>(
+    io: &'a Io<'_>,
+    cluster: &'a Arc<Cluster>,
+    grace: Duration,
+) -> BoxFuture<'a, Closed> {
+    boxed(async move {
+        cluster.background.close();
+        let deadline = Some(io.now() + grace);
+        let idle = cluster.background.idle();
+        let _ = until(io, deadline, Why::CloseGrace, idle).await;
+        Closed {
+            left: cluster.background.unfinished(),
+        }
+    })
+}

@@ -1,0 +1,156 @@
+//! Where a client begins to look for its cluster.
+
+mod syntax;
+
+use std::fmt;
+
+use crate::base::error::{Error, Result};
+use crate::base::keyspace::Keyspace;
+
+/// The members of PD to begin with. One that answers is enough. (client-go: `ParsePath`)
+///
+/// Each is `host:port`, optionally after `tikv://`, `http://` or `https://`. An IPv6 address is in brackets. Commas
+/// or spaces separate them, and empty entries are ignored. Parameters follow a `?`, as in
+/// `tikv://pd0:2379,pd1:2379?keyspace=shop`:
+///
+/// - `keyspace` or `keyspaceName` names the [keyspace](crate::ProtocolConfig::keyspace). An empty `keyspaceName` names
+///   none.
+/// - `disableGC` is `true` or `false`, and has no effect: a client collects garbage only through [`Gc`](crate::Gc).
+///
+/// With anything else, connecting fails with [`Error::InvalidArgument`], which names the wrong part. Neither that error
+/// nor `Debug` shows a password or the value of an unknown parameter.
+///
+/// ```
+/// # use tikv_core::Endpoints;
+/// let one = Endpoints::from("127.0.0.1:2379");
+/// let several = Endpoints::from("pd0:2379,pd1:2379");
+/// assert_eq!(several, Endpoints::from(["pd0:2379", "pd1:2379"]));
+/// ```
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Endpoints {
+    pub(super) urls: Vec<String>,
+    pub(super) tls: bool,
+}
+
+impl Endpoints {
+    /// Whether the driver encrypts connections. Applications do not call this: `Config::connect` of
+    /// the driver's crate does.
+    pub fn with_tls(mut self, tls: bool) -> Self {
+        self.tls = tls;
+        self
+    }
+
+    /// The addresses without their parameters, and the keyspace that these name.
+    pub(super) fn parse(self) -> Result<(Vec<String>, Option<Keyspace>)> {
+        let list = syntax::parse(&self.urls)?;
+        // Plain text where encryption was asked for would be worse than an error.
+        let needs_tls = |address: &&String| !self.tls && address.starts_with(syntax::HTTPS);
+        match list.addresses.iter().find(needs_tls) {
+            Some(address) => Err(Error::invalid_argument(format!(
+                "PD endpoint {address:?} asks for TLS: configure certificates (Config::with_tls)"
+            ))),
+            None => Ok((list.addresses, list.keyspace)),
+        }
+    }
+}
+
+impl fmt::Debug for Endpoints {
+    /// Shows only what has been parsed, since the text may contain a password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Endpoints");
+        match syntax::parse(&self.urls) {
+            Ok(list) => fields
+                .field("urls", &list.addresses)
+                .field("keyspace", &list.keyspace),
+            Err(error) => fields.field("error", &error.to_string()),
+        };
+        fields.field("tls", &self.tls).finish()
+    }
+}
+
+/// The keyspace that is given here or there, or in both places.
+pub(super) fn one_of(a: Option<Keyspace>, b: Option<Keyspace>) -> Result<Option<Keyspace>> {
+    match (a, b) {
+        (Some(a), Some(b)) if a != b => Err(Error::invalid_argument(format!(
+            "two keyspaces are given, {a} and {b}"
+        ))),
+        (a, b) => Ok(a.or(b)),
+    }
+}
+
+impl From<&str> for Endpoints {
+    fn from(list: &str) -> Self {
+        list.split(',').collect()
+    }
+}
+
+impl From<String> for Endpoints {
+    fn from(list: String) -> Self {
+        Endpoints::from(&*list)
+    }
+}
+
+impl From<&String> for Endpoints {
+    fn from(list: &String) -> Self {
+        Endpoints::from(&**list)
+    }
+}
+
+impl<E: Into<String>> From<Vec<E>> for Endpoints {
+    fn from(list: Vec<E>) -> Self {
+        list.into_iter().collect()
+    }
+}
+
+impl<E: Clone + Into<String>> From<&[E]> for Endpoints {
+    fn from(list: &[E]) -> Self {
+        list.iter().cloned().collect()
+    }
+}
+
+impl<E: Into<String>, const N: usize> From<[E; N]> for Endpoints {
+    fn from(list: [E; N]) -> Self {
+        list.into_iter().collect()
+    }
+}
+
+impl<E: Into<String>> FromIterator<E> for Endpoints {
+    fn from_iter<I: IntoIterator<Item = E>>(list: I) -> Self {
+        Endpoints {
+            urls: list.into_iter().map(Into::into).collect(),
+            tls: false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_can_name_the_keyspace() {
+        let parse = |pd: &str| Endpoints::from(pd).parse();
+        let hosts = || vec!["pd0:2379".to_owned(), "pd1:2379".to_owned()];
+        assert_eq!(parse("pd0:2379,pd1:2379"), Ok((hosts(), None)));
+        let shop = Some(Keyspace::from("shop"));
+        for pd in [
+            "tikv://pd0:2379,pd1:2379?keyspace=shop",
+            "TiKV://pd0:2379?keyspace=shop,tikv://pd1:2379?keyspace=shop",
+            "pd0:2379,pd1:2379?keyspace=shop",
+            "tikv://pd0:2379, pd1:2379,?disableGC=true&keyspaceName=shop",
+            "pd0:2379,pd1:2379/?keyspaceName=sh%6Fp&keyspace=shop ,",
+        ] {
+            assert_eq!(parse(pd), Ok((hosts(), shop.clone())), "{pd}");
+        }
+        let error = parse("pd0:1?keyspace=a,pd1:1?keyspace=b").unwrap_err();
+        assert!(error.to_string().contains("a and b"), "{error}");
+    }
+
+    #[test]
+    fn https_needs_tls() {
+        let pd = Endpoints::from(["pd0:2379", "pd1:2379, HTTPS://pd2:2379"]);
+        let error = pd.clone().parse().unwrap_err().to_string();
+        assert!(error.contains("https://pd2:2379\" asks for TLS"), "{error}");
+        assert_eq!(pd.with_tls(true).parse().unwrap().0.len(), 3);
+    }
+}

@@ -1,0 +1,742 @@
+//! The client of raw data.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tikv_proto::kvrpcpb;
+
+use super::admin::pd::Pd;
+use super::admin::regions::Regions;
+use super::connect::{close, connect, ready};
+use super::read::key_list::{KeyList, in_caller_order};
+use super::read::scan::{Scan, Source};
+use super::runtime::Runtime;
+use super::send::{Replies, Request};
+use super::{Closed, Endpoints};
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::config::ProtocolConfig;
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, KeyRange, Value};
+use crate::base::keyspace::KeyMode;
+use crate::base::per_thread::LocalArc;
+use crate::call::{Call, Profile};
+use crate::cluster::Cluster;
+use crate::driver::Driver;
+use crate::driver::io::Io;
+use crate::raw::{
+    Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, split_delete_range, whole_seconds,
+};
+use crate::txn::resolver::LockResolver;
+use crate::wire::command::TikvRequest;
+
+/// A client of raw key-value (client-go: `rawkv.Client`).
+///
+/// Every operation stands by itself; there are no transactions. Cheap to clone.
+///
+/// Only [keyspaces](crate::Keyspace) separate raw from transactional data. With API v1, a cluster must hold just one of
+/// the two: range deletions of either kind remove data of the other kind, too.
+///
+/// ```
+/// # use std::time::Duration;
+/// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+/// client.ready(Duration::from_secs(30)).await?;
+///
+/// client.put("user/7", "Ada").await?;
+/// assert_eq!(client.get("user/7").await?, Some("Ada".into()));
+/// client.delete("user/7").await?;
+///
+/// client.batch_put([("a", "1"), ("b", "2"), ("c", "3")]).await?;
+/// client.batch_delete(["b", "c"]).await?;
+/// assert_eq!(client.batch_get(["a", "b"]).await?, [Some("1".into()), None]);
+///
+/// client.close(Duration::from_secs(5)).await;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct RawClient {
+    driver: Arc<dyn Driver>,
+    cluster: Arc<Cluster>,
+    options: RawOptions,
+    profile: Arc<Profile>,
+}
+
+impl RawClient {
+    /// Connects to a cluster through a driver. Applications mostly use `connect_raw` of the driver's
+    /// crate instead. Clients that are given the same driver share its connections.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// # use tikv_core::{ProtocolConfig, RawClient};
+    /// // Shares the connections of a transaction client. Both kinds of data in one cluster need keyspaces.
+    /// let mut config = ProtocolConfig::default();
+    /// config.keyspace = Some("cache".into());
+    /// let raw = RawClient::connect_on(client.driver(), "pd0:2379", config).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// No endpoint is valid, or PD did not answer within [`ProtocolConfig::connect_timeout`].
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn connect_on(
+        driver: Arc<dyn Driver>,
+        pd: impl Into<Endpoints>,
+        config: ProtocolConfig,
+    ) -> Result<Self> {
+        let cluster = connect(&driver, pd.into(), KeyMode::Raw, config).await?;
+        Ok(RawClient {
+            driver,
+            profile: cluster.profile.clone(),
+            cluster,
+            options: RawOptions::default(),
+        })
+    }
+
+    /// A client of this column family. TiKV has them only with API version 1. See the warning at [`ColumnFamily`].
+    /// (client-go: `SetColumnFamily`)
+    pub fn with_column_family(&self, family: ColumnFamily) -> Self {
+        let mut client = self.clone();
+        client.options.column_family = family;
+        client
+    }
+
+    /// A client whose writes are atomic with compare-and-swap of the same keys. Do not mix atomic and non-atomic
+    /// writers on one key.
+    ///
+    /// Its writes are sent once: repeated after a lost response, they could overwrite what a
+    /// compare-and-swap has written since. They fail as
+    /// [undetermined](crate::Error::is_undetermined) instead. (client-go repeats them.) The exception is
+    /// [`delete_range`](Self::delete_range), which is not atomic, and is repeated.
+    pub fn with_atomic(&self) -> Self {
+        let mut client = self.clone();
+        client.options.atomic = true;
+        client
+    }
+
+    /// Returns a client whose calls fail if they take longer than `timeout`.
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        let mut client = self.clone();
+        Arc::make_mut(&mut client.profile).timeout = Some(timeout);
+        client
+    }
+
+    /// Sleeps, tasks and a clock, for applications that run under simulation, too.
+    pub fn runtime(&self) -> Runtime {
+        Runtime::new(self.driver.clone())
+    }
+
+    /// The driver. Another client that is connected on it shares the connections of this one.
+    pub fn driver(&self) -> Arc<dyn Driver> {
+        self.driver.clone()
+    }
+
+    /// The value of a key, `None` if the key is not there. An empty value is a value.
+    ///
+    /// # Errors
+    ///
+    /// The region was not available within the budget, or refused.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless, as for every read.
+    pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
+        self.get_key(key.into()).await
+    }
+
+    /// The values of many keys, in the order asked; the same key may be asked for twice.
+    ///
+    /// The values of one region share a buffer, and each keeps all of it in memory. Copy those that you keep for long.
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get); one failure fails all.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn batch_get<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Bytes>>> {
+        let keys = keys.into_iter().map(K::into).collect();
+        self.get_keys(keys).await
+    }
+
+    /// How long a key will live, `None` if it is not there (client-go: `GetKeyTTL`).
+    ///
+    /// The first call sends two requests: TiKV panics if TTL is not enabled, so the client checks that first.
+    /// In a keyspace, TiKV reports a deleted key as one that never expires, so the client confirms that result with
+    /// two more requests. It can still be wrong for a key that is written and deleted during the call.
+    ///
+    /// ```
+    /// # use tikv_core::{RawClient, Result, Ttl};
+    /// # async fn example(client: RawClient) -> Result<()> {
+    /// match client.ttl("session/9").await? {
+    ///     Some(Ttl::In(left)) => println!("expires in {left:?}"),
+    ///     Some(Ttl::Never) => println!("does not expire"),
+    ///     None => println!("no session"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// TTL is not enabled in TiKV (see [`put_with_ttl`](Self::put_with_ttl)); else as [`get`](Self::get).
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless, as for every read.
+    pub async fn ttl(&self, key: impl Into<Key>) -> Result<Option<Ttl>> {
+        self.ttl_of(key.into()).await
+    }
+
+    /// Writes a value, which may be empty.
+    ///
+    /// A write whose response is late or lost is sent again. If a proxy or the store has delayed the first attempt, that can
+    /// be applied after this call has succeeded, and undo a newer write. This holds for all raw writes except
+    /// compare-and-swap. Transactions are not affected.
+    ///
+    /// # Errors
+    ///
+    /// The key is too long: nothing was sent. Or the region was not available within the budget, or
+    /// refused; the value may be written all the same.
+    ///
+    /// # Dropping the future
+    ///
+    /// The value may or may not be written.
+    pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
+        self.put_for(key.into(), value.into(), 0).await
+    }
+
+    /// Writes a value that disappears after a time. TiKV refuses it unless it runs with `storage.enable-ttl`, or with
+    /// API version 2.
+    ///
+    /// **The value can expire up to a second early.** The client rounds `ttl` up to whole seconds, but TiKV adds it to
+    /// its clock rounded down. Add a second if the value must last for the whole time.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// // The session expires in half an hour.
+    /// client.put_with_ttl("session/9", "Ada", Duration::from_secs(1800)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The time is zero, or TTL is not enabled; else as [`put`](Self::put).
+    ///
+    /// # Dropping the future
+    ///
+    /// The write may be executed or not.
+    pub async fn put_with_ttl(
+        &self,
+        key: impl Into<Key>,
+        value: impl Into<Value>,
+        ttl: Duration,
+    ) -> Result<()> {
+        let ttl_secs = whole_seconds(ttl)?;
+        self.put_for(key.into(), value.into(), ttl_secs).await
+    }
+
+    /// Writes many values; of several for one key the last wins. Not atomic: each region's part
+    /// is written by itself.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put); some may be written after an error.
+    ///
+    /// # Dropping the future
+    ///
+    /// Each write may be executed or not.
+    pub async fn batch_put<K: Into<Key>, V: Into<Value>>(
+        &self,
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<()> {
+        let pairs = pairs
+            .into_iter()
+            .map(|(key, value)| Pair {
+                key: key.into(),
+                value: value.into(),
+                ttl_secs: 0,
+            })
+            .collect();
+        self.put_pairs(pairs).await
+    }
+
+    /// Writes many values that each disappear after a time of their own
+    /// (client-go: `BatchPutWithTTL`). Each can expire up to a second early; see [`put_with_ttl`](Self::put_with_ttl).
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// let session = ("session/9", "Ada", Duration::from_secs(1800));
+    /// let code = ("code/9", "4711", Duration::from_secs(60));
+    /// client.batch_put_with_ttl([session, code]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// A time is zero: nothing was sent. Else as [`put_with_ttl`](Self::put_with_ttl); some may be written
+    /// after an error.
+    ///
+    /// # Dropping the future
+    ///
+    /// Each value may or may not be written.
+    pub async fn batch_put_with_ttl<K: Into<Key>, V: Into<Value>>(
+        &self,
+        rows: impl IntoIterator<Item = (K, V, Duration)>,
+    ) -> Result<()> {
+        let pair = |(key, value, ttl): (K, V, Duration)| {
+            Ok(Pair {
+                key: key.into(),
+                value: value.into(),
+                ttl_secs: whole_seconds(ttl)?,
+            })
+        };
+        let pairs: Result<Vec<Pair>> = rows.into_iter().map(pair).collect();
+        self.put_pairs(pairs?).await
+    }
+
+    /// Writes a value if the key holds `previous` at that moment; `None` means that the key must not exist. A key with
+    /// an empty value exists. The new value has no time to live, even if the old one had; see
+    /// [`compare_and_swap_with_ttl`](Self::compare_and_swap_with_ttl). (client-go: `CompareAndSwap`)
+    ///
+    /// Only atomic writers may change such keys: the client must be one of
+    /// [`with_atomic`](Self::with_atomic).
+    ///
+    /// ```
+    /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// let raw = raw.with_atomic();
+    /// let swap = raw.compare_and_swap("leader", None, "me").await?;
+    /// if !swap.swapped {
+    ///     println!("{:?} leads", swap.previous);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - the client is not atomic: nothing was sent;
+    /// - [undetermined](crate::Error::is_undetermined): the answer was lost, and whether the value was
+    ///   written is not known. A swap is never sent again after that: it might find its own value, or
+    ///   happen twice. (client-go sends it again.)
+    /// - as [`get`](Self::get).
+    ///
+    /// # Dropping the future
+    ///
+    /// The value may or may not be written.
+    pub async fn compare_and_swap<V: Into<Value>>(
+        &self,
+        key: impl Into<Key>,
+        previous: Option<V>,
+        value: V,
+    ) -> Result<Swap> {
+        let (previous, value) = (previous.map(Into::into), Some(value.into()));
+        self.swap(key.into(), previous, value, 0).await
+    }
+
+    /// As [`compare_and_swap`](Self::compare_and_swap), but the new value disappears after `ttl`, which makes it a
+    /// lease. An expired value counts as absent. A swap that fails leaves the old value and its time to live.
+    ///
+    /// **The value can expire up to a second early**; see [`put_with_ttl`](Self::put_with_ttl). So the holder of a lease
+    /// must stop relying on it a second before `ttl` has passed since the call began.
+    ///
+    /// ```
+    /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// let (raw, ttl) = (raw.with_atomic(), std::time::Duration::from_secs(30));
+    /// if raw.compare_and_swap_with_ttl("leader", None, "me", ttl).await?.swapped {
+    ///     // Renews the lease, unless it has expired.
+    ///     raw.compare_and_swap_with_ttl("leader", Some("me"), "me", ttl).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The time is zero, or TTL is not enabled; else as [`compare_and_swap`](Self::compare_and_swap).
+    ///
+    /// # Dropping the future
+    ///
+    /// The value may or may not be written.
+    pub async fn compare_and_swap_with_ttl<V: Into<Value>>(
+        &self,
+        key: impl Into<Key>,
+        previous: Option<V>,
+        value: V,
+        ttl: Duration,
+    ) -> Result<Swap> {
+        let ttl_secs = whole_seconds(ttl)?;
+        let (previous, value) = (previous.map(Into::into), Some(value.into()));
+        self.swap(key.into(), previous, value, ttl_secs).await
+    }
+
+    /// Deletes a key if it holds `previous` at that moment. Otherwise as
+    /// [`compare_and_swap`](Self::compare_and_swap).
+    ///
+    /// It needs TiKV `master` on all stores: no release of 8.5 has it.
+    ///
+    /// ```
+    /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// // Not if another one leads by now.
+    /// raw.with_atomic().compare_and_delete("leader", "me").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`compare_and_swap`](Self::compare_and_swap); [`Error::Unsupported`] if a store runs an older TiKV:
+    /// nothing was sent.
+    ///
+    /// # Dropping the future
+    ///
+    /// The key may or may not be deleted.
+    pub async fn compare_and_delete(
+        &self,
+        key: impl Into<Key>,
+        previous: impl Into<Value>,
+    ) -> Result<Swap> {
+        self.swap(key.into(), Some(previous.into()), None, 0).await
+    }
+
+    /// Deletes a key, whether it is there or not.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    ///
+    /// # Dropping the future
+    ///
+    /// The write may be executed or not.
+    pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
+        self.delete_key(key.into()).await
+    }
+
+    /// Deletes many keys. Not atomic: each region's part is deleted by itself.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put); some may be deleted after an error.
+    ///
+    /// # Dropping the future
+    ///
+    /// Each write may be executed or not.
+    pub async fn batch_delete<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<()> {
+        self.delete_keys(keys.into_iter().map(Into::into).collect())
+            .await
+    }
+
+    /// Deletes every key of a range, several regions at once
+    /// ([`raw_concurrency`](crate::config::RequestConfig::raw_concurrency)). Not atomic, also not with
+    /// compare-and-swap.
+    ///
+    /// **`KeyRange::prefix("")` and `KeyRange::default()` delete all keys**, so check a prefix that comes from a variable.
+    /// `"a"..""` deletes nothing; write `"a"..` for a range without an end. With API v1, it can also remove values of
+    /// transactions that are stored in the range.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// # use tikv_core::KeyRange;
+    /// client.delete_range(KeyRange::prefix("log/")).await?;
+    /// assert_eq!(client.get("log/7").await?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put). A part may be deleted after an error; the same call deletes the rest.
+    ///
+    /// # Dropping the future
+    ///
+    /// A part may be deleted.
+    pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<()> {
+        self.delete_all(range.into()).await
+    }
+
+    /// Calculates the checksum of a range, several regions at once. TiKV reads all of it, each region at a different
+    /// time: compare checksums of data that nobody changes. (client-go: `Checksum`)
+    ///
+    /// A large range can be summed up in parts, so that an error costs one part:
+    ///
+    /// ```
+    /// # use tikv_core::{Checksum, KeyRange, RawClient, Result};
+    /// # async fn example(client: RawClient) -> Result<Checksum> {
+    /// let logs = KeyRange::prefix("log/");
+    /// let mut sum = Checksum::default();
+    /// for region in client.regions().locate_range(logs.clone()).await? {
+    ///     sum += client.checksum(region.range.intersect(&logs)).await?;
+    /// }
+    /// # Ok(sum)
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get). TiKV only sums up the column family `default`; a client of another one gets an
+    /// error, and nothing is sent.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless, as for every read.
+    pub async fn checksum(&self, range: impl Into<KeyRange>) -> Result<Checksum> {
+        self.sum_up(range.into()).await
+    }
+
+    /// The rows of a range, in order: a stream that fetches page by page.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// let last = client.scan("log/".."log0").reverse().limit(10).into_vec().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
+        let source = Source::Raw {
+            cluster: self.cluster.clone(),
+            options: self.options,
+        };
+        let profile = self.profile.clone();
+        Scan::new(
+            LocalArc::new(self.driver.clone()),
+            source,
+            range.into(),
+            profile,
+        )
+    }
+
+    /// The regions of the cluster.
+    pub fn regions(&self) -> Regions {
+        let (driver, cluster) = (self.driver.clone(), self.cluster.clone());
+        Regions::new(driver, cluster, self.profile.clone())
+    }
+
+    /// PD, which manages the cluster.
+    pub fn pd(&self) -> Pd {
+        Pd::new(self.regions())
+    }
+
+    /// Prepares any request to TiKV, such as a [`RawCoprocessorRequest`](tikv_proto::kvrpcpb::RawCoprocessorRequest).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::kvrpcpb::RawGetRequest;
+    ///
+    /// let request = RawGetRequest { key: "user/7".into(), ..Default::default() };
+    /// let reply = client.send(request).to_key("user/7").await?;
+    /// assert_eq!(reply.refusal, None, "errors in the message are the caller's to handle");
+    /// println!("{:?} from {}", reply.message.value, reply.address);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn send<M: TikvRequest>(&self, message: M) -> Request<M> {
+        let resolver = LockResolver::new(self.cluster.clone());
+        Request::new(self.regions(), Arc::new(resolver), Arc::default(), message)
+    }
+
+    /// Waits until PD returns timestamps and every TiKV store that sends heartbeats to PD responds.
+    /// Stores without a heartbeat for more than 20 s are ignored.
+    ///
+    /// # Errors
+    ///
+    /// PD or a store did not respond within `timeout`; the error names the last failure.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn ready(&self, timeout: Duration) -> Result<()> {
+        self.until_ready(timeout).await
+    }
+
+    /// Closes this client and all its clones: later calls fail with [`Error::Closed`]. Waits up to
+    /// `grace` for background work, and returns how many tasks had not finished.
+    ///
+    /// # Dropping the future
+    ///
+    /// Once it was polled the client is closed. Background work goes on until the last client is dropped.
+    pub async fn close(self, grace: Duration) -> Closed {
+        close(&Io::new(&self.driver, "close"), &self.cluster, grace).await
+    }
+}
+
+call_options!(clone RawClient);
+
+/// The calls themselves, without type parameters: compiled once.
+impl RawClient {
+    fn begin(&self, label: &'static str) -> Result<(Io<'_>, Raw<'_>)> {
+        let raw = Raw {
+            cluster: &self.cluster,
+            options: &self.options,
+        };
+        match self.cluster.background.is_closed() {
+            true => Err(Error::Closed),
+            false => Ok((Io::new(&self.driver, label), raw)),
+        }
+    }
+
+    fn call<'a>(&'a self, io: &'a Io<'a>) -> Call<'a> {
+        Call::new(io, &self.profile, budget::RAW_MS)
+    }
+
+    fn get_key(&self, key: Key) -> BoxFuture<'_, Result<Option<Bytes>>> {
+        boxed(async move {
+            let (io, raw) = self.begin("raw_get")?;
+            raw.get(&mut self.call(&io), &key).await
+        })
+    }
+
+    fn get_keys(&self, keys: KeyList) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
+        boxed(async move {
+            let (io, raw) = self.begin("raw_batch_get")?;
+            let (distinct, indexes) = keys.into_distinct();
+            let found = raw.batch_get(&mut self.call(&io), &distinct).await?;
+            Ok(in_caller_order(found, indexes))
+        })
+    }
+
+    fn ttl_of(&self, key: Key) -> BoxFuture<'_, Result<Option<Ttl>>> {
+        boxed(async move {
+            let (io, raw) = self.begin("raw_ttl")?;
+            raw.ttl(&mut self.call(&io), &key).await
+        })
+    }
+
+    /// Writes a value for so many seconds, for ever if zero.
+    fn put_for(&self, key: Key, value: Value, ttl_secs: u64) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let (io, raw) = self.begin("raw_put")?;
+            raw.put(&mut self.call(&io), &key, &value, ttl_secs).await
+        })
+    }
+
+    fn put_pairs(&self, pairs: Vec<Pair>) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let (io, raw) = self.begin("raw_batch_put")?;
+            raw.batch_put(&mut self.call(&io), pairs).await
+        })
+    }
+
+    fn swap(
+        &self,
+        key: Key,
+        previous: Option<Value>,
+        new: Option<Value>,
+        ttl_secs: u64,
+    ) -> BoxFuture<'_, Result<Swap>> {
+        boxed(async move {
+            let (io, raw) = self.begin("raw_compare_and_swap")?;
+            raw.swap(&mut self.call(&io), &key, previous, new, ttl_secs)
+                .await
+        })
+    }
+
+    fn delete_key(&self, key: Key) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let (io, raw) = self.begin("raw_delete")?;
+            raw.delete(&mut self.call(&io), &key).await
+        })
+    }
+
+    fn delete_keys(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let (io, raw) = self.begin("raw_batch_delete")?;
+            raw.batch_delete(&mut self.call(&io), keys).await
+        })
+    }
+
+    fn delete_all(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let (range, last) = split_delete_range(&self.profile.config, range)?;
+            let mut client = self.with_one_deadline();
+            client.options.atomic = false;
+            let request = kvrpcpb::RawDeleteRangeRequest {
+                cf: self.options.column_family.name(),
+                ..Default::default()
+            };
+            let mut replies = client.over("raw_delete_range", request, range);
+            while let Some(reply) = replies.try_next().await? {
+                reply.refusal.map_or(Ok(()), Err)?;
+            }
+            match last {
+                Some(key) => client.delete_key(key).await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn sum_up(&self, range: KeyRange) -> BoxFuture<'_, Result<Checksum>> {
+        boxed(async move {
+            if self.options.column_family != ColumnFamily::Default {
+                let message = "TiKV calculates checksums of the column family `default` only";
+                return Err(Error::invalid_argument(message));
+            }
+            let request = kvrpcpb::RawChecksumRequest {
+                algorithm: kvrpcpb::ChecksumAlgorithm::Crc64Xor.into(),
+                ..Default::default()
+            };
+            let mut replies = self
+                .with_one_deadline()
+                .over("raw_checksum", request, range);
+            let mut sum = Checksum::default();
+            while let Some(reply) = replies.try_next().await? {
+                sum += Checksum::of(reply.message)?;
+            }
+            Ok(sum)
+        })
+    }
+
+    /// A client whose calls share one timeout, which begins now.
+    fn with_one_deadline(&self) -> Self {
+        let mut client = self.clone();
+        Arc::make_mut(&mut client.profile).until = self.profile.deadline(self.driver.now());
+        client
+    }
+
+    /// Sends a request to each region of a range.
+    fn over<M: TikvRequest>(
+        &self,
+        call: &'static str,
+        message: M,
+        range: KeyRange,
+    ) -> Replies<M::Response> {
+        let request = self.send(message).of_call(call).over([range]);
+        let concurrency = self.profile.config.requests.raw_concurrency;
+        request.concurrency(concurrency).stream()
+    }
+
+    fn until_ready(&self, timeout: Duration) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let io = Io::new(&self.driver, "ready");
+            ready(&io, &self.cluster, io.now() + timeout).await
+        })
+    }
+}
+
+impl fmt::Debug for RawClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let cluster = self.cluster.pd.cluster_id();
+        f.debug_struct("RawClient")
+            .field("cluster_id", &cluster)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,113 @@
+//! The keys of a batch get, copied into one buffer. Keeping an allocation for each would cost more than the copy.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::base::key::{Key, common_prefix_len};
+
+/// Keys in the caller's order.
+pub(crate) struct KeyList {
+    bytes: Bytes,
+    keys: Vec<Range<usize>>,
+}
+
+impl<K: AsRef<[u8]>> FromIterator<K> for KeyList {
+    fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> Self {
+        let mut bytes = Vec::new();
+        let keys = keys.into_iter().map(|key| {
+            let start = bytes.len();
+            bytes.extend_from_slice(key.as_ref());
+            start..bytes.len()
+        });
+        KeyList {
+            keys: keys.collect(),
+            bytes: bytes.into(),
+        }
+    }
+}
+
+/// A key while the list is sorted.
+struct Entry {
+    /// The eight bytes after the prefix that all keys share, big-endian. Most comparisons need no more.
+    head: u64,
+    /// Its index in the list.
+    at: usize,
+}
+
+impl KeyList {
+    /// Returns the sorted, deduplicated keys, and each input key's index among them.
+    pub(crate) fn into_distinct(self) -> (Vec<Key>, Vec<usize>) {
+        let mut indexes = vec![0; self.keys.len()];
+        let mut distinct = Vec::with_capacity(self.keys.len());
+        let is_same = |a: &Entry, b: &Entry| a.head == b.head && self.key(a.at) == self.key(b.at);
+        for same in self.sorted().chunk_by(is_same) {
+            for entry in same {
+                indexes[entry.at] = distinct.len();
+            }
+            distinct.push(self.bytes.slice(self.keys[same[0].at].clone()).into());
+        }
+        (distinct, indexes)
+    }
+
+    fn sorted(&self) -> Vec<Entry> {
+        let keys = (0..self.keys.len()).map(|at| self.key(at));
+        let prefix = keys.reduce(|a, b| &a[..common_prefix_len(a, b)]);
+        let entry = |at| Entry {
+            head: head_of(&self.key(at)[prefix.map_or(0, <[u8]>::len)..]),
+            at,
+        };
+        let mut entries: Vec<Entry> = (0..self.keys.len()).map(entry).collect();
+        entries.sort_unstable_by_key(|entry| entry.head);
+        for same_head in entries.chunk_by_mut(|a, b| a.head == b.head) {
+            same_head.sort_unstable_by_key(|entry| self.key(entry.at));
+        }
+        entries
+    }
+
+    fn key(&self, at: usize) -> &[u8] {
+        &self.bytes[self.keys[at].clone()]
+    }
+}
+
+/// Turns the values of the distinct keys into one for each input key. See [`KeyList::into_distinct`].
+pub(crate) fn in_caller_order<T: Clone>(
+    mut values: Vec<Option<T>>,
+    indexes: Vec<usize>,
+) -> Vec<Option<T>> {
+    let has_duplicates = values.len() < indexes.len();
+    let value = |index: usize| match has_duplicates {
+        true => values[index].clone(),
+        false => values[index].take(),
+    };
+    indexes.into_iter().map(value).collect()
+}
+
+/// The first eight bytes, padded with zeros.
+fn head_of(bytes: &[u8]) -> u64 {
+    match bytes.first_chunk() {
+        Some(head) => u64::from_be_bytes(*head),
+        None => (bytes.iter().rev()).fold(0, |head, byte| head >> 8 | u64::from(*byte) << 56),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Suffix bytes are 0 or 1, which produces duplicates, equal heads, and keys that differ only by trailing zeros.
+        #[test]
+        fn keys_are_sorted_and_found_again(prefix in vec(any::<u8>(), 0..20), tails in vec(vec(0..2u8, 0..12), 0..60)) {
+            let keys: Vec<Key> = tails.iter().map(|tail| [&prefix[..], tail].concat().into()).collect();
+            let (distinct, indexes) = KeyList::from_iter(&keys).into_distinct();
+            prop_assert!(distinct.iter().eq(BTreeSet::from_iter(&keys)));
+            prop_assert!(indexes.iter().map(|index| &distinct[*index]).eq(&keys));
+        }
+    }
+}

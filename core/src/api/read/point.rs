@@ -1,0 +1,48 @@
+//! Reads of single keys, for snapshots and for transactions.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use super::key_list::{KeyList, in_caller_order};
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::Result;
+use crate::base::key::Key;
+use crate::call::{Call, Profile};
+use crate::driver::Driver;
+use crate::driver::io::Io;
+use crate::txn::snapshot::{Found, SnapshotReader, Wanted};
+
+/// Not boxed: allocators are slow to hand out as much as this future takes.
+#[expect(clippy::manual_async_fn, reason = "it would keep the arguments twice")]
+pub(crate) fn get<'a>(
+    driver: &'a Arc<dyn Driver>,
+    reads: &'a SnapshotReader,
+    profile: &'a Profile,
+    key: Key,
+    wanted: Wanted,
+) -> impl Future<Output = Result<Option<Found>>> + Send {
+    async move {
+        let (io, _pending) = (Io::new(driver, "get"), profile.enter());
+        let mut call = Call::new(&io, profile, budget::READ_MS);
+        reads.get(&mut call, &key, wanted).await
+    }
+}
+
+/// The values of `keys` in their order.
+pub(crate) fn batch_get<'a>(
+    io: Io<'a>,
+    reads: &'a SnapshotReader,
+    profile: &'a Profile,
+    keys: KeyList,
+    wanted: Wanted,
+) -> BoxFuture<'a, Result<Vec<Option<Found>>>> {
+    boxed(async move {
+        let _pending = profile.enter();
+        let mut call = Call::new(&io, profile, budget::READ_MS);
+        let (distinct, indexes) = keys.into_distinct();
+        let found = reads.batch_get(&mut call, &distinct, wanted).await?;
+        Ok(in_caller_order(found, indexes))
+    })
+}

@@ -1,0 +1,651 @@
+//! The rows of a range as a stream: the next page is fetched when the last row of the one before
+//! has been taken, or ahead of that.
+
+mod own_writes;
+mod page_size;
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_core::Stream;
+use futures_util::future::BoxFuture;
+
+pub(crate) use self::own_writes::ScanPosition;
+use self::own_writes::{Rewind, overlay};
+use self::page_size::PageSize;
+use crate::api::call_errors::Conflict;
+use crate::api::runtime::Runtime;
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, KeyRange, KvPair};
+use crate::base::per_thread::LocalArc;
+use crate::base::sync::Mutex;
+use crate::base::time::Instant;
+use crate::call::{Call, Pending, Profile};
+use crate::cluster::Cluster;
+use crate::dispatch::{Page, ScanCursor};
+use crate::driver::Driver;
+use crate::driver::io::Io;
+use crate::raw::{Raw, RawOptions};
+use crate::txn::buffer::{MemBuffer, UndoMark};
+use crate::txn::snapshot::{LockedRows, SnapshotReader};
+
+/// A stream that is polled this long after its deadline was not being awaited.
+const UNPOLLED: Duration = Duration::from_millis(100);
+
+/// The rows of a range.
+///
+/// A [`Stream`] of rows; alternatively, call [`try_next`](Scan::try_next), [`next_page`](Scan::next_page) or
+/// [`into_vec`](Scan::into_vec). Set options before reading the first row.
+/// The stream ends after an error that is not [temporary](Error::is_temporary).
+///
+/// The stream can't tell when its consumer stops waiting, so the timeout of its next row runs from the first poll. It
+/// starts again only if the stream is next polled more than 100 ms after the deadline. With `select!`, prefer `try_next`.
+///
+/// ```
+/// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
+/// # use tikv_core::KeyRange;
+/// let orders = KeyRange::prefix("order/");
+/// let mut rows = snapshot.scan(orders.clone()).page_size(1_000).prefetch(1);
+/// while let Some(row) = rows.try_next().await? {
+///     println!("{} is {:?}", row.key(), row.value());
+/// }
+///
+/// let count = snapshot.scan(orders.clone()).count().await?;
+/// let last_keys = snapshot.scan(orders).reverse().keys_only().limit(10).into_vec().await?;
+/// assert_eq!(last_keys.len() as u64, count.min(10));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Dropping
+///
+/// Ends the scan; a page request in flight is cancelled.
+#[must_use = "a scan reads nothing before rows are taken from it"]
+pub struct Scan {
+    driver: LocalArc<dyn Driver>,
+    source: Source,
+    cursor: ScanCursor,
+    left: usize,
+    page_size: PageSize,
+    /// How many pages may be read ahead.
+    pages_ahead: usize,
+    profile: Arc<Profile>,
+    /// The start time of the current call, for its deadline.
+    began: Option<Instant>,
+    /// How long dropped calls have waited for the next row.
+    dropped_wait: Duration,
+    /// The deadline of the call that the current one is part of.
+    until: Option<Instant>,
+    /// Whether all rows are fetched by one call.
+    is_one_call: bool,
+    /// The rows that are fetched and not yet taken. No page is empty.
+    pages: VecDeque<Page>,
+    /// How many rows those are.
+    buffered: usize,
+    fetch: Option<Fetch>,
+    /// Why the last prefetch failed. It is not tried again before the rows are needed.
+    prefetch_error: Option<Box<Error>>,
+    /// Whether the stream has returned an error that would only be repeated.
+    has_failed: bool,
+    /// Whether the stream has restarted the timeout of the next row.
+    is_resumed: bool,
+    /// Set while the stream's next row is pending.
+    pending: Option<Pending>,
+    /// Set once a page had writes of the transaction.
+    rewind: Option<Box<Rewind>>,
+}
+
+/// A call of [`Scan::try_next`] or [`Scan::next_page`], until it returns or is dropped.
+struct ScanCall<'a> {
+    scan: &'a mut Scan,
+    _pending: Option<Pending>,
+}
+
+impl<'a> ScanCall<'a> {
+    #[inline]
+    fn new(scan: &'a mut Scan) -> Self {
+        let _pending = scan.profile.enter();
+        ScanCall { scan, _pending }
+    }
+}
+
+impl Drop for ScanCall<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(began) = self.scan.began {
+            self.scan.dropped_wait += self.scan.driver.now().since(began);
+        }
+    }
+}
+
+/// A page request in flight.
+struct Fetch {
+    /// Whether it was begun before its rows were needed.
+    is_prefetch: bool,
+    /// Whether it has the deadline of an earlier call, which was dropped, and is repeated if that passes.
+    is_abandoned: bool,
+    result: BoxFuture<'static, Result<Fetched>>,
+}
+
+struct Fetched {
+    page: Page,
+    /// Where the scan stands after the page.
+    cursor: ScanCursor,
+    /// How many more rows the transaction's deletions have hidden.
+    hidden: usize,
+    /// Set if writes of the transaction were merged into the page.
+    mark: Option<UndoMark>,
+}
+
+/// Where rows come from.
+#[derive(Clone)]
+pub(crate) enum Source {
+    /// A snapshot.
+    Snapshot(Arc<SnapshotReader>),
+    /// A snapshot, under the writes of a transaction.
+    Transaction {
+        reads: Arc<SnapshotReader>,
+        buffer: Arc<Mutex<MemBuffer>>,
+        conflict: Conflict,
+        locked_rows: LockedRows,
+    },
+    /// A pipelined transaction, which cannot scan its own writes.
+    Pipelined,
+    /// Raw data.
+    Raw {
+        cluster: Arc<Cluster>,
+        options: RawOptions,
+    },
+}
+
+impl Scan {
+    pub(crate) fn new(
+        driver: LocalArc<dyn Driver>,
+        source: Source,
+        range: KeyRange,
+        profile: Arc<Profile>,
+    ) -> Self {
+        Scan {
+            driver,
+            source,
+            cursor: ScanCursor::new(range, false, false),
+            left: usize::MAX,
+            page_size: PageSize::new(profile.config.requests.page_size),
+            pages_ahead: 0,
+            profile,
+            began: None,
+            dropped_wait: Duration::ZERO,
+            until: None,
+            is_one_call: false,
+            pages: VecDeque::new(),
+            buffered: 0,
+            fetch: None,
+            prefetch_error: None,
+            has_failed: false,
+            is_resumed: false,
+            pending: None,
+            rewind: None,
+        }
+    }
+
+    /// Returns at most `rows` rows.
+    pub fn limit(mut self, rows: usize) -> Self {
+        self.left = rows;
+        self
+    }
+
+    /// From the last key to the first.
+    pub fn reverse(mut self) -> Self {
+        self.cursor.reverse = true;
+        self
+    }
+
+    /// Without the values, which come back empty.
+    pub fn keys_only(mut self) -> Self {
+        self.cursor.keys_only = true;
+        self
+    }
+
+    /// Sets the number of rows per page, up to 65,536. Default: the configured number for the first page
+    /// ([`page_size`](crate::config::RequestConfig::page_size)), and twice as many after each full page, up to 16 times as many, unless the rows are large.
+    ///
+    /// TiKV does not limit the bytes of a page. Set a small number if rows have hundreds of KiB or more.
+    pub fn page_size(mut self, rows: u32) -> Self {
+        self.page_size.set(rows);
+        self
+    }
+
+    /// Reads up to `pages` pages ahead in the background, while the caller processes rows. Default 0: a page is fetched
+    /// when the last row of the one before has been taken.
+    ///
+    /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is at most one page ahead.
+    /// A page whose prefetch fails is fetched again when its rows are needed: without a timeout, an outage can take twice
+    /// as long to be reported. A transaction's writes during the scan may be missing from prefetched pages.
+    /// [`into_vec`](Self::into_vec) and [`count`](Self::count) do not prefetch.
+    pub fn prefetch(mut self, pages: usize) -> Self {
+        self.pages_ahead = pages;
+        self
+    }
+
+    /// Returns approximately every `step`-th row, for statistics. TiKV restarts the count for each page, and
+    /// returns locked rows regardless of the step. Only for scans of snapshots
+    /// (client-go: `SetSampleStep`).
+    pub fn sample(mut self, step: u32) -> Self {
+        self.cursor.sample_step = step;
+        self
+    }
+
+    /// The range that has not been returned yet. To resume, even in another process, scan it at the same version.
+    /// A [`limit`](Self::limit) does not count here.
+    ///
+    /// To store it, save [`start`](KeyRange::start) and [`end`](KeyRange::end). Do not save
+    /// [`wire_end`](KeyRange::wire_end): the empty range of a finished scan would become the range of all keys.
+    ///
+    /// ```
+    /// # use tikv_core::{Result, Snapshot};
+    /// # async fn example(snapshot: Snapshot) -> Result<()> {
+    /// let mut first = snapshot.scan("a".."z").limit(1_000);
+    /// while let Some(row) = first.try_next().await? {
+    ///     println!("{row:?}");
+    /// }
+    /// let rest = snapshot.scan(first.remaining());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn remaining(&self) -> KeyRange {
+        if let Some(rewind) = &self.rewind
+            && self.source.is_undone(rewind.mark)
+        {
+            return rewind.position.rest(self.cursor.reverse);
+        }
+        let rest = &self.cursor.rest;
+        let next = self.pages.front().and_then(|page| page.key(0));
+        match (next, self.cursor.reverse) {
+            (Some(next), false) => KeyRange::new(next, rest.end().cloned()),
+            (Some(next), true) => KeyRange::new(rest.start(), Some(next.next())),
+            (None, _) if self.cursor.done => KeyRange::new(Key::EMPTY, Some(Key::EMPTY)),
+            (None, _) => rest.clone(),
+        }
+    }
+
+    /// The next row, `None` after the last.
+    ///
+    /// # Errors
+    ///
+    /// The region was not available within the budget, or a lock could not be resolved. The scan
+    /// keeps its position, and the call can be retried. Retrying does not help if the timestamp is in the future or
+    /// below the GC safe point ([`Error::SnapshotTooOld`]), or if the client is closed.
+    ///
+    /// # Dropping the future
+    ///
+    /// Loses no row. The next call has a new timeout, unless dropped calls have together waited that long for the row:
+    /// a loop around `select!` still notices an outage.
+    pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
+        self.begin_call();
+        let call = ScanCall::new(self);
+        poll_fn(|cx| call.scan.poll_take(cx, Scan::take_row)).await
+    }
+
+    /// As [`try_next`](Self::try_next), as part of a call that has this deadline.
+    pub(crate) async fn next_until(&mut self, until: Option<Instant>) -> Result<Option<KvPair>> {
+        self.until = until;
+        self.try_next().await
+    }
+
+    /// Starts a new timeout, also if the last call was dropped.
+    #[inline]
+    fn begin_call(&mut self) {
+        if self.began.take().is_none() {
+            self.dropped_wait = Duration::ZERO;
+        } else if let Some(fetch) = &mut self.fetch {
+            fetch.is_abandoned = self
+                .profile
+                .timeout
+                .is_some_and(|limit| self.dropped_wait < limit);
+        }
+    }
+
+    /// The next rows, `None` after the last. This is the fastest way to read many rows: see [`Page`].
+    ///
+    /// The page has the rows of one response, except those that [`try_next`](Self::try_next) has already returned.
+    /// It may have fewer rows than [`page_size`](Self::page_size) although more follow, or more if the transaction has
+    /// written keys in its range. A timeout applies to each page.
+    ///
+    /// # Errors
+    ///
+    /// As [`try_next`](Self::try_next).
+    ///
+    /// # Dropping the future
+    ///
+    /// Loses no row.
+    pub async fn next_page(&mut self) -> Result<Option<Page>> {
+        if !self.is_one_call {
+            self.begin_call();
+        }
+        let call = ScanCall::new(self);
+        poll_fn(|cx| call.scan.poll_take(cx, Scan::take_page)).await
+    }
+
+    /// All rows. This is one call: a timeout covers all pages. A [`limit`](Self::limit) of up to four default
+    /// pages takes one request for each region, unless the transaction has deleted some of the rows.
+    ///
+    /// # Errors
+    ///
+    /// As [`try_next`](Self::try_next).
+    ///
+    /// # Dropping the future
+    ///
+    /// Ends the scan.
+    pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
+        self.begin_call();
+        self.is_one_call = true;
+        let mut rows = Vec::new();
+        while let Some(page) = self.next_page().await? {
+            match rows.is_empty() {
+                true => rows = page.into_vec(),
+                false => rows.append(&mut page.into_vec()),
+            }
+        }
+        Ok(rows)
+    }
+
+    /// How many rows there are. Fetches keys alone. This is one call, as [`into_vec`](Self::into_vec).
+    ///
+    /// # Errors
+    ///
+    /// As [`try_next`](Self::try_next).
+    ///
+    /// # Dropping the future
+    ///
+    /// Ends the scan.
+    pub async fn count(mut self) -> Result<u64> {
+        self.begin_call();
+        self.is_one_call = true;
+        self.cursor.keys_only = true;
+        let mut rows = 0;
+        while let Some(page) = self.next_page().await? {
+            rows += page.len() as u64;
+        }
+        Ok(rows)
+    }
+
+    /// Waits until there are rows or the scan has ended, and takes some.
+    #[inline]
+    fn poll_take<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        take: impl FnOnce(&mut Self) -> Option<T>,
+    ) -> Poll<Result<Option<T>>> {
+        if self.left == 0 {
+            return Poll::Ready(Ok(None));
+        }
+        loop {
+            if self.rewind.is_some() {
+                self.rewind_if_undone();
+            }
+            if self.buffered > 0 || self.cursor.done {
+                break;
+            }
+            self.began.get_or_insert_with(|| self.driver.now());
+            ready!(self.poll_fetch(cx, false))?;
+        }
+        if !self.is_one_call {
+            self.began = None;
+        }
+        let taken = take(self);
+        if taken.is_none() {
+            // A scan that has ended stays so.
+            self.rewind = None;
+        }
+        if self.wants_prefetch() {
+            // A prefetch returns no error, so the rows just taken are not lost.
+            let _ = self.poll_fetch(cx, true);
+        }
+        Poll::Ready(Ok(taken))
+    }
+
+    /// Discards the fetched rows if the transaction has undone writes that were merged into them.
+    fn rewind_if_undone(&mut self) {
+        let is_undone = |rewind: &mut Box<Rewind>| self.source.is_undone(rewind.mark);
+        if let Some(rewind) = self.rewind.take_if(is_undone) {
+            self.pages.clear();
+            (self.buffered, self.fetch) = (0, None);
+            self.cursor.rest = rewind.position.rest(self.cursor.reverse);
+            self.cursor.done = self.cursor.rest.is_empty();
+            // The next undo may come as soon.
+            self.page_size.on_error();
+        }
+    }
+
+    /// Notes that the next page has writes of the transaction.
+    fn watch_undos(&mut self, mark: UndoMark) {
+        match &mut self.rewind {
+            // An undo that came first is still to be handled.
+            Some(rewind) if self.source.is_undone(rewind.mark) => {}
+            Some(rewind) => rewind.mark = rewind.mark.and(mark),
+            None => {
+                let position = ScanPosition::new(self.remaining());
+                self.rewind = Some(Box::new(Rewind { mark, position }));
+            }
+        }
+    }
+
+    #[inline]
+    fn take_row(&mut self) -> Option<KvPair> {
+        let page = self.pages.front_mut()?;
+        let row = page.pop_front();
+        if page.is_empty() {
+            self.pages.pop_front();
+        }
+        self.buffered -= 1;
+        self.left -= 1;
+        if let (Some(rewind), Some(row)) = (&mut self.rewind, &row) {
+            rewind.position.last = Some(row.key().clone());
+        }
+        row
+    }
+
+    fn take_page(&mut self) -> Option<Page> {
+        if self.pages.front()?.len() > self.left {
+            // The limit was lowered after the page was fetched.
+            let rows = (0..self.left).map_while(|_| self.take_row());
+            return Some(Page::owned(rows.collect()));
+        }
+        let page = self.pages.pop_front()?;
+        self.buffered -= page.len();
+        self.left -= page.len();
+        if let Some(rewind) = &mut self.rewind {
+            rewind.position.last = page.last_key();
+        }
+        Some(page)
+    }
+
+    /// The request for the next page. It works on a copy of the cursor, so an error leaves the scan where it was.
+    fn next_fetch(&self) -> BoxFuture<'static, Result<Fetched>> {
+        let began = self.began.unwrap_or_else(|| self.driver.now());
+        let deadline = self.until.or_else(|| self.profile.deadline(began));
+        let left = self.left.saturating_sub(self.buffered);
+        let limit = self.page_size.limit(left, self.is_one_call);
+        let (driver, profile) = (self.driver.clone(), self.profile.clone());
+        let (source, cursor) = (self.source.clone(), self.cursor.clone());
+        boxed(async move {
+            let io = Io::new(&driver, source.call());
+            let mut call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
+            source.page(&mut call, cursor, limit, left).await
+        })
+    }
+
+    /// Whether to fetch the next page before it is needed. `into_vec` and `count` gain nothing from that.
+    fn wants_prefetch(&self) -> bool {
+        let rows = self.page_size.rows() as usize;
+        self.pages_ahead > 0
+            && self.buffered < self.pages_ahead.saturating_mul(rows).min(self.left)
+            && !(self.cursor.done || self.prefetch_error.is_some() || self.is_one_call)
+    }
+
+    /// Fetches a page. A failed prefetch is repeated: its error may be outdated, and its deadline is earlier than the
+    /// caller's.
+    fn poll_fetch(&mut self, cx: &mut Context<'_>, is_prefetch: bool) -> Poll<Result<()>> {
+        let is_new = self.fetch.is_none();
+        let mut fetch = self.fetch.take().unwrap_or_else(|| Fetch {
+            is_prefetch,
+            is_abandoned: false,
+            result: self.next_fetch(),
+        });
+        let Poll::Ready(fetched) = fetch.result.as_mut().poll(cx) else {
+            if is_new && is_prefetch {
+                // Without a task it would keep its `max_in_flight` slot, and count the caller's time as the store's.
+                let runtime = Runtime::new(Arc::clone(&self.driver));
+                fetch.result = boxed(runtime.spawn_scoped(fetch.result));
+            }
+            self.fetch = Some(fetch);
+            return Poll::Pending;
+        };
+        match fetched {
+            Ok(Fetched {
+                page,
+                cursor,
+                hidden,
+                mark,
+            }) => {
+                if let Some(mark) = mark {
+                    self.watch_undos(mark);
+                }
+                self.cursor = cursor;
+                self.prefetch_error = None;
+                self.page_size.on_page(page.len(), page.size());
+                self.page_size.on_hidden(hidden);
+                self.buffered += page.len();
+                self.pages.extend((!page.is_empty()).then_some(page));
+            }
+            Err(Error::DeadlineExceeded(_)) if fetch.is_abandoned => {}
+            Err(error) if fetch.is_prefetch => {
+                self.page_size.on_error();
+                self.prefetch_error = Some(Box::new(error));
+            }
+            Err(error) => {
+                self.page_size.on_error();
+                self.began = None;
+                // The prefetch knows the cause if it has left no time for another attempt.
+                let has_no_cause =
+                    matches!(&error, Error::DeadlineExceeded(it) if it.last.is_none());
+                let earlier = self.prefetch_error.take();
+                return Poll::Ready(Err(earlier
+                    .filter(|_| has_no_cause)
+                    .map_or(error, |it| *it)));
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Source {
+    /// The name of the call that reads a page.
+    fn call(&self) -> &'static str {
+        match self {
+            Source::Raw { .. } => "raw_scan",
+            Source::Pipelined | Source::Snapshot(_) | Source::Transaction { .. } => "scan",
+        }
+    }
+
+    /// Whether the transaction has undone a write from before the mark.
+    fn is_undone(&self, mark: UndoMark) -> bool {
+        matches!(self, Source::Transaction { buffer, .. } if buffer.lock().is_undone(mark))
+    }
+
+    /// The next rows: at most `limit` from TiKV, and `wanted` in all.
+    async fn page(
+        &self,
+        call: &mut Call<'_>,
+        mut cursor: ScanCursor,
+        limit: u32,
+        wanted: usize,
+    ) -> Result<Fetched> {
+        let (mut hidden, mut mark) = (0, None);
+        let mut page = match self {
+            Source::Pipelined => {
+                return Err(Error::invalid_argument(
+                    "a pipelined transaction cannot scan its own writes; `snapshot()` scans the data without them",
+                ));
+            }
+            Source::Transaction { .. } | Source::Raw { .. } if cursor.sample_step > 0 => {
+                return Err(Error::invalid_argument(
+                    "only scans of snapshots can be sampled",
+                ));
+            }
+            Source::Snapshot(reads) => {
+                let page = reads.scan_page(call, &mut cursor, limit, LockedRows::Wait);
+                page.await?
+            }
+            Source::Raw { cluster, options } => {
+                Raw { cluster, options }
+                    .scan_page(call, &mut cursor, limit)
+                    .await?
+            }
+            Source::Transaction {
+                reads,
+                buffer,
+                conflict,
+                locked_rows,
+            } => {
+                let before = cursor.clone();
+                let page = reads.scan_page(call, &mut cursor, limit, *locked_rows);
+                let page = conflict.note(page.await)?;
+                let fetched = page.len();
+                let visible;
+                (visible, mark) = overlay(buffer, &before, &mut cursor, page, wanted);
+                hidden = fetched.saturating_sub(visible.len());
+                visible
+            }
+        };
+        if cursor.keys_only {
+            page.clear_values();
+        }
+        Ok(Fetched {
+            page,
+            cursor,
+            hidden,
+            mark,
+        })
+    }
+}
+
+/// Nothing in a scan is ever pinned in place: the one future in it is boxed.
+impl Unpin for Scan {}
+
+impl Stream for Scan {
+    type Item = Result<KvPair>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<KvPair>>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
+        // A stream can't see that its consumer has stopped waiting. Once for each row, so that the wait has a bound.
+        let deadline = self.began.and_then(|began| self.profile.deadline(began));
+        if !self.is_resumed && deadline.is_some_and(|at| self.driver.now().since(at) > UNPOLLED) {
+            self.is_resumed = true;
+            self.begin_call();
+        }
+        let Poll::Ready(row) = self.poll_take(cx, Scan::take_row) else {
+            self.pending = self.profile.enter();
+            return Poll::Pending;
+        };
+        (self.is_resumed, self.pending) = (false, None);
+        let row = row.transpose();
+        self.has_failed = matches!(&row, Some(Err(error)) if !error.is_temporary());
+        Poll::Ready(row)
+    }
+}
+
+impl fmt::Debug for Scan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Scan({:?} left)", self.cursor.rest)
+    }
+}

@@ -1,0 +1,182 @@
+//! Time and tasks for applications, as their driver has them: an application that takes both from here runs
+//! under simulation, too.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::abortable;
+
+use crate::base::error::{Error, Result};
+use crate::base::sync::Mutex;
+use crate::base::time::Instant;
+use crate::base::wait_reason::Why;
+use crate::driver::contract::Driver;
+use crate::driver::io::Io;
+use crate::task::shared_load::AbortOnDrop;
+
+/// Sleeps, tasks and a clock: tokio's in production, virtual ones under simulation. Cheap to clone.
+///
+/// ```
+/// use std::time::Duration;
+/// # use tikv_core::{Error, TransactionClient};
+/// /// Counts up once a minute, in the background.
+/// fn count_minutes(client: &TransactionClient) {
+///     let (runtime, client) = (client.runtime(), client.clone());
+///     client.runtime().spawn(async move {
+///         for minute in 1_u64.. {
+///             runtime.sleep(Duration::from_secs(60)).await;
+///             let txn = client.begin().await?;
+///             txn.put("minutes", minute.to_string()).await?;
+///             txn.commit().await?;
+///         }
+///         Ok::<_, Error>(())
+///     });
+/// }
+/// ```
+#[derive(Clone)]
+pub struct Runtime {
+    driver: Arc<dyn Driver>,
+}
+
+impl Runtime {
+    /// The runtime of a driver. Applications get it from their client.
+    pub fn new(driver: Arc<dyn Driver>) -> Self {
+        Runtime { driver }
+    }
+
+    /// Sleeps for `time`. Dropping the future cancels the sleep. It returns at once if the driver is closed, so a loop
+    /// must end on [`Closed`](crate::Error::Closed).
+    pub async fn sleep(&self, time: Duration) {
+        let io = Io::unmeasured(&self.driver, "sleep");
+        io.sleep_until(io.now() + time, Why::Application).await;
+    }
+
+    /// The time since the driver was made. It never goes back.
+    pub fn now(&self) -> Instant {
+        self.driver.now()
+    }
+
+    /// Runs a task. It goes on when the handle or the client is dropped, until it ends or the driver is
+    /// closed.
+    pub fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        let place = Arc::new(Mutex::new(Slot::Running(None)));
+        let end = End {
+            place: place.clone(),
+            _driver: self.driver.clone(),
+        };
+        self.driver.spawn(Box::pin(async move {
+            match AssertUnwindSafe(task).catch_unwind().await {
+                Ok(result) => end.set(Slot::Ended(result)),
+                Err(payload) => {
+                    end.set(Slot::Panicked(Error::panicked(&*payload)));
+                    resume_unwind(payload);
+                }
+            }
+        }));
+        JoinHandle { place }
+    }
+
+    /// Runs a task until it ends or the returned future is dropped.
+    pub(super) fn spawn_scoped<T, F>(&self, task: F) -> impl Future<Output = Result<T>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let (task, handle) = abortable(task);
+        let (task, guard) = (self.spawn(task), AbortOnDrop(handle));
+        async move {
+            let _guard = guard;
+            task.await?.unwrap_or(Err(Error::Closed))
+        }
+    }
+}
+
+impl fmt::Debug for Runtime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Runtime").finish_non_exhaustive()
+    }
+}
+
+enum Slot<T> {
+    /// With the task that waits.
+    Running(Option<Waker>),
+    Ended(T),
+    Panicked(Error),
+    /// The task was stopped, or its result has been taken.
+    Gone,
+}
+
+/// Held by a task until it ends, however that happens.
+struct End<T> {
+    place: Arc<Mutex<Slot<T>>>,
+    /// Background work ends with the last client of a driver; a task of the application goes on.
+    _driver: Arc<dyn Driver>,
+}
+
+impl<T> End<T> {
+    fn set(&self, end: Slot<T>) {
+        let mut place = self.place.lock();
+        if let Slot::Running(waker) = &mut *place {
+            let waker = waker.take();
+            *place = end;
+            drop(place);
+            waker.into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+impl<T> Drop for End<T> {
+    fn drop(&mut self) {
+        self.set(Slot::Gone);
+    }
+}
+
+/// A [spawned](Runtime::spawn) task. Await it for the result.
+///
+/// ```
+/// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+/// let reader = client.clone();
+/// let task = client.runtime().spawn(async move { reader.get("user/7").await });
+/// // The outer error is that of the task, the inner one that of the read.
+/// let user = task.await??;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// [`Error::Panicked`], or [`Error::Closed`] if the driver was closed before the task ended.
+pub struct JoinHandle<T> {
+    place: Arc<Mutex<Slot<T>>>,
+}
+
+impl<T> Future for JoinHandle<T> {
+    type Output = Result<T>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<T>> {
+        let mut place = self.place.lock();
+        if let Slot::Running(waker) = &mut *place {
+            *waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        match std::mem::replace(&mut *place, Slot::Gone) {
+            Slot::Ended(result) => Poll::Ready(Ok(result)),
+            Slot::Panicked(error) => Poll::Ready(Err(error)),
+            Slot::Running(_) | Slot::Gone => Poll::Ready(Err(Error::Closed)),
+        }
+    }
+}
+
+impl<T> fmt::Debug for JoinHandle<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinHandle").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,119 @@
+//! Where a request goes, and which requests can go there.
+
+use super::properties::is_paged;
+use super::ranges::{ranges_max, would_widen};
+use crate::api::admin::regions::Region;
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, KeyRange};
+use crate::dispatch::Probe;
+use crate::wire::command::Command;
+
+/// Where a request goes.
+#[derive(Clone, Debug)]
+pub(super) enum Destination {
+    Missing,
+    Key(Key),
+    Region(Box<Region>),
+    Store(u64),
+    Ranges(Vec<KeyRange>),
+}
+
+impl Destination {
+    /// A store that the request reaches, `None` if it reaches none.
+    pub(super) fn probe(&self) -> Option<Probe<'_>> {
+        match self {
+            Destination::Missing => None,
+            Destination::Key(key) => Some(Probe::LeaderOf(key)),
+            Destination::Region(region) => Some(Probe::LeaderOf(region.range.start())),
+            Destination::Store(store) => Some(Probe::Store(*store)),
+            Destination::Ranges(ranges) => Some(Probe::LeaderOf(ranges.first()?.start())),
+        }
+    }
+}
+
+/// Checks that the command supports the destination, and a single or a streamed response.
+pub(super) fn check(command: &Command, to: &Destination, as_stream: bool) -> Result<()> {
+    let needs_a_region = matches!(to, Destination::Key(_) | Destination::Region(_));
+    let problem = match to {
+        Destination::Missing => {
+            "has no destination: call `to_key`, `to_region`, `to_store` or `over`"
+        }
+        _ if matches!(command, Command::CoprocessorStream(_)) => {
+            "is not supported: send a `coprocessor::Request` to each region"
+        }
+        _ if command.is_streamed() && !matches!(to, Destination::Store(_)) => {
+            "can only go to a store"
+        }
+        _ if command.is_streamed() && !as_stream => "has many responses: read them by `stream`",
+        _ if needs_a_region && !command.has_context() => "can only go to a store",
+        Destination::Ranges(_) if ranges_max(command) == 0 => "has no ranges",
+        Destination::Ranges(_) if !as_stream => {
+            "returns one response per region: read them by `stream`"
+        }
+        Destination::Ranges(_) if is_paged(command) => {
+            "can't have `paging_size`, `paging_size_bytes` or `max_keys_read` over ranges"
+        }
+        Destination::Ranges(ranges) if would_widen(command, ranges) => {
+            "has bounds of its own, which `over` would widen: remove them, or pass them to `over`"
+        }
+        _ => return Ok(()),
+    };
+    let message = format!("{} {problem}", command.label());
+    Err(Error::invalid_argument(message))
+}
+
+#[cfg(test)]
+mod tests {
+    use tikv_proto::{coprocessor, kvrpcpb};
+
+    use super::*;
+
+    #[test]
+    fn a_request_only_goes_where_it_can() {
+        let store = || Destination::Store(1);
+        let key = || Destination::Key("k".into());
+        let over = || Destination::Ranges(vec![("a".."c").into()]);
+        let get = || Command::from(kvrpcpb::GetRequest::default());
+        let plan = || Command::from(coprocessor::Request::default());
+        let paged = Command::from(coprocessor::Request {
+            paging_size: 7,
+            ..Default::default()
+        });
+        let mpp = || Command::from(tikv_proto::mpp::EstablishMppConnectionRequest::default());
+        let cancel = || Command::from(tikv_proto::mpp::CancelTaskRequest::default());
+        let old = Command::CoprocessorStream(coprocessor::Request::default());
+        for (command, to, as_stream, problem) in [
+            (get(), key(), false, None),
+            (get(), key(), true, None),
+            (get(), store(), false, None),
+            (
+                get(),
+                Destination::Missing,
+                false,
+                Some("has no destination"),
+            ),
+            (get(), over(), true, Some("has no ranges")),
+            (plan(), over(), true, None),
+            (plan(), over(), false, Some("one response per region")),
+            (
+                paged.clone(),
+                over(),
+                true,
+                Some("can't have `paging_size`"),
+            ),
+            (paged, key(), false, None),
+            (mpp(), store(), true, None),
+            (mpp(), store(), false, Some("has many responses")),
+            (mpp(), key(), true, Some("can only go to a store")),
+            (cancel(), store(), false, None),
+            (cancel(), key(), false, Some("can only go to a store")),
+            (old, store(), true, Some("is not supported")),
+        ] {
+            let refused = check(&command, &to, as_stream).err();
+            let refused = refused.map(|error| error.to_string()).unwrap_or_default();
+            let what = format!("{} {to:?} {as_stream}: {refused:?}", command.label());
+            assert_eq!(refused.is_empty(), problem.is_none(), "{what}");
+            assert!(refused.contains(problem.unwrap_or_default()), "{what}");
+        }
+    }
+}

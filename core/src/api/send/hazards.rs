@@ -1,0 +1,172 @@
+//! Requests that TiKV executes without a check, although they crash it or destroy the data of others.
+//!
+//! TiKV checks the API version of reads, writes, pessimistic locks and range deletions. It does not check that of
+//! `UnsafeDestroyRange` and of flashbacks, so the client does. Nor does it check the requests that list and resolve
+//! locks; those are left alone, since GC needs them for all keyspaces and they remove no committed data.
+//! Timestamps in the future, which crash TiKV too, are in `properties`.
+
+use tikv_proto::kvrpcpb::{Mutation, Op};
+
+use super::destination::Destination;
+use super::ranges::ranges_in;
+use crate::base::error::{Error, Result, TransportError};
+use crate::base::key::KeyRange;
+use crate::dispatch::Need;
+use crate::driver::action::Endpoint;
+use crate::routing::store::Engine;
+use crate::wire::command::Command;
+
+/// Refuses a message whose content alone would crash TiKV.
+pub(super) fn check_content(command: &Command, has_keyspace: bool) -> Result<()> {
+    let is_lock =
+        |it: &Mutation| matches!(it.op(), Op::PessimisticLock | Op::SharedPessimisticLock);
+    let is_no_write = |it: &Mutation| is_lock(it) || it.op() == Op::Rollback;
+    let problem = match command {
+        // The prefix of a keyspace makes both bounds non-empty.
+        Command::UnsafeDestroyRange(request)
+            if !has_keyspace && (request.start_key.is_empty() || request.end_key.is_empty()) =>
+        {
+            "has an empty bound; set both `start_key` and `end_key`"
+        }
+        Command::Prewrite(request) if request.mutations.iter().any(is_no_write) => NO_WRITE,
+        Command::Flush(request) if request.mutations.iter().any(is_no_write) => NO_WRITE,
+        Command::PessimisticLock(request) if !request.mutations.iter().all(is_lock) => {
+            "has a mutation that is not a lock; set its `op` to `PessimisticLock`"
+        }
+        Command::ResolveLock(request) if !request.keys.is_empty() && request.start_version == 0 => {
+            "has keys but no transaction; set `start_version`"
+        }
+        _ => return Ok(()),
+    };
+    let message = format!("{} would crash TiKV: it {problem}", command.label());
+    Err(Error::invalid_argument(message))
+}
+
+const NO_WRITE: &str =
+    "has a pessimistic lock or a rollback as a mutation; set its `op` to a write or to `Lock`";
+
+/// Refuses a message that only TiFlash serves, if the store is TiKV. Its handlers for these are `unimplemented!()`.
+/// So is that for `BatchCoprocessor`, which is not refused: programs send it to the stores of `tikv-mock`, which serve it.
+pub(super) fn check_engine(command: &Command, store: &Endpoint, engine: Engine) -> Result<()> {
+    let needs_tiflash = matches!(
+        command,
+        Command::DispatchMppTask(_)
+            | Command::CancelMppTask(_)
+            | Command::EstablishMppConnection(_)
+    );
+    if needs_tiflash && engine == Engine::Tikv {
+        // As for any server that does not have the method.
+        let message = format!(
+            "{} would crash TiKV, which this store runs; send it to a store with the label `engine=tiflash`",
+            command.label()
+        );
+        let error = TransportError::Address {
+            address: store.address().clone(),
+            message: message.into(),
+        };
+        return Err(error.at(store.store_id()));
+    }
+    Ok(())
+}
+
+/// The property that the store must have for this request to be harmless.
+pub(super) fn need_of(command: &Command, to: &Destination, has_keyspace: bool) -> Option<Need> {
+    match command {
+        Command::RawGetKeyTtl(_) => Some(Need::Ttl),
+        Command::UnsafeDestroyRange(_)
+        | Command::PrepareFlashbackToVersion(_)
+        | Command::FlashbackToVersion(_) => {
+            let is_tidb_data = match to {
+                Destination::Ranges(ranges) => ranges.iter().all(is_tidb_range),
+                _ => ranges_in(command).iter().all(is_tidb_range),
+            };
+            (has_keyspace || !is_tidb_data).then_some(Need::ApiVersion)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a range has only keys of TiDB, which needs no keyspace for them with API v2.
+fn is_tidb_range(range: &KeyRange) -> bool {
+    let is_within = |prefix| range.intersect(&KeyRange::prefix(prefix)) == *range;
+    is_within("m") || is_within("t")
+}
+
+#[cfg(test)]
+mod tests {
+    use tikv_proto::kvrpcpb;
+
+    use super::*;
+
+    fn destroy(start: &'static str, end: &'static str) -> Command {
+        Command::from(kvrpcpb::UnsafeDestroyRangeRequest {
+            start_key: start.into(),
+            end_key: end.into(),
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn only_the_ranges_of_tidb_are_destroyed_without_a_check() {
+        for (start, end, need) in [
+            ("t1", "t2", None),
+            ("t", "u", None),
+            ("m", "n", None),
+            ("m", "u", Some(Need::ApiVersion)),
+            ("t", "u0", Some(Need::ApiVersion)),
+            ("t", "", Some(Need::ApiVersion)),
+            ("a", "b", Some(Need::ApiVersion)),
+        ] {
+            let found = need_of(&destroy(start, end), &Destination::Store(1), false);
+            assert_eq!(found, need, "{start}..{end}");
+            let in_keyspace = need_of(&destroy(start, end), &Destination::Store(1), true);
+            assert_eq!(in_keyspace, Some(Need::ApiVersion), "{start}..{end}");
+        }
+    }
+
+    #[test]
+    fn messages_that_crash_tikv_are_refused() {
+        let mutations = |op: Op| {
+            let op = op.into();
+            vec![Mutation {
+                op,
+                ..Default::default()
+            }]
+        };
+        let prewrite = |op| {
+            Command::from(kvrpcpb::PrewriteRequest {
+                mutations: mutations(op),
+                ..Default::default()
+            })
+        };
+        let lock = |op| {
+            Command::from(kvrpcpb::PessimisticLockRequest {
+                mutations: mutations(op),
+                ..Default::default()
+            })
+        };
+        let resolve = |start_version| {
+            Command::from(kvrpcpb::ResolveLockRequest {
+                start_version,
+                keys: vec!["k".into()],
+                ..Default::default()
+            })
+        };
+        for (command, has_keyspace, is_valid) in [
+            (destroy("a", "b"), false, true),
+            (destroy("a", ""), false, false),
+            (destroy("", "b"), false, false),
+            (destroy("", ""), true, true),
+            (prewrite(Op::Insert), false, true),
+            (prewrite(Op::Rollback), false, false),
+            (prewrite(Op::PessimisticLock), true, false),
+            (lock(Op::SharedPessimisticLock), false, true),
+            (lock(Op::Put), false, false),
+            (resolve(7), false, true),
+            (resolve(0), false, false),
+        ] {
+            let checked = check_content(&command, has_keyspace);
+            assert_eq!(checked.is_ok(), is_valid, "{command:?}");
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! What follows from the content of a request: its timestamps, and whether it may be repeated.
+
+use tikv_proto::kvrpcpb;
+
+use crate::base::time::Timestamp;
+use crate::dispatch::Kind;
+use crate::wire::command::Command;
+
+pub(super) fn is_paged(command: &Command) -> bool {
+    matches!(command, Command::Coprocessor(request) if request.paging_size | request.paging_size_bytes | request.max_keys_read != 0)
+}
+
+/// The version that a request reads, unless it is the latest.
+pub(super) fn version_of(command: &Command) -> Option<Timestamp> {
+    let version = match command {
+        Command::Coprocessor(request) => request.start_ts,
+        Command::BatchCoprocessor(request) => request.start_ts,
+        Command::EstablishMppConnection(request) => {
+            request.sender_meta.as_ref().map_or(0, |task| task.start_ts)
+        }
+        Command::Get(request) => request.version,
+        Command::BatchGet(request) => request.version,
+        Command::Scan(request) => request.version,
+        _ => 0,
+    };
+    let version = Timestamp::from_u64(version);
+    (!version.is_zero() && version != Timestamp::MAX).then_some(version)
+}
+
+/// The newest timestamp in a request that TiKV compares with PD's time: it crashes if PD has not granted it
+/// yet. Zero if there is none.
+pub(super) fn newest_of(command: &Command) -> Timestamp {
+    let newest = match command {
+        Command::Prewrite(request) => request.start_version,
+        Command::PessimisticLock(request) => request.for_update_ts,
+        Command::Flush(request) => request.start_ts,
+        Command::BufferBatchGet(request) => request.version,
+        Command::DispatchMppTask(request) => request.meta.as_ref().map_or(0, |task| task.start_ts),
+        other => {
+            let newest = other.exactly_checked_timestamp().or(version_of(other));
+            return newest.unwrap_or_default();
+        }
+    };
+    match newest {
+        // The highest number stands for the latest version.
+        u64::MAX => Timestamp::ZERO,
+        newest => newest.into(),
+    }
+}
+
+/// What a request does, which says how long it may take and whether it may be repeated.
+pub(super) fn kind_of(command: &Command) -> Kind {
+    match command {
+        Command::Get(_)
+        | Command::RawGet(_)
+        | Command::RawGetKeyTtl(_)
+        | Command::MvccGetByKey(_)
+        | Command::MvccGetByStartTs(_) => Kind::Get,
+        _ if command.is_read() => Kind::Scan,
+        // A plugin may do anything.
+        Command::RawCompareAndSwap(_) | Command::RawCoprocessor(_) => Kind::WriteOnce,
+        // Repeated after a lost response, these could overwrite what a compare-and-swap has written since.
+        Command::RawPut(kvrpcpb::RawPutRequest { for_cas: true, .. })
+        | Command::RawBatchPut(kvrpcpb::RawBatchPutRequest { for_cas: true, .. })
+        | Command::RawDelete(kvrpcpb::RawDeleteRequest { for_cas: true, .. })
+        | Command::RawBatchDelete(kvrpcpb::RawBatchDeleteRequest { for_cas: true, .. }) => {
+            Kind::WriteOnce
+        }
+        _ => Kind::Write,
+    }
+}
+
+/// The start and commit timestamps to report if the request may have been executed without a response. `None` if
+/// the request is neither a commit point nor a send-once write.
+pub(super) fn undetermined_of(command: &Command) -> Option<(Timestamp, Timestamp)> {
+    let (start_ts, commit_ts) = match command {
+        Command::Commit(request) => (request.start_version, request.commit_version),
+        Command::Prewrite(request) if request.try_one_pc || request.use_async_commit => {
+            (request.start_version, 0)
+        }
+        _ if kind_of(command) == Kind::WriteOnce => (0, 0),
+        _ => return None,
+    };
+    Some((start_ts.into(), commit_ts.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_raw_write_is_sent_once_if_it_is_atomic() {
+        for for_cas in [false, true] {
+            let commands: [Command; 4] = [
+                kvrpcpb::RawPutRequest {
+                    for_cas,
+                    ..Default::default()
+                }
+                .into(),
+                kvrpcpb::RawBatchPutRequest {
+                    for_cas,
+                    ..Default::default()
+                }
+                .into(),
+                kvrpcpb::RawDeleteRequest {
+                    for_cas,
+                    ..Default::default()
+                }
+                .into(),
+                kvrpcpb::RawBatchDeleteRequest {
+                    for_cas,
+                    ..Default::default()
+                }
+                .into(),
+            ];
+            for command in &commands {
+                let is_once = kind_of(command) == Kind::WriteOnce;
+                assert_eq!(is_once, for_cas, "{}", command.label());
+            }
+        }
+    }
+}

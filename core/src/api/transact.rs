@@ -1,0 +1,367 @@
+//! Transactions that are done again after a conflict.
+
+use std::borrow::Cow;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use super::transaction::{Mode, Transaction};
+use super::transaction_client::{TransactionClient, TransactionOptions};
+use crate::base::error::{DeadlineExceeded, Error, Result};
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::Instant;
+use crate::base::wait_reason::{BackoffKind, Why};
+use crate::call::PendingCalls;
+use crate::driver::io::Io;
+use crate::task::key_queue::Turn;
+use crate::task::singleflight::until;
+use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
+
+/// How long a call may stay at the head of a queue while others wait: it may be waiting for something else.
+const TURN_MAX: Duration = Duration::from_secs(1);
+/// The pause after a conflict with another client is up to as long as the attempt took, but no longer than
+/// this. It does not grow: the one that has failed most often would be the slowest.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// How long after the deadline a pending call of the closure may take to return. It has the same deadline, so it only
+/// needs to be scheduled.
+const PENDING_CALL_GRACE: Duration = Duration::from_millis(20);
+
+/// How long the check of a failed closure's locks may take after a temporary error.
+const CHECK_IN_OUTAGE_MAX: Duration = Duration::from_secs(1);
+
+const LABEL: &str = "transact";
+
+/// The conflicts that one call has met so far.
+struct Conflicts {
+    began: Instant,
+    count: u32,
+    last: Option<Error>,
+    is_reported: bool,
+}
+
+impl Conflicts {
+    fn new(began: Instant) -> Self {
+        Conflicts {
+            began,
+            count: 0,
+            last: None,
+            is_reported: false,
+        }
+    }
+
+    /// Counts another one. Returns what is to be logged of it.
+    fn add(&mut self, now: Instant, cause: Error) -> Vec<Event> {
+        self.count += 1;
+        self.last = Some(cause.clone());
+        let mut events = vec![Event::Retry {
+            call: LABEL,
+            kind: BackoffKind::TxnLockFast,
+            pause: Duration::ZERO,
+            cause: cause.clone(),
+        }];
+        let elapsed = now.since(self.began);
+        let is_slow = elapsed >= SLOW_CALL || self.count >= SLOW_CALL_FAILURES;
+        if is_slow && !std::mem::replace(&mut self.is_reported, true) {
+            events.push(Event::SlowCall {
+                call: LABEL,
+                region: None,
+                store: None,
+                elapsed,
+                attempts: self.count,
+                queued: Duration::ZERO,
+                cause: Some(cause),
+            });
+        }
+        events
+    }
+
+    /// Adds the last conflict to the error if the deadline passed after conflicts.
+    fn with_conflict(&self, error: Error) -> Error {
+        match (error, &self.last) {
+            (Error::DeadlineExceeded(exceeded), Some(conflict)) => {
+                let (waiting_for, attempts) = (exceeded.waiting_for, self.count + 1);
+                let blamed = DeadlineExceeded::new(waiting_for, attempts, Some(conflict.clone()));
+                Error::DeadlineExceeded(Box::new(blamed))
+            }
+            (error, _) => error,
+        }
+    }
+}
+
+impl TransactionClient {
+    /// Runs `body` in an optimistic transaction and commits it. Retries the whole transaction after a conflict, until
+    /// it commits, `body` fails for another reason, or the client's [timeout](Self::with_timeout) has passed since the
+    /// beginning.
+    ///
+    /// A conflict is recognised whatever type of error `body` turns it into. Since `body` may run
+    /// several times, its side effects must be safe to repeat. A commit of
+    /// [unknown outcome](Error::is_undetermined) is never repeated. The commit starts when `body`
+    /// returns: it does not include what a task that `body` has spawned writes after that.
+    ///
+    /// If nothing else says which error `body` returns, end it with `Ok::<_, tikv::Error>(())`.
+    ///
+    /// The future of `body` cannot borrow from `body` itself. So an `async` closure that changes a variable, or an
+    /// `async move` closure that uses an owned value, "does not implement `FnMut`". Write
+    /// `|txn| { let key = key.clone(); async move { .. } }` instead. Give a wrapper of this function the same bounds:
+    /// with `AsyncFn(&Transaction)`, its future cannot be spawned.
+    ///
+    /// Optimistic calls of one client that conflict on a key take turns, so that they do not starve each other. So
+    /// `body` can run again even after it returned `Ok` without a conflict, if other calls are waiting for one of its
+    /// keys. Pessimistic transactions do not wait for these turns and can starve them: use one mode for a busy key.
+    ///
+    /// ```
+    /// # use tikv_core::TransactionClient;
+    /// #[derive(Debug, thiserror::Error)]
+    /// enum ShopError {
+    ///     #[error("sold out")]
+    ///     SoldOut,
+    ///     #[error(transparent)]
+    ///     Store(#[from] tikv_core::Error),
+    /// }
+    ///
+    /// # async fn example(client: TransactionClient) -> Result<(), ShopError> {
+    /// client
+    ///     .transact(async |txn| {
+    ///         let stock = txn.get("stock/7").await?.ok_or(ShopError::SoldOut)?;
+    ///         txn.put("sold/7", stock).await?;
+    ///         txn.delete("stock/7").await?;
+    ///         Ok(())
+    ///     })
+    ///     .await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The error of [`begin`](Self::begin), of `body` or of the commit. [`Error::DeadlineExceeded`] if the timeout
+    /// passes: a call of the transaction that `body` waits for returns that error. If `body` waits for anything else, it is
+    /// dropped.
+    ///
+    /// # Dropping the future
+    ///
+    /// A commit that has begun goes on.
+    pub async fn transact<T, E, F, Fut>(&self, body: F) -> Result<T, E>
+    where
+        F: FnMut(Transaction) -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+        E: From<Error>,
+    {
+        self.transact_with(TransactionOptions::optimistic(), body)
+            .await
+    }
+
+    /// As [`transact`](Self::transact), in any kind of transaction. A pessimistic one is repeated after a
+    /// deadlock, and if its locks were lost. That is also checked if `body` fails, since its error may come from a
+    /// value that a lost lock did not protect: the locked keys are prewritten and rolled back, which takes one more round
+    /// trip, and in an outage as long as a commit. If the check itself fails, its error is returned
+    /// instead, unless the last call of `body` had failed with a [temporary](Error::is_temporary) error. The locks that a dropped
+    /// [statement](crate::FairLocking) has released are not checked: finish it before you return an error that depends on them.
+    ///
+    /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every value that the
+    /// decisions of `body` depend on, such as whether an earlier call has done the work already.
+    ///
+    /// ```
+    /// # use tikv_core::{Result, TransactionClient, TransactionOptions};
+    /// # async fn example(client: TransactionClient) -> Result<()> {
+    /// let options = TransactionOptions::pessimistic();
+    /// client
+    ///     .transact_with(options, async |txn| {
+    ///         if let Some(value) = txn.get_for_update("from").await? {
+    ///             txn.put("to", value).await?;
+    ///         }
+    ///         txn.delete("from").await
+    ///     })
+    ///     .await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`transact`](Self::transact). [`Error::InvalidArgument`]: the options set
+    /// [`start_ts`](TransactionOptions::start_ts), or turn [`resolve_locks`](TransactionOptions::resolve_locks) off.
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`transact`](Self::transact).
+    pub async fn transact_with<T, E, F, Fut>(
+        &self,
+        options: TransactionOptions,
+        mut body: F,
+    ) -> Result<T, E>
+    where
+        // Not an `AsyncFnMut` of a reference: its future could not be spawned
+        // (rust-lang/rust#96865). An `async |txn| { .. }` is such a function all the same.
+        F: FnMut(Transaction) -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+        E: From<Error>,
+    {
+        if options.locks_conflict {
+            // The lock of a crashed client would be met again and again.
+            let message =
+                "`transact` resolves the locks that it meets: `resolve_locks` can't be off";
+            return Err(Error::invalid_argument(message).into());
+        }
+        if options.start_ts.is_some() {
+            // TiKV would take all attempts for one transaction.
+            let message =
+                "each attempt of `transact` needs a new timestamp: `start_ts` can't be set";
+            return Err(Error::invalid_argument(message).into());
+        }
+        let client = self.until(self.deadline());
+        let io = self.io(LABEL);
+        let mut conflicts = Conflicts::new(io.now());
+        let mut turn = None;
+        loop {
+            let attempt = io.now();
+            let begun = client.begin_with(options.clone()).await;
+            let txn = begun
+                .map_err(|error| conflicts.with_conflict(error))?
+                .managed();
+            let ended = client.run_body(&io, body(txn.clone())).await;
+            let (failed, cause) = match ended {
+                Err(late) => {
+                    txn.abandon();
+                    return Err(conflicts.with_conflict(late).into());
+                }
+                Ok(Ok(output)) => {
+                    let busy = || client.shared().turns.first_busy(|key| txn.touches(key));
+                    // Transactions of other modes have locks already, and others wait for them.
+                    if turn.is_none()
+                        && txn.mode() == Mode::Optimistic
+                        && let Some(key) = busy()
+                    {
+                        // Others have failed on this key and are being repeated.
+                        let place = client.shared().turns.enter(key);
+                        let first = take_turn(&io, place, client.deadline()).await;
+                        turn = Some(first.map_err(|error| conflicts.with_conflict(error))?);
+                        continue;
+                    }
+                    match txn.commit_now().await {
+                        Ok(_) => return Ok(output),
+                        Err(error) => {
+                            let cause = error.is_retryable().then(|| error.clone());
+                            (E::from(conflicts.with_conflict(error)), cause)
+                        }
+                    }
+                }
+                Ok(Err(failed)) => match end_failed(&txn, io.now()).await {
+                    Ok(cause) => (failed, cause),
+                    Err(error) => return Err(conflicts.with_conflict(error).into()),
+                },
+            };
+            let Some(cause) = cause else {
+                return Err(failed);
+            };
+            let key = match &cause {
+                Error::WriteConflict(conflict) => Some(conflict.key.clone()),
+                _ => None,
+            };
+            let events = conflicts.add(io.now(), cause);
+            events.iter().for_each(|event| io.report(event));
+            // A place in the queue of another key is left before one is taken here: two calls that each
+            // hold two places could block each other.
+            let place = match key {
+                Some(key) => {
+                    let is_same = |turn: &Turn| *turn.key() == key && turn.is_queued();
+                    let own = turn.take().filter(is_same);
+                    Some(own.unwrap_or_else(|| client.shared().turns.enter(key)))
+                }
+                None => turn.take().filter(Turn::is_queued),
+            };
+            match place {
+                Some(place) if !place.is_first() => {
+                    let first = take_turn(&io, place, client.deadline()).await;
+                    turn = Some(first.map_err(|error| conflicts.with_conflict(error))?);
+                }
+                place => {
+                    turn = place;
+                    let paused = client.pause(&io, io.now() - attempt).await;
+                    paused.map_err(|error| conflicts.with_conflict(error))?;
+                }
+            }
+        }
+    }
+
+    /// The same client, all of whose calls end at `until` at the latest, and are counted while they are pending.
+    fn until(&self, until: Option<Instant>) -> Cow<'_, Self> {
+        let mut client = Cow::Borrowed(self);
+        if until != self.profile.until {
+            let profile = Arc::make_mut(&mut client.to_mut().profile);
+            (profile.until, profile.pending) = (until, Some(PendingCalls::default()));
+        }
+        client
+    }
+
+    /// Runs one attempt of the closure until the deadline.
+    async fn run_body<F: Future>(&self, io: &Io<'_>, body: F) -> Result<F::Output> {
+        let mut body = pin!(body);
+        let late = match until(io, self.deadline(), Why::Application, body.as_mut()).await {
+            Err(late @ Error::DeadlineExceeded(_)) => late,
+            ended => return ended,
+        };
+        // The error of a pending call says which server it was waiting for.
+        let pending = self.profile.pending.as_ref();
+        let returned = poll_fn(|cx| match body.as_mut().poll(cx) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending if pending.is_some_and(|calls| calls.count() > 0) => Poll::Pending,
+            Poll::Pending => Poll::Ready(None),
+        });
+        let grace = Some(io.now() + PENDING_CALL_GRACE);
+        let returned = until(io, grace, Why::Application, returned).await;
+        returned.ok().flatten().ok_or(late)
+    }
+
+    /// Waits a little after a conflict in an attempt that took so long.
+    async fn pause(&self, io: &Io<'_>, took: Duration) -> Result<()> {
+        let micros = took.min(PAUSE_MAX).as_micros() as u64;
+        let micros = micros / 10 + self.random().below(micros.max(1));
+        let why = Why::Backoff(BackoffKind::TxnLockFast);
+        let end = io.now() + Duration::from_micros(micros);
+        until(io, self.deadline(), why, io.sleep_until(end, why)).await
+    }
+}
+
+/// Ends an attempt whose closure has failed. Returns the error for which it is to be repeated, if any.
+///
+/// # Errors
+///
+/// It is unknown whether the transaction had kept its locks.
+async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
+    let cause = txn.retryable();
+    if cause.is_some() || !txn.is_pessimistic() || planted(Bug::TrustFailedBody) {
+        txn.abandon();
+        return Ok(cause);
+    }
+    let is_outage = txn.has_failed_temporarily();
+    let txn = txn.with_deadline(is_outage.then(|| now + CHECK_IN_OUTAGE_MAX));
+    match txn.roll_back_checked().await {
+        Ok(()) => Ok(None),
+        Err(error) if error.is_retryable() => Ok(Some(error)),
+        // The closure has probably returned the first error of the same outage, which says more.
+        Err(_) if is_outage => Ok(None),
+        // The closure has left a statement open.
+        Err(Error::InvalidArgument { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Waits until the calls have ended that are before this one in its queue. One that takes too long is passed
+/// over.
+async fn take_turn(io: &Io<'_>, turn: Turn, deadline: Option<Instant>) -> Result<Turn> {
+    loop {
+        let head = turn.head();
+        let latest = io.now() + TURN_MAX;
+        let is_last = deadline.is_some_and(|deadline| deadline <= latest);
+        let latest = deadline.map_or(latest, |deadline| deadline.min(latest));
+        match until(io, Some(latest), Why::Turn, turn.wait()).await {
+            Ok(()) => return Ok(turn),
+            Err(Error::DeadlineExceeded(_)) if !is_last => {
+                head.into_iter().for_each(|head| turn.pass_over(head));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}

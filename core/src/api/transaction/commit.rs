@@ -1,0 +1,298 @@
+//! How a transaction ends.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::BoxFuture;
+
+use super::{Inner, Mode, Transaction};
+use crate::base::boxed::boxed;
+use crate::base::committed::Committed;
+use crate::base::error::{Error, Result};
+use crate::base::sync::Mutex;
+use crate::base::time::Timestamp;
+use crate::base::wait_reason::Why;
+use crate::call::Call;
+use crate::commit::latch::Latched;
+use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit};
+use crate::driver::io::{Io, spawn};
+use crate::task::singleflight::{detached, until};
+use crate::telemetry::metrics::Measure;
+use crate::txn::pessimistic::HandedOver;
+
+impl Transaction {
+    /// Commits the writes, all or none.
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// txn.put("order/7", "paid").await?;
+    /// match txn.commit().await {
+    ///     Ok(committed) => println!("committed at {:?}", committed.commit_ts),
+    ///     Err(error) if error.is_undetermined() => {
+    ///         // It may still take effect, even after a read has not found it.
+    ///         eprintln!("order 7 may be paid, now or later");
+    ///         return Err(error);
+    ///     }
+    ///     // Nothing is written. `transact` would begin again after a conflict.
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// A commit that waits for another transaction's lock can fail with a retryable error after a few seconds, so that its
+    /// own locks do not block others for long.
+    ///
+    /// # Errors
+    ///
+    /// - [retryable](Error::is_retryable): another transaction was in the way; begin again;
+    /// - [undetermined](Error::is_undetermined): it may be committed now, later or never. The response was lost, or
+    ///   the timeout passed or the client was closed while the commit was being decided. A read right afterwards does
+    ///   not settle it, because the commit continues in the background. To retry safely, store a request id with the
+    ///   writes, and read it with [`get_for_update`](Self::get_for_update) first;
+    /// - [`Error::TransactionEnded`]: it has ended already. A clone may have committed it, or be committing it;
+    /// - [`Error::InvalidArgument`] inside [`transact`](crate::TransactionClient::transact), which commits the
+    ///   transaction itself if its closure returns `Ok`;
+    /// - any other: it is not committed, and will not be.
+    ///
+    /// # Dropping the future
+    ///
+    /// The commit normally continues, and may succeed. But if it is still waiting for a lock call, a flush or a local latch, the
+    /// transaction is rolled back. It stops after `txn.lock_ttl` without progress, or sooner if `txn.max_stalled_tasks`
+    /// is reached.
+    pub async fn commit(self) -> Result<Committed> {
+        self.check_unmanaged()?;
+        self.commit_now().await
+    }
+
+    fn check_unmanaged(&self) -> Result<()> {
+        match self.managed {
+            true => Err(Error::invalid_argument(
+                "`transact` commits or rolls back this transaction when its closure returns",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Commits, also if `transact` manages the transaction.
+    pub(crate) fn commit_now(&self) -> BoxFuture<'_, Result<Committed>> {
+        boxed(self.end(Purpose::Commit))
+    }
+
+    /// Ends a pessimistic transaction without writing anything.
+    ///
+    /// # Errors
+    ///
+    /// A [retryable](Error::is_retryable) one if another transaction may have written a key while this one relied on
+    /// its lock. Otherwise as [`commit`](Self::commit).
+    pub(crate) fn roll_back_checked(&self) -> BoxFuture<'_, Result<()>> {
+        boxed(async { self.end(Purpose::CheckLocks).await.map(drop) })
+    }
+
+    async fn end(&self, purpose: Purpose) -> Result<Committed> {
+        if self.inner.ended.swap(true, Ordering::AcqRel) {
+            return Err(Error::TransactionEnded);
+        }
+        let label = match purpose {
+            Purpose::Commit => "commit",
+            Purpose::CheckLocks => "rollback",
+        };
+        let io = Io::new(&self.inner.driver, label);
+        let dropped = RollBackOnDrop(Some(&self.inner));
+        let input = self.commit_input(&io, purpose).await;
+        dropped.disarm();
+        // A commit takes care of the locks from here on. Without one they are not needed.
+        match input {
+            Ok(Some(input)) => {
+                // Only optimistic transactions wait here, which have no locks yet.
+                let latched = self.latch(&io, &input).await?;
+                commit(&io, input, latched).await
+            }
+            Ok(None) => {
+                self.inner.roll_back_later();
+                Ok(Committed::default())
+            }
+            Err(error) => {
+                // This may be the last handle of a closed client, which has no background any more.
+                self.inner.roll_back(&io).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Waits for other commits of this client that write the same keys, if that is wanted.
+    async fn latch(&self, io: &Io<'_>, input: &CommitInput) -> Result<Option<Latched>> {
+        let Some(latches) = &self.inner.shared.latches else {
+            return Ok(None);
+        };
+        if self.mode() != Mode::Optimistic {
+            return Ok(None);
+        }
+        let call = Call::new(io, &input.profile, 0);
+        let (timer, keys) = (call.timer(), input.mutations.keys_to_commit());
+        let acquired = latches.acquire(self.start_timestamp(), keys);
+        let latched = call.wait(Why::Turn, acquired).await;
+        timer.stop(&call, Measure::LocalLatch);
+        latched?.map(Some)
+    }
+
+    /// What there is to commit, if anything.
+    async fn commit_input(&self, io: &Io<'_>, purpose: Purpose) -> Result<Option<CommitInput>> {
+        let (profile, options) = (self.profile(), &self.inner.options);
+        let flushed = match self.inner.written.pipeline() {
+            Some(pipeline) => pipeline.finish(io, &profile).await?,
+            None => None,
+        };
+        let (locks, deadline) = (self.inner.written.locks(), profile.deadline(io.began()));
+        let turn = match locks {
+            Some(locks) => {
+                let turn = locks.enter(io, deadline).await?;
+                locks.end_statement(io, &profile)?;
+                Some(turn)
+            }
+            None => None,
+        };
+        // Without any lock, all that was written came through `buffer()`, and is checked for conflicts.
+        let primary = locks.and_then(|locks| locks.primary());
+        let (mutations, flushed) = match flushed {
+            Some(all) => (Some(Mutations::of_primary(all.primary)), Some(all.locks)),
+            None if purpose == Purpose::CheckLocks => (Mutations::of_locks(&self.lock()), None),
+            None => {
+                let mut buffer = self.lock();
+                buffer.seal();
+                let filter = options.hooks.mutation_filter.as_ref();
+                let mutations = Mutations::collect_filtered(&buffer, primary.is_some(), filter);
+                (mutations?, None)
+            }
+        };
+        let Some(mut mutations) = mutations else {
+            return Ok(None);
+        };
+        if self.start_timestamp() == Timestamp::MAX {
+            return Err(Error::invalid_argument(
+                "a transaction that begins at `Timestamp::MAX` can only read",
+            ));
+        }
+        if self.inner.shared.cluster.background.is_closed() {
+            return Err(Error::Closed);
+        }
+        if let Some(primary) = &primary {
+            mutations.set_primary(primary)?;
+        }
+        let handed_over = locks.map(|locks| locks.hand_over());
+        let handed_over = handed_over.filter(|_| primary.is_some());
+        let HandedOver {
+            for_update_ts,
+            locked_at,
+            heartbeats,
+            commit_guard,
+        } = handed_over.unwrap_or_default();
+        mutations.set_locked_at(locked_at);
+        drop(turn);
+        let config = &profile.config.txn;
+        let modes = match purpose {
+            Purpose::Commit => AllowedModes {
+                async_commit: options.async_commit.unwrap_or(config.async_commit),
+                one_phase: options.one_pc.unwrap_or(config.one_pc),
+            },
+            Purpose::CheckLocks => AllowedModes::NONE,
+        };
+        Ok(Some(CommitInput {
+            purpose,
+            assertion_level: mutations.apply_assertion_level(options.assertions.into()),
+            mutations,
+            flushed,
+            for_update_ts,
+            heartbeats: Mutex::new(heartbeats),
+            commit_guard: Mutex::new(commit_guard),
+            modes,
+            causal_consistency: options.causal_consistency,
+            locks_conflict: options.locks_conflict,
+            check: options.hooks.commit_check.clone(),
+            commit_after: *self.inner.commit_after.lock(),
+            profile,
+            reads: self.inner.reads.clone(),
+            began: self.inner.began,
+        }))
+    }
+
+    /// Ends the transaction without writing anything, and waits until its locks are removed, but no longer
+    /// than its timeout says, or than `txn.lock_ttl` without progress. Locks that can't be removed expire.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let txn = client.begin_pessimistic().await?;
+    /// txn.put("order/7", "paid").await?;
+    /// // Discards the write and releases its lock.
+    /// txn.rollback().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended already, perhaps by a commit through a clone; or `transact` manages it.
+    ///
+    /// # Dropping the future
+    ///
+    /// The rollback continues in the background while it makes progress.
+    pub async fn rollback(self) -> Result<()> {
+        self.check_unmanaged()?;
+        if self.inner.ended.swap(true, Ordering::AcqRel) {
+            return Err(Error::TransactionEnded);
+        }
+        let io = Io::new(&self.inner.driver, "rollback");
+        self.inner.roll_back(&io).await;
+        Ok(())
+    }
+
+    /// Ends the transaction, also if `transact` manages it. Its locks are removed in the background.
+    pub(crate) fn abandon(&self) {
+        self.inner.ended.store(true, Ordering::Release);
+        self.inner.roll_back_later();
+    }
+}
+
+/// Ends a transaction whose commit was dropped before it took over the locks.
+struct RollBackOnDrop<'a>(Option<&'a Inner>);
+
+impl RollBackOnDrop<'_> {
+    fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for RollBackOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(transaction) = self.0 {
+            transaction.roll_back_later();
+        }
+    }
+}
+
+impl Inner {
+    /// Removes the locks, unless a commit or a rollback does, and waits for that until the call's timeout.
+    fn roll_back<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, ()> {
+        boxed(async move {
+            let profile = self.profile.lock().clone();
+            if let Some(removal) = self.written.roll_back(&profile) {
+                let caller = Arc::new(());
+                let waiting = Arc::downgrade(&caller);
+                let removed = detached(io, "rollback", move |io| {
+                    if let Some(progress) = io.task_progress() {
+                        progress.set_caller(waiting);
+                    }
+                    removal(io)
+                });
+                let _ = until(io, profile.deadline(io.began()), Why::Response, removed).await;
+            }
+        })
+    }
+
+    /// Removes the locks in the background, unless a commit or a rollback does.
+    pub(super) fn roll_back_later(&self) {
+        if let Some(removal) = self.written.roll_back(&self.profile.lock()) {
+            spawn(&self.driver, "rollback", removal);
+        }
+    }
+}

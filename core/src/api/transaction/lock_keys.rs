@@ -1,0 +1,233 @@
+//! Locking keys without writing them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::Transaction;
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::key::Key;
+use crate::base::time::Timestamp;
+use crate::txn::pessimistic::{LockOptions, LockedKey};
+
+/// A call that locks keys, from [`Transaction::lock_keys`]. It begins when it is awaited, and returns what is
+/// known of the keys. (client-go: `kv.LockCtx`)
+///
+/// In a pessimistic transaction the keys are locked in TiKV until the transaction ends. Keys that it has
+/// locked already cost no request, unless their values are wanted. In an optimistic one nothing is sent, and
+/// the options below are refused: the commit fails if another transaction writes one of the keys in the
+/// meantime.
+///
+/// The lock calls of a transaction and its clones run one after the other. Only the transaction's timeout limits
+/// the wait for earlier calls; [`no_wait`](Self::no_wait) and [`lock_timeout`](Self::lock_timeout) do not.
+///
+/// ```
+/// # use tikv_core::{Error, Result, Transaction};
+/// # async fn example(txn: Transaction) -> Result<bool> {
+/// match txn.lock_keys(["seat/12a"]).no_wait().await {
+///     Ok(_) => txn.put("seat/12a", "Ada").await?,
+///     Err(Error::Locked(lock)) => {
+///         println!("somebody else is about to take it: {}", lock.held_by);
+///         return Ok(false);
+///     }
+///     Err(error) => return Err(error),
+/// }
+/// # Ok(true)
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// After an error, the locks that this call took are removed in the background, and the transaction may go on.
+///
+/// - [`Error::Locked`]: another transaction held a lock for longer than this call may wait;
+/// - [`Error::Deadlock`]: the holder of a lock waits for this transaction, with the cycle. One of them has to
+///   begin again. TiKV finds cycles of pessimistic transactions only: with an optimistic one that commits, the
+///   wait ends by its time limit;
+/// - [`Error::WriteConflict`]: a key is newer than [`for_update_ts`](Self::for_update_ts), or was written again
+///   and again for as long as this call may wait;
+/// - [`Error::KeyExists`]: a key that was inserted through the buffer has a value;
+/// - [`Error::Restart`]: the transaction has lost its locks. Begin again;
+/// - [`Error::InvalidArgument`]: the key is locked in share mode, and would have to be locked exclusively; or options do
+///   not fit together;
+/// - a region was not available within the budget, or the transaction has ended.
+///
+/// # Dropping the future
+///
+/// The keys may be locked. They are released when the transaction ends.
+#[must_use = "nothing is locked until this is awaited"]
+pub struct LockKeys {
+    txn: Transaction,
+    keys: Vec<Key>,
+    options: LockOptions,
+    /// An option that only pessimistic transactions have.
+    needs_pessimistic: Option<&'static str>,
+}
+
+/// What a call found out about the keys that it locked.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// let txn = client.begin_pessimistic().await?;
+/// let locked = txn.lock_keys(["user/7", "cart/7"]).return_values().await?;
+/// if locked.get("user/7").is_some_and(|user| user.exists) {
+///     println!("the cart holds {:?}", locked.into_value("cart/7"));
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LockedKeys(BTreeMap<Key, LockedKey>);
+
+impl LockKeys {
+    pub(crate) fn new(txn: Transaction, keys: Vec<Key>) -> Self {
+        let options = LockOptions {
+            timeout: txn.lock_timeout(),
+            ..LockOptions::default()
+        };
+        LockKeys {
+            txn,
+            keys,
+            options,
+            needs_pessimistic: None,
+        }
+    }
+
+    fn with(mut self, name: &'static str, change: impl FnOnce(&mut LockOptions)) -> Self {
+        change(&mut self.options);
+        self.needs_pessimistic = Some(name);
+        self
+    }
+
+    /// Fails with [`Error::Locked`] instead of waiting for the lock of another transaction.
+    /// (client-go: `LockNoWait`)
+    pub fn no_wait(self) -> Self {
+        self.with("no_wait", |options| options.timeout = Duration::ZERO)
+    }
+
+    /// How long the call may wait for other transactions, instead of what the
+    /// [transaction](crate::TransactionOptions::lock_timeout) says. Zero does not wait.
+    /// (client-go: `LockWaitTime`)
+    pub fn lock_timeout(self, wait: Duration) -> Self {
+        self.with("lock_timeout", |options| options.timeout = wait)
+    }
+
+    /// Also reads the newest values, in the same request. (client-go: `ReturnValues`)
+    pub fn return_values(self) -> Self {
+        self.with("return_values", |options| options.return_values = true)
+    }
+
+    /// Locks only keys that have a value, and reads the values. If the transaction has no locks yet,
+    /// pass a single key. (client-go: `LockOnlyIfExists`)
+    ///
+    /// Can fail with [`Error::WriteConflict`] if another transaction has inserted one of the keys, and an earlier lock
+    /// request of this one was lost or had a higher [`for_update_ts`](Self::for_update_ts).
+    pub fn only_if_exists(self) -> Self {
+        self.with("only_if_exists", |options| {
+            options.only_if_exists = true;
+            options.return_values = true;
+        })
+    }
+
+    /// Shares the locks with other transactions that ask for this. Until all of them have ended, nobody can write the
+    /// keys or lock them exclusively, this transaction included. For rows that a write depends on, such as those that
+    /// a foreign key names. (client-go: `InShareMode`)
+    ///
+    /// The transaction must have locked another key before, as each write does. It is committed in two phases.
+    /// All stores need TiKV 8.5.6; otherwise the call fails with [`Error::Unsupported`].
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// txn.put("order/7", "customer/3").await?;
+    /// let customer = txn.lock_keys(["customer/3"]).shared().await?;
+    /// assert!(customer.get("customer/3").is_some_and(|row| row.exists));
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn shared(self) -> Self {
+        self.with("shared", |options| {
+            options.shared = true;
+            options.is_permanent = true;
+        })
+    }
+
+    /// Fails with [`Error::WriteConflict`] if a key was written after `at`, for callers that have read at this
+    /// timestamp. By default the newest version is locked, whatever its age. (client-go: `ForUpdateTS`)
+    ///
+    /// Keys that the transaction has locked already are not checked, so call this before writing them. With fair
+    /// locking, [`max_conflict_ts`](LockedKeys::max_conflict_ts) reports the conflict instead.
+    ///
+    /// After a failed lock call, use a new timestamp. With the old one, other clients may remove the new locks together
+    /// with those of the failed call, and the commit may fail.
+    pub fn for_update_ts(self, at: Timestamp) -> Self {
+        self.with("for_update_ts", |options| options.for_update_ts = Some(at))
+    }
+
+    /// Keeps the locks until the transaction ends, even if a statement with fair locking is running.
+    pub(crate) fn permanent(mut self) -> Self {
+        self.options.is_permanent = true;
+        self
+    }
+
+    /// Fails with [`Error::KeyExists`] for keys that have a value.
+    pub(crate) fn must_not_exist(self) -> Self {
+        self.with("must_not_exist", |options| options.must_not_exist = true)
+    }
+
+    async fn run(self) -> Result<LockedKeys> {
+        let LockKeys { txn, keys, .. } = self;
+        match self.needs_pessimistic {
+            Some(name) if !txn.is_pessimistic() => Err(Error::invalid_argument(format!(
+                "`{name}` applies to pessimistic transactions only"
+            ))),
+            _ if self.options.shared && self.options.only_if_exists => {
+                Err(Error::invalid_argument(
+                    "`only_if_exists` applies to exclusive locks only: TiKV also locks keys without a value in share mode",
+                ))
+            }
+            _ => Ok(LockedKeys(txn.lock_now(&keys, self.options).await?)),
+        }
+    }
+}
+
+impl IntoFuture for LockKeys {
+    type Output = Result<LockedKeys>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        boxed(self.run())
+    }
+}
+
+impl LockedKeys {
+    /// What was found out about a key. `None` if it was not asked for, or the transaction is optimistic.
+    pub fn get(&self, key: impl Into<Key>) -> Option<&LockedKey> {
+        self.0.get(&key.into())
+    }
+
+    /// The newest commit to these keys after the timestamp at which the statement reads. `None`: there is none. For
+    /// statements with [fair locking](crate::FairLocking). (client-go: `MaxLockedWithConflictTS`)
+    pub fn max_conflict_ts(&self) -> Option<Timestamp> {
+        self.0.values().filter_map(|key| key.conflict_ts).max()
+    }
+
+    /// The newest value of a key, if values were asked for and it has one.
+    pub fn into_value(mut self, key: impl Into<Key>) -> Option<Bytes> {
+        self.0.remove(&key.into())?.value
+    }
+}
+
+impl fmt::Debug for LockKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LockKeys")
+            .field("keys", &self.keys)
+            .field("options", &self.options)
+            .finish_non_exhaustive()
+    }
+}

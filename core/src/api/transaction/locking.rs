@@ -1,0 +1,148 @@
+//! How a transaction locks keys, and reads the keys that it locks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::lock_keys::LockKeys;
+use super::{Mode, Transaction};
+use crate::api::read::point::batch_get;
+use crate::api::read::scan::Scan;
+use crate::backoff::budget;
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, KeyRange};
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::Timestamp;
+use crate::call::Call;
+use crate::commit::pipelined::LOCKS_IN_PIPELINE;
+use crate::driver::io::Io;
+use crate::txn::buffer::FlagOp;
+use crate::txn::buffer::merge::{Overlay, unwritten};
+use crate::txn::pessimistic::{LockOptions, LockedKey};
+use crate::txn::snapshot::{LockedRows, Wanted};
+
+impl Transaction {
+    /// The newest versions of keys, which are locked then.
+    pub(super) fn lock_and_read(
+        &self,
+        keys: Vec<Key>,
+    ) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
+        Box::pin(async move {
+            let own = self.buffered(&keys)?;
+            let has_own = own.iter().any(|own| *own != Overlay::Unknown);
+            let txn = self.with_deadline(self.deadline().filter(|_| has_own));
+            let ask = unwritten(&keys, &own);
+            let locked = txn.lock_permanently(ask).return_values().await?;
+            if planted(Bug::ReadBeforeLock) {
+                return self.batch_get(keys).await;
+            }
+            if has_own {
+                // Buffered keys are already locked, unless they were written through `buffer()`.
+                txn.lock_permanently(&keys).await?;
+            }
+            let visible = |(key, own)| match own {
+                Overlay::Value(value) => Some(value),
+                Overlay::Deleted => None,
+                Overlay::Unknown => locked.get(key)?.value.clone(),
+            };
+            Ok(keys.iter().zip(own).map(visible).collect())
+        })
+    }
+
+    /// A scan of what can be locked: the newest version, or that of the start if the transaction is optimistic.
+    pub(crate) async fn scan_newest(&self, range: KeyRange) -> Result<Scan> {
+        let Some(locks) = self.inner.written.locks() else {
+            return Ok(self.scan(range));
+        };
+        let (io, profile) = (
+            Io::unmeasured(&self.inner.driver, "scan_for_update"),
+            self.profile(),
+        );
+        let _pending = profile.enter();
+        let mut call = Call::new(&io, &profile, budget::TSO_MS);
+        let oracle = &self.inner.shared.cluster.oracle;
+        let newest = self
+            .inner
+            .conflict
+            .note(oracle.timestamp(&mut call).await)?;
+        // What the scan sees is no conflict.
+        locks.raise_for_update_ts(newest);
+        let reads = Arc::new(self.inner.shared.reads(newest));
+        // Lock requests do the waiting: `lock_timeout` and the deadlock detector apply to them.
+        Ok(self.scan_of(reads, range, LockedRows::ReturnKeys))
+    }
+
+    /// As [`lock_keys`](Self::lock_keys), for what the transaction writes or has shown to its caller: the locks do
+    /// not belong to a statement with fair locking.
+    pub(crate) fn lock_permanently<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> LockKeys {
+        self.lock_keys(keys).permanent()
+    }
+
+    /// Locks keys: now if the transaction is pessimistic, else when it commits.
+    pub(crate) async fn lock_now(
+        &self,
+        keys: &[Key],
+        options: LockOptions,
+    ) -> Result<BTreeMap<Key, LockedKey>> {
+        let Some(locks) = self.inner.written.locks() else {
+            self.lock_at_commit(keys)?;
+            return Ok(BTreeMap::new());
+        };
+        self.check_open()?;
+        {
+            let buffer = self.lock();
+            keys.iter().try_for_each(|key| buffer.check_key(key))?;
+        }
+        let (io, profile) = (Io::new(&self.inner.driver, "lock_keys"), self.profile());
+        let _pending = profile.enter();
+        let locked = locks.lock(&io, &profile, keys, options).await;
+        // After a read before the transaction, another attempt would only fail again.
+        let is_old = |at: Timestamp| at < self.start_timestamp();
+        let mut locked = match options.for_update_ts.is_some_and(is_old) {
+            true => locked?,
+            false => self.inner.conflict.note(locked)?,
+        };
+        if options.return_values && locked.values().any(|key| key.already_locked) {
+            let txn = self.with_deadline(profile.deadline(io.began()));
+            let read = txn.read_locked(&mut locked, locks.for_update_ts()).await;
+            self.inner.conflict.note(read)?;
+        }
+        Ok(locked)
+    }
+
+    /// Reads the values of keys that were locked before. They are not locked again, which would hide from the
+    /// commit that a lock was lost.
+    async fn read_locked(
+        &self,
+        locked: &mut BTreeMap<Key, LockedKey>,
+        at: Timestamp,
+    ) -> Result<()> {
+        let keys = locked.iter().filter(|(_, key)| key.already_locked);
+        let keys: Vec<Key> = keys.map(|(key, _)| key.clone()).collect();
+        let (reads, profile) = (self.inner.shared.reads(at), self.profile());
+        let io = Io::unmeasured(&self.inner.driver, "lock_keys");
+        let found = batch_get(io, &reads, &profile, keys.iter().collect(), Wanted::Value).await?;
+        for (key, found) in keys.iter().zip(found) {
+            if let Some(locked) = locked.get_mut(key) {
+                locked.value = found.map(|found| found.value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the commit fail if another transaction writes one of these keys in the meantime.
+    pub(super) fn lock_at_commit(&self, keys: &[Key]) -> Result<()> {
+        if self.mode() == Mode::Pipelined {
+            return Err(Error::invalid_argument(LOCKS_IN_PIPELINE));
+        }
+        self.change(|buffer| {
+            let mut lock = |key: &Key| buffer.update_flags(key, &[FlagOp::SetKeyLocked]);
+            keys.iter().try_for_each(&mut lock)
+        })
+    }
+}

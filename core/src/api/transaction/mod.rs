@@ -1,0 +1,732 @@
+//! A transaction, as applications hold it.
+
+mod commit;
+mod fair_locking;
+pub(crate) mod lock_keys;
+mod locking;
+pub(crate) mod scan_for_update;
+mod written;
+
+use std::borrow::Cow;
+use std::fmt;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tikv_proto::kvrpcpb;
+
+pub use self::fair_locking::FairLocking;
+use self::written::Written;
+use super::call_errors::Conflict;
+use super::read::point::{batch_get, get};
+use super::read::scan::{Scan, Source};
+use super::read::snapshot::Snapshot;
+use super::shared::Shared;
+use super::transaction_client::TransactionOptions;
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, KeyRange, Value};
+use crate::base::per_thread::LocalArc;
+use crate::base::sync::{Mutex, MutexGuard};
+use crate::base::time::{Instant, Timestamp};
+use crate::call::Profile;
+use crate::commit::CommitAfter;
+use crate::driver::Driver;
+use crate::driver::io::Io;
+use crate::txn::buffer::merge::Overlay;
+use crate::txn::buffer::{Checkpoint, MemBuffer};
+use crate::txn::snapshot::{LockedRows, SnapshotReader, Wanted};
+use lock_keys::LockKeys;
+use scan_for_update::ScanForUpdate;
+
+/// A transaction (client-go: `KVTxn`).
+///
+/// Reads see the data as it was when the transaction began, and its own writes. Writes become visible to others at
+/// the [`commit`](Self::commit). Reads of one transaction may run at the same time.
+///
+/// An optimistic transaction takes no locks before it commits. The commit fails if another transaction has
+/// committed a write to one of the keys since this one began.
+///
+/// A pessimistic one locks a key before it writes it, whatever has been written there since it began. What a
+/// write depends on has to be read by [`get_for_update`](Self::get_for_update), which reads the newest version
+/// and locks it: [`get`](Self::get) may return an older one.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// let txn = client.begin_pessimistic().await?;
+/// let left = txn.get_for_update("stock/7").await?;
+/// if left.as_deref() == Some(b"1") {
+///     txn.delete("stock/7").await?;
+/// }
+/// txn.commit().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// ```
+/// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+/// // Reads see the writes of the transaction. Its snapshot does not.
+/// let before = txn.get("user/7").await?;
+/// txn.put("user/7", "Ada").await?;
+/// assert_eq!(txn.get("user/7").await?, Some("Ada".into()));
+/// assert_eq!(txn.snapshot().get("user/7").await?, before);
+///
+/// txn.batch_put([("a", "1"), ("b", "2"), ("c", "3")]).await?;
+/// txn.batch_delete(["b", "c"]).await?;
+/// assert!(!txn.key_exists("c").await?);
+/// assert_eq!(txn.batch_get(["a", "b"]).await?, [Some("1".into()), None]);
+/// let rows = txn.scan("a".."d").into_vec().await?;
+/// # use tikv_core::KvPair;
+/// assert_eq!(rows[0], KvPair::new("a", "1"));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Dropping
+///
+/// Clones share one transaction. If it is open when the last of them is dropped, it is rolled back, and its locks
+/// are removed in the background. A [`LockKeys`] or a [`ScanForUpdate`](crate::ScanForUpdate) holds a clone.
+/// If the transaction outlives its client and the driver ends with it, the locks stay until they expire; await
+/// [`rollback`](Self::rollback) then. Clones of an ended transaction cannot write; they can read
+/// unless it is pipelined.
+#[must_use = "a transaction that is not committed writes nothing"]
+#[derive(Clone)]
+pub struct Transaction {
+    inner: Arc<Inner>,
+    /// Whether `transact` ends it.
+    managed: bool,
+    /// The deadline of the call that this handle's calls are part of.
+    until: Option<Instant>,
+}
+
+/// What the clones of a transaction share.
+struct Inner {
+    driver: LocalArc<dyn Driver>,
+    shared: LocalArc<Shared>,
+    reads: Arc<SnapshotReader>,
+    buffer: Arc<Mutex<MemBuffer>>,
+    began: Instant,
+    profile: Mutex<Arc<Profile>>,
+    options: TransactionOptions,
+    written: Written,
+    commit_after: Mutex<CommitAfter>,
+    ended: AtomicBool,
+    conflict: Conflict,
+}
+
+/// What a transaction is begun with.
+pub(super) struct Begin {
+    pub(super) shared: LocalArc<Shared>,
+    pub(super) start_ts: Timestamp,
+    pub(super) profile: Arc<Profile>,
+    pub(super) options: TransactionOptions,
+}
+
+/// When a transaction locks the keys that it writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Mode {
+    /// When it commits.
+    #[default]
+    Optimistic,
+    /// Before each write.
+    Pessimistic,
+    /// When buffered writes are flushed to TiKV, while the transaction runs.
+    Pipelined,
+}
+
+/// How thoroughly a commit checks what a transaction [asserts](crate::txn::buffer::FlagOp) of its keys.
+/// (client-go: `kvrpcpb.AssertionLevel`)
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum AssertionLevel {
+    /// Not at all.
+    Off,
+    /// Where it costs no read: of keys with a pessimistic lock, and of those that TiKV reads anyway.
+    Fast,
+    /// Always.
+    #[default]
+    Strict,
+}
+
+impl From<AssertionLevel> for kvrpcpb::AssertionLevel {
+    fn from(level: AssertionLevel) -> Self {
+        match level {
+            AssertionLevel::Off => kvrpcpb::AssertionLevel::Off,
+            AssertionLevel::Fast => kvrpcpb::AssertionLevel::Fast,
+            AssertionLevel::Strict => kvrpcpb::AssertionLevel::Strict,
+        }
+    }
+}
+
+/// A point in a transaction to go back to.
+///
+/// ```
+/// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+/// txn.put("order/7", "open").await?;
+/// let savepoint = txn.savepoint();
+/// txn.put("order/7", "paid").await?;
+/// txn.rollback_to(savepoint)?;
+/// assert_eq!(txn.get("order/7").await?, Some("open".into()));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct Savepoint {
+    start_ts: Timestamp,
+    checkpoint: Checkpoint,
+}
+
+impl Transaction {
+    pub(super) fn new(driver: LocalArc<dyn Driver>, begin: Begin) -> Self {
+        let Begin {
+            shared,
+            start_ts,
+            profile,
+            options,
+        } = begin;
+        let mut buffer = MemBuffer::new();
+        let config = &profile.config;
+        let max_bytes = match options.mode {
+            Mode::Pipelined => usize::MAX,
+            Mode::Optimistic | Mode::Pessimistic => config.txn.max_bytes,
+        };
+        buffer.set_limits(config.txn.max_entry_bytes, max_bytes);
+        if options.mode == Mode::Pipelined {
+            buffer.refuse_empty_values();
+        }
+        let codec = shared.cluster.regions.codec();
+        buffer.set_key_limit(codec.key_len_max(config.requests.max_key_bytes));
+        let (reads, began) = (shared.reads(start_ts), driver.now());
+        let buffer = Arc::new(Mutex::new(buffer));
+        let written = Written::begin(&shared, &options, &reads, &buffer, began);
+        let inner = Inner {
+            written,
+            began,
+            driver,
+            shared,
+            reads: Arc::new(reads),
+            buffer,
+            profile: Mutex::new(profile),
+            options,
+            commit_after: Mutex::default(),
+            ended: AtomicBool::new(false),
+            conflict: Conflict::default(),
+        };
+        Transaction {
+            inner: Arc::new(inner),
+            managed: false,
+            until: None,
+        }
+    }
+
+    /// The same transaction, of which `transact` gives a clone to its closure.
+    pub(super) fn managed(mut self) -> Self {
+        self.managed = true;
+        self
+    }
+
+    /// The start timestamp, which identifies the transaction and is the version that it reads.
+    pub fn start_timestamp(&self) -> Timestamp {
+        self.inner.reads.version()
+    }
+
+    /// When it locks the keys that it writes (client-go: `IsPessimistic`).
+    pub fn mode(&self) -> Mode {
+        self.inner.options.mode
+    }
+
+    /// The newest version that the locks of a pessimistic transaction have seen; without locks, the start
+    /// timestamp. What [`get_for_update`](Self::get_for_update) has returned is in the snapshot of this timestamp.
+    /// (client-go: `forUpdateTS`)
+    pub fn for_update_timestamp(&self) -> Timestamp {
+        let locks = self.inner.written.locks();
+        locks.map_or(self.start_timestamp(), |locks| locks.for_update_ts())
+    }
+
+    pub(super) fn is_pessimistic(&self) -> bool {
+        self.mode() == Mode::Pessimistic
+    }
+
+    /// How long each call may wait for the locks of others.
+    pub(super) fn lock_timeout(&self) -> Duration {
+        let own = self.inner.options.lock_timeout;
+        own.unwrap_or_else(|| self.profile().config.txn.lock_timeout)
+    }
+
+    /// From now on, calls fail if they take longer than `timeout`.
+    pub fn set_timeout(&self, timeout: Duration) {
+        let mut profile = self.inner.profile.lock();
+        Arc::make_mut(&mut profile).timeout = Some(timeout);
+    }
+
+    /// Requires a commit timestamp above `commit_ts`, such as that of a transaction in another cluster. The commit
+    /// waits until PD's clock has passed it, and fails at once if PD is more than `max_lag` behind. After several
+    /// calls, the highest `commit_ts` and the last `max_lag` apply.
+    /// (client-go: `SetCommitWaitUntilTSO`, `SetCommitWaitUntilTSOTimeout`)
+    pub fn set_commit_after(&self, commit_ts: Timestamp, max_lag: Duration) {
+        let mut after = self.inner.commit_after.lock();
+        let commit_ts = commit_ts.max(after.commit_ts);
+        *after = CommitAfter { commit_ts, max_lag };
+    }
+
+    fn profile(&self) -> Arc<Profile> {
+        let mut profile = self.inner.profile.lock().clone();
+        if self.until.is_some() {
+            let until = self.until.into_iter().chain(profile.until).min();
+            Arc::make_mut(&mut profile).until = until;
+        }
+        profile
+    }
+
+    /// The deadline of a call that begins now.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let own = self.inner.profile.lock().deadline(self.inner.driver.now());
+        own.into_iter().chain(self.until).min()
+    }
+
+    /// A handle for the parts of one call, which share its deadline.
+    pub(super) fn with_deadline(&self, until: Option<Instant>) -> Cow<'_, Self> {
+        let mut txn = Cow::Borrowed(self);
+        if until.is_some() {
+            txn.to_mut().until = until;
+        }
+        txn
+    }
+
+    /// As [`with_deadline`](Self::with_deadline), for a call that only has several parts if the transaction is pipelined.
+    fn with_deadline_if_pipelined(&self) -> Cow<'_, Self> {
+        self.with_deadline(self.inner.written.pipeline().and_then(|_| self.deadline()))
+    }
+
+    async fn read(&self, key: Key) -> Result<Option<Bytes>> {
+        let profile = self.profile();
+        let (driver, reads) = (&self.inner.driver, &self.inner.reads);
+        let found = get(driver, reads, &profile, key, Wanted::Value).await?;
+        Ok(found.map(|found| found.value))
+    }
+
+    /// The error because of which this transaction should be done again, if a read met one.
+    pub(super) fn retryable(&self) -> Option<Error> {
+        self.inner.conflict.get()
+    }
+
+    /// Whether the last call failed with a temporary error.
+    pub(super) fn has_failed_temporarily(&self) -> bool {
+        self.inner.conflict.has_failed_temporarily()
+    }
+
+    /// Whether a key is to be written or locked.
+    pub(super) fn touches(&self, key: &Key) -> bool {
+        self.lock().flags(key).is_some()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, MemBuffer> {
+        self.inner.buffer.lock()
+    }
+
+    /// The data as it was when the transaction began, without its own writes. For reads with other
+    /// options than the transaction has, such as from replicas (client-go: `GetSnapshot`).
+    pub fn snapshot(&self) -> Snapshot {
+        let (driver, reads) = (self.inner.driver.clone(), self.inner.reads.clone());
+        Snapshot::new(driver, reads, self.profile())
+    }
+
+    /// The writes in memory. For builders of databases: nothing here locks or sends by itself. A pessimistic
+    /// transaction does not notice conflicts on keys that are written here and not
+    /// [locked](Self::lock_keys).
+    ///
+    /// The returned guard blocks all other calls of this transaction; do not hold it across an
+    /// `await`.
+    pub fn buffer(&self) -> impl DerefMut<Target = MemBuffer> + '_ {
+        BufferGuard(self.lock())
+    }
+
+    /// The value of a key, `None` if it has none.
+    ///
+    /// # Errors
+    ///
+    /// The region was not available within the budget, or a lock could not be resolved.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless, as for every read.
+    pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
+        let key = key.into();
+        let txn = self.with_deadline_if_pipelined();
+        match txn.own_write(&key).await? {
+            Overlay::Value(value) => Ok(Some(value)),
+            Overlay::Deleted => Ok(None),
+            Overlay::Unknown => {
+                let found = txn.read(key).await;
+                self.inner.conflict.note(found)
+            }
+        }
+    }
+
+    /// Reads a key and protects it against concurrent writes, like `SELECT FOR UPDATE`.
+    ///
+    /// A pessimistic transaction locks the key, and reads its newest version in the same request. An
+    /// optimistic one reads the version of its start, and its commit fails if another transaction has written
+    /// the key since.
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get), and as [`LockKeys`].
+    ///
+    /// # Dropping the future
+    ///
+    /// Keys may stay locked until the transaction ends.
+    pub async fn get_for_update(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
+        let key = key.into();
+        match self.is_pessimistic() {
+            true => Ok(self.lock_and_read(vec![key]).await?.pop().flatten()),
+            false => {
+                self.lock_at_commit(std::slice::from_ref(&key))?;
+                self.get(key).await
+            }
+        }
+    }
+
+    /// [`get_for_update`](Self::get_for_update) for many keys, in the order asked; the same key may be asked
+    /// for twice.
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// let seats = txn.batch_get_for_update(["seat/1", "seat/2"]).await?;
+    /// if seats.iter().all(Option::is_none) {
+    ///     txn.batch_put([("seat/1", "Ada"), ("seat/2", "Ada")]).await?;
+    /// }
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`get_for_update`](Self::get_for_update); one failure fails all.
+    ///
+    /// # Dropping the future
+    ///
+    /// Keys may stay locked until the transaction ends.
+    pub async fn batch_get_for_update<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Bytes>>> {
+        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
+        match self.is_pessimistic() {
+            true => self.lock_and_read(keys).await,
+            false => {
+                self.lock_at_commit(&keys)?;
+                self.batch_get(keys).await
+            }
+        }
+    }
+
+    /// Whether a key has a value.
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get).
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn key_exists(&self, key: impl Into<Key>) -> Result<bool> {
+        Ok(self.get(key).await?.is_some())
+    }
+
+    /// The values of many keys, in the order asked; the same key may be asked for twice.
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get); one failure fails all.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn batch_get<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Bytes>>> {
+        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
+        let txn = self.with_deadline_if_pipelined();
+        let own = txn.own_writes(&keys).await?;
+        let unknown = keys.into_iter().zip(&own);
+        let unknown = unknown.filter_map(|(key, own)| (*own == Overlay::Unknown).then_some(key));
+        let unknown = unknown.collect();
+        let (inner, profile) = (&self.inner, txn.profile());
+        let io = Io::new(&inner.driver, "batch_get");
+        let read = batch_get(io, &inner.reads, &profile, unknown, Wanted::Value).await;
+        // In the order asked, also if a key is there twice.
+        let mut read = self.inner.conflict.note(read)?.into_iter();
+        let visible = |own| match own {
+            Overlay::Value(value) => Some(value),
+            Overlay::Deleted => None,
+            Overlay::Unknown => read.next().flatten().map(|found| found.value),
+        };
+        Ok(own.into_iter().map(visible).collect())
+    }
+
+    /// The rows of a range, in order: a stream that fetches page by page. Writes that the transaction makes during the
+    /// scan are visible only in pages that have not been fetched yet. A write that was [undone](Self::rollback_to) is not
+    /// returned. In a pipelined transaction the scan fails.
+    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
+        self.scan_of(self.inner.reads.clone(), range.into(), LockedRows::Wait)
+    }
+
+    fn scan_of(
+        &self,
+        reads: Arc<SnapshotReader>,
+        range: KeyRange,
+        locked_rows: LockedRows,
+    ) -> Scan {
+        let source = match self.mode() {
+            Mode::Pipelined => Source::Pipelined,
+            Mode::Optimistic | Mode::Pessimistic => Source::Transaction {
+                reads,
+                buffer: self.inner.buffer.clone(),
+                conflict: self.inner.conflict.clone(),
+                locked_rows,
+            },
+        };
+        // Not `self.profile()`: the scan outlives the call that makes it.
+        let profile = self.inner.profile.lock().clone();
+        Scan::new(self.inner.driver.clone(), source, range, profile)
+    }
+
+    /// The rows of a range that this transaction is about to change. See [`ScanForUpdate`], also for job queues.
+    pub fn scan_for_update(&self, range: impl Into<KeyRange>) -> ScanForUpdate {
+        ScanForUpdate::new(self.clone(), range.into())
+    }
+
+    /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it is
+    /// locked already.
+    ///
+    /// The value may be empty, unless the transaction is pipelined. Point reads of client-go report a key with an empty
+    /// value as missing.
+    ///
+    /// # Errors
+    ///
+    /// The value is too large; the transaction is too large, or has ended. If it is pessimistic, as
+    /// [`LockKeys`]: nothing is written then. If it is pipelined, the call may wait for a flush, and returns the
+    /// error of an earlier one, as [`flush`](Self::flush); an empty value is [`Error::EmptyValue`].
+    ///
+    /// # Dropping the future
+    ///
+    /// The key may be locked until the transaction ends.
+    pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
+        let (key, value) = (key.into(), value.into());
+        if self.is_pessimistic() {
+            self.lock().check_put(&key, value.as_bytes())?;
+            self.lock_permanently([&key]).await?;
+        }
+        self.flush_if_needed().await?;
+        self.write(|buffer| buffer.try_put_shared(&key, value.as_bytes(), &[]))
+    }
+
+    /// Writes many values. A pessimistic transaction locks all keys first, by one request for each region.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put). After an error none of the values is written, unless it is one of a
+    /// [`memory_hook`](TransactionOptions::memory_hook).
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn batch_put<K: Into<Key>, V: Into<Value>>(
+        &self,
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<()> {
+        let pairs = pairs.into_iter();
+        let pairs: Vec<(Key, Value)> = pairs
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect();
+        if self.is_pessimistic() {
+            {
+                let buffer = self.lock();
+                let check = |(key, value): &(Key, Value)| buffer.check_put(key, value.as_bytes());
+                pairs.iter().try_for_each(check)?;
+            }
+            self.lock_permanently(pairs.iter().map(|(key, _)| key))
+                .await?;
+        }
+        self.flush_if_needed().await?;
+        self.write(|buffer| {
+            let before = buffer.checkpoint();
+            let mut put =
+                |(key, value): &(Key, Value)| buffer.try_put_shared(key, value.as_bytes(), &[]);
+            let written = pairs.iter().try_for_each(&mut put);
+            written.or_else(|error| buffer.revert_to(before).and(Err(error)))
+        })
+    }
+
+    /// Writes a value for a key that must not have one.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put); [`Error::KeyExists`] here if the transaction is pessimistic, or wrote the key
+    /// itself, else by the commit. A pipelined transaction may report it for any later call, and can't be
+    /// committed then.
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
+        let (key, value) = (key.into(), value.into());
+        if self.is_pessimistic() {
+            let own = self.lock().lookup(&key)?;
+            self.lock().check_put(&key, value.as_bytes())?;
+            match own {
+                Overlay::Value(_) => return Err(Error::KeyExists { key }),
+                Overlay::Deleted => self.lock_permanently([&key]).await?,
+                Overlay::Unknown => self.lock_permanently([&key]).must_not_exist().await?,
+            };
+            return self.write(|buffer| match buffer.lookup(&key)? {
+                // Another insertion of this transaction came first.
+                Overlay::Value(_) => Err(Error::KeyExists { key: key.clone() }),
+                Overlay::Deleted | Overlay::Unknown => {
+                    buffer.try_put_shared(&key, value.as_bytes(), &[])
+                }
+            });
+        }
+        let txn = self.with_deadline_if_pipelined();
+        txn.insert_unlocked(&key, value.as_bytes()).await
+    }
+
+    /// Deletes a key, whether it has a value or not. A pessimistic transaction locks it first.
+    ///
+    /// # Errors
+    ///
+    /// The transaction is too large, or has ended. If it is pessimistic or pipelined, as [`put`](Self::put).
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
+        self.batch_delete([key]).await
+    }
+
+    /// Deletes many keys. A pessimistic transaction locks all of them first, by one request for each region.
+    ///
+    /// # Errors
+    ///
+    /// As [`delete`](Self::delete). If a key can't be locked, nothing is deleted. If a limit is exceeded, the keys
+    /// before that one are.
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn batch_delete<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<()> {
+        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
+        if self.is_pessimistic() {
+            self.lock_permanently(&keys).await?;
+        }
+        self.flush_if_needed().await?;
+        self.write(|buffer| keys.iter().try_for_each(|key| buffer.try_delete(key)))
+    }
+
+    /// Locks keys without writing them. In an optimistic transaction, the commit fails if another transaction
+    /// writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
+    pub fn lock_keys<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> LockKeys {
+        LockKeys::new(self.clone(), keys.into_iter().map(Into::into).collect())
+    }
+
+    fn check_open(&self) -> Result<()> {
+        match self.inner.ended.load(Ordering::Acquire) {
+            true => Err(Error::TransactionEnded),
+            false => Ok(()),
+        }
+    }
+
+    fn write(&self, write: impl FnOnce(&mut MemBuffer) -> Result<()>) -> Result<()> {
+        self.change(write)?;
+        self.check_memory()
+    }
+
+    fn change(&self, change: impl FnOnce(&mut MemBuffer) -> Result<()>) -> Result<()> {
+        let mut buffer = self.lock();
+        // Only now: a commit that has begun since would not see the change.
+        self.check_open()?;
+        change(&mut buffer)
+    }
+
+    /// Asks the application whether the writes may take as much memory as they do.
+    fn check_memory(&self) -> Result<()> {
+        let Some(hook) = &self.inner.options.hooks.memory else {
+            return Ok(());
+        };
+        let memory = match self.inner.written.pipeline() {
+            Some(pipeline) => pipeline.memory(),
+            None => self.lock().memory(),
+        };
+        hook(memory)
+    }
+
+    /// Marks a point to [go back to](Self::rollback_to). Costs nothing.
+    pub fn savepoint(&self) -> Savepoint {
+        Savepoint {
+            start_ts: self.start_timestamp(),
+            checkpoint: self.lock().checkpoint(),
+        }
+    }
+
+    /// Undoes the writes since a savepoint; it and those before it stay usable. Keys stay locked.
+    ///
+    /// # Errors
+    ///
+    /// The savepoint belongs to another transaction, or was invalidated by a rollback to an earlier one; or the
+    /// transaction has ended, or is pipelined and has written to TiKV since.
+    pub fn rollback_to(&self, savepoint: Savepoint) -> Result<()> {
+        if savepoint.start_ts != self.start_timestamp() {
+            return Err(Error::invalid_argument(
+                "the savepoint belongs to another transaction",
+            ));
+        }
+        self.change(|buffer| buffer.revert_to(savepoint.checkpoint))
+    }
+
+    /// How many times its writes were flushed.
+    fn generation(&self) -> u64 {
+        let pipeline = self.inner.written.pipeline();
+        pipeline.map_or(0, |pipeline| pipeline.generation())
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.roll_back_later();
+        if self.written.is_used_in_background() {
+            self.buffer.lock().keep_only_locks();
+        }
+    }
+}
+
+call_options!(transaction Transaction);
+
+/// Keeps the kind of lock out of the public API.
+struct BufferGuard<'a>(MutexGuard<'a, MemBuffer>);
+
+impl Deref for BufferGuard<'_> {
+    type Target = MemBuffer;
+    fn deref(&self) -> &MemBuffer {
+        &self.0
+    }
+}
+
+impl DerefMut for BufferGuard<'_> {
+    fn deref_mut(&mut self) -> &mut MemBuffer {
+        &mut self.0
+    }
+}
+
+impl fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Transaction({})", self.start_timestamp())
+    }
+}

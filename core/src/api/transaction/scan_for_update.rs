@@ -1,0 +1,295 @@
+//! Reads rows of a range in order to change them.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use futures_util::future::BoxFuture;
+
+use super::Transaction;
+use crate::api::read::scan::{Scan, ScanPosition};
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, KeyRange, KvPair};
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::Instant;
+use crate::txn::buffer::UndoMark;
+use crate::txn::buffer::merge::Overlay;
+
+/// How many rows are locked by one call, so that a caller who stops early has not locked many in vain.
+const ROWS_PER_CALL: usize = 32;
+
+/// The rows of a range, which the transaction is about to change, from [`Transaction::scan_for_update`].
+///
+/// A pessimistic transaction locks each row before it returns it, with the newest value. An optimistic one
+/// returns the rows as of its start, and its commit fails if another transaction has written one of them since.
+/// Gaps between rows are not locked: other transactions may add rows to the range.
+///
+/// A job queue takes the first jobs that nobody else is working on. Each worker tries the rows that the others hold,
+/// so many workers should take several jobs at once, or use separate prefixes.
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// # use tikv_core::KeyRange;
+/// let txn = client.begin_pessimistic().await?;
+/// let mut jobs = txn.scan_for_update(KeyRange::prefix("job/")).skip_locked().limit(1);
+/// if let Some(job) = jobs.try_next().await? {
+///     println!("working on {}", job.key());
+///     txn.delete(job.key().clone()).await?;
+/// }
+/// txn.commit().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// Without rows, all remaining jobs may be locked: poll again. A job that takes longer than GC keeps versions needs
+/// a [`Barrier`](crate::Barrier). Even then, its lock expires after `Config::txn.max_lock_ttl`.
+#[must_use = "nothing is read before rows are taken from it"]
+pub struct ScanForUpdate {
+    txn: Transaction,
+    position: ScanPosition,
+    left: usize,
+    reverse: bool,
+    skip_locked: bool,
+    /// Begins with the first row, at the newest version.
+    scan: Option<Scan>,
+    /// The last key of `scan`; `None` once it has ended.
+    scanned: Option<Key>,
+    /// Keys that may have a row, and are not locked.
+    found: VecDeque<Key>,
+    /// Rows to be returned.
+    locked: VecDeque<KvPair>,
+    /// The transaction's writes that `found` and `locked` depend on.
+    mark: Option<UndoMark>,
+}
+
+impl ScanForUpdate {
+    pub(crate) fn new(txn: Transaction, range: KeyRange) -> Self {
+        ScanForUpdate {
+            txn,
+            position: ScanPosition::new(range),
+            left: usize::MAX,
+            reverse: false,
+            skip_locked: false,
+            scan: None,
+            scanned: None,
+            found: VecDeque::new(),
+            locked: VecDeque::new(),
+            mark: None,
+        }
+    }
+
+    /// Returns no more rows than this. Only those rows are locked, plus any that are deleted during the scan, or
+    /// whose insertion fails during it.
+    pub fn limit(mut self, rows: usize) -> Self {
+        self.left = rows;
+        self
+    }
+
+    /// Returns the rows in descending order.
+    pub fn reverse(mut self) -> Self {
+        self.reverse = true;
+        self
+    }
+
+    /// Leaves out rows that another transaction has locked, instead of waiting for it. For pessimistic
+    /// transactions.
+    ///
+    /// An async commit is waited for up to 250 ms after its prewrite. If its locks stay longer, its rows are left out, even
+    /// if its `commit` has returned.
+    pub fn skip_locked(mut self) -> Self {
+        self.skip_locked = true;
+        self
+    }
+
+    /// The next row; `None` after the last one. A timeout covers the whole call, however many rows it skips.
+    ///
+    /// # Errors
+    ///
+    /// As [`Scan::try_next`], and as [`LockKeys`](crate::api::LockKeys). The call may be made again, and no row is
+    /// left out.
+    ///
+    /// # Dropping the future
+    ///
+    /// As after an error. Rows may be locked already.
+    pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
+        self.next(self.txn.deadline()).await
+    }
+
+    /// All rows that are left. This is one call: a timeout covers all rows.
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// // Removes the last ten jobs.
+    /// let jobs = txn.scan_for_update("job/".."job0").reverse().limit(10).into_vec().await?;
+    /// txn.batch_delete(jobs.iter().map(|job| job.key())).await?;
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`try_next`](Self::try_next).
+    ///
+    /// # Dropping the future
+    ///
+    /// Rows may stay locked until the transaction ends.
+    pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
+        let (mut rows, deadline) = (Vec::new(), self.txn.deadline());
+        while let Some(row) = self.next(deadline).await? {
+            rows.push(row);
+        }
+        Ok(rows)
+    }
+
+    /// Boxed, so that it is compiled once.
+    fn next(&mut self, deadline: Option<Instant>) -> BoxFuture<'_, Result<Option<KvPair>>> {
+        boxed(async move {
+            let mut is_exhausted = false;
+            while self.left > 0 {
+                let is_restarted = self.restart_if_undone();
+                if let Some(row) = self.take_locked()? {
+                    return Ok(Some(row));
+                }
+                if is_exhausted && !is_restarted {
+                    // A scan that has ended stays so.
+                    self.left = 0;
+                    break;
+                }
+                // What is read below may be written, and undone, by concurrent calls.
+                let now = self.txn.buffer().undo_mark(&KeyRange::empty());
+                self.mark = Some(now.with_later_writes());
+                if self.found.is_empty() {
+                    self.find(deadline).await?;
+                }
+                is_exhausted = self.found.is_empty();
+                match self.skip_locked {
+                    _ if is_exhausted => {}
+                    true => self.lock_free(deadline).await?,
+                    false => self.lock_all(deadline).await?,
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    /// Discards what was read ahead if it may contain writes that were undone since. Returns whether it did.
+    fn restart_if_undone(&mut self) -> bool {
+        let Some(mark) = self.mark else {
+            return false;
+        };
+        let buffer = self.txn.buffer();
+        if buffer.is_undone(mark) && !planted(Bug::LockScanKeepsOwnWrites) {
+            (self.scan, self.mark) = (None, None);
+            self.found.clear();
+            self.locked.clear();
+            return true;
+        }
+        if mark.has_later_writes() {
+            self.mark = Some(buffer.undo_mark(&self.read_ahead()));
+        }
+        false
+    }
+
+    /// The range that `scan` has covered, and that is not returned yet.
+    fn read_ahead(&self) -> KeyRange {
+        let rest = self.position.rest(self.reverse);
+        match (&self.scanned, self.reverse) {
+            (None, _) => rest,
+            (Some(key), true) => KeyRange::new(key, rest.end().cloned()),
+            (Some(key), false) => KeyRange::new(rest.start(), Some(key.next())),
+        }
+    }
+
+    /// The next row that is locked already.
+    fn take_locked(&mut self) -> Result<Option<KvPair>> {
+        while let Some(row) = self.locked.pop_front() {
+            let (key, value) = row.into_parts();
+            // The transaction may have written the row since it was locked.
+            let value = match self.txn.buffer().lookup(&key)? {
+                Overlay::Value(own) => own,
+                Overlay::Deleted => continue,
+                Overlay::Unknown => value,
+            };
+            self.left -= 1;
+            self.position.last = Some(key.clone());
+            return Ok(Some(KvPair::new(key, value)));
+        }
+        Ok(None)
+    }
+
+    /// Reads the next keys.
+    async fn find(&mut self, deadline: Option<Instant>) -> Result<()> {
+        if self.skip_locked && !self.txn.is_pessimistic() {
+            return Err(Error::invalid_argument(
+                "`skip_locked` has an effect in pessimistic transactions only",
+            ));
+        }
+        if self.scan.is_none() {
+            let txn = self.txn.with_deadline(deadline);
+            let scan = txn.scan_newest(self.position.rest(self.reverse)).await?;
+            let scan = scan.keys_only();
+            self.scan = Some(if self.reverse { scan.reverse() } else { scan });
+        }
+        while let Some(scan) = &mut self.scan
+            && self.found.len() < self.left.min(ROWS_PER_CALL)
+        {
+            let row = scan.next_until(deadline).await?;
+            self.scanned = row.map(|row| row.into_parts().0);
+            let Some(key) = &self.scanned else { break };
+            self.found.push_back(key.clone());
+        }
+        Ok(())
+    }
+
+    /// Locks all keys that were found, and keeps those that have a row.
+    async fn lock_all(&mut self, deadline: Option<Instant>) -> Result<()> {
+        let txn = self.txn.with_deadline(deadline);
+        let keys: Vec<Key> = self.found.iter().cloned().collect();
+        let values = txn.batch_get_for_update(keys).await?;
+        for (key, value) in self.found.drain(..).zip(values) {
+            self.locked
+                .extend(value.map(|value| KvPair::new(key, value)));
+        }
+        Ok(())
+    }
+
+    /// Locks the first row that nobody has locked.
+    async fn lock_free(&mut self, deadline: Option<Instant>) -> Result<()> {
+        let txn = self.txn.with_deadline(deadline);
+        while let Some(key) = self.found.front().cloned() {
+            let own = txn.buffer().lookup(&key)?;
+            let locking = txn.lock_permanently([&key]).no_wait();
+            let locked = match own {
+                // It is locked already, unless it was written through `buffer()`.
+                Overlay::Value(value) => locking.await.map(|_| Some(value)),
+                Overlay::Deleted => Ok(None),
+                Overlay::Unknown => {
+                    let locked = locking.only_if_exists().await;
+                    locked.map(|locked| locked.into_value(&key))
+                }
+            };
+            let value = match locked {
+                Err(Error::Locked(_)) => None,
+                locked => locked?,
+            };
+            self.found.pop_front();
+            if let Some(value) = value {
+                self.locked.push_back(KvPair::new(key, value));
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for ScanForUpdate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ScanForUpdate")
+            .field("range", &self.position.rest(self.reverse))
+            .field("limit", &self.left)
+            .field("reverse", &self.reverse)
+            .field("skip_locked", &self.skip_locked)
+            .finish_non_exhaustive()
+    }
+}

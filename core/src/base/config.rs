@@ -1,0 +1,570 @@
+//! The options of one client. Nothing here is process-wide: two clients share nothing.
+
+use std::num::{NonZeroU32, NonZeroUsize};
+use std::time::Duration;
+
+use tikv_proto::kvrpcpb;
+
+use super::error::{Error, Result};
+use super::keyspace::{ID_MAX, Keyspace};
+
+/// What the protocol does. Applications set these options in `tikv::Config`, which has the same
+/// sections.
+///
+/// ```
+/// use std::time::Duration;
+/// use tikv_core::ProtocolConfig;
+///
+/// let mut config = ProtocolConfig::default();
+/// config.pd.timeout = Duration::from_secs(1);
+/// config.validate()?;
+/// # Ok::<(), tikv_core::Error>(())
+/// ```
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct ProtocolConfig {
+    /// The keyspace whose keys the client reads and writes, for clusters with API version 2. Default none, for
+    /// clusters with API version 1 (client-go: `WithKeyspace`, `WithAPIVersion`).
+    pub keyspace: Option<Keyspace>,
+    /// How long connecting may take in all. Default 10 s.
+    pub connect_timeout: Duration,
+    /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
+    pub backoff_weight: NonZeroU32,
+    /// Whether a request whose leader can't be reached goes through another store, or another member of PD. Default off
+    /// (client-go: `enable-forwarding`).
+    pub forwarding: bool,
+    /// Whether requests with a resource group wait for its request units. Default on. If it is off, only TiKV looks
+    /// at their group (client-go: `EnableResourceControl`).
+    pub resource_control: bool,
+    /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then, whatever their
+    /// options say, and there is no fair locking. Default off (client-go: the build tag `nextgen`).
+    pub next_gen: bool,
+    /// Requests to PD.
+    pub pd: PdConfig,
+    /// Timestamps.
+    pub oracle: OracleConfig,
+    /// The region cache.
+    pub regions: RegionConfig,
+    /// Stores.
+    pub stores: StoreConfig,
+    /// Requests to TiKV.
+    pub requests: RequestConfig,
+    /// Transactions.
+    pub txn: TxnConfig,
+}
+
+/// Which requests go first where they queue: in this process, and in TiKV.
+/// (client-go: `SetPriority`)
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Priority {
+    /// After all others.
+    Low,
+    /// The default.
+    #[default]
+    Normal,
+    /// Before all others.
+    High,
+}
+
+impl Priority {
+    /// By the scale that PD's resource groups use.
+    pub(crate) fn in_queue(self) -> u32 {
+        match self {
+            Priority::Low => 1,
+            Priority::Normal => 8,
+            Priority::High => 16,
+        }
+    }
+
+    pub(crate) fn to_wire(self) -> kvrpcpb::CommandPri {
+        match self {
+            Priority::Low => kvrpcpb::CommandPri::Low,
+            Priority::Normal => kvrpcpb::CommandPri::Normal,
+            Priority::High => kvrpcpb::CommandPri::High,
+        }
+    }
+}
+
+/// Requests to PD.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Deserialize),
+    serde(default, deny_unknown_fields)
+)]
+pub struct PdConfig {
+    /// How long one request to PD may take. Default 3 s.
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub timeout: Duration,
+    /// Whether the first look-up of a key's region goes to one of PD's followers, which takes load off its leader.
+    /// The leader is asked if that fails, and for regions that have changed. Default off (PD Go client:
+    /// `EnableFollowerHandle`).
+    pub follower_reads: bool,
+    /// Stops region look-ups while PD is overloaded. Default never.
+    pub circuit_breaker: Option<CircuitBreaker>,
+}
+
+/// Holds back requests about regions while PD is overloaded, so that it can recover. Calls that need a region wait
+/// and try again, as after other failures of PD. (client-go: `ChangePDRegionMetaCircuitBreakerSettings`)
+///
+/// ```
+/// use tikv_core::{CircuitBreaker, ProtocolConfig};
+///
+/// let mut config = ProtocolConfig::default();
+/// config.pd.circuit_breaker = Some(CircuitBreaker::default());
+/// ```
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Deserialize),
+    serde(default, deny_unknown_fields)
+)]
+pub struct CircuitBreaker {
+    /// The percentage of requests that must fail to open the breaker: by timeout, broken connection or
+    /// `ResourceExhausted`. Default 50.
+    pub error_percent: u32,
+    /// The time window over which the error rate is measured. Default 30 s.
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub window: Duration,
+    /// The minimum average request rate at which the breaker can open. Default 10.
+    pub min_requests_per_second: u32,
+    /// How long the breaker stays open. Default 10 s.
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub cool_down: Duration,
+    /// How many requests have to succeed after that before all are sent again. Default 1.
+    pub probes: u32,
+}
+
+/// Timestamps.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Deserialize),
+    serde(default, deny_unknown_fields)
+)]
+pub struct OracleConfig {
+    /// The maximum age of the cached timestamp that is used to check lock expiry. Default 2 s.
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub low_resolution_interval: Duration,
+}
+
+/// The region cache.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Deserialize),
+    serde(default, deny_unknown_fields)
+)]
+pub struct RegionConfig {
+    /// How long a cached region may stay unused before it is loaded again. Default 600 s, plus
+    /// up to `ttl_jitter` (client-go: `RegionCacheTTL`).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub ttl: Duration,
+    /// The largest random part of a region's time in the cache. Default 60 s.
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub ttl_jitter: Duration,
+}
+
+/// Stores.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Deserialize),
+    serde(default, deny_unknown_fields)
+)]
+pub struct StoreConfig {
+    /// How many requests of this client to the regions of one store may wait for a response at once. More
+    /// fail with [`Error::TooManyRequests`]. The limit does not apply to pessimistic lock requests, commits, rollbacks,
+    /// lock status checks and heartbeats. A call that sends many requests lowers its own concurrency to this limit.
+    /// Default none (client-go: `store-limit`).
+    pub max_in_flight: Option<NonZeroU32>,
+    /// The timeout of a health check of a store that may be unreachable. Default 1 s
+    /// (client-go: `store-liveness-timeout`).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub liveness_timeout: Duration,
+    /// How often PD is asked for all stores, with their addresses and labels. Default 10 s
+    /// (client-go: `StoresRefreshInterval`).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub refresh_interval: Duration,
+}
+
+impl Default for StoreConfig {
+    fn default() -> Self {
+        StoreConfig {
+            max_in_flight: None,
+            liveness_timeout: Duration::from_secs(1),
+            refresh_interval: Duration::from_secs(10),
+        }
+    }
+}
+
+/// Requests to TiKV.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Deserialize),
+    serde(default, deny_unknown_fields)
+)]
+pub struct RequestConfig {
+    /// How long one attempt of a point request may take. Default 30 s
+    /// (client-go: `ReadTimeoutShort`).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub timeout: Duration,
+    /// How long one attempt of a request for many rows may take. Default 60 s
+    /// (client-go: `ReadTimeoutMedium`).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub range_timeout: Duration,
+    /// How long TiKV may work on a write before it drops it. It must stay below `timeout`: a write
+    /// that TiKV executes after the client has given up is what makes an outcome undetermined.
+    /// Default 20 s.
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub write_execution_limit: Duration,
+    /// How many rows the first page of a scan has. Default 256. `into_vec` reads a limit of up to four times as
+    /// many at once.
+    pub page_size: u32,
+    /// How many requests of one raw batch call may be in flight at once. Default 16.
+    pub raw_concurrency: usize,
+    /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding of
+    /// transactional keys adds one byte to every eight, so with the default of 8 KiB they can have up
+    /// to 7279 bytes.
+    pub max_key_bytes: usize,
+    /// How many bytes of keys and values the client's commits, lock calls, flushes and raw writes may have queued or
+    /// in flight. From this size on, new ones fail with [`Error::TooManyRequests`] before anything is sent. Reads,
+    /// clean-up and transactions that have locks are not refused, and one write may be larger. Default 1 GiB.
+    pub max_queued_bytes: usize,
+}
+
+/// Transactions.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Deserialize),
+    serde(default, deny_unknown_fields)
+)]
+pub struct TxnConfig {
+    /// How long a lock lives that is kept alive by heartbeats. At most 24 h. Default 20 s
+    /// (client-go: `ManagedLockTTL`).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub lock_ttl: Duration,
+    /// How long each call of a pessimistic transaction waits for locks in total, unless its options say
+    /// otherwise; zero does not wait. Default 50 s (client-go: for ever).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub lock_timeout: Duration,
+    /// The size of keys and values at which a region's mutations are split into several requests.
+    /// Default 16 KiB (client-go: `TxnCommitBatchSize`).
+    pub commit_batch_bytes: usize,
+    /// How many requests of one commit may be in flight at once. Default 128.
+    pub commit_concurrency: usize,
+    /// Whether small transactions use async commit, which saves one round trip. Default on
+    /// (client-go: `SetEnableAsyncCommit`, off).
+    pub async_commit: bool,
+    /// The maximum number of keys in an async commit. Default 256
+    /// (client-go: `AsyncCommit.KeysLimit`).
+    pub async_commit_max_keys: usize,
+    /// The maximum total size of the keys in an async commit, in bytes. Default 4 KiB
+    /// (client-go: `AsyncCommit.TotalKeySizeLimit`).
+    pub async_commit_max_bytes: usize,
+    /// Whether a transaction that fits into one request uses one-phase commit (1PC). Default on
+    /// (client-go: `SetEnable1PC`, off).
+    pub one_pc: bool,
+    /// How far the timestamp of an async or one-phase commit may be ahead of PD's time. Beyond this, the commit falls
+    /// back to two phases. At most 24 h. Default 2 s (client-go: `AsyncCommit.SafeWindow`).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub safe_window: Duration,
+    /// The age at which heartbeats end, and the locks of a transaction expire. Pipelined transactions have 24 h.
+    /// Default 1 h (client-go: `MaxTxnTTL`).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub max_lock_ttl: Duration,
+    /// The age at which a transaction may no longer commit. Default 24 h.
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub max_age: Duration,
+    /// The largest key and value together in a transaction, in bytes. Default 6 MiB, below the
+    /// 8 MiB that TiKV takes in one Raft entry.
+    pub max_entry_bytes: usize,
+    /// All keys and values of a transaction together, in bytes. Default 100 MiB. Pipelined transactions have
+    /// no limit.
+    pub max_bytes: usize,
+    /// A region that is about to get this many keys of one transaction is split before they are written, so that
+    /// the load is spread over several stores. Default 100,000.
+    pub presplit_keys: usize,
+    /// How many bytes of keys and values each of these parts gets. Default 32 MiB.
+    pub presplit_bytes: usize,
+    /// Optimistic commits of this client that write the same keys run one after the other; one that is certain to
+    /// conflict fails without a request. The value is the number of keys whose last commit is remembered.
+    /// Transactions with more keys take no latches. Default none (client-go: `TxnLocalLatches`).
+    pub local_latches: Option<NonZeroUsize>,
+    /// A pipelined transaction writes to TiKV once it has this many keys in memory, and
+    /// [`flush_min_bytes`](Self::flush_min_bytes). Default 10,000 (client-go: `MinFlushKeys`).
+    pub flush_min_keys: usize,
+    /// See [`flush_min_keys`](Self::flush_min_keys). Default 16 MiB (client-go: `MinFlushMemSize`).
+    pub flush_min_bytes: usize,
+    /// At this size, the buffer of a pipelined transaction is flushed whatever its number of keys, and writes wait
+    /// while another flush is running. Peak memory is about twice this value. Default 128 MiB
+    /// (client-go: `ForceFlushMemSizeThreshold`).
+    pub flush_max_bytes: usize,
+    /// How many commits, lock calls, flushes and removals of their locks the client may run at once. From this
+    /// number on, a transaction without locks fails to commit, lock or flush with [`Error::TooManyRequests`], before
+    /// anything is sent. Default 100,000.
+    pub max_background_tasks: usize,
+    /// How many tasks that no caller waits for may be stalled: without progress for 2 s, and with a request at a store
+    /// that does not respond. Further ones stop, and other transactions resolve their locks. No call fails because of this
+    /// limit. Default 64.
+    pub max_stalled_tasks: usize,
+}
+
+impl Default for ProtocolConfig {
+    fn default() -> Self {
+        ProtocolConfig {
+            keyspace: None,
+            connect_timeout: Duration::from_secs(10),
+            backoff_weight: NonZeroU32::new(2).unwrap_or(NonZeroU32::MIN),
+            forwarding: false,
+            resource_control: true,
+            next_gen: false,
+            pd: PdConfig::default(),
+            oracle: OracleConfig::default(),
+            regions: RegionConfig::default(),
+            stores: StoreConfig::default(),
+            requests: RequestConfig::default(),
+            txn: TxnConfig::default(),
+        }
+    }
+}
+
+impl Default for PdConfig {
+    fn default() -> Self {
+        PdConfig {
+            timeout: Duration::from_secs(3),
+            follower_reads: false,
+            circuit_breaker: None,
+        }
+    }
+}
+
+impl Default for CircuitBreaker {
+    fn default() -> Self {
+        CircuitBreaker {
+            error_percent: 50,
+            window: Duration::from_secs(30),
+            min_requests_per_second: 10,
+            cool_down: Duration::from_secs(10),
+            probes: 1,
+        }
+    }
+}
+
+impl Default for OracleConfig {
+    fn default() -> Self {
+        OracleConfig {
+            low_resolution_interval: Duration::from_secs(2),
+        }
+    }
+}
+
+impl Default for RegionConfig {
+    fn default() -> Self {
+        RegionConfig {
+            ttl: Duration::from_secs(600),
+            ttl_jitter: Duration::from_secs(60),
+        }
+    }
+}
+
+impl Default for RequestConfig {
+    fn default() -> Self {
+        RequestConfig {
+            timeout: Duration::from_secs(30),
+            range_timeout: Duration::from_secs(60),
+            write_execution_limit: Duration::from_secs(20),
+            page_size: 256,
+            raw_concurrency: 16,
+            max_key_bytes: 8 * 1024,
+            max_queued_bytes: 1024 * 1024 * 1024,
+        }
+    }
+}
+
+impl Default for TxnConfig {
+    fn default() -> Self {
+        TxnConfig {
+            lock_ttl: Duration::from_secs(20),
+            lock_timeout: Duration::from_secs(50),
+            commit_batch_bytes: 16 * 1024,
+            commit_concurrency: 128,
+            async_commit: true,
+            async_commit_max_keys: 256,
+            async_commit_max_bytes: 4096,
+            one_pc: true,
+            safe_window: Duration::from_secs(2),
+            max_lock_ttl: Duration::from_secs(3600),
+            max_age: Duration::from_secs(24 * 3600),
+            max_entry_bytes: 6 * 1024 * 1024,
+            max_bytes: 100 * 1024 * 1024,
+            presplit_keys: 100_000,
+            presplit_bytes: 32 * 1024 * 1024,
+            local_latches: None,
+            flush_min_keys: 10_000,
+            flush_min_bytes: 16 * 1024 * 1024,
+            flush_max_bytes: 128 * 1024 * 1024,
+            max_background_tasks: 100_000,
+            max_stalled_tasks: 64,
+        }
+    }
+}
+
+impl ProtocolConfig {
+    /// Checks that the options make sense together.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`] that names the option.
+    pub fn validate(&self) -> Result<()> {
+        let ProtocolConfig {
+            pd,
+            oracle,
+            regions,
+            stores,
+            requests,
+            txn,
+            ..
+        } = self;
+        for (name, value) in [
+            ("connect_timeout", self.connect_timeout),
+            ("pd.timeout", pd.timeout),
+            (
+                "oracle.low_resolution_interval",
+                oracle.low_resolution_interval,
+            ),
+            ("regions.ttl", regions.ttl),
+            ("stores.liveness_timeout", stores.liveness_timeout),
+            ("stores.refresh_interval", stores.refresh_interval),
+            ("requests.timeout", requests.timeout),
+            ("requests.range_timeout", requests.range_timeout),
+            (
+                "requests.write_execution_limit",
+                requests.write_execution_limit,
+            ),
+            ("txn.lock_ttl", txn.lock_ttl),
+            ("txn.max_lock_ttl", txn.max_lock_ttl),
+            ("txn.max_age", txn.max_age),
+        ] {
+            if value < Duration::from_millis(1) {
+                let message = format!("{name} is {value:?}, the minimum is 1 ms");
+                return Err(Error::invalid_argument(message));
+            }
+        }
+        // TiKV adds these to timestamps.
+        for (name, value) in [
+            ("txn.lock_ttl", txn.lock_ttl),
+            ("txn.safe_window", txn.safe_window),
+        ] {
+            if value > Duration::from_secs(24 * 3600) {
+                let message = format!("{name} is {value:?}, the maximum is 24 h");
+                return Err(Error::invalid_argument(message));
+            }
+        }
+        for (name, value) in [
+            ("requests.page_size", requests.page_size as usize),
+            ("requests.raw_concurrency", requests.raw_concurrency),
+            ("requests.max_key_bytes", requests.max_key_bytes),
+            ("txn.commit_batch_bytes", txn.commit_batch_bytes),
+            ("txn.commit_concurrency", txn.commit_concurrency),
+            ("txn.max_entry_bytes", txn.max_entry_bytes),
+            ("txn.max_bytes", txn.max_bytes),
+            ("txn.presplit_bytes", txn.presplit_bytes),
+            ("txn.flush_max_bytes", txn.flush_max_bytes),
+            ("requests.max_queued_bytes", requests.max_queued_bytes),
+            ("txn.max_background_tasks", txn.max_background_tasks),
+            ("txn.max_stalled_tasks", txn.max_stalled_tasks),
+        ] {
+            if value == 0 {
+                let message = format!("{name} is 0, the minimum is 1");
+                return Err(Error::invalid_argument(message));
+            }
+        }
+        if let Some(breaker) = &pd.circuit_breaker {
+            if !(1..=100).contains(&breaker.error_percent) {
+                let message = format!(
+                    "pd.circuit_breaker.error_percent is {}, the range is 1 to 100",
+                    breaker.error_percent
+                );
+                return Err(Error::invalid_argument(message));
+            }
+            if breaker.window < Duration::from_millis(1) {
+                let message = format!(
+                    "pd.circuit_breaker.window is {:?}, the minimum is 1 ms",
+                    breaker.window
+                );
+                return Err(Error::invalid_argument(message));
+            }
+            if breaker.probes == 0 {
+                let message = "pd.circuit_breaker.probes is 0, the minimum is 1";
+                return Err(Error::invalid_argument(message));
+            }
+        }
+        match &self.keyspace {
+            Some(Keyspace::Name(name)) if name.is_empty() => {
+                return Err(Error::invalid_argument(
+                    "the name of the keyspace is empty; the default one is Keyspace::DEFAULT",
+                ));
+            }
+            Some(Keyspace::Id(id)) if *id > ID_MAX => {
+                let message = format!("keyspace {id} can't exist: ids have 24 bits");
+                return Err(Error::invalid_argument(message));
+            }
+            Some(Keyspace::Name(_) | Keyspace::Id(_)) | None => {}
+        }
+        if requests.write_execution_limit >= requests.timeout {
+            return Err(Error::invalid_argument(format!(
+                "requests.write_execution_limit ({:?}) must be below requests.timeout ({:?}): set both",
+                requests.write_execution_limit, requests.timeout
+            )));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_defaults_are_valid_and_an_error_names_the_option() {
+        assert_eq!(ProtocolConfig::default().validate(), Ok(()));
+        let refused = |change: fn(&mut ProtocolConfig)| {
+            let mut config = ProtocolConfig::default();
+            change(&mut config);
+            config.validate().unwrap_err().to_string()
+        };
+        let error =
+            refused(|config| config.requests.write_execution_limit = config.requests.timeout);
+        assert!(error.contains("write_execution_limit"), "{error}");
+        let error = refused(|config| config.requests.raw_concurrency = 0);
+        assert!(error.contains("raw_concurrency"), "{error}");
+        let error = refused(|config| config.requests.max_queued_bytes = 0);
+        assert!(error.contains("max_queued_bytes"), "{error}");
+        let error = refused(|config| config.txn.max_background_tasks = 0);
+        assert!(error.contains("max_background_tasks"), "{error}");
+        let error = refused(|config| config.txn.max_stalled_tasks = 0);
+        assert!(error.contains("max_stalled_tasks"), "{error}");
+        for change in [
+            (|breaker| breaker.error_percent = 0) as fn(&mut CircuitBreaker),
+            |breaker| breaker.error_percent = 101,
+            |breaker| breaker.probes = 0,
+            |breaker| breaker.window = Duration::ZERO,
+        ] {
+            let mut config = ProtocolConfig::default();
+            change(config.pd.circuit_breaker.insert(CircuitBreaker::default()));
+            let error = config.validate().unwrap_err().to_string();
+            assert!(error.contains("pd.circuit_breaker"), "{error}");
+        }
+    }
+}

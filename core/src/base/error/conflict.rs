@@ -1,0 +1,216 @@
+//! What keeps a transaction from writing or reading a key: other transactions, and its own assertions.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::base::key::Key;
+use crate::base::time::Timestamp;
+
+/// Two writes of one key that can't both happen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WriteConflict {
+    /// The key.
+    pub key: Key,
+    /// The primary key of the transaction that failed, empty if not known.
+    pub primary: Key,
+    /// When the failed transaction began.
+    pub start_ts: Timestamp,
+    /// When the other one began; zero if not known.
+    pub conflict_start_ts: Timestamp,
+    /// When the other one committed; zero if it holds a lock and has not.
+    pub conflict_commit_ts: Timestamp,
+    /// TiKV's reason.
+    pub reason: ConflictReason,
+}
+
+impl WriteConflict {
+    /// A conflict of a transaction with the commit, or the lock, of another on `key`.
+    pub fn new(key: Key, start_ts: Timestamp, conflict_start_ts: Timestamp) -> Self {
+        WriteConflict {
+            key,
+            primary: Key::EMPTY,
+            start_ts,
+            conflict_start_ts,
+            conflict_commit_ts: Timestamp::ZERO,
+            reason: ConflictReason::Unknown,
+        }
+    }
+}
+
+impl fmt::Display for WriteConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (start_ts, other) = (self.start_ts, self.conflict_start_ts);
+        write!(f, "write conflict on key {}: ", self.key)?;
+        match self.conflict_commit_ts {
+            _ if self.reason == ConflictReason::SelfRolledBack => write!(
+                f,
+                "transaction {start_ts} was rolled back, usually because its locks expired"
+            ),
+            _ if self.reason == ConflictReason::ReadCommittedCheck => {
+                return write!(
+                    f,
+                    "it is locked, or was written after the read timestamp {start_ts}; read at a newer timestamp"
+                );
+            }
+            Timestamp::ZERO => write!(
+                f,
+                "transaction {other} has locked it, and this one started at {start_ts}"
+            ),
+            at if self.reason == ConflictReason::PessimisticRetry => {
+                return write!(
+                    f,
+                    "it was written at {at}, after the for_update_ts of the lock request; lock the key again with a newer for_update_ts, or retry in a new transaction"
+                );
+            }
+            at if other.is_zero() => write!(
+                f,
+                "it was written at {at}, after this transaction started at {start_ts}"
+            ),
+            at => write!(
+                f,
+                "transaction {other} wrote it at {at}, after this one started at {start_ts}"
+            ),
+        }?;
+        f.write_str("; retry in a new transaction")
+    }
+}
+
+/// TiKV's reason for a [`WriteConflict`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ConflictReason {
+    /// None was given.
+    Unknown,
+    /// An optimistic transaction found a newer version.
+    Optimistic,
+    /// A pessimistic lock request must be repeated with a newer timestamp.
+    PessimisticRetry,
+    /// The transaction has been rolled back, by itself or by one that found its lock expired.
+    SelfRolledBack,
+    /// A read-committed read found a newer version.
+    ReadCommittedCheck,
+    /// A constraint that was left to be checked at prewrite does not hold.
+    LazyUniquenessCheck,
+}
+
+/// Transactions that wait for each other's locks in a cycle.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Deadlock {
+    /// The key that was to be locked.
+    pub key: Key,
+    /// The transaction that holds the lock, by its start timestamp.
+    pub held_by: Timestamp,
+    /// The cycle: each transaction waits for the next one, as far as TiKV reported.
+    pub cycle: Vec<WaitFor>,
+}
+
+/// One transaction of a [`Deadlock`], and the lock that it waits for (client-go: `WaitForEntry`).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitFor {
+    /// The start timestamp of the transaction that waits.
+    pub txn: Timestamp,
+    /// The start timestamp of the lock holder.
+    pub held_by: Timestamp,
+    /// The locked key.
+    pub key: Key,
+    /// The resource tag of the request that waits, such as the digest of its statement.
+    pub resource_tag: bytes::Bytes,
+}
+
+impl fmt::Display for Deadlock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "deadlock on key {}, locked by transaction {}; roll back and retry in a new transaction",
+            self.key, self.held_by
+        )
+    }
+}
+
+/// A lock of another transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Locked {
+    /// The key.
+    pub key: Key,
+    /// The primary key of the transaction that holds the lock.
+    pub primary: Key,
+    /// The start timestamp of that transaction, which identifies it.
+    pub held_by: Timestamp,
+    /// The time to live of the lock, counted from `held_by`. A heartbeat may extend it.
+    pub ttl: Duration,
+    /// How long the call waited before it gave up.
+    pub waited: Duration,
+}
+
+impl fmt::Display for Locked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "key {} is locked by transaction {} (primary key {}, lock TTL {:?})",
+            self.key, self.held_by, self.primary, self.ttl
+        )?;
+        match self.waited.is_zero() {
+            true => Ok(()),
+            false => write!(f, "; gave up after {:?}", self.waited),
+        }
+    }
+}
+
+/// A key that is not what the transaction asserted of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AssertionFailed {
+    /// The key.
+    pub key: Key,
+    /// The transaction.
+    pub start_ts: Timestamp,
+    /// Whether the key was asserted to exist (or not to).
+    pub asserted_exists: bool,
+    /// When the version that is there was begun; zero if none is.
+    pub existing_start_ts: Timestamp,
+    /// When the version that is there was committed; zero if none is.
+    pub existing_commit_ts: Timestamp,
+}
+
+impl fmt::Display for AssertionFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = if self.asserted_exists {
+            "should exist, but does not"
+        } else {
+            "should not exist, but does"
+        };
+        write!(
+            f,
+            "assertion failed: key {} {what} (transaction {})",
+            self.key, self.start_ts
+        )
+    }
+}
+
+impl AssertionFailed {
+    /// The assertion of a transaction about `key` that does not hold.
+    pub fn new(key: Key, start_ts: Timestamp, asserted_exists: bool) -> Self {
+        AssertionFailed {
+            key,
+            start_ts,
+            asserted_exists,
+            existing_start_ts: Timestamp::ZERO,
+            existing_commit_ts: Timestamp::ZERO,
+        }
+    }
+}
+
+impl Deadlock {
+    /// A deadlock met at `key`.
+    pub fn new(key: Key, held_by: Timestamp, cycle: Vec<WaitFor>) -> Self {
+        Deadlock {
+            key,
+            held_by,
+            cycle,
+        }
+    }
+}

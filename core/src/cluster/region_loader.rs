@@ -1,0 +1,716 @@
+//! Regions: look-ups answer from the cache and go to PD when they must, once for all callers that miss
+//! the same at the same time. (client-go: `RegionCache`)
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use smallvec::SmallVec;
+use tikv_proto::metapb;
+
+use super::store_monitor::Stores;
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, KeyRange};
+use crate::base::keyspace::KeyCodec;
+use crate::base::sync::Mutex;
+use crate::base::time::Instant;
+use crate::base::wait_reason::{BackoffKind, Why};
+use crate::call::{Call, Profile};
+use crate::driver::io::Io;
+use crate::pd::{Pd, PdRegion};
+use crate::routing::{
+    Buckets, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup, Region, RegionCache,
+    RegionData, RegionVerId, Ttl, adjoin, covers, merge, remaining,
+};
+use crate::task::shared_load::{Loads, grace_period};
+use crate::task::singleflight::Dropped;
+use crate::telemetry::metrics::Measure;
+
+/// How many regions are asked for at once (client-go: `defaultRegionsPerBatch`).
+const PAGE: usize = 128;
+/// For how many keys regions are asked for at once. Several may be in one region.
+const KEYS_PER_SCAN: usize = 1024;
+/// Among how many keys those are looked for. All would be looked at again after each load.
+const KEYS_PER_LOOK: usize = 16 * KEYS_PER_SCAN;
+/// For how many ranges regions are asked for at once (client-go: `16 * defaultRegionsPerBatch`).
+const RANGES_PER_SCAN: usize = 2048;
+/// How many loads go on after their last waiter has left.
+const UNATTENDED_LOADS_MAX: usize = 32;
+/// How many regions that can still be used are loaded again at the same time.
+const RELOADS_MAX: usize = 256;
+
+/// The regions of a cluster.
+pub(crate) struct Regions {
+    cache: RegionCache,
+    pd: Arc<Pd>,
+    stores: Arc<Stores>,
+    codec: KeyCodec,
+    profile: Arc<Profile>,
+    loads: Arc<Loads<LoadOf, Result<Arc<Region>>>>,
+    /// Each reload in flight holds a clone.
+    reloads: Arc<()>,
+    /// Up to where the cache has been swept.
+    swept: Mutex<Key>,
+}
+
+/// What a region is loaded for; equal ones are loaded once.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LoadOf {
+    /// A part of the keys about which nothing usable is known.
+    Part(Wanted),
+    /// The region that replaced one that must not be used any more.
+    Successor(RegionVerId),
+}
+
+/// Which region.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Wanted {
+    /// The one that holds a key.
+    Holding(Key),
+    /// The same, with its buckets.
+    WithBuckets(Key),
+    /// The one in which a range ends, `None` being the end of all keys.
+    Ending(Option<Key>),
+}
+
+/// The first part of a range.
+pub(crate) struct Part {
+    pub(crate) range: KeyRange,
+    /// In how many regions it lies.
+    pub(crate) regions: usize,
+}
+
+/// Regions that PD named.
+struct Page {
+    /// Those that can be used.
+    regions: Vec<Arc<Region>>,
+    /// How many there are.
+    count: usize,
+    /// Where the last one ends, `None` being the end of all keys.
+    end: Option<Key>,
+}
+
+/// One end of a range: the region there is asked first.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Place<'a> {
+    /// The region that holds this key.
+    At(&'a Key),
+    /// The region in which a range ends that ends before this key; the last region for `None`.
+    Before(Option<&'a Key>),
+}
+
+impl Regions {
+    pub(crate) fn new(pd: Arc<Pd>, stores: Arc<Stores>, profile: Arc<Profile>) -> Self {
+        let to_ms = |time: std::time::Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        let ttl = Ttl {
+            base_ms: to_ms(profile.config.regions.ttl),
+            jitter_ms: to_ms(profile.config.regions.ttl_jitter),
+            seed: profile.random().draw() as u32,
+        };
+        Regions {
+            cache: RegionCache::new(ttl),
+            codec: pd.codec(),
+            loads: Loads::new(&profile.config, UNATTENDED_LOADS_MAX),
+            reloads: Arc::default(),
+            pd,
+            stores,
+            profile,
+            swept: Mutex::new(Key::EMPTY),
+        }
+    }
+
+    /// How the client's keys are stored.
+    pub(crate) fn codec(&self) -> KeyCodec {
+        self.codec
+    }
+
+    /// The region at a place.
+    pub(crate) async fn locate(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        place: Place<'_>,
+    ) -> Result<Arc<Region>> {
+        // How old a region may be is no matter of how long the call has waited.
+        match self.lookup(place, call.ended_at()) {
+            Lookup::Hit(region) => Ok(region),
+            // Rare, and its future is large: the callers' stays small without it.
+            found => boxed(self.locate_anew(call, place, found)).await,
+        }
+    }
+
+    fn lookup(&self, place: Place<'_>, now: Instant) -> Lookup {
+        match place {
+            Place::At(key) => self.cache.lookup(key, now),
+            Place::Before(end) => self.cache.lookup_end(end.map(|end| &**end), now),
+        }
+    }
+
+    async fn locate_anew(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        place: Place<'_>,
+        mut found: Lookup,
+    ) -> Result<Arc<Region>> {
+        let wanted = match place {
+            Place::At(key) => Wanted::Holding(key.clone()),
+            Place::Before(end) => Wanted::Ending(end.cloned()),
+        };
+        loop {
+            let region = match found {
+                Lookup::Hit(region) => return Ok(region),
+                Lookup::Reload(region) => {
+                    self.reload_later(call.io(), wanted.clone(), &region);
+                    region
+                }
+                Lookup::Miss(reason) => {
+                    let dead = match place {
+                        Place::At(key) => self.cache.covering(key),
+                        Place::Before(_) => None,
+                    };
+                    let of = match dead {
+                        Some(dead) => LoadOf::Successor(dead.ver_id()),
+                        None => LoadOf::Part(wanted.clone()),
+                    };
+                    let timer = call.timer();
+                    let loaded = self.load(call, of, wanted.clone()).await;
+                    let reason = reason.label();
+                    timer.stop(call, |time| Measure::RegionLoad { reason, time });
+                    loaded?
+                }
+            };
+            // After a split, a shared load may return the region beside the one that is wanted. And PD
+            // is asked twice for the end of a range: a split or a merge may come in between.
+            let is_there = match place {
+                Place::At(key) => region.contains(key),
+                Place::Before(end) => region.contains_by_end(end.map(|end| &**end)),
+            };
+            // A region that is older than the cached one was not put in. A store refuses it, and may name
+            // the current one. It is asked, but not without a pause.
+            let is_current = self.cache.get(region.ver_id()).is_some();
+            if is_there && is_current {
+                return Ok(region);
+            }
+            let unusable = || Error::Pd {
+                call: "QueryRegion",
+                message: format!("{} is outdated or does not hold the key", region.ver_id()).into(),
+            };
+            // It may have been invalidated since, because its store is lost.
+            let cause = region.loss().unwrap_or_else(unusable);
+            call.back_off(BackoffKind::RegionMiss, cause).await?;
+            found = self.lookup(place, call.now());
+            if is_there && matches!(found, Lookup::Miss(_)) {
+                return Ok(region);
+            }
+        }
+    }
+
+    /// Loads a region again that may be used until then, so that nobody waits for PD.
+    fn reload_later(self: &Arc<Self>, io: &Io<'_>, wanted: Wanted, region: &Arc<Region>) {
+        let counted = self.reloads.clone();
+        if Arc::strong_count(&counted) - 1 > RELOADS_MAX {
+            // A later look-up tries again.
+            return region.set_flag(Flag::DelayedReady);
+        }
+        let (regions, old) = (self.clone(), region.clone());
+        io.spawn("reload_region", move |io| async move {
+            let _counted = counted;
+            let deadline = io.now() + grace_period(&regions.profile.config);
+            let call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
+            let mut call = call.with_deadline(Some(deadline));
+            if regions.load_now(&mut call, &wanted, false).await.is_err() {
+                old.set_flag(Flag::DelayedPending);
+            }
+        });
+    }
+
+    /// Waits for loads until one ends, or the budget of the call is used up: the first one may have begun
+    /// long before the call.
+    async fn load(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        of: LoadOf,
+        wanted: Wanted,
+    ) -> Result<Arc<Region>> {
+        loop {
+            let began = call.now();
+            match self.join_load(call, of.clone(), wanted.clone()).await {
+                Err(Error::Unavailable(gave_up)) if call.charge(&gave_up, began) => {}
+                loaded => return loaded,
+            }
+        }
+    }
+
+    async fn join_load(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        of: LoadOf,
+        wanted: Wanted,
+    ) -> Result<Arc<Region>> {
+        let load = self.start_load(call.io(), of, wanted);
+        let why = Why::Backoff(BackoffKind::RegionMiss);
+        let loaded = call.wait(why, load).await;
+        call.report_if_slow();
+        loaded.map_err(|error| error.or_last(|| self.pd.loss()))??
+    }
+
+    /// Starts a load unless it is in flight. The future waits for it.
+    fn start_load(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        of: LoadOf,
+        wanted: Wanted,
+    ) -> impl Future<Output = Result<Result<Arc<Region>>, Dropped>> + use<> {
+        let regions = self.clone();
+        // A follower could return the very region that a store has just refused.
+        let asks_follower = self.profile.config.pd.follower_reads && matches!(of, LoadOf::Part(_));
+        // Several callers wait for the load, so it has a budget of its own; the caller's deadline
+        // bounds only the caller's wait.
+        self.loads.join(io, "load_region", of, async move |io| {
+            let mut call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
+            if asks_follower
+                && let Wanted::Holding(key) = &wanted
+                && let Some(region) = regions.load_from_follower(&call, key).await
+            {
+                return Ok(region);
+            }
+            regions.load_now(&mut call, &wanted, true).await
+        })
+    }
+
+    async fn load_now(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        wanted: &Wanted,
+        replace: bool,
+    ) -> Result<Arc<Region>> {
+        let mode = InsertMode {
+            invalidate_old: replace,
+            from_pd_leader: true,
+        };
+        loop {
+            let found = match wanted {
+                Wanted::Holding(key) => self.pd.region_by_key(call, key, false).await?,
+                Wanted::WithBuckets(key) => {
+                    let mut found = self.pd.region_by_key(call, key, true).await?;
+                    // PD knows of none: that is remembered, too.
+                    found.buckets.get_or_insert_default();
+                    found
+                }
+                Wanted::Ending(end) => self.pd.region_by_end(call, end.as_ref()).await?,
+            };
+            let Some(found) = self.decode(found) else {
+                let cause = Error::Pd {
+                    call: "QueryRegion",
+                    message: "the region is not in the keyspace".into(),
+                };
+                call.back_off(BackoffKind::PdRpc, cause).await?;
+                continue;
+            };
+            match self.insert(call, found, mode).await {
+                Ok(inserted) => return Ok(inserted.region().clone()),
+                Err(unusable @ Error::Pd { .. }) => {
+                    call.back_off(BackoffKind::PdRpc, unusable).await?
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Loads a region from one of PD's followers. `None`: the leader has to be asked.
+    async fn load_from_follower(&self, call: &Call<'_>, key: &Key) -> Option<Arc<Region>> {
+        let found = self.decode(self.pd.region_from_follower(call, key).await?)?;
+        let mode = InsertMode {
+            invalidate_old: true,
+            from_pd_leader: false,
+        };
+        match self.insert(call, found, mode).await.ok()? {
+            Inserted::Added(region) | Inserted::Kept(region) => Some(region),
+            Inserted::Stale(_) => None,
+        }
+    }
+
+    /// Caches a region that PD has returned.
+    async fn insert(
+        &self,
+        call: &Call<'_>,
+        found: RegionData,
+        mode: InsertMode,
+    ) -> Result<Inserted> {
+        self.resolve_stores(call, std::slice::from_ref(&found))
+            .await?;
+        let inserted = self.cache.load(found, &self.stores.table, mode, call.now());
+        let inserted = inserted.map_err(|unusable| Error::Pd {
+            call: "QueryRegion",
+            message: unusable.to_string().into(),
+        })?;
+        self.sweep(call.now());
+        Ok(inserted)
+    }
+
+    /// Asks PD about the stores of regions that are not known yet.
+    async fn resolve_stores(&self, call: &Call<'_>, regions: &[RegionData]) -> Result<()> {
+        let table = &self.stores.table;
+        let unknown = regions
+            .iter()
+            .flat_map(|data| data.unresolved_stores(table));
+        let unknown: BTreeSet<u64> = unknown.collect();
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let ids = unknown.into_iter().collect();
+        let why = Why::Backoff(BackoffKind::PdRpc);
+        let resolved = call.wait(why, self.stores.resolve(call.io(), ids)).await;
+        resolved.map_err(|error| error.or_last(|| self.pd.loss()))
+    }
+
+    /// What PD said of a region, with the bounds that callers know. The range may be empty: such a region
+    /// holds none of the caller's keys. `None` if it lies outside of the keyspace.
+    fn decode(&self, found: PdRegion) -> Option<RegionData> {
+        let codec = self.codec;
+        // In the cache, a slice would keep the whole response in memory.
+        let own = |key: &Bytes| Bytes::copy_from_slice(key);
+        let buckets = |buckets: metapb::Buckets| {
+            let keys = buckets.keys.iter();
+            let keys = keys.filter_map(|key| codec.decode_bound(&own(key)));
+            Arc::new(Buckets::new(buckets.version, keys.collect()))
+        };
+        Some(RegionData {
+            range: codec
+                .decode_range(&own(&found.region.start_key), &own(&found.region.end_key))?,
+            meta: found.region,
+            leader: found.leader,
+            down: found.down,
+
+            buckets: found.buckets.map(buckets),
+        })
+    }
+
+    /// A store refused a request that was made for older buckets, and named the current ones.
+    /// (client-go: `OnBucketVersionNotMatch`)
+    pub(crate) fn on_bucket_version_not_match(
+        &self,
+        region: &Region,
+        version: u64,
+        keys: &[Bytes],
+    ) {
+        let keys = keys.iter().cloned().map(Key::from).collect();
+        region.update_buckets(Arc::new(Buckets::new(version, keys)));
+    }
+
+    /// A store answered that a region has buckets of this version. If they are newer than those that are
+    /// cached, they are loaded in the background, once for all who noticed.
+    /// (client-go: `UpdateBucketsIfNeeded`)
+    pub(crate) fn refresh_buckets(self: &Arc<Self>, io: &Io<'_>, region: &Region, latest: u64) {
+        let known = region.buckets().map_or(0, |buckets| buckets.version());
+        if latest <= known || self.cache.get(region.ver_id()).is_none() {
+            return;
+        }
+        let wanted = Wanted::WithBuckets(region.start().clone());
+        // Without them the region is used as a whole.
+        drop(self.start_load(io, LoadOf::Part(wanted.clone()), wanted));
+    }
+
+    /// The region that holds a key, with its buckets if PD knows any. Requests need none, so most regions are
+    /// cached without.
+    pub(crate) async fn locate_with_buckets(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        key: &Key,
+    ) -> Result<Arc<Region>> {
+        let cached = self.cache.peek(key, call.now());
+        if cached.is_none_or(|region| region.buckets().is_none()) {
+            let wanted = Wanted::WithBuckets(key.clone());
+            self.load(call, LoadOf::Part(wanted.clone()), wanted)
+                .await?;
+        }
+        self.locate(call, Place::At(key)).await
+    }
+
+    /// The region with this id, if there is one. (client-go: `LocateRegionByID`)
+    pub(crate) async fn locate_id(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        id: u64,
+    ) -> Result<Option<Arc<Region>>> {
+        match self.cache.lookup_id(id, call.now()) {
+            Lookup::Hit(region) => return Ok(Some(region)),
+            Lookup::Reload(region) => {
+                self.reload_later(call.io(), Wanted::Holding(region.start().clone()), &region);
+                return Ok(Some(region));
+            }
+            Lookup::Miss(_) => {}
+        }
+        let found = self.pd.region_by_id(call, id).await?;
+        let Some(found) = found
+            .and_then(|found| self.decode(found))
+            .filter(|found| !found.range.is_empty())
+        else {
+            return Ok(None);
+        };
+        let mode = InsertMode {
+            invalidate_old: false,
+            from_pd_leader: true,
+        };
+        Ok(Some(self.insert(call, found, mode).await?.region().clone()))
+    }
+
+    /// The region of `key` if it is cached, usable or not.
+    pub(crate) fn cached(&self, key: &Key) -> Option<Arc<Region>> {
+        self.cache.covering(key)
+    }
+
+    /// Looks at the next few regions of the cache and throws out those that are of no more use.
+    /// Done whenever one is loaded.
+    fn sweep(&self, now: Instant) {
+        self.sweep_next(GC_REGIONS, now);
+    }
+
+    /// As [`sweep`](Self::sweep), from time to time: regions that are to be loaded again are noticed here.
+    pub(crate) fn sweep_many(&self, now: Instant) {
+        self.sweep_next(10 * GC_REGIONS, now);
+    }
+
+    fn sweep_next(&self, count: usize, now: Instant) {
+        let mut swept = self.swept.lock();
+        let next = self.cache.collect(&swept, count, now);
+        *swept = next;
+    }
+
+    /// Sorted keys by region: each region with the places of its keys.
+    pub(crate) async fn group<K: AsRef<[u8]>>(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        keys: &[K],
+    ) -> Result<SmallVec<[(Arc<Region>, Range<usize>); 1]>> {
+        let mut groups = SmallVec::new();
+        // Before the second place, no region was missing.
+        let (mut done, mut looked) = (0, 0);
+        loop {
+            let cached = self.cache.group(&keys[done..], call.now());
+            for group in cached.groups {
+                groups.push((group.region, group.keys.start + done..group.keys.end + done));
+            }
+            let Some(missing) = cached.missing else {
+                return Ok(groups);
+            };
+            done += missing;
+            // The first one is loaded together with other callers; if more are missing, those of all
+            // other keys at once.
+            let key = Key::from(keys[done].as_ref());
+            let region = self.locate(call, Place::At(&key)).await?;
+            let held = keys[done..].iter();
+            let end = done + held.take_while(|key| region.contains(key.as_ref())).count();
+            groups.push((region, done..end));
+            done = end;
+            // Each region that is to be loaded again leads here, also if none is missing.
+            if done >= looked {
+                let end = keys.len().min(done + KEYS_PER_LOOK);
+                let missing = self.missing(&keys[done..end], call.now());
+                if missing.is_empty() {
+                    looked = end;
+                }
+                self.load_ranges(call, missing).await?;
+            }
+        }
+    }
+
+    /// Ranges that hold keys of regions that are not cached: not all, but those of the first one.
+    fn missing<K: AsRef<[u8]>>(&self, keys: &[K], now: Instant) -> Vec<KeyRange> {
+        // A region that is to be loaded again can be used until then.
+        let is_missing = |key: &&K| match self.cache.covering(key.as_ref()) {
+            Some(region) => !region.is_valid(now),
+            None => true,
+        };
+        let missing: Vec<&K> = keys.iter().filter(is_missing).collect();
+        let step = missing.len().div_ceil(KEYS_PER_SCAN).max(1);
+        let range = |key: &K| {
+            let key = Key::from(key.as_ref());
+            let end = key.next();
+            KeyRange::new(key, Some(end))
+        };
+        missing.into_iter().step_by(step).map(range).collect()
+    }
+
+    /// The regions of sorted, disjoint ranges, in order. (client-go: `BatchLocateKeyRanges`)
+    pub(crate) async fn cover(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        ranges: &[KeyRange],
+    ) -> Result<Vec<Arc<Region>>> {
+        let cover = self.cache.cover(ranges, call.now());
+        let loaded = self.load_ranges(call, cover.holes).await?;
+        Ok(merge(cover.regions, loaded))
+    }
+
+    /// The regions of sorted, disjoint ranges, in order. Within a range, each begins where the one before it ends.
+    pub(crate) async fn locate_ranges(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        ranges: &[KeyRange],
+    ) -> Result<Vec<Arc<Region>>> {
+        loop {
+            let regions = self.cover(call, ranges).await?;
+            let is_whole = |range: &KeyRange| {
+                let first =
+                    regions.partition_point(|it| it.end().is_some_and(|end| end <= range.start()));
+                let held = regions[first..].iter().map(|region| region.range());
+                adjoin(
+                    range,
+                    held.take_while(|held| !held.intersect(range).is_empty()),
+                )
+            };
+            if ranges.iter().all(is_whole) {
+                return Ok(regions);
+            }
+            let cause = Error::Pd {
+                call: "BatchScanRegions",
+                message: "regions have changed, or have no available peers".into(),
+            };
+            call.back_off(BackoffKind::RegionMiss, cause).await?;
+        }
+    }
+
+    /// The part of a range that lies in its first regions, `limit` at most, and what comes after it. PD is
+    /// asked, and the regions are cached. (client-go: `BatchLoadRegionsFromKey`)
+    pub(crate) async fn first_part(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        range: KeyRange,
+        limit: usize,
+    ) -> Result<(Part, Option<KeyRange>)> {
+        let page = self
+            .load_page(call, std::slice::from_ref(&range), limit)
+            .await?;
+        let rest = remaining(std::slice::from_ref(&range), page.end.as_ref()).pop();
+        let range = match &rest {
+            Some(rest) => KeyRange::new(range.start().clone(), Some(rest.start().clone())),
+            None => range,
+        };
+        let regions = page.count;
+        Ok((Part { range, regions }, rest))
+    }
+
+    /// The region that was found as `ver_id` must not be used any more.
+    /// (client-go: `InvalidateCachedRegion`)
+    pub(crate) fn invalidate(&self, ver_id: RegionVerId, now: Instant) {
+        if let Some(region) = self.cache.get(ver_id) {
+            region.invalidate(InvalidReason::Other, now);
+        }
+    }
+
+    /// As [`invalidate`](Self::invalidate), for the cached region that starts at `key`, if there is one.
+    pub(crate) fn invalidate_if_starts_at(&self, key: &Key, now: Instant) {
+        if let Some(region) = self
+            .cache
+            .covering(key)
+            .filter(|region| region.start() == key)
+        {
+            region.invalidate(InvalidReason::Other, now);
+        }
+    }
+
+    /// Loads the regions of sorted, disjoint ranges, a page at a time.
+    fn load_ranges<'a>(
+        self: &'a Arc<Self>,
+        call: &'a mut Call<'_>,
+        ranges: Vec<KeyRange>,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Region>>>> {
+        boxed(async move {
+            let (mut loaded, mut reached) = (Vec::new(), Key::EMPTY);
+            for ranges in ranges.chunks(RANGES_PER_SCAN) {
+                let mut left = remaining(ranges, Some(&reached));
+                while !left.is_empty() {
+                    let page = self.load_page(call, &left, PAGE).await?;
+                    loaded.extend(page.regions);
+                    let Some(end) = page.end else {
+                        return Ok(loaded);
+                    };
+                    left = remaining(&left, Some(&end));
+                    reached = end;
+                }
+            }
+            Ok(loaded)
+        })
+    }
+
+    /// Loads the first regions of sorted, disjoint ranges, `limit` at most. Those that they replace are
+    /// not invalidated: requests under way go on.
+    async fn load_page(
+        &self,
+        call: &mut Call<'_>,
+        ranges: &[KeyRange],
+        limit: usize,
+    ) -> Result<Page> {
+        let mode = InsertMode {
+            invalidate_old: false,
+            from_pd_leader: true,
+        };
+        loop {
+            let found = self.pd.scan_regions(call, ranges, limit).await?;
+            let found = found.into_iter().filter_map(|one| self.decode(one));
+            let found: Vec<RegionData> = found.collect();
+            let found_ranges: Vec<KeyRange> = found.iter().map(|data| data.range.clone()).collect();
+            let end = found_ranges.last().and_then(KeyRange::end).cloned();
+            let is_before = end
+                .as_ref()
+                .zip(ranges.first())
+                .is_some_and(|(end, first)| end <= first.start());
+            if is_before || !covers(ranges, &found_ranges, Some(limit)) {
+                // A region that was split or merged has sent PD no heartbeat since.
+                let cause = Error::Pd {
+                    call: "BatchScanRegions",
+                    message: "a gap between the regions".into(),
+                };
+                call.back_off(BackoffKind::PdRpc, cause).await?;
+                continue;
+            }
+            self.resolve_stores(call, &found).await?;
+            let (mut regions, mut count) = (Vec::new(), 0);
+            for data in found.into_iter().filter(|data| !data.range.is_empty()) {
+                count += 1;
+                // A region that can't be built is loaded when it is asked for.
+                let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
+                regions.extend(inserted.map(|inserted| inserted.region().clone()));
+            }
+            self.sweep_next(GC_REGIONS.max(2 * count), call.now());
+            return Ok(Page {
+                regions,
+                count,
+                end,
+            });
+        }
+    }
+
+    /// A store refused the epoch of `old` and named the regions that are there now. Returns whether one of them
+    /// replaces it.
+    pub(crate) fn on_epoch_not_match(
+        &self,
+        io: &Io<'_>,
+        old: &Arc<Region>,
+        current: &[metapb::Region],
+        answered_by: u64,
+    ) -> bool {
+        let data = |region: &metapb::Region| RegionData {
+            range: KeyRange::from_wire(region.start_key.clone(), region.end_key.clone()),
+            meta: region.clone(),
+            ..RegionData::default()
+        };
+        let current: Vec<RegionData> = current.iter().map(data).collect();
+        // The regions are built of the peers on stores that are known; PD need not even be up.
+        let table = &self.stores.table;
+        let unknown = current
+            .iter()
+            .flat_map(|data| data.unresolved_stores(table))
+            .collect();
+        self.stores.resolve_later(io, unknown);
+        let cached = self
+            .cache
+            .on_epoch_not_match(old, current, answered_by, table, io.now());
+        let overlaps = |region: &Arc<Region>| !region.range().intersect(old.range()).is_empty();
+        cached.iter().any(overlaps)
+    }
+}

@@ -1,0 +1,327 @@
+//! A token bucket: when the requests of this client may use the request units of a resource group. One token is
+//! one request unit. The time is passed in. (PD's client: `controller.Limiter`)
+
+use std::time::Duration;
+
+use crate::base::time::Instant;
+
+/// For how long PD is asked to grant tokens, and how often it learns what was used.
+pub(crate) const PERIOD: Duration = Duration::from_secs(5);
+/// More tokens are asked for once this part of the last grant is left.
+const RESERVE: f64 = 0.1;
+/// How long before the end of a grant over time the next one is asked for.
+const ASK_EARLY: Duration = Duration::from_millis(1250);
+/// How often PD is asked that has not answered.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+
+/// How many tokens a bucket can hold.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Capacity {
+    /// Requests need no tokens.
+    Unlimited,
+    /// Any number.
+    Any,
+    /// At most so many.
+    Limited(f64),
+}
+
+/// PD's burst limit.
+impl From<i64> for Capacity {
+    fn from(burst_limit: i64) -> Self {
+        match burst_limit {
+            -1 => Capacity::Unlimited,
+            // With -2, PD grants a moderate burst.
+            ..=0 => Capacity::Any,
+            limit => Capacity::Limited(limit as f64),
+        }
+    }
+}
+
+/// Tokens from PD.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Grant {
+    pub(super) tokens: f64,
+    /// The time over which they come in; zero for at once.
+    pub(super) over: Duration,
+    pub(super) capacity: Capacity,
+}
+
+/// The tokens of one group in one client.
+#[derive(Clone, Debug)]
+pub(super) struct Bucket {
+    /// As of `counted_at`. Negative if requests wait for tokens that come in later.
+    tokens: f64,
+    counted_at: Instant,
+    /// How many come in each second.
+    rate: f64,
+    capacity: Capacity,
+    /// When all tokens of the last grant have come in.
+    granted_until: Instant,
+    /// Below this number of tokens, PD is asked for more.
+    low: f64,
+    /// The earliest time of that request.
+    ask_from: Instant,
+}
+
+impl Bucket {
+    /// The bucket of a group before PD has granted anything: a second's worth of tokens, and no more. PD is to be
+    /// asked at once.
+    pub(super) fn new(fill_rate: f64, capacity: Capacity, now: Instant) -> Self {
+        Bucket {
+            tokens: fill_rate,
+            counted_at: now,
+            rate: 0.0,
+            capacity: match capacity {
+                Capacity::Unlimited => Capacity::Unlimited,
+                Capacity::Any | Capacity::Limited(_) => Capacity::Any,
+            },
+            granted_until: now,
+            low: f64::INFINITY,
+            ask_from: now,
+        }
+    }
+
+    /// How many tokens there are.
+    pub(super) fn available(&self, now: Instant) -> f64 {
+        let came_in = self.rate * now.since(self.counted_at).as_secs_f64();
+        match self.capacity {
+            Capacity::Unlimited => self.tokens,
+            Capacity::Any => {
+                // Tokens go on coming in until PD's next answer, but an idle group must not collect them.
+                let granted_time = self.granted_until.since(self.counted_at);
+                let granted = self.tokens + self.rate * granted_time.as_secs_f64();
+                (self.tokens + came_in).min(granted.max(self.rate * PERIOD.as_secs_f64()))
+            }
+            Capacity::Limited(limit) => (self.tokens + came_in).min(limit),
+        }
+    }
+
+    /// From when on PD is to be asked for more tokens; `None` as long as there are enough.
+    pub(super) fn ask_from(&self, now: Instant) -> Option<Instant> {
+        let is_low = self.capacity != Capacity::Unlimited && self.available(now) < self.low;
+        is_low.then_some(self.ask_from)
+    }
+
+    /// Takes tokens for a request, which has to wait for the returned time.
+    ///
+    /// # Errors
+    ///
+    /// It would have to wait for longer than `limit`: for so long, or for ever. No token is taken.
+    pub(super) fn take(
+        &mut self,
+        now: Instant,
+        tokens: f64,
+        limit: Duration,
+    ) -> Result<Duration, Duration> {
+        let missing = tokens - self.available(now);
+        let wait = match missing > 0.0 && self.capacity != Capacity::Unlimited {
+            true => Duration::try_from_secs_f64(missing / self.rate).unwrap_or(Duration::MAX),
+            false => Duration::ZERO,
+        };
+        if wait > limit {
+            // More is needed than there is.
+            self.low = f64::INFINITY;
+            return Err(wait);
+        }
+        self.charge(now, tokens);
+        Ok(wait)
+    }
+
+    /// Takes tokens, if need be those that have not come in yet. A negative number gives tokens back.
+    pub(super) fn charge(&mut self, now: Instant, tokens: f64) {
+        if self.capacity != Capacity::Unlimited {
+            self.count(now);
+            self.tokens -= tokens;
+        }
+    }
+
+    /// Adds a grant. `needed` is how many tokens are used until PD is asked the next time.
+    pub(super) fn refill(&mut self, now: Instant, grant: Grant, needed: f64) {
+        let rest = self.rate * self.granted_until.since(now).as_secs_f64();
+        let granted = grant.tokens + rest;
+        self.count(now);
+        (self.capacity, self.granted_until) = (grant.capacity, now + grant.over);
+        if grant.capacity == Capacity::Unlimited {
+            (self.tokens, self.rate) = (0.0, 0.0);
+        } else if grant.over.is_zero() {
+            (self.tokens, self.rate) = (self.tokens + granted, 0.0);
+            // A request may need more than the limit at once, and PD has granted it.
+            if let Capacity::Limited(limit) = grant.capacity {
+                self.capacity = Capacity::Limited(limit.max(self.tokens));
+            }
+            (self.low, self.ask_from) = (self.tokens.min(needed) * RESERVE, now);
+        } else {
+            self.rate = granted / grant.over.as_secs_f64();
+            let pause = grant.over.saturating_sub(ASK_EARLY).max(grant.over / 2);
+            (self.low, self.ask_from) = (1.0, now + pause);
+        }
+    }
+
+    /// Lets tokens come in at this rate if there are too few, since PD has granted none.
+    pub(super) fn refill_without_pd(&mut self, now: Instant, fill_rate: f64) {
+        if self.ask_from(now).is_some() {
+            self.count(now);
+            (self.rate, self.capacity) = (fill_rate, Capacity::Limited(fill_rate));
+            (self.granted_until, self.ask_from) = (now, now + ASK_AGAIN);
+        }
+    }
+
+    /// Adds what has come in.
+    fn count(&mut self, now: Instant) {
+        self.tokens = self.available(now);
+        self.counted_at = self.counted_at.max(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FOREVER: Duration = Duration::from_secs(u64::MAX / 4);
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_millis(seconds * 1000)
+    }
+
+    /// A bucket with some tokens into which more come in.
+    fn bucket(tokens: f64, rate: f64, capacity: Capacity) -> Bucket {
+        Bucket {
+            tokens,
+            rate,
+            capacity,
+            ..Bucket::new(0.0, capacity, at(0))
+        }
+    }
+
+    fn grant(tokens: f64, over_s: u64, burst_limit: i64) -> Grant {
+        Grant {
+            tokens,
+            over: Duration::from_secs(over_s),
+            capacity: burst_limit.into(),
+        }
+    }
+
+    #[test]
+    fn requests_wait_for_the_tokens_that_come_in() {
+        let mut bucket = bucket(2.0, 1.0, Capacity::Any);
+        for (now, tokens, limit, expected) in [
+            (0, 3.0, None, Ok(1)),
+            (0, 3.0, None, Ok(4)),
+            (3, 2.0, None, Ok(3)),
+            (3, 2.0, Some(4), Err(5)),
+            (5, 2000.0, Some(100), Err(2001)),
+            (3, 2.0, Some(8), Ok(5)),
+        ] {
+            let limit = limit.map_or(FOREVER, Duration::from_secs);
+            let taken = bucket.take(at(now), tokens, limit);
+            let seconds = taken.map(|it| it.as_secs()).map_err(|it| it.as_secs());
+            assert_eq!(seconds, expected, "{tokens} at {now}");
+        }
+        bucket.refill(at(5), grant(0.0, 0, -1), 0.0);
+        let taken = bucket.take(at(5), 2000.0, Duration::ZERO);
+        assert_eq!(taken, Ok(Duration::ZERO));
+    }
+
+    #[test]
+    fn a_time_that_lags_behind_brings_no_tokens_twice() {
+        let mut bucket = bucket(0.0, 100.0, Capacity::Any);
+        bucket.granted_until = at(11);
+        bucket.charge(at(10), 10.0);
+        bucket.charge(at(9), 0.0);
+        assert_eq!(bucket.available(at(11)), 1090.0);
+    }
+
+    #[test]
+    fn what_is_given_back_does_not_exceed_the_capacity() {
+        for (capacity, expected) in [
+            (Capacity::Any, 140.0),
+            (Capacity::Limited(100.0), 100.0),
+            (Capacity::Unlimited, 100.0),
+        ] {
+            let mut bucket = bucket(100.0, 0.0, capacity);
+            bucket.charge(at(0), 30.0);
+            bucket.charge(at(0), -70.0);
+            assert_eq!(bucket.available(at(0)), expected, "{capacity:?}");
+        }
+    }
+
+    #[test]
+    fn more_tokens_are_asked_for_before_the_last_one_is_used() {
+        let mut bucket = Bucket::new(100.0, Capacity::Limited(100.0), at(0));
+        assert_eq!(bucket.ask_from(at(0)), Some(at(0)), "at first");
+        // A tenth of what was granted, ...
+        bucket.refill(at(2), grant(100.0, 0, 1000), 1000.0);
+        bucket.charge(at(2), 180.0);
+        assert_eq!(bucket.ask_from(at(2)), None);
+        bucket.charge(at(3), 1.0);
+        assert_eq!(bucket.ask_from(at(3)), Some(at(2)));
+        // .. or of what is used until PD is asked by itself.
+        bucket.refill(at(4), grant(181.0, 0, 1000), 100.0);
+        bucket.charge(at(4), 190.0);
+        assert_eq!(bucket.ask_from(at(4)), None);
+    }
+
+    #[test]
+    fn what_pd_grants_at_once_may_exceed_the_burst_limit() {
+        let mut bucket = bucket(100.0, 0.0, Capacity::Limited(100.0));
+        bucket.refill(at(0), grant(80.0, 0, 100), 0.0);
+        let taken = bucket.take(at(60), 180.0, Duration::ZERO);
+        assert_eq!(taken, Ok(Duration::ZERO));
+        // What comes in later does not.
+        bucket.refill(at(60), grant(500.0, 5, 100), 0.0);
+        assert_eq!(bucket.available(at(65)), 100.0);
+    }
+
+    #[test]
+    fn a_grant_over_time_comes_in_evenly_and_its_rest_is_not_lost() {
+        let mut bucket = bucket(0.0, 0.0, Capacity::Any);
+        bucket.refill(at(0), grant(500.0, 5, 1000), 0.0);
+        assert_eq!(bucket.available(at(1)), 100.0);
+        let taken = bucket.take(at(1), 200.0, FOREVER);
+        assert_eq!(taken, Ok(Duration::from_secs(1)));
+        // The next one is asked for shortly before the end.
+        assert_eq!(bucket.ask_from(at(1)), Some(Instant::from_millis(3750)));
+        bucket.charge(at(4), 200.0);
+        bucket.refill(at(4), grant(400.0, 5, 1000), 0.0);
+        assert_eq!(bucket.available(at(9)), 500.0);
+    }
+
+    #[test]
+    fn an_idle_group_does_not_collect_tokens_after_the_end_of_a_grant() {
+        for (over_s, expected) in [(1, 500.0), (5, 500.0), (10, 1000.0)] {
+            let mut bucket = bucket(0.0, 0.0, Capacity::Any);
+            bucket.refill(at(0), grant(100.0 * over_s as f64, over_s, 0), 0.0);
+            assert_eq!(bucket.available(at(3600)), expected, "{over_s} s");
+            // Requests do not have to wait for PD meanwhile.
+            bucket.charge(at(3600), expected);
+            assert_eq!(bucket.available(at(3601)), 100.0, "{over_s} s");
+        }
+    }
+
+    #[test]
+    fn without_pd_tokens_come_in_at_the_groups_own_rate() {
+        let mut bucket = Bucket::new(100.0, Capacity::Limited(100.0), at(0));
+        let taken = bucket.take(at(0), 150.0, FOREVER);
+        assert_eq!(taken, Err(Duration::MAX));
+        bucket.refill_without_pd(at(0), 100.0);
+        let taken = bucket.take(at(0), 150.0, FOREVER);
+        assert_eq!(taken, Ok(Duration::from_millis(500)));
+        assert_eq!(bucket.available(at(9)), 100.0, "not more than a second's");
+        // PD is asked again, but not by each request, and ends it.
+        assert_eq!(bucket.ask_from(at(0)), Some(at(1)));
+        bucket.refill(at(9), grant(10.0, 0, 0), 0.0);
+        assert_eq!(bucket.available(at(19)), 110.0);
+        // One that has enough goes on as it is.
+        bucket.refill_without_pd(at(19), 100.0);
+        assert_eq!(bucket.available(at(20)), 110.0);
+    }
+
+    #[test]
+    fn a_moderated_group_needs_tokens() {
+        use Capacity::{Any, Limited, Unlimited};
+        assert_eq!(
+            [-2, -1, 0, 5].map(Capacity::from),
+            [Any, Unlimited, Any, Limited(5.0)]
+        );
+    }
+}

@@ -1,0 +1,257 @@
+//! Has requests of resource groups wait for request units, and asks PD for these: when a group runs short of them,
+//! and every five seconds while one is used. How long requests wait, and for how many units PD is asked, is decided
+//! in `resource_control`. (PD's client: `ResourceGroupsController`)
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tikv_proto::resource_manager::TokenBucketsRequest;
+
+use super::{Costs, Group, PERIOD, Settings, Units, Work};
+use crate::backoff::budget;
+use crate::base::error::{Error, Result};
+use crate::base::sync::{Mutex, RwLock};
+use crate::base::wait_reason::Why;
+use crate::call::{Call, Profile};
+use crate::driver::io::Io;
+use crate::pd::{DEFAULT_GROUP, Pd};
+use crate::task::shared_load::{Loads, grace_period};
+use crate::task::singleflight::{Dropped, Flights};
+use crate::telemetry::metrics::Measure;
+use crate::wire::command::Command;
+
+/// How long a request may wait for units that are sure to come (PD: `ltb-max-wait-duration`).
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// After this time without an answer of PD, units come in at the group's own rate (PD: `ltb-token-rpc-max-delay`).
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The type of the coprocessor requests that collect statistics of tables.
+const ANALYZE: i64 = 104;
+/// Where PD has the prices.
+const COSTS_KEY: &[u8] = b"resource_group/controller";
+
+/// The resource groups of the cluster, as far as this client uses them.
+pub(crate) struct ResourceGroups {
+    /// By name. One that was deleted stays: who still uses it goes on at its last rate.
+    groups: RwLock<BTreeMap<String, Arc<Mutex<Group>>>>,
+    /// Whether there is a task that asks PD every five seconds.
+    is_reporting: AtomicBool,
+    client_id: OnceLock<u64>,
+    pd: Arc<Pd>,
+    profile: Arc<Profile>,
+    asks: Arc<Flights<(), ()>>,
+    lists: Arc<Loads<(), Result<()>>>,
+}
+
+impl ResourceGroups {
+    pub(crate) fn new(pd: Arc<Pd>, profile: Arc<Profile>) -> Self {
+        ResourceGroups {
+            groups: RwLock::default(),
+            is_reporting: AtomicBool::new(false),
+            client_id: OnceLock::new(),
+            asks: Arc::default(),
+            lists: Loads::new(&profile.config, 1),
+            pd,
+            profile,
+        }
+    }
+
+    /// Waits until the resource group of a call has units for a request, which goes to a region with so many
+    /// replicas. `None`: it needs none.
+    ///
+    /// # Errors
+    ///
+    /// The group has too few units for too long, PD has no such group, or PD did not list them in time.
+    pub(crate) async fn acquire(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        command: &Command,
+        replicas: usize,
+    ) -> Result<Option<Box<Units>>> {
+        let profile = call.profile();
+        let of = profile.resource_group.as_ref();
+        let Some(of) = of.filter(|_| call.config().resource_control) else {
+            return Ok(None);
+        };
+        let name = &*of.resource_group_name;
+        let group = self.group(call, name).await?;
+        let source = profile.source.as_deref().unwrap_or_default();
+        let is_analyze = matches!(command, Command::Coprocessor(request) if request.tp == ANALYZE);
+        let is_exempt = call.config().next_gen && is_analyze && source.contains("stats");
+        // Also for free requests: it keeps the settings current.
+        self.report(call.io());
+        if is_exempt || group.lock().settings.is_free(source) {
+            return Ok(None);
+        }
+        let timer = call.timer();
+        let taken = self.take(call, name, &group, command, replicas).await;
+        timer.stop(call, Measure::RequestUnitsWait);
+        taken.map(|units| Some(Box::new(units)))
+    }
+
+    async fn take(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        name: &str,
+        group: &Arc<Mutex<Group>>,
+        command: &Command,
+        replicas: usize,
+    ) -> Result<Units> {
+        let (io, began) = (call.io(), call.now());
+        let work = Work::of(command, replicas);
+        // While a commit waited, others would wait for its locks. The next requests of the group wait instead.
+        let may_wait = !command.ignores_limit();
+        let mut has_asked = false;
+        loop {
+            let now = call.now();
+            let until = call.deadline().unwrap_or(now + WAIT_MAX);
+            let limit = match may_wait {
+                true => until.since(now).min(WAIT_MAX),
+                false => Duration::MAX,
+            };
+            let refused = match Units::take(group, work, now, limit) {
+                Ok((units, wait)) => {
+                    if group.lock().is_low(now) {
+                        drop(self.ask(io));
+                    }
+                    if may_wait && !wait.is_zero() {
+                        io.sleep_until(now + wait, Why::RequestUnits).await;
+                    }
+                    return Ok(units);
+                }
+                Err(refused) => refused,
+            };
+            // Other requests may have used up what was granted for this one.
+            let may_get_more =
+                group.lock().has_reserve() && now < began + WAIT_MAX && refused.asked_at < now;
+            // The first time may have been too late for PD to know of this request.
+            if has_asked && refused.asked_at >= began && !may_get_more || refused.ask_from >= until
+            {
+                return Err(Error::Throttled {
+                    resource_group: name.into(),
+                    wait: Some(refused.wait).filter(|wait| *wait != Duration::MAX),
+                });
+            }
+            if refused.ask_from > now {
+                io.sleep_until(refused.ask_from, Why::RequestUnits).await;
+            }
+            call.wait(Why::RequestUnits, self.ask(io)).await??;
+            has_asked = true;
+        }
+    }
+
+    async fn group(self: &Arc<Self>, call: &Call<'_>, name: &str) -> Result<Arc<Mutex<Group>>> {
+        let known = || self.groups.read().get(name).cloned();
+        // Twice: a list that is under way may have been made before the group was.
+        for _ in 0..2 {
+            if let Some(group) = known() {
+                return Ok(group);
+            }
+            let listed = call.wait(Why::ResourceGroups, self.list(call.io())).await;
+            listed.map_err(|error| error.or_last(|| self.pd.loss()))??;
+        }
+        let missing = || format!("resource group {name:?} does not exist");
+        known().ok_or_else(|| Error::invalid_argument(missing()))
+    }
+
+    /// Asks PD for its groups and prices, once for all callers that need them.
+    async fn list(self: &Arc<Self>, io: &Io<'_>) -> Result<()> {
+        let groups = self.clone();
+        let list = move |io: Arc<Io<'static>>| async move {
+            let mut call = Call::new(&io, &groups.profile, budget::LOCATE_MS);
+            let mut costs = Costs::read(&groups.pd.metadata(&mut call, COSTS_KEY).await?);
+            costs.counts_all_versions = call.config().next_gen;
+            let listed = groups.pd.resource_groups(&mut call).await?;
+            // Its jobs in the background are those of all groups without any.
+            let default = listed.iter().find(|group| group.name == DEFAULT_GROUP);
+            let background = default.and_then(|group| group.background_settings.as_ref());
+            let background = background.map_or(&[][..], |settings| &settings.job_types);
+            let mut known = groups.groups.write();
+            for group in &listed {
+                let settings = Settings::new(group, background, costs);
+                match known.get(&group.name) {
+                    Some(group) => group.lock().settings = settings,
+                    None => {
+                        let new = Group::new(settings, io.now());
+                        known.insert(group.name.clone(), Arc::new(Mutex::new(new)));
+                    }
+                }
+            }
+            Ok(())
+        };
+        self.lists
+            .join(io, "list_resource_groups", (), list)
+            .await?
+    }
+
+    /// Has PD asked in five seconds, if nobody has yet, and again until it knows of all that was used.
+    fn report(self: &Arc<Self>, io: &Io<'_>) {
+        let is_reporting = &self.is_reporting;
+        if is_reporting.load(Ordering::Acquire) || is_reporting.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let groups = Arc::downgrade(self);
+        io.spawn("resource_groups", move |io| async move {
+            let until = io.now() + PERIOD;
+            io.sleep_until(until, Why::ResourceGroups).await;
+            // A timer that ends early means that the driver is closed.
+            let Some(groups) = groups.upgrade().filter(|_| io.now() >= until) else {
+                return;
+            };
+            groups.is_reporting.store(false, Ordering::Release);
+            // Without an answer, what is known stays.
+            let _ = groups.ask(&io).await;
+            let deadline = io.now() + grace_period(&groups.profile.config);
+            let call = Call::new(&io, &groups.profile, 0).with_deadline(Some(deadline));
+            let _ = call.wait(Why::ResourceGroups, groups.list(&io)).await;
+            let mut is_used = false;
+            for group in groups.groups.read().values() {
+                is_used |= group.lock().is_used();
+            }
+            if is_used {
+                groups.report(&io);
+            }
+        });
+    }
+
+    /// Reports to PD what groups have used, and gets units for them: once for all callers. It begins at once, and
+    /// goes on if the future is dropped.
+    fn ask(self: &Arc<Self>, io: &Io<'_>) -> impl Future<Output = Result<(), Dropped>> + use<> {
+        let groups = self.clone();
+        self.asks
+            .join(io, "acquire_token_buckets", (), move |io| async move {
+                let now = io.now();
+                let ask = |(name, group): (&String, &Arc<Mutex<Group>>)| {
+                    let mut request = group.lock().ask(now)?;
+                    request.resource_group_name.clone_from(name);
+                    Some((group.clone(), request))
+                };
+                let asked: Vec<_> = groups.groups.read().iter().filter_map(ask).collect();
+                if asked.is_empty() {
+                    return;
+                }
+                let request = TokenBucketsRequest {
+                    requests: asked.iter().map(|(_, request)| request.clone()).collect(),
+                    target_request_period_ms: PERIOD.as_millis() as u64,
+                    client_unique_id: *groups
+                        .client_id
+                        .get_or_init(|| groups.profile.random().draw()),
+                };
+                let mut call =
+                    Call::new(&io, &groups.profile, 0).with_deadline(Some(now + ANSWER_TIMEOUT));
+                let answers = groups.pd.token_buckets(&mut call, request).await;
+                for (group, request) in asked {
+                    let (mut group, now) = (group.lock(), io.now());
+                    match &answers {
+                        Ok(answers) => {
+                            let name = &request.resource_group_name;
+                            let answer = answers.iter().find(|it| it.resource_group_name == *name);
+                            group.on_answer(now, answer);
+                        }
+                        Err(_) => group.on_silence(now, &request),
+                    }
+                }
+            })
+    }
+}

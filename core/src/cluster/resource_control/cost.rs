@@ -1,0 +1,374 @@
+//! What requests cost: request units by TiKV's formula, which PD configures. One part is known before a
+//! request is sent, the other from its response. (PD's client: `KVCalculator`; client-go: `resourcecontrol`)
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tikv_proto::kvrpcpb;
+use tikv_proto::resource_manager::Consumption;
+
+use crate::wire::command::{Command, Response};
+
+/// How many requests count as batches, on average.
+const BATCHES: f64 = 0.7;
+
+/// The price of each thing that requests use, in request units.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Costs {
+    read: f64,
+    read_batch: f64,
+    read_byte: f64,
+    write: f64,
+    write_batch: f64,
+    write_byte: f64,
+    cpu_ms: f64,
+    /// Whether a read pays for the versions that it skips, too, as in next-generation clusters.
+    pub(crate) counts_all_versions: bool,
+}
+
+/// What a request has TiKV do, as far as that is known before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Work {
+    Read,
+    Write {
+        /// Of keys and values.
+        bytes: usize,
+        /// How many replicas execute it.
+        replicas: usize,
+    },
+}
+
+impl Work {
+    /// Of a request to a region with so many replicas.
+    pub(crate) fn of(command: &Command, replicas: usize) -> Self {
+        let sum = |keys: &[bytes::Bytes]| keys.iter().map(|key| key.len()).sum::<usize>();
+        let mutations = |mutations: &[kvrpcpb::Mutation]| {
+            let bytes = mutations.iter().map(|it| it.key.len() + it.value.len());
+            bytes.sum::<usize>()
+        };
+        let bytes = match command {
+            command if command.is_read() => return Work::Read,
+            Command::Prewrite(request) => {
+                let keys = request.primary_lock.len() + sum(&request.secondaries);
+                mutations(&request.mutations) + keys
+            }
+            Command::Flush(request) => mutations(&request.mutations) + request.primary_key.len(),
+            Command::Commit(request) => sum(&request.keys),
+            Command::RawPut(request) => request.key.len() + request.value.len(),
+            Command::RawCompareAndSwap(request) => request.key.len() + request.value.len(),
+            Command::RawBatchPut(request) => {
+                let bytes = request.pairs.iter().map(|it| it.key.len() + it.value.len());
+                bytes.sum()
+            }
+            // The others write next to nothing.
+            _ => 0,
+        };
+        Work::Write { bytes, replicas }
+    }
+}
+
+/// PD's defaults.
+#[cfg(test)]
+impl Default for Costs {
+    fn default() -> Self {
+        Costs::read(b"")
+    }
+}
+
+impl Costs {
+    /// Reads PD's document about resource control. What is missing or unreadable has PD's default.
+    pub(crate) fn read(document: &[u8]) -> Self {
+        let document: Value = serde_json::from_slice(document).unwrap_or_default();
+        let cost = |name, default| {
+            let found = document["request-unit"][name].as_f64();
+            found.filter(|cost| *cost >= 0.0).unwrap_or(default)
+        };
+        Costs {
+            read: cost("read-base-cost", 1.0 / 8.0),
+            read_batch: cost("read-per-batch-base-cost", 1.0 / 2.0),
+            read_byte: cost("read-cost-per-byte", 1.0 / (64.0 * 1024.0)),
+            write: cost("write-base-cost", 1.0),
+            write_batch: cost("write-per-batch-base-cost", 1.0),
+            write_byte: cost("write-cost-per-byte", 1.0 / 1024.0),
+            cpu_ms: cost("read-cpu-ms-cost", 1.0 / 3.0),
+            counts_all_versions: false,
+        }
+    }
+
+    /// What is used by sending a request.
+    pub(super) fn of_request(&self, work: Work) -> Consumption {
+        match work {
+            Work::Read => Consumption {
+                r_r_u: self.read + self.read_batch * BATCHES,
+                kv_read_rpc_count: 1.0,
+                ..Consumption::default()
+            },
+            Work::Write { bytes, replicas } => {
+                let bytes = bytes as f64;
+                let each = self.write + self.write_batch * BATCHES + self.write_byte * bytes;
+                Consumption {
+                    w_r_u: each * replicas as f64,
+                    write_bytes: bytes,
+                    kv_write_rpc_count: 1.0,
+                    ..Consumption::default()
+                }
+            }
+        }
+    }
+
+    /// What was used besides, by the response.
+    pub(super) fn of_response(&self, work: Work, response: &Response) -> Consumption {
+        let (bytes, cpu) = match work {
+            Work::Read => read(response, self.counts_all_versions),
+            Work::Write { .. } => (0, Duration::ZERO),
+        };
+        let cpu_ms = cpu.as_secs_f64() * 1000.0;
+        Consumption {
+            r_r_u: self.read_byte * bytes as f64 + self.cpu_ms * cpu_ms,
+            read_bytes: bytes as f64,
+            total_cpu_time_ms: cpu_ms,
+            ..Consumption::default()
+        }
+    }
+}
+
+/// How many bytes TiKV has read for a response, and how long it has worked on that.
+fn read(response: &Response, all_versions: bool) -> (u64, Duration) {
+    let executed = |details, result_len| executed(details, result_len, all_versions);
+    match response {
+        Response::Get(response) => executed(&response.exec_details_v2, 0),
+        Response::BatchGet(response) => executed(&response.exec_details_v2, 0),
+        Response::Scan(_) | Response::ScanPage(_) => {
+            (response.encoded_len() as u64, Duration::ZERO)
+        }
+        Response::Coprocessor(response) => {
+            let own = executed(&response.exec_details_v2, response.data.len());
+            // The details of the whole do not include those of the regions that were asked along.
+            response.batch_responses.iter().fold(own, |sum, part| {
+                let part = executed(&part.exec_details_v2, part.data.len());
+                (sum.0.saturating_add(part.0), sum.1.saturating_add(part.1))
+            })
+        }
+        _ => (0, Duration::ZERO),
+    }
+}
+
+/// As [`read`], by what TiKV says of one execution, or by its result if it says nothing.
+fn executed(
+    details: &Option<Box<kvrpcpb::ExecDetailsV2>>,
+    result_len: usize,
+    all_versions: bool,
+) -> (u64, Duration) {
+    let details = details.as_deref();
+    let scan = details.and_then(|details| details.scan_detail_v2.as_ref());
+    let time = details.and_then(|details| details.time_detail_v2.as_ref());
+    (
+        scan.map_or(result_len as u64, |scan| match all_versions {
+            true => scan.processed_versions_size.max(scan.total_versions_size),
+            false => scan.processed_versions_size,
+        }),
+        time.map_or(Duration::ZERO, |time| {
+            Duration::from_nanos(time.process_wall_time_ns)
+        }),
+    )
+}
+
+/// All request units, whatever they were used for.
+pub(super) fn units(used: &Consumption) -> f64 {
+    used.r_r_u + used.w_r_u
+}
+
+/// Two sums as one, figure by figure. Those that this client does not keep stay zero.
+pub(super) fn combine(
+    one: &Consumption,
+    other: &Consumption,
+    by: impl Fn(f64, f64) -> f64,
+) -> Consumption {
+    Consumption {
+        r_r_u: by(one.r_r_u, other.r_r_u),
+        w_r_u: by(one.w_r_u, other.w_r_u),
+        read_bytes: by(one.read_bytes, other.read_bytes),
+        write_bytes: by(one.write_bytes, other.write_bytes),
+        total_cpu_time_ms: by(one.total_cpu_time_ms, other.total_cpu_time_ms),
+        kv_read_rpc_count: by(one.kv_read_rpc_count, other.kv_read_rpc_count),
+        kv_write_rpc_count: by(one.kv_write_rpc_count, other.kv_write_rpc_count),
+        ..Consumption::default()
+    }
+}
+
+pub(super) fn sum(one: &Consumption, other: &Consumption) -> Consumption {
+    combine(one, other, |one, other| one + other)
+}
+
+#[cfg(test)]
+mod tests {
+    use tikv_proto::coprocessor;
+
+    use super::*;
+
+    fn work(command: impl Into<Command>) -> Work {
+        Work::of(&command.into(), 1)
+    }
+
+    fn written(bytes: usize) -> Work {
+        let replicas = 1;
+        Work::Write { bytes, replicas }
+    }
+
+    fn details(read: u64, nanos: u64) -> Option<Box<kvrpcpb::ExecDetailsV2>> {
+        Some(Box::new(kvrpcpb::ExecDetailsV2 {
+            scan_detail_v2: Some(kvrpcpb::ScanDetailV2 {
+                processed_versions_size: read,
+                ..Default::default()
+            }),
+            time_detail_v2: Some(kvrpcpb::TimeDetailV2 {
+                process_wall_time_ns: nanos,
+                ..Default::default()
+            }),
+            ..Default::default()
+        }))
+    }
+
+    #[test]
+    fn make_request_info() {
+        let mutation = |key: &'static str, value: &'static str| kvrpcpb::Mutation {
+            key: key.into(),
+            value: value.into(),
+            ..Default::default()
+        };
+        assert_eq!(work(kvrpcpb::BatchGetRequest::default()), Work::Read);
+        assert_eq!(work(coprocessor::Request::default()), Work::Read);
+        let prewrite = kvrpcpb::PrewriteRequest {
+            mutations: vec![mutation("foo", "bar")],
+            primary_lock: "baz".into(),
+            ..Default::default()
+        };
+        assert_eq!(work(prewrite), written(9));
+        let commit = kvrpcpb::CommitRequest {
+            keys: vec!["qux".into()],
+            ..Default::default()
+        };
+        assert_eq!(work(commit), written(3));
+        assert_eq!(work(kvrpcpb::TxnHeartBeatRequest::default()), written(0));
+        // These write as much as a prewrite does.
+        let flush = kvrpcpb::FlushRequest {
+            mutations: vec![mutation("foo", "bar")],
+            primary_key: "baz".into(),
+            ..Default::default()
+        };
+        assert_eq!(work(flush), written(9));
+        let put = kvrpcpb::RawPutRequest {
+            key: "foo".into(),
+            value: "bar".into(),
+            ..Default::default()
+        };
+        assert_eq!(work(put), written(6));
+    }
+
+    #[test]
+    fn response_info_read_bytes() {
+        let response = |exec_details_v2| {
+            Response::Coprocessor(coprocessor::Response {
+                data: "1234".into(),
+                exec_details_v2,
+                ..Default::default()
+            })
+        };
+        assert_eq!(read(&response(details(80, 0)), false), (80, Duration::ZERO));
+        assert_eq!(read(&response(None), false), (4, Duration::ZERO));
+    }
+
+    #[test]
+    fn response_info_batched_tasks() {
+        let part = |data: &'static str, exec_details_v2| coprocessor::StoreBatchTaskResponse {
+            data: data.into(),
+            exec_details_v2,
+            ..Default::default()
+        };
+        let response = Response::Coprocessor(coprocessor::Response {
+            exec_details_v2: details(80, 1000),
+            batch_responses: vec![
+                part("data", details(10, 100)),
+                part("", details(20, 200)),
+                part("12345678", None),
+            ],
+            ..Default::default()
+        });
+        let nanos = Duration::from_nanos(1000 + 100 + 200);
+        assert_eq!(read(&response, false), (80 + 10 + 20 + 8, nanos));
+    }
+
+    // PD's client: TestRequestAndResponseConsumption
+    #[test]
+    fn reads_and_writes_cost_what_pd_says() {
+        let costs = Costs::default();
+        let get = Response::Get(kvrpcpb::GetResponse {
+            exec_details_v2: details(64 * 1024, 6_000_000),
+            ..Default::default()
+        });
+        assert_eq!(units(&costs.of_request(Work::Read)), 0.125 + 0.5 * 0.7);
+        let more = costs.of_response(Work::Read, &get);
+        assert!((units(&more) - (1.0 + 2.0)).abs() < 1e-9, "{more:?}");
+
+        let write = Work::Write {
+            bytes: 1024,
+            replicas: 3,
+        };
+        let used = costs.of_request(write);
+        let expected = ((1.0 + 0.7 + 1.0) * 3.0, 1024.0);
+        assert_eq!((used.w_r_u, used.write_bytes), expected);
+        // How long a write takes is not charged.
+        assert_eq!(units(&costs.of_response(write, &get)), 0.0);
+    }
+
+    #[test]
+    fn pd_may_have_other_prices() {
+        let document = br#"{"ltb-max-wait-duration":"30s","request-unit":{"read-base-cost":0.25,
+            "write-base-cost":2,"read-cost-per-byte":-1,"read-cpu-ms-cost":"x"}}"#;
+        let expected = Costs {
+            read: 0.25,
+            write: 2.0,
+            ..Costs::default()
+        };
+        assert_eq!(Costs::read(document), expected);
+        for document in ["", "{}", "[1]", r#"{"request-unit":7}"#, "\u{0}"] {
+            assert_eq!(
+                Costs::read(document.as_bytes()),
+                Costs::default(),
+                "{document}"
+            );
+        }
+    }
+
+    #[test]
+    fn next_generation_clusters_count_skipped_versions() {
+        for (total_versions_size, expected) in [(100, [80, 100]), (0, [80, 80])] {
+            let scan = kvrpcpb::ScanDetailV2 {
+                processed_versions_size: 80,
+                total_versions_size,
+                ..Default::default()
+            };
+            let details = Some(Box::new(kvrpcpb::ExecDetailsV2 {
+                scan_detail_v2: Some(scan),
+                ..Default::default()
+            }));
+            assert_eq!(
+                [false, true].map(|all| executed(&details, 0, all).0),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn the_bytes_of_batched_tasks_saturate() {
+        let response = Response::Coprocessor(coprocessor::Response {
+            exec_details_v2: details(u64::MAX, 0),
+            batch_responses: vec![coprocessor::StoreBatchTaskResponse {
+                exec_details_v2: details(1, 0),
+                ..Default::default()
+            }],
+            ..Default::default()
+        });
+        assert_eq!(read(&response, false), (u64::MAX, Duration::ZERO));
+    }
+}

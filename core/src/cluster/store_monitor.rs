@@ -1,0 +1,315 @@
+//! Stores: where PD says they are, and whether they respond. A store that does not is watched for its
+//! return. (client-go: `storeCache`, `Store.requestLiveness`, `startHealthCheckLoopIfNeeded`)
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use tikv_proto::kvrpcpb::GetHealthFeedbackRequest;
+use tikv_proto::metapb;
+
+use super::Background;
+use crate::backoff::budget;
+use crate::base::error::{Error, Result, TransportError};
+use crate::base::time::Instant;
+use crate::base::wait_reason::Why;
+use crate::call::{Call, Profile};
+use crate::driver::action::{Endpoint, ResponseStream, Rpc};
+use crate::driver::io::Io;
+use crate::pd::Pd;
+use crate::routing::store::{Liveness, Probed, ResolveState, Store, StoreTable};
+use crate::task::shared_load::Loads;
+use crate::task::singleflight::{Dropped, Flights};
+use crate::telemetry::event::Event;
+use crate::wire::command::{Command, HealthCheckRequest, Response, ServingStatus};
+use crate::wire::context::{AttemptContext, RequestContext};
+
+/// How soon a store that does not answer is probed again. The pause doubles: a store that merely
+/// restarts is found again soon.
+const WATCH_PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The longest pause (client-go: always so long).
+const WATCH_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How long a store may take to answer when it is asked for its health.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+/// After so many probes PD is asked where the store is: in a container, it may have restarted with another
+/// address. (client-go: 30)
+const PROBES_PER_RECHECK: u32 = 5;
+
+/// The stores of a cluster.
+pub(crate) struct Stores {
+    pub(crate) table: StoreTable,
+    pub(super) pd: Arc<Pd>,
+    pub(super) profile: Arc<Profile>,
+    pub(super) lists: Arc<Loads<(), Result<Instant>>>,
+    loads: Arc<Loads<u64, Result<()>>>,
+    probes: Arc<Flights<u64, Liveness>>,
+}
+
+impl Stores {
+    pub(crate) fn new(pd: Arc<Pd>, profile: Arc<Profile>) -> Self {
+        Stores {
+            table: StoreTable::new(),
+            lists: Loads::new(&profile.config, 1),
+            // There is at most one for each store.
+            loads: Loads::new(&profile.config, usize::MAX),
+            pd,
+            profile,
+            probes: Arc::default(),
+        }
+    }
+
+    /// Asks PD about stores, all at once. What can't be found out now is left for the next time.
+    pub(crate) async fn resolve(self: &Arc<Self>, io: &Io<'_>, ids: Vec<u64>) {
+        join_all(ids.into_iter().map(|id| self.resolve_one(io, id))).await;
+    }
+
+    /// Starts to ask PD about a store, unless that is in flight. The future waits for the result.
+    fn resolve_one(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        id: u64,
+    ) -> impl Future<Output = Result<Result<()>, Dropped>> + use<> {
+        let stores = self.clone();
+        self.loads.join(io, "load_store", id, async move |io| {
+            let mut call = Call::new(&io, &stores.profile, budget::LOCATE_MS);
+            let found = stores.pd.store(&mut call, id).await?;
+            stores.table.resolve(id, found.as_ref());
+            Ok(())
+        })
+    }
+
+    /// Asks PD for all stores. Those that are not listed any more are asked about one by one, since only
+    /// then it is certain that they were removed.
+    pub(crate) async fn list(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<metapb::Store>> {
+        let listed = self.pd.stores(call).await?;
+        let missing = self.table.update(&listed);
+        self.resolve_later(call.io(), missing);
+        Ok(listed)
+    }
+
+    /// Compares the health of the stores and lists them, again and again until the client is closed or
+    /// dropped. So new addresses and labels are known before a request fails. (client-go:
+    /// `checkAndUpdateStoreHealthStatus`, `refreshStoreList`, and a call for each store every 15 s)
+    pub(crate) fn keep_current(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        background: &Arc<Background>,
+        each_round: impl Fn(Instant) + Send + Sync + 'static,
+    ) {
+        let (stores, background) = (Arc::downgrade(self), Arc::downgrade(background));
+        let interval = self.profile.config.stores.refresh_interval;
+        io.spawn("list_stores", move |io| async move {
+            loop {
+                io.sleep_until(io.now() + interval, Why::StoreList).await;
+                let is_open = background.upgrade().is_some_and(|it| !it.is_closed());
+                let Some(stores) = stores.upgrade().filter(|_| is_open) else {
+                    return;
+                };
+                for store in stores.table.compare_health(io.now()) {
+                    stores.ask_for_health(&io, store);
+                }
+                each_round(io.now());
+                let mut call = Call::new(&io, &stores.profile, 0);
+                call = call.with_deadline(Some(io.now() + interval));
+                // Without an answer the next round asks again.
+                let _ = stores.list(&mut call).await;
+            }
+        });
+    }
+
+    /// Asks a slow store for its health, without waiting for the answer. That comes with a slow score, and
+    /// tells by itself whether the store still takes long.
+    fn ask_for_health(self: &Arc<Self>, io: &Io<'_>, store: Arc<Store>) {
+        let stores = self.clone();
+        io.spawn("ask_for_health", move |io| async move {
+            let Some(endpoint) = store.endpoint() else {
+                return;
+            };
+            let command = GetHealthFeedbackRequest::default().into();
+            let mut call = Call::new(&io, &stores.profile, 0);
+            let deadline = io.now() + HEALTH_TIMEOUT;
+            let _ = stores.send(&mut call, &endpoint, command, deadline).await;
+            let now = call.ended_at();
+            store.health().on_asked(now.since(io.began()), now);
+        });
+    }
+
+    /// Where requests to a store go.
+    ///
+    /// # Errors
+    ///
+    /// The store is not in the cluster or has no address, or the request to PD failed.
+    pub(crate) async fn endpoint(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        id: u64,
+    ) -> Result<Arc<Endpoint>> {
+        let store = self.table.get_or_add(id);
+        if store.endpoint().is_none() {
+            let resolved = call.wait(Why::Response, self.resolve_one(call.io(), id));
+            resolved
+                .await
+                .map_err(|error| error.or_last(|| self.pd.loss()))???;
+        }
+        store.endpoint().ok_or_else(|| Error::Pd {
+            call: "GetStore",
+            message: match store.resolve_state() == ResolveState::Tombstone {
+                true => format!("store {id} is not in the cluster").into(),
+                false => format!("store {id} has no address").into(),
+            },
+        })
+    }
+
+    /// Sends a request to a store once, whatever its regions.
+    ///
+    /// # Errors
+    ///
+    /// No response came, or none that can be used.
+    pub(crate) async fn send(
+        &self,
+        call: &mut Call<'_>,
+        to: &Arc<Endpoint>,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Response, TransportError> {
+        let (command, context) = self.prepare(call, command);
+        let mut rpc = Rpc::new(to, &command, deadline);
+        rpc.context = context.as_ref();
+        let mut response = call.send(rpc).await?;
+        response.remove_prefixes(self.pd.codec(), to.address())?;
+        Ok(response)
+    }
+
+    /// As [`send`](Self::send), for a request that is answered by a stream.
+    ///
+    /// # Errors
+    ///
+    /// The store did not accept it.
+    pub(crate) async fn open(
+        &self,
+        call: &mut Call<'_>,
+        to: &Arc<Endpoint>,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<ResponseStream, TransportError> {
+        let (command, context) = self.prepare(call, command);
+        let mut rpc = Rpc::new(to, &command, deadline);
+        rpc.context = context.as_ref();
+        let responses = call.open(rpc).await?;
+        to.on_reached();
+        let (codec, address) = (self.pd.codec(), to.address().clone());
+        Ok(ResponseStream::new(responses.map(move |response| {
+            let mut response = response?;
+            response.remove_prefixes(codec, &address)?;
+            Ok(response)
+        })))
+    }
+
+    /// A request to a store as the store gets it.
+    fn prepare(&self, call: &Call<'_>, mut command: Command) -> (Command, Option<RequestContext>) {
+        command.add_prefixes(self.pd.codec());
+        let attempt = AttemptContext {
+            cluster_id: self.pd.cluster_id(),
+            ..Default::default()
+        };
+        let context = command.has_context().then(|| RequestContext {
+            attempt,
+            shared: call.profile().context().clone(),
+        });
+        (command, context)
+    }
+
+    /// Asks PD about stores without waiting for the answer.
+    pub(crate) fn resolve_later(self: &Arc<Self>, io: &Io<'_>, ids: Vec<u64>) {
+        for id in ids {
+            drop(self.resolve_one(io, id));
+        }
+    }
+
+    /// Asks PD again about stores that may have moved, without waiting for the answer.
+    pub(crate) fn recheck_later(self: &Arc<Self>, io: &Io<'_>) {
+        let doubtful = self.table.need_check();
+        self.resolve_later(io, doubtful.iter().map(|store| store.id()).collect());
+    }
+
+    /// Probes a store, and has it watched if it does not answer. Requests that fail at the same time
+    /// share one probe.
+    pub(crate) async fn probe(self: &Arc<Self>, io: &Io<'_>, store: &Arc<Store>) -> Liveness {
+        let (stores, of) = (self.clone(), store.clone());
+        let probe = move |io: Io<'static>| async move {
+            let (found, cause) = stores.ask(&io, &of).await;
+            match of.on_probed(found, cause, io.now()) {
+                Probed::AsKnown => {}
+                Probed::Lost(cause) => {
+                    let store = of.id();
+                    io.report(&Event::StoreUnreachable { store, cause });
+                    watch(Arc::downgrade(&stores), &io, of);
+                }
+                Probed::Back(after) => io.report(&Event::StoreReachable {
+                    store: of.id(),
+                    address: of.address().unwrap_or_default(),
+                    after,
+                }),
+            }
+            found
+        };
+        let found = self.probes.join(io, "probe_store", store.id(), probe).await;
+        found.unwrap_or(Liveness::Unknown)
+    }
+
+    /// How the store is and, if it does not answer, why not.
+    async fn ask(&self, io: &Io<'_>, store: &Store) -> (Liveness, Option<Error>) {
+        let failed = |error: TransportError| Some(store.failure(error));
+        let Some(endpoint) = store.endpoint() else {
+            return (Liveness::Unreachable, None);
+        };
+        let not_serving = |status: ServingStatus| {
+            failed(TransportError::Connect {
+                address: endpoint.address().clone(),
+                message: format!("the health check says {status:?}").into(),
+            })
+        };
+        let command = Command::HealthCheck(HealthCheckRequest::default());
+        let mut call = Call::new(io, &self.profile, 0);
+        let deadline = call.now() + call.config().stores.liveness_timeout;
+        match call.send(Rpc::new(&endpoint, &command, deadline)).await {
+            Ok(Response::HealthCheck(reply)) => match reply.status() {
+                ServingStatus::Serving => (Liveness::Reachable, None),
+                status @ (ServingStatus::Unknown | ServingStatus::ServiceUnknown) => {
+                    (Liveness::Unknown, not_serving(status))
+                }
+                status @ ServingStatus::NotServing => (Liveness::Unreachable, not_serving(status)),
+            },
+            // A server that answers at all can be reached.
+            Err(error) if error.is_unimplemented() => (Liveness::Reachable, None),
+            Ok(_) => (Liveness::Unreachable, None),
+            Err(error) => (Liveness::Unreachable, failed(error)),
+        }
+    }
+}
+
+/// Probes a store again and again until it answers, is gone for good, or the client is dropped.
+fn watch(stores: Weak<Stores>, io: &Io<'_>, store: Arc<Store>) {
+    io.spawn("watch_store", move |io| async move {
+        let mut probes: u32 = 0;
+        let mut pause = WATCH_PAUSE_MIN;
+        while !store.end_watch() {
+            io.sleep_until(io.now() + pause, Why::StoreProbe).await;
+            pause = (pause * 2).min(WATCH_PAUSE_MAX);
+            probes += 1;
+            let Some(stores) = stores.upgrade() else {
+                return;
+            };
+            // It may have moved. Probes do not wait for the answer: PD may be down, too.
+            if probes.is_multiple_of(PROBES_PER_RECHECK)
+                || store.resolve_state() == ResolveState::NeedCheck
+            {
+                stores.resolve_later(&io, vec![store.id()]);
+            }
+            if store.resolve_state() != ResolveState::Tombstone {
+                stores.probe(&io, &store).await;
+            }
+        }
+    });
+}

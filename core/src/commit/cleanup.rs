@@ -1,0 +1,137 @@
+//! Commits or rolls back the locks of a transaction whose outcome is decided, in the background.
+//!
+//! It keeps keys only. What fails or is stopped is left to other transactions, which resolve it by the primary.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tikv_proto::kvrpcpb;
+
+use super::flushed::FlushedLocks;
+use crate::backoff::budget;
+use crate::base::error::Result;
+use crate::base::key::Key;
+use crate::base::time::Timestamp;
+use crate::call::{Call, Profile};
+use crate::dispatch::{KeyWork, Kind, Options, Policy, fan_out, key_of, to_bytes};
+use crate::driver::io::Io;
+use crate::task::key_queue::Turn;
+use crate::txn::key_error::KeyFailure;
+use crate::txn::lock::verdict::TxnOutcome;
+use crate::txn::snapshot::ReadServices;
+use crate::txn::unattended;
+
+/// The locks that are left of a transaction.
+pub(super) struct Cleanup {
+    pub(super) services: Arc<ReadServices>,
+    pub(super) profile: Arc<Profile>,
+    pub(super) start_ts: Timestamp,
+    pub(super) primary: Key,
+    /// Sorted.
+    pub(super) keys: Vec<Key>,
+    /// The locks of a pipelined transaction, in place of `keys`.
+    pub(super) flushed: Option<FlushedLocks>,
+    pub(super) outcome: TxnOutcome,
+    /// Holds back the removal of locks that late requests have taken.
+    pub(super) _commit_guard: Option<Turn>,
+}
+
+impl Cleanup {
+    pub(super) fn spawn(self, io: &Io<'_>) {
+        let label = match self.outcome {
+            TxnOutcome::Committed(_) => "commit_secondaries",
+            TxnOutcome::RolledBack => "roll_back",
+        };
+        let running = self.services.cluster.background.enter();
+        io.spawn(label, move |io| async move {
+            let _running = running;
+            let work = std::pin::pin!(self.run(&io));
+            let removed = unattended::limit(&io, &self.services.cluster, work).await;
+            io.report_cleanup(self.start_ts, removed.and_then(|removed| removed));
+        });
+    }
+
+    /// Sends all batches at once; but a rollback begins with the primary's batch, whose error stops the others. Any
+    /// other error stops only its own batch.
+    async fn run(&self, io: &Io<'_>) -> Result<()> {
+        let (cluster, config) = (&self.services.cluster, &self.profile.config.txn);
+        if let Some(locks) = &self.flushed {
+            return locks.end(io, cluster, &self.profile, self.outcome).await;
+        }
+        let mut policy = Policy {
+            batch_limit: config.commit_batch_bytes,
+            concurrency: config.commit_concurrency,
+            first: None,
+            continue_on_error: true,
+        };
+        let call = |budget| Call::new(io, &self.profile, budget).in_background();
+        let all = (0..self.keys.len()).collect();
+        let removed = match self.outcome {
+            TxnOutcome::Committed(commit_ts) => {
+                let work = KeyWork {
+                    items: &self.keys,
+                    key: key_of,
+                    weight: |key| key.len(),
+                    options: Options::new(Kind::Write),
+                    request: |keys: Vec<&Key>| {
+                        commit_request(
+                            to_bytes(keys),
+                            self.primary.clone(),
+                            self.start_ts,
+                            commit_ts,
+                        )
+                    },
+                    on_answer: |_, reply: kvrpcpb::CommitResponse| ended(reply.error),
+                };
+                let mut call = call(budget::COMMIT_SECONDARIES_MS);
+                fan_out(cluster, &mut call, &work, all, policy).await
+            }
+            TxnOutcome::RolledBack => {
+                // If the primary is committed after all, nothing may be rolled back. It is absent if it was never sent.
+                policy.first = self.keys.binary_search(&self.primary).ok();
+                let work = KeyWork {
+                    items: &self.keys,
+                    key: key_of,
+                    weight: |key| key.len(),
+                    options: Options::new(Kind::Write),
+                    request: |keys: Vec<&Key>| kvrpcpb::BatchRollbackRequest {
+                        start_version: self.start_ts.as_u64(),
+                        keys: to_bytes(keys),
+                        ..Default::default()
+                    },
+                    on_answer: |_, reply: kvrpcpb::BatchRollbackResponse| ended(reply.error),
+                };
+                let mut call = call(budget::CLEANUP_MS);
+                fan_out(cluster, &mut call, &work, all, policy).await
+            }
+        };
+        Ok(removed?)
+    }
+}
+
+pub(super) fn commit_request(
+    keys: Vec<Bytes>,
+    primary: Key,
+    start_ts: Timestamp,
+    commit_ts: Timestamp,
+) -> kvrpcpb::CommitRequest {
+    let role = match keys.contains(primary.as_bytes()) {
+        true => kvrpcpb::CommitRole::Primary,
+        false => kvrpcpb::CommitRole::Secondary,
+    };
+    kvrpcpb::CommitRequest {
+        start_version: start_ts.as_u64(),
+        keys,
+        commit_version: commit_ts.as_u64(),
+        commit_role: role.into(),
+        primary_key: primary.into_bytes(),
+        ..Default::default()
+    }
+}
+
+fn ended(error: Option<Box<kvrpcpb::KeyError>>) -> Result<()> {
+    match error {
+        None => Ok(()),
+        Some(error) => Err(KeyFailure::from(*error).into_error()),
+    }
+}

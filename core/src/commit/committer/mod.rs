@@ -1,0 +1,739 @@
+//! Carries out a commit: feeds [`Phase`] with what happens, and does what it says.
+//!
+//! All of it runs in the background, so that a caller who leaves can't stop it half way. What is left once
+//! the caller has its answer (the other keys, or the removal of locks) goes on there.
+//! (client-go: `twoPhaseCommitter.execute`)
+
+mod prewriting;
+
+use std::future::pending;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use tikv_proto::kvrpcpb;
+
+use super::cleanup::{Cleanup, commit_request};
+use super::commit_after::CommitAfter;
+use super::flushed::FlushedLocks;
+use super::hooks::CommitCheck;
+use super::latch::Latched;
+use super::lock_wait::LockWaits;
+use super::mode::AllowedModes;
+use super::mutation::Mutations;
+use super::phase::{self, Event, Phase, Proof, Step};
+use super::point::CommitPoint;
+use super::prewrite::PrewriteParams;
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::committed::{CommitMode, Committed};
+use crate::base::error::{AssertionFailed, Error, Feature, Result, Undetermined};
+use crate::base::key::Key;
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::sync::Mutex;
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::{BackoffKind, Why};
+use crate::call::{Call, Profile};
+use crate::cluster::{Cluster, Place};
+use crate::dispatch::{Kind, Options, SentItems, cut, presplit, send_to};
+use crate::driver::io::Io;
+use crate::routing::Region;
+use crate::task::key_queue::Turn;
+use crate::task::singleflight::{Dropped, detached, until};
+use crate::telemetry::metrics::Measure;
+use crate::txn::key_error::KeyFailure;
+use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
+use crate::txn::lock::ttl::lock_ttl_ms;
+use crate::txn::lock::verdict::TxnOutcome;
+use crate::txn::resolver::LockResolver;
+use crate::txn::snapshot::SnapshotReader;
+use crate::txn::unattended::{self, Abandoned};
+use crate::wire::support::has_shared_lock;
+
+/// What a commit is given.
+pub(crate) struct CommitInput {
+    pub(crate) purpose: Purpose,
+    pub(crate) profile: Arc<Profile>,
+    /// What is to be committed; only the primary if all was flushed.
+    pub(crate) mutations: Mutations,
+    /// The locks of a pipelined transaction, which are there already.
+    pub(crate) flushed: Option<FlushedLocks>,
+    /// The largest of the pessimistic locks; zero for an optimistic transaction.
+    pub(crate) for_update_ts: Timestamp,
+    /// Those of the pessimistic locks, until the commit sends its own.
+    pub(crate) heartbeats: Mutex<Option<Heartbeats>>,
+    /// Holds back the removal of locks that late requests have taken.
+    pub(crate) commit_guard: Mutex<Option<Turn>>,
+    /// The transaction's reads, which are at its start timestamp.
+    pub(crate) reads: Arc<SnapshotReader>,
+    /// When the transaction began, on the driver's clock.
+    pub(crate) began: Instant,
+    pub(crate) assertion_level: kvrpcpb::AssertionLevel,
+    /// How prewrites may commit the transaction.
+    pub(crate) modes: AllowedModes,
+    /// Whether its commit timestamp need not be ordered with those of unrelated transactions.
+    pub(crate) causal_consistency: bool,
+    /// Whether a lock of another transaction is a conflict.
+    pub(crate) locks_conflict: bool,
+    pub(crate) check: Option<CommitCheck>,
+    pub(crate) commit_after: CommitAfter,
+}
+
+/// What the prewrites are sent for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Commit,
+    /// They only check that no pessimistic lock was lost, and are rolled back.
+    CheckLocks,
+}
+
+impl CommitInput {
+    fn cluster(&self) -> &Arc<Cluster> {
+        &self.reads.services().cluster
+    }
+
+    fn resolver(&self) -> &Arc<LockResolver> {
+        &self.reads.services().resolver
+    }
+}
+
+/// How long a call waits, after its deadline, for the commit task's error, which names the last failure.
+const ABORT_GRACE: Duration = Duration::from_millis(500);
+
+/// Commits.
+///
+/// The work runs in the background. Before its commit point it ends with the caller's deadline,
+/// and nothing is committed; from then on only the caller's wait does. Once the caller has left, it continues as
+/// [`unattended`] work. It keeps the latches until it ends.
+///
+/// # Errors
+///
+/// [`Error::Undetermined`] if the transaction may be committed; after any other error it is not,
+/// and will not be.
+pub(crate) async fn commit(
+    io: &Io<'_>,
+    input: CommitInput,
+    latched: Option<Latched>,
+) -> Result<Committed> {
+    let background = &input.cluster().background;
+    if input.for_update_ts.is_zero() && input.flushed.is_none() {
+        background.admit_transaction()?;
+    }
+    let running = background.begin().ok_or(Error::Closed)?;
+    let queued = background.queue(input.mutations.size());
+    let start_ts = input.reads.version();
+    let deadline = input.profile.deadline(io.began());
+    let point = Arc::new(CommitPoint::new(input.reads.clone()));
+    let reads = input.reads.clone();
+    let stores = &reads.services().cluster.stores.table;
+    let committer = Arc::new(Committer {
+        sent: SentItems::none_of(input.mutations.len()),
+        abandoned: Abandoned::default(),
+        input,
+        start_ts,
+        deadline,
+        point: point.clone(),
+        lock_waits: Mutex::default(),
+    });
+    let mut caller = Caller(Some(committer.clone()));
+    let mut work = pin!(detached(io, "commit", move |io| async move {
+        let (_running, _queued) = (running, queued);
+        let ended = committer.execute_within_limits(&io).await;
+        let mode = ended.as_ref().ok().map(|committed| committed.mode);
+        let call = Call::new(&io, &committer.input.profile, 0);
+        if committer.input.purpose == Purpose::Commit {
+            call.record(&Measure::Commit { mode });
+        }
+        if let Some(latched) = latched
+            && let Ok(Committed {
+                commit_ts: Some(commit_ts),
+                ..
+            }) = ended
+        {
+            latched.release_committed(commit_ts);
+        }
+        ended
+    }));
+    let undetermined = |commit_ts, cause| {
+        Error::Undetermined(Box::new(Undetermined::new(start_ts, commit_ts, cause)))
+    };
+    let ended = match until(io, deadline, Why::Response, work.as_mut()).await {
+        Ok(ended) => ended,
+        Err(late) => match point.forbid() {
+            // The commit task ends soon, with an error that names the last failure.
+            Ok(()) => until(io, Some(io.now() + ABORT_GRACE), Why::Response, work)
+                .await
+                .map_err(|_| late)?,
+            Err(commit_ts) => return Err(undetermined(commit_ts, point.explain(late, stores))),
+        },
+    };
+    caller.0 = None;
+    match ended {
+        Ok(result) => result,
+        Err(Dropped) => match point.forbid() {
+            Ok(()) => Err(Error::Closed),
+            Err(commit_ts) => Err(undetermined(commit_ts, Error::Closed)),
+        },
+    }
+}
+
+/// Signals to a commit that its caller has left before the end.
+struct Caller(Option<Arc<Committer>>);
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        if let Some(committer) = &self.0 {
+            committer.input.reads.free_cache();
+            committer.abandoned.set();
+        }
+    }
+}
+
+struct Committer {
+    input: CommitInput,
+    start_ts: Timestamp,
+    /// Until when the caller waits.
+    deadline: Option<Instant>,
+    point: Arc<CommitPoint>,
+    lock_waits: Mutex<LockWaits>,
+    /// The mutations that prewrites may have locked.
+    sent: SentItems,
+    abandoned: Abandoned,
+}
+
+impl Committer {
+    async fn execute_within_limits(&self, io: &Io<'_>) -> Result<Committed> {
+        let ended = {
+            let (abandoned, work) = (self.abandoned.wait(), pin!(self.execute(io)));
+            unattended::limit_after(io, self.input.cluster(), abandoned, work).await
+        };
+        ended.unwrap_or_else(|stopped| match self.point.forbid() {
+            Ok(()) => {
+                self.roll_back(io);
+                Err(stopped)
+            }
+            // It may be committed, so its locks stay.
+            Err(commit_ts) => {
+                io.report_cleanup(self.start_ts, Err(stopped.clone()));
+                let undetermined = Undetermined::new(self.start_ts, commit_ts, stopped);
+                Err(Error::Undetermined(Box::new(undetermined)))
+            }
+        })
+    }
+
+    async fn execute(&self, io: &Io<'_>) -> Result<Committed> {
+        let call = Call::new(io, &self.input.profile, 0).with_deadline(self.deadline);
+        let (mutations, config) = (&self.input.mutations, &call.config().txn);
+        if has_shared_lock(mutations.items()) {
+            // Before any batch is sent.
+            let stores = &self.input.cluster().stores;
+            let checked = boxed(stores.require(&call, Feature::SharedLocks)).await;
+            checked.map_err(|error| self.fail_before_prewrites(io, error))?;
+        }
+        if self.input.flushed.is_none() {
+            let (cluster, items) = (self.input.cluster(), mutations.items());
+            presplit(cluster, &call, items, |item| &item.key, Mutations::weight).await;
+        }
+        let mut modes = self.choose_modes(&call).await;
+        let mut min_commit_ts = self.start_ts.max(self.input.for_update_ts).next();
+        if modes.by_prewrites() {
+            let least = self.before_commit_by_prewrites(&call).await;
+            let least = least.map_err(|error| self.fail_before_prewrites(io, error))?;
+            min_commit_ts = min_commit_ts.max(least);
+        }
+        let (oracle, began) = (&self.input.cluster().oracle, self.input.began);
+        let elapsed = oracle.txn_age(self.start_ts, began, io.now());
+        let mut params = PrewriteParams {
+            start_ts: self.start_ts,
+            for_update_ts: self.input.for_update_ts,
+            lock_ttl_ms: lock_ttl_ms(mutations.size(), elapsed, config.lock_ttl),
+            min_commit_ts,
+            max_commit_ts: Timestamp::ZERO,
+            assertion_level: self.input.assertion_level,
+        };
+        if modes.by_prewrites() {
+            let limited = params.with_safe_window(elapsed, config.safe_window);
+            match self.check(limited.max_commit_ts) {
+                Ok(()) => {
+                    params = limited;
+                    self.point.decide_by_prewrites(mutations.len());
+                }
+                Err(panicked @ Error::Panicked { .. }) => {
+                    return Err(self.fail_before_prewrites(io, panicked));
+                }
+                Err(_) => modes = AllowedModes::NONE,
+            }
+        }
+        let ttl_left = Duration::from_millis(params.lock_ttl_ms).saturating_sub(elapsed);
+        let (primary, due) = self.first_heartbeat(&call, ttl_left);
+        drop(self.input.heartbeats.lock().take());
+        let alive = async {
+            let may_send = || self.lock_waits.lock().allow_heartbeat(io.now());
+            keep_alive(&call, self.input.cluster(), primary, due, may_send).await;
+            pending().await
+        };
+        match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {
+            Either::Left((ended, _)) | Either::Right((ended, _)) => ended,
+        }
+    }
+
+    /// The ways in which the prewrites may commit the transaction.
+    async fn choose_modes(&self, call: &Call<'_>) -> AllowedModes {
+        let (mutations, config) = (&self.input.mutations, &call.config().txn);
+        let mut modes = match self.input.flushed {
+            Some(_) => AllowedModes::NONE,
+            // Prewrites must not commit what fails once they are done.
+            None if self.refuted_assertion().is_some() => AllowedModes::NONE,
+            None => AllowedModes::of(mutations, self.input.modes, config),
+        };
+        if modes.one_phase
+            && !modes.async_commit
+            && let [first, .., last] = mutations.items()
+        {
+            // Several regions rule it out, and the timestamp before it would be wasted.
+            let (first, mut step) = (first.key.clone().into(), call.step(budget::PREWRITE_MS));
+            let region = self
+                .input
+                .cluster()
+                .regions
+                .locate(&mut step, Place::At(&first));
+            modes.one_phase = region.await.is_ok_and(|region| region.contains(&last.key));
+        }
+        modes
+    }
+
+    /// The lock to keep alive, and when its first heartbeat is due. `ttl_left` is the lock's remaining TTL.
+    fn first_heartbeat(&self, call: &Call<'_>, ttl_left: Duration) -> (PrimaryLock, Instant) {
+        let (config, is_flushed) = (&call.config().txn, self.input.flushed.is_some());
+        let (pause, max_life) = match (is_flushed, self.is_pessimistic()) {
+            (true, _) => (Duration::ZERO, MAX_LIFE_PIPELINED),
+            // Until the primary is prewritten, its pessimistic lock may have only half of its TTL left.
+            (false, true) => (ttl_left.min(config.lock_ttl / 2) / 2, config.max_lock_ttl),
+            (false, false) => (ttl_left / 2, config.max_lock_ttl),
+        };
+        let primary = PrimaryLock {
+            key: self.input.mutations.primary_key(),
+            start_ts: self.start_ts,
+            is_locked: is_flushed,
+            raises_min_commit_ts: false,
+            max_life,
+            // A pipelined lock has at least half of its TTL left. For the others, `pause` is half of what they have.
+            margin: if is_flushed {
+                config.lock_ttl / 2
+            } else {
+                pause
+            },
+        };
+        (primary, call.now() + pause)
+    }
+
+    /// Removes the pessimistic locks, which are the only ones so far.
+    fn fail_before_prewrites(&self, io: &Io<'_>, error: Error) -> Error {
+        if self.is_pessimistic() {
+            self.roll_back(io);
+        }
+        error
+    }
+
+    /// Checks what could not be checked any more once the prewrites have committed the transaction. Returns
+    /// its lowest commit timestamp.
+    ///
+    /// This must be a new one, so that everybody who has seen an earlier commit, or its acknowledgement,
+    /// finds that one ordered before this one.
+    async fn before_commit_by_prewrites(&self, call: &Call<'_>) -> Result<Timestamp> {
+        let (oracle, for_update_ts) = (&self.input.cluster().oracle, self.input.for_update_ts);
+        let is_free = self.input.causal_consistency
+            && self.input.commit_after.commit_ts.is_zero()
+            && oracle.has_reached(for_update_ts);
+        if is_free || planted(Bug::PrewriteWithoutTimestamp) {
+            self.input.reads.check_safe_point_for_commit(call).await?;
+            let age = self
+                .input
+                .cluster()
+                .oracle
+                .age_of(self.start_ts, call.now());
+            self.check_age(call, age)?;
+            return Ok(self.start_ts.next());
+        }
+        let timer = call.timer();
+        let now = self.commit_ts(call, self.start_ts.max(for_update_ts)).await;
+        timer.stop(call, Measure::CommitTimestamp);
+        Ok(now?.next())
+    }
+
+    /// Goes through the phases.
+    async fn run(
+        &self,
+        call: &Call<'_>,
+        params: PrewriteParams,
+        modes: AllowedModes,
+    ) -> Result<Committed> {
+        let (primary, to_commit) = (
+            self.input.mutations.primary_key(),
+            self.input.mutations.to_commit(),
+        );
+        let mut phase = Phase::Prewriting;
+        let mut step = |event| {
+            phase.on(event, &primary, self.start_ts).map_err(|refused| {
+                Error::protocol(format!("commit of {}: {refused:?}", self.start_ts))
+            })
+        };
+        let timer = call.timer();
+        let (event, mode) = match self.input.flushed {
+            Some(_) => (Event::Prewritten, CommitMode::TwoPhase),
+            None => self.prewrite(call, params, modes).await,
+        };
+        timer.stop(call, |time| Measure::Prewrite {
+            keys: self.input.mutations.len() as u64,
+            bytes: self.input.mutations.size() as u64,
+            time,
+        });
+        let mut next = step(event)?;
+        if self.input.purpose == Purpose::CheckLocks && matches!(next, Step::FetchTimestamp(_)) {
+            self.roll_back(call.io());
+            return Ok(Committed::default());
+        }
+        if to_commit.is_empty() {
+            // Keys were only checked. There is nothing to commit, and locks there are none.
+            return match next {
+                Step::RollBack(error) | Step::LeaveUndetermined(error) => Err(error),
+                Step::FetchTimestamp(_) | Step::CommitPrimary(_) | Step::Finish(_) => {
+                    Ok(Committed::default())
+                }
+            };
+        }
+        let mut committed = &[][..];
+        // All rounds of a commit whose timestamp readers push on and on.
+        let mut rounds = call.step(budget::COMMIT_PRIMARY_MS);
+        loop {
+            next = match next {
+                Step::FetchTimestamp(above) => {
+                    let timer = call.timer();
+                    let granted = self.next_commit_ts(&mut rounds, above).await;
+                    timer.stop(call, Measure::CommitTimestamp);
+                    step(match granted {
+                        Ok(ts) => Event::CommitTs(ts),
+                        Err(error) => Event::NoCommitTs(error),
+                    })?
+                }
+                Step::CommitPrimary(commit_ts) => {
+                    let timer = call.timer();
+                    let event;
+                    (event, committed) = self.commit_primary(call, &to_commit, commit_ts).await;
+                    timer.stop(call, Measure::CommitPrimary);
+                    step(event)?
+                }
+                Step::Finish(commit_ts) => {
+                    // If a lock remains, others learn from the primary that it is committed.
+                    if mode != CommitMode::OnePhase {
+                        let others = to_commit.iter().copied();
+                        let others = others.filter(|item| committed.binary_search(item).is_err());
+                        self.end_later(call.io(), others, TxnOutcome::Committed(commit_ts));
+                    }
+                    return Ok(Committed {
+                        commit_ts: Some(commit_ts),
+                        mode,
+                    });
+                }
+                Step::RollBack(error) => {
+                    // What was to be committed in one phase has left no locks of its own.
+                    if mode != CommitMode::OnePhase || self.is_pessimistic() {
+                        self.roll_back(call.io());
+                    }
+                    let given_up_for = self.lock_waits.lock().given_up_for.take();
+                    if let Some(lock) = given_up_for {
+                        boxed(self.wait_until_gone(call, lock)).await?;
+                    }
+                    return Err(error);
+                }
+                Step::LeaveUndetermined(error) => return Err(error),
+            };
+        }
+    }
+
+    /// The failure of an assertion that the locks have refuted.
+    fn refuted_assertion(&self) -> Option<Error> {
+        if self.input.assertion_level == kvrpcpb::AssertionLevel::Off {
+            return None;
+        }
+        let (key, asserted_exists) = self.input.mutations.refuted_assertion()?;
+        let failed = AssertionFailed::new(key, self.start_ts, asserted_exists);
+        Some(Error::AssertionFailed(Box::new(failed)))
+    }
+
+    fn is_pessimistic(&self) -> bool {
+        !self.input.for_update_ts.is_zero()
+    }
+
+    /// Removes all locks in the background: the pessimistic ones, and those of the prewrites that were sent.
+    fn roll_back(&self, io: &Io<'_>) {
+        let items = self.sent.take(|item| self.input.mutations.is_locked(item));
+        self.end_later(io, items.into_iter(), TxnOutcome::RolledBack);
+    }
+
+    /// As [`commit_ts`](Self::commit_ts), after a pause if a store refused an earlier one.
+    async fn next_commit_ts(&self, rounds: &mut Call<'_>, above: Timestamp) -> Result<Timestamp> {
+        if above > self.start_ts {
+            let message = format!("the commit timestamp must be above {above}");
+            let cause = Error::Aborted {
+                message: message.into(),
+            };
+            rounds.back_off(BackoffKind::CommitTsLag, cause).await?;
+        }
+        let commit_ts = self.commit_ts(rounds, above).await?;
+        self.check(commit_ts).map(|()| commit_ts)
+    }
+
+    /// Asks the application whether the transaction may be committed up to this timestamp.
+    fn check(&self, commit_ts: Timestamp) -> Result<()> {
+        let check = self.input.check.as_ref();
+        // A panic would end this task, and leave the locks until they expire.
+        let checked = catch_unwind(AssertUnwindSafe(|| {
+            check.map_or(Ok(()), |check| check(commit_ts))
+        }));
+        checked.unwrap_or_else(|payload| Err(Error::panicked(&*payload)))
+    }
+
+    /// A new timestamp above `above`, if the transaction is not too old for one.
+    ///
+    /// A store may demand one that PD has not reached yet, because another client has read at a future
+    /// version: then this waits for PD's clock.
+    async fn commit_ts(&self, call: &Call<'_>, above: Timestamp) -> Result<Timestamp> {
+        let max_lag = self.input.commit_after.max_lag.as_millis();
+        let max_lag = u32::try_from(max_lag).unwrap_or(u32::MAX);
+        let mut call = call.step(budget::TSO_MS.max(max_lag));
+        // Of a newer commit that was garbage before the prewrite, such as a deletion, no conflict was
+        // reported. Nor was that a prewrite without an answer had committed this transaction.
+        let checked = self.input.reads.check_safe_point_for_commit(&call).await;
+        checked.map_err(|error| match self.point.has_lost_prewrites() {
+            true => {
+                let undetermined = Undetermined::new(self.start_ts, Timestamp::ZERO, error);
+                Error::Undetermined(Box::new(undetermined))
+            }
+            false => error,
+        })?;
+        self.point.decide_by_primary();
+        let after = self.input.commit_after;
+        // The locks require a commit timestamp above `for_update_ts`, which may be ahead of PD.
+        let above = above.max(after.commit_ts).max(self.input.for_update_ts);
+        loop {
+            let ts = self.input.cluster().oracle.timestamp(&mut call).await?;
+            after.check_lag(ts)?;
+            let age_ms = ts.physical_ms().saturating_sub(self.start_ts.physical_ms());
+            self.check_age(&call, Duration::from_millis(age_ms))?;
+            if ts > above {
+                return Ok(ts);
+            }
+            let cause = Error::CommitTsLag {
+                commit_ts: ts,
+                wanted: above,
+            };
+            let timer = call.timer();
+            let paused = call.back_off(BackoffKind::CommitTsLag, cause).await;
+            timer.stop(&call, Measure::CommitTimestampLag);
+            paused?;
+        }
+    }
+
+    fn check_age(&self, call: &Call<'_>, age: Duration) -> Result<()> {
+        let limit = call.config().txn.max_age;
+        match age > limit {
+            true => Err(Error::TransactionTooOld { age, limit }),
+            false => Ok(()),
+        }
+    }
+
+    /// Commits the batch that holds the primary, which decides the transaction. Returns which
+    /// mutations were in it.
+    async fn commit_primary<'a>(
+        &'a self,
+        call: &Call<'_>,
+        items: &'a [usize],
+        commit_ts: Timestamp,
+    ) -> (Event, &'a [usize]) {
+        // The caller's deadline ends this only as long as nothing may be committed.
+        let mut call = call.step(budget::COMMIT_PRIMARY_MS).with_deadline(None);
+        let commits = self.point.primary(commit_ts);
+        let options = Options {
+            commits: Some(commits.clone()),
+            ..Options::new(Kind::Write)
+        };
+        let (io, limit) = (call.io(), call.config().txn.commit_batch_bytes);
+        let primary = self.input.mutations.primary_key();
+        let sent = {
+            let request = |region: &Region| {
+                let batch = self.primary_batch(region, items, limit);
+                let mutations = self.input.mutations.items();
+                let keys = batch.iter().map(|item| mutations[*item].key.clone());
+                commit_request(keys.collect(), primary.clone(), self.start_ts, commit_ts)
+            };
+            let (cluster, place) = (self.input.cluster(), Place::At(&primary));
+            let mut sending = pin!(send_to(cluster, &mut call, place, &options, request));
+            match until(io, self.deadline, Why::CallerDeadline, sending.as_mut()).await {
+                Ok(sent) => Ok(sent),
+                Err(late) => match self.point.forbid() {
+                    Ok(()) => Err(late),
+                    Err(_) => Ok(sending.await),
+                },
+            }
+        };
+        let unanswered = |error, may_be_applied| {
+            let event = Event::PrimaryUnanswered {
+                error,
+                may_be_applied,
+            };
+            (event, &[][..])
+        };
+        let (region, reply) = match sent {
+            Ok(Ok(answered)) => answered,
+            Ok(Err(failed)) => return unanswered(failed.error, failed.may_be_applied),
+            Err(Error::Closed) => return unanswered(Error::Closed, false),
+            Err(_) => return unanswered(call.deadline_exceeded(Why::Response, None), false),
+        };
+        let Some(error) = reply.error else {
+            let batch = self.primary_batch(&region, items, limit);
+            return (Event::PrimaryCommitted, batch);
+        };
+        let is_settled = match phase::proof(&error) {
+            _ if !commits.may_be_applied() => true,
+            Proof::NotCommitted => true,
+            Proof::NoRecord => !boxed(self.may_be_garbage(&call, commit_ts)).await,
+            Proof::None => false,
+        };
+        let refusal = KeyFailure::from(*error);
+        if !is_settled {
+            return unanswered(refusal.into_error(), true);
+        }
+        commits.prove_missing();
+        (Event::PrimaryRefused(refusal), &[])
+    }
+
+    /// Whether the record of a commit at `commit_ts`, or later, may have been collected as garbage.
+    async fn may_be_garbage(&self, call: &Call<'_>, commit_ts: Timestamp) -> bool {
+        let mut call = call.step(budget::TSO_MS);
+        let state = self.input.cluster().pd.gc_state(&mut call).await;
+        !state.is_ok_and(|state| commit_ts > state.txn_safe_point)
+    }
+
+    /// Which of the items are committed with the primary: those that its region holds and that fit.
+    fn primary_batch<'a>(
+        &'a self,
+        region: &Region,
+        items: &'a [usize],
+        limit: usize,
+    ) -> &'a [usize] {
+        let primary = self.input.mutations.primary();
+        let key = |item: usize| &self.input.mutations.items()[item].key;
+        let from = items.partition_point(|item| !region.range().starts_at_or_before(key(*item)));
+        let held = &items[from..];
+        let held = &held[..held.partition_point(|item| region.contains(key(*item)))];
+        let mut batches = cut(held, limit, |item| key(item).len());
+        let batch = batches.find(|batch| batch.binary_search(&primary).is_ok());
+        batch.unwrap_or(self.input.mutations.primary_alone())
+    }
+
+    /// Commits or rolls back mutations in the background.
+    fn end_later(&self, io: &Io<'_>, items: impl Iterator<Item = usize>, outcome: TxnOutcome) {
+        let mutations = &self.input.mutations;
+        let key = |item: usize| Key::from(mutations.items()[item].key.clone());
+        let keys: Vec<Key> = items.map(key).collect();
+        if keys.is_empty() && self.input.flushed.is_none() {
+            return;
+        }
+        let cleanup = Cleanup {
+            services: self.input.reads.services().clone(),
+            profile: self.input.profile.clone(),
+            start_ts: self.start_ts,
+            primary: mutations.primary_key(),
+            keys,
+            flushed: self.input.flushed.clone(),
+            outcome,
+            _commit_guard: self.input.commit_guard.lock().take(),
+        };
+        cleanup.spawn(io);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::api::TransactionClient;
+    use crate::base::config::ProtocolConfig;
+    use crate::driver::test_driver::{TestDriver, one_region};
+    use crate::wire::command::{Command, Response};
+
+    #[test]
+    fn a_deadline_right_after_the_commit_does_not_make_it_a_failure() {
+        let driver = TestDriver::with_one_region();
+        let mut config = ProtocolConfig::default();
+        // Two batches, so that something is left to do after the primary's.
+        config.txn.commit_batch_bytes = 1;
+        let connecting = TransactionClient::connect_on(driver.clone(), "pd:1", config);
+        let client = driver.block_on(connecting).unwrap();
+        let commit = driver.block_on(async {
+            let txn = client.with_timeout(Duration::from_secs(1)).begin().await?;
+            txn.put("a", "1").await?;
+            txn.put("b", "1").await?;
+            // The region is known by now, so the commit needs no other background task.
+            client.snapshot().await?.get("a").await?;
+            Ok::<_, Error>(txn.commit())
+        });
+        let mut commit = Box::pin(commit.unwrap());
+        assert!(commit.as_mut().now_or_never().is_none());
+        let (passed, ended) = (
+            driver.clone(),
+            Arc::new(crate::base::sync::Mutex::new(None)),
+        );
+        let seen = ended.clone();
+        // The task of the commit spawns the commit of the other keys once the primary is committed.
+        driver.on_spawn(move || {
+            passed.pass_deadlines();
+            *seen.lock() = Some(commit.as_mut().now_or_never());
+        });
+        driver.block_on(std::future::poll_fn(|_| match ended.lock().is_some() {
+            true => std::task::Poll::Ready(()),
+            false => std::task::Poll::Pending,
+        }));
+        let ended = ended.lock().take().flatten();
+        let is_undetermined = |ended: &Result<_>| ended.as_ref().is_err_and(Error::is_undetermined);
+        assert!(ended.as_ref().is_some_and(is_undetermined), "{ended:?}");
+    }
+
+    /// Readers may push the least commit timestamp of a transaction again before each attempt.
+    #[test]
+    fn a_commit_that_is_pushed_again_and_again_ends() {
+        let driver = TestDriver::new(|command| match command {
+            Command::Commit(commit) => {
+                let expired = kvrpcpb::CommitTsExpired {
+                    key: commit.primary_key.clone(),
+                    attempted_commit_ts: commit.commit_version,
+                    min_commit_ts: commit.commit_version + 1,
+                    ..Default::default()
+                };
+                let error = kvrpcpb::KeyError {
+                    commit_ts_expired: Some(expired),
+                    ..Default::default()
+                };
+                Response::Commit(kvrpcpb::CommitResponse {
+                    error: Some(error.into()),
+                    ..Default::default()
+                })
+            }
+            other => one_region(other),
+        });
+        let config = ProtocolConfig::default();
+        let connecting = TransactionClient::connect_on(driver.clone(), "pd:1", config);
+        let client = driver.block_on(connecting).unwrap();
+        let committed = driver.block_on(async {
+            let txn = client.begin().await?;
+            txn.put("a", "1").await?;
+            txn.commit().await
+        });
+        let error = committed.unwrap_err();
+        assert!(matches!(error, Error::Unavailable(_)), "{error}");
+    }
+}

@@ -1,0 +1,35 @@
+//! Functions of the application that a transaction calls. They are called in the middle of a call, some while the
+//! buffer is locked, so they must not wait, nor use the transaction.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::base::error::Result;
+use crate::base::key::Key;
+use crate::base::time::Timestamp;
+use crate::txn::buffer::KeyFlags;
+
+/// Whether a transaction may be committed up to this timestamp.
+pub(crate) type CommitCheck = Arc<dyn Fn(Timestamp) -> Result<()> + Send + Sync>;
+/// Whether a write is to be sent. A deletion has no value.
+pub(crate) type MutationFilter = Arc<dyn Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync>;
+/// Whether the writes may take so many bytes of memory.
+pub(crate) type MemoryHook = Arc<dyn Fn(usize) -> Result<()> + Send + Sync>;
+
+/// The hooks of one transaction.
+#[derive(Clone, Default)]
+pub(crate) struct Hooks {
+    pub(crate) commit_check: Option<CommitCheck>,
+    pub(crate) mutation_filter: Option<MutationFilter>,
+    pub(crate) memory: Option<MemoryHook>,
+}
+
+impl fmt::Debug for Hooks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Hooks")
+            .field("commit_check", &self.commit_check.is_some())
+            .field("mutation_filter", &self.mutation_filter.is_some())
+            .field("memory", &self.memory.is_some())
+            .finish()
+    }
+}

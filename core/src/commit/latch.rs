@@ -1,0 +1,262 @@
+//! Latches: commits of one client that write the same keys run one after the other, and one that can only end in
+//! a conflict fails before anything is sent.
+//!
+//! For optimistic transactions, if [`local_latches`](crate::config::TxnConfig::local_latches) is set. Other
+//! clients do not see them: it is TiKV that finds conflicts, these only find some of them earlier.
+//! (client-go: `latch.LatchesScheduler`)
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+use crate::base::error::{ConflictReason, Error, Result, WriteConflict};
+use crate::base::key::Key;
+use crate::base::sync::Mutex;
+use crate::base::time::Timestamp;
+use crate::task::key_queue::{Turn, Turns};
+
+/// The latches of one client.
+pub(crate) struct Latches {
+    turns: Arc<Turns>,
+    /// The last commits of keys.
+    newest: Mutex<HashMap<Key, Version, FixedState>>,
+    /// Of how many keys.
+    newest_max: usize,
+}
+
+/// The latches of a commit. Dropped, they are free.
+pub(crate) struct Latched {
+    latches: Arc<Latches>,
+    start_ts: Timestamp,
+    turns: Vec<Turn>,
+}
+
+/// A version of a key, by its transaction.
+#[derive(Clone, Copy)]
+struct Version {
+    start_ts: Timestamp,
+    commit_ts: Timestamp,
+}
+
+impl Latches {
+    /// Latches that remember the last commits of so many keys.
+    pub(crate) fn new(keys: NonZeroUsize) -> Self {
+        Latches {
+            turns: Arc::default(),
+            newest: Mutex::default(),
+            newest_max: keys.get(),
+        }
+    }
+
+    /// Waits until no other commit holds a latch of these keys. They are sorted, so two commits never wait for
+    /// each other.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::WriteConflict`]: one of the keys was written after `start_ts`.
+    ///
+    /// # Dropping the future
+    ///
+    /// Releases the latches.
+    pub(crate) async fn acquire(
+        self: &Arc<Self>,
+        start_ts: Timestamp,
+        mut keys: Vec<Key>,
+    ) -> Result<Latched> {
+        if keys.len() > self.newest_max {
+            // It would hold up all others for too long.
+            keys.clear();
+        }
+        self.check(&keys, start_ts)?;
+        let mut turns = Vec::with_capacity(keys.len());
+        for key in &keys {
+            let turn = self.turns.enter(copied(key));
+            turn.wait().await;
+            self.check(std::slice::from_ref(key), start_ts)?;
+            turns.push(turn);
+        }
+        Ok(Latched {
+            latches: self.clone(),
+            start_ts,
+            turns,
+        })
+    }
+
+    fn check(&self, keys: &[Key], start_ts: Timestamp) -> Result<()> {
+        let newest = self.newest.lock();
+        for key in keys {
+            if let Some(newer) = newest.get(key)
+                && newer.commit_ts > start_ts
+            {
+                let conflict = WriteConflict::new(key.clone(), start_ts, newer.start_ts);
+                return Err(Error::WriteConflict(Box::new(WriteConflict {
+                    conflict_commit_ts: newer.commit_ts,
+                    reason: ConflictReason::Optimistic,
+                    ..conflict
+                })));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Latched {
+    /// Releases the latches after a commit. Transactions that began before it fail.
+    pub(crate) fn release_committed(self, commit_ts: Timestamp) {
+        let mut newest = self.latches.newest.lock();
+        if newest.len() + self.turns.len() > self.latches.newest_max {
+            // TiKV finds the conflicts with those that are forgotten.
+            newest.clear();
+        }
+        for turn in &self.turns {
+            let version = Version {
+                start_ts: self.start_ts,
+                commit_ts,
+            };
+            newest.insert(turn.key().clone(), version);
+        }
+    }
+}
+
+/// A key without the memory of its transaction, of which it is a part.
+fn copied(key: &Key) -> Key {
+    Bytes::copy_from_slice(key).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::task::Poll;
+
+    use futures_util::FutureExt;
+    use futures_util::future::join_all;
+
+    use super::*;
+    use crate::base::random::Random;
+    use crate::driver::test_driver::TestDriver;
+
+    fn latches(keys: usize) -> Arc<Latches> {
+        Arc::new(Latches::new(NonZeroUsize::new(keys).unwrap()))
+    }
+
+    fn keys(keys: &[&str]) -> Vec<Key> {
+        keys.iter()
+            .map(|key| Key::from((*key).to_owned()))
+            .collect()
+    }
+
+    impl Latches {
+        /// `None`: others hold some of the latches.
+        fn try_acquire(self: &Arc<Self>, start_ts: u64, of: &[&str]) -> Option<Result<Latched>> {
+            self.acquire(start_ts.into(), keys(of)).now_or_never()
+        }
+
+        fn hold(self: &Arc<Self>, start_ts: u64, of: &[&str]) -> Latched {
+            self.try_acquire(start_ts, of).unwrap().unwrap()
+        }
+    }
+
+    fn conflict_of(acquired: Option<Result<Latched>>) -> (Key, u64, u64) {
+        match acquired {
+            Some(Err(Error::WriteConflict(conflict))) => (
+                conflict.key,
+                conflict.conflict_start_ts.as_u64(),
+                conflict.conflict_commit_ts.as_u64(),
+            ),
+            Some(Err(error)) => panic!("{error}"),
+            Some(Ok(_)) => panic!("it has the latches"),
+            None => panic!("it waits"),
+        }
+    }
+
+    #[test]
+    fn wake_up() {
+        let latches = latches(256);
+        let a = latches.hold(1, &["a", "b", "c"]);
+        let of_b = ["a", "c", "d", "e"];
+        let mut b = Box::pin(latches.acquire(2.into(), keys(&of_b)));
+        assert!(b.as_mut().now_or_never().is_none());
+        a.release_committed(3.into());
+        assert_eq!(conflict_of(b.now_or_never()), ("a".into(), 1, 3));
+        // It began again.
+        latches.hold(4, &of_b);
+    }
+
+    #[test]
+    fn first_acquire_failed_with_stale() {
+        let latches = latches(256);
+        let all = ["a", "b", "c"];
+        latches.hold(1, &all).release_committed(3.into());
+        assert_eq!(
+            conflict_of(latches.try_acquire(2, &all)),
+            ("a".into(), 1, 3)
+        );
+        assert!(latches.try_acquire(2, &["d"]).is_some_and(|d| d.is_ok()));
+    }
+
+    #[test]
+    fn recycle() {
+        let latches = latches(2);
+        for (at, key) in (1..).zip(["a", "b", "c"]) {
+            latches
+                .hold(at * 2, &[key])
+                .release_committed((at * 2 + 1).into());
+        }
+        assert!(latches.try_acquire(1, &["c"]).is_some_and(|c| c.is_err()));
+        // TiKV knows.
+        latches.hold(1, &["a", "b"]);
+        assert!(latches.newest.lock().len() <= 2);
+        assert_eq!(latches.turns.first_busy(|_| true), None);
+    }
+
+    #[test]
+    fn with_concurrency() {
+        let (latches, random) = (latches(7), Random::new(7));
+        let (held, clock) = (Mutex::new(Vec::new()), Mutex::new(0));
+        let now = || {
+            *clock.lock() += 1;
+            Timestamp::from(*clock.lock())
+        };
+        let worker = async |_| {
+            for _ in 0..100 {
+                let mut own = vec!["a", "b", "c", "d", "e", "f", "g", "h"];
+                own.retain(|_| random.below(4) == 0);
+                let start_ts = now();
+                // Conflicts are as good as anything.
+                let Ok(latched) = latches.acquire(start_ts, keys(&own)).await else {
+                    continue;
+                };
+                let is_free = |key: &&str| !held.lock().contains(key);
+                assert!(own.iter().all(is_free), "{own:?}");
+                held.lock().extend(own.iter().copied());
+                for _ in 0..random.below(3) {
+                    let mut is_later = false;
+                    poll_fn(|_| match std::mem::replace(&mut is_later, true) {
+                        true => Poll::Ready(()),
+                        false => Poll::Pending,
+                    })
+                    .await;
+                }
+                held.lock().retain(|key| !own.contains(key));
+                latched.release_committed(now());
+            }
+        };
+        TestDriver::idle().block_on(join_all((0..10).map(worker)));
+        assert_eq!(latches.turns.first_busy(|_| true), None);
+    }
+
+    #[test]
+    fn a_commit_that_ends_without_a_result_and_one_that_stops_waiting_let_others_in() {
+        let latches = latches(256);
+        let first = latches.hold(1, &["a"]);
+        let mut second = Box::pin(latches.acquire(2.into(), keys(&["a", "b"])));
+        let mut third = Box::pin(latches.acquire(2.into(), keys(&["a"])));
+        assert!(second.as_mut().now_or_never().is_none());
+        assert!(third.as_mut().now_or_never().is_none());
+        drop((second, first));
+        assert!(third.now_or_never().is_some_and(|third| third.is_ok()));
+    }
+}

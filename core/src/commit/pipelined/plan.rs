@@ -1,0 +1,105 @@
+//! When the buffer of a pipelined transaction is flushed, and how fast.
+
+use std::time::Duration;
+
+use crate::base::config::TxnConfig;
+
+/// How a pipelined transaction writes to TiKV.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct PipelineOptions {
+    /// How many requests of one flush may be under way at once.
+    pub(crate) flush_concurrency: usize,
+    /// How many regions are asked at once to commit or remove the locks.
+    pub(crate) resolve_concurrency: usize,
+    /// The share of time in which nothing is flushed.
+    pub(crate) write_throttle: f64,
+}
+
+impl Default for PipelineOptions {
+    fn default() -> Self {
+        PipelineOptions {
+            flush_concurrency: 128,
+            resolve_concurrency: 8,
+            write_throttle: 0.0,
+        }
+    }
+}
+
+/// What follows after a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    /// More can be written.
+    Write,
+    /// The buffer is to be flushed.
+    Flush,
+    /// It is to be flushed as soon as the flush that is running has ended.
+    Wait,
+}
+
+/// What follows once the buffer has so many keys and bytes. (client-go: `PipelinedMemDB.needFlush`)
+pub(super) fn next(config: &TxnConfig, keys: usize, bytes: usize, is_flushing: bool) -> Next {
+    let is_full = bytes >= config.flush_max_bytes;
+    let is_worth_it = bytes >= config.flush_min_bytes && keys >= config.flush_min_keys;
+    match (is_full, is_worth_it, is_flushing) {
+        (false, false, _) | (false, true, true) => Next::Write,
+        (_, _, false) => Next::Flush,
+        (true, _, true) => Next::Wait,
+    }
+}
+
+/// How long the flushes of a transaction take.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FlushTime(Option<Duration>);
+
+/// How much the latest flush counts (client-go: `ewma.NewMovingAverage(10)`).
+const LATEST_WEIGHT: f64 = 2.0 / 11.0;
+
+impl FlushTime {
+    pub(super) fn add(&mut self, time: Duration) {
+        self.0 = Some(match self.0 {
+            None => time,
+            Some(mean) => mean.mul_f64(1.0 - LATEST_WEIGHT) + time.mul_f64(LATEST_WEIGHT),
+        });
+    }
+
+    /// The pause before the next flush, if nothing is to be written for this share of the time.
+    pub(super) fn pause(self, write_throttle: f64) -> Duration {
+        let mean = self.0.unwrap_or_default();
+        mean.mul_f64(write_throttle / (1.0 - write_throttle))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pipelined_flush_trigger() {
+        const MIB: usize = 1024 * 1024;
+        let config = TxnConfig::default();
+        for (keys, bytes, is_flushing, expected) in [
+            (1_000_000, 16 * MIB - 1, false, Next::Write),
+            (9_999, 16 * MIB, false, Next::Write),
+            (9_999, 128 * MIB - 1, false, Next::Write),
+            (10_000, 16 * MIB, false, Next::Flush),
+            (10_000, 16 * MIB, true, Next::Write),
+            (1, 128 * MIB, false, Next::Flush),
+            (1, 128 * MIB, true, Next::Wait),
+        ] {
+            let next = next(&config, keys, bytes, is_flushing);
+            assert_eq!(next, expected, "{keys} keys, {bytes} bytes, {is_flushing}");
+        }
+    }
+
+    #[test]
+    fn flushes_pause_for_a_share_of_the_time() {
+        let mut time = FlushTime::default();
+        assert_eq!(time.pause(0.5), Duration::ZERO);
+        time.add(Duration::from_millis(110));
+        assert_eq!(time.pause(0.0), Duration::ZERO);
+        assert_eq!(time.pause(0.5), Duration::from_millis(110));
+        assert_eq!(time.pause(0.9).as_millis(), 990);
+        time.add(Duration::ZERO);
+        assert_eq!(time.pause(0.5).as_millis(), 90);
+    }
+}

@@ -1,0 +1,302 @@
+//! The first phase: a lock on every key. What its errors mean is decided here without I/O; the
+//! sending stands in `committer`. (client-go: `actionPrewrite`)
+
+use std::time::Duration;
+
+use tikv_proto::kvrpcpb::{self, prewrite_request::ForUpdateTsConstraint};
+
+use super::mode::AllowedModes;
+use super::mutation::Mutations;
+use crate::base::error::{Error, Result, WriteConflict};
+use crate::base::key::Key;
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::Timestamp;
+use crate::dispatch::Answer;
+use crate::txn::key_error::KeyFailure;
+use crate::txn::lock::Lock;
+use crate::txn::lock::ttl::millis;
+
+/// What follows from the errors of one prewrite.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Verdict {
+    /// The keys are locked.
+    Locked,
+    /// Others hold locks: resolve them, then send again.
+    Resolve(Vec<Lock>),
+    /// The transaction can't go on.
+    Fail(Error),
+}
+
+impl Verdict {
+    /// What follows for the batch that was sent.
+    pub(crate) fn answer(self) -> Result<Answer<Vec<Lock>>> {
+        match self {
+            Verdict::Locked => Ok(Answer::Done),
+            Verdict::Resolve(locks) => Ok(Answer::Blocked(locks)),
+            Verdict::Fail(error) => Err(error),
+        }
+    }
+}
+
+/// Which locks of other transactions are conflicts. The others are resolved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockConflicts {
+    /// None.
+    None,
+    /// Those of transactions that began later.
+    Newer,
+    /// All (client-go: `NoResolvePolicy`).
+    All,
+}
+
+/// Judges the errors in the order in which TiKV listed them: the first that is final decides;
+/// locks of others only matter if there is none.
+pub(crate) fn judge(
+    errors: Vec<kvrpcpb::KeyError>,
+    start_ts: Timestamp,
+    conflicts: LockConflicts,
+) -> Verdict {
+    let is_conflict = |lock: &&Lock| match conflicts {
+        LockConflicts::None => false,
+        // A later transaction got there first. Waiting for it would only end in the conflict that is certain already.
+        LockConflicts::Newer => lock.txn > start_ts,
+        LockConflicts::All => true,
+    };
+    let mut locks = Vec::new();
+    for error in errors {
+        match KeyFailure::from(error) {
+            KeyFailure::Locked(met) => {
+                if let Some(lock) = met.iter().find(is_conflict) {
+                    let conflict = WriteConflict::new(lock.key.clone(), start_ts, lock.txn);
+                    return Verdict::Fail(Error::WriteConflict(Box::new(WriteConflict {
+                        reason: crate::base::error::ConflictReason::Optimistic,
+                        ..conflict
+                    })));
+                }
+                locks.extend(met);
+            }
+            KeyFailure::Fatal(Error::WriteConflict(_)) if planted(Bug::IgnoreWriteConflict) => {}
+            KeyFailure::AlreadyExists(_) if planted(Bug::IgnoreKeyExists) => {}
+            failure => return Verdict::Fail(failure.into_error()),
+        }
+    }
+    if locks.is_empty() {
+        Verdict::Locked
+    } else {
+        Verdict::Resolve(locks)
+    }
+}
+
+/// The key for which a store has refused a prewrite.
+pub(crate) fn refused_key(error: &Error) -> Option<&Key> {
+    match error {
+        Error::WriteConflict(conflict) => Some(&conflict.key),
+        Error::AssertionFailed(failed) => Some(&failed.key),
+        Error::KeyExists { key } => Some(key),
+        Error::Locked(locked) => Some(&locked.key),
+        _ => None,
+    }
+}
+
+/// What all prewrites of one transaction have in common.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PrewriteParams {
+    pub(crate) start_ts: Timestamp,
+    /// The largest of the pessimistic locks; zero for an optimistic transaction.
+    pub(crate) for_update_ts: Timestamp,
+    pub(crate) lock_ttl_ms: u64,
+    /// The transaction commits no earlier.
+    pub(crate) min_commit_ts: Timestamp,
+    /// A prewrite may commit the transaction no later; zero if none may.
+    pub(crate) max_commit_ts: Timestamp,
+    /// How thoroughly assertions are checked.
+    pub(crate) assertion_level: kvrpcpb::AssertionLevel,
+}
+
+impl PrewriteParams {
+    /// Lets the prewrites of a transaction of this `age` commit it during the next `window`.
+    pub(crate) fn with_safe_window(self, age: Duration, window: Duration) -> Self {
+        let start_ms = self.start_ts.physical_ms();
+        let now_ms = start_ms.saturating_add(millis(age));
+        let now_ms = now_ms.max(self.min_commit_ts.physical_ms());
+        let max_ms = now_ms.saturating_add(millis(window));
+        PrewriteParams {
+            max_commit_ts: Timestamp::new(max_ms, 0),
+            // A lock expires only once a late prewrite can no longer commit the transaction.
+            lock_ttl_ms: self.lock_ttl_ms.max(max_ms.saturating_sub(start_ms) + 1),
+            ..self
+        }
+    }
+}
+
+/// The request that locks these mutations, and may commit them in these modes. `txn_size` is how many of the
+/// transaction's keys its region holds; more than the truth is safe, less lets others clean up a part.
+pub(crate) fn request(
+    mutations: &Mutations,
+    items: &[usize],
+    params: PrewriteParams,
+    modes: AllowedModes,
+    txn_size: u64,
+) -> kvrpcpb::PrewriteRequest {
+    let mutated: Vec<_> = items
+        .iter()
+        .map(|item| mutations.items()[*item].clone())
+        .collect();
+    kvrpcpb::PrewriteRequest {
+        pessimistic_actions: items
+            .iter()
+            .map(|item| mutations.check(*item).into())
+            .collect(),
+        for_update_ts: params.for_update_ts.as_u64(),
+        for_update_ts_constraints: items
+            .iter()
+            .zip(0..)
+            .filter_map(|(item, index)| {
+                let locked_at = mutations.locked_at(*item);
+                let locked_at = locked_at.filter(|_| !planted(Bug::CommitWithLateLocks));
+                let expected_for_update_ts = locked_at?.as_u64();
+                Some(ForUpdateTsConstraint {
+                    index,
+                    expected_for_update_ts,
+                })
+            })
+            .collect(),
+        mutations: mutated,
+        primary_lock: mutations.primary_key().into_bytes(),
+        start_version: params.start_ts.as_u64(),
+        lock_ttl: params.lock_ttl_ms,
+        txn_size,
+        min_commit_ts: params.min_commit_ts.as_u64(),
+        max_commit_ts: params.max_commit_ts.as_u64(),
+        try_one_pc: modes.one_phase,
+        use_async_commit: modes.async_commit,
+        secondaries: match modes.async_commit && items.contains(&mutations.primary()) {
+            true => mutations.secondaries(),
+            false => Vec::new(),
+        },
+        assertion_level: params.assertion_level.into(),
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::error::{AssertionFailed, ConflictReason};
+    use crate::txn::buffer::MemBuffer;
+    use tikv_proto::kvrpcpb::{KeyError, LockInfo};
+
+    fn locked(key: &'static str, txn: u64) -> KeyError {
+        KeyError {
+            locked: Some(Box::new(LockInfo {
+                key: key.into(),
+                lock_version: txn,
+                ..Default::default()
+            })),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_lock_outlives_the_safe_window() {
+        // All in ms. The transaction began at 1,000, and the window is 2,000.
+        for (age, min_commit, ttl, expected_max, expected_ttl) in [
+            (0, 1_000, 3_000, 3_000, 3_000),
+            (1_500, 1_000, 3_000, 4_500, 3_501),
+            (100, 5_000, 3_000, 7_000, 6_001),
+        ] {
+            let params = PrewriteParams {
+                start_ts: Timestamp::new(1_000, 7),
+                for_update_ts: Timestamp::ZERO,
+                lock_ttl_ms: ttl,
+                min_commit_ts: Timestamp::new(min_commit, 8),
+                max_commit_ts: Timestamp::ZERO,
+                assertion_level: kvrpcpb::AssertionLevel::Off,
+            };
+            let limited =
+                params.with_safe_window(Duration::from_millis(age), Duration::from_secs(2));
+            assert_eq!(limited.max_commit_ts, Timestamp::new(expected_max, 0));
+            assert_eq!(limited.lock_ttl_ms, expected_ttl);
+        }
+    }
+
+    fn exists(key: &'static str) -> KeyError {
+        KeyError {
+            already_exist: Some(kvrpcpb::AlreadyExist { key: key.into() }),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn the_first_final_error_decides_and_older_locks_are_resolved() {
+        let start_ts = Timestamp::from(10);
+        let judge = |errors| super::judge(errors, start_ts, LockConflicts::Newer);
+        assert_eq!(judge(vec![]), Verdict::Locked);
+        let Verdict::Resolve(locks) = judge(vec![locked("a", 8), locked("b", 9)]) else {
+            panic!("not resolved");
+        };
+        assert_eq!(locks.len(), 2);
+        assert_eq!(
+            judge(vec![locked("a", 8), exists("b")]),
+            Verdict::Fail(Error::KeyExists { key: "b".into() })
+        );
+        let Verdict::Fail(Error::WriteConflict(conflict)) =
+            judge(vec![locked("a", 8), locked("b", 11), exists("c")])
+        else {
+            panic!("no conflict");
+        };
+        assert_eq!(
+            (conflict.key, conflict.conflict_start_ts),
+            ("b".into(), 11.into())
+        );
+        // A pessimistic transaction has waited for its own locks, and waits for these too.
+        let waits = super::judge(vec![locked("b", 11)], start_ts, LockConflicts::None);
+        assert!(matches!(waits, Verdict::Resolve(_)));
+        let fails = super::judge(vec![locked("b", 9)], start_ts, LockConflicts::All);
+        assert!(matches!(fails, Verdict::Fail(Error::WriteConflict(_))));
+    }
+
+    #[test]
+    fn each_refusal_names_its_key() {
+        let Verdict::Fail(conflict) = judge(vec![locked("k", 9)], 5.into(), LockConflicts::Newer)
+        else {
+            panic!("a newer lock is a conflict")
+        };
+        assert!(
+            matches!(&conflict, Error::WriteConflict(it) if it.reason == ConflictReason::Optimistic)
+        );
+        let assertion =
+            Error::AssertionFailed(AssertionFailed::new("k".into(), 5.into(), true).into());
+        for error in [conflict, assertion, Error::KeyExists { key: "k".into() }] {
+            assert_eq!(refused_key(&error), Some(&"k".into()));
+        }
+    }
+
+    #[test]
+    fn only_the_primary_of_an_async_commit_lists_secondaries() {
+        let mut buffer = MemBuffer::new();
+        buffer.put(b"a", b"1").unwrap();
+        buffer.put(b"b", b"1").unwrap();
+        let mutations = Mutations::collect(&buffer, false).unwrap().unwrap();
+        let params = PrewriteParams {
+            start_ts: 5.into(),
+            for_update_ts: Timestamp::ZERO,
+            lock_ttl_ms: 1,
+            min_commit_ts: 6.into(),
+            max_commit_ts: 9.into(),
+            assertion_level: Default::default(),
+        };
+        for (async_commit, item, listed) in [(true, 0, 1), (true, 1, 0), (false, 0, 0)] {
+            let modes = AllowedModes {
+                async_commit,
+                one_phase: false,
+            };
+            assert_eq!(
+                request(&mutations, &[item], params, modes, 1)
+                    .secondaries
+                    .len(),
+                listed
+            );
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! The one rule for how many requests a call has in flight when it spreads them over regions.
+//!
+//! Batches, requests over ranges, range tasks, splits, GC and the resolution of locks all use it. Calls that send one
+//! request to each store, or that ask only PD, are within any limit and need no rule.
+
+use crate::base::config::ProtocolConfig;
+
+/// How many requests may be in flight for a call that wants `wanted` at once.
+///
+/// All its regions may be on one store. A call that exceeded `stores.max_in_flight` by itself would fail in the same
+/// place on every attempt.
+pub(crate) fn concurrency(config: &ProtocolConfig, wanted: usize) -> usize {
+    let limit = config.stores.max_in_flight;
+    wanted.clamp(1, limit.map_or(usize::MAX, |limit| limit.get() as usize))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use super::*;
+
+    #[test]
+    fn a_call_stays_within_the_limit_of_a_store_and_makes_progress() {
+        // A limit of zero stands for none.
+        for (wanted, limit, expected) in [
+            (16, 0, 16),
+            (usize::MAX, 0, usize::MAX),
+            (16, 17, 16),
+            (16, 16, 16),
+            (16, 8, 8),
+            (16, 1, 1),
+            (0, 8, 1),
+            (0, 0, 1),
+        ] {
+            let mut config = ProtocolConfig::default();
+            config.stores.max_in_flight = NonZeroU32::new(limit);
+            assert_eq!(concurrency(&config, wanted), expected, "{wanted} {limit}");
+        }
+    }
+}

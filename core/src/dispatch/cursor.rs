@@ -1,0 +1,147 @@
+//! Goes through a range region by region, page by page.
+
+use super::page::Page;
+use crate::base::error::Result;
+use crate::base::key::{Key, KeyRange};
+use crate::base::planted_bug::{Bug, planted};
+use crate::cluster::Place;
+
+/// Where a scan stands.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ScanCursor {
+    /// What has not been read yet.
+    pub(crate) rest: KeyRange,
+    pub(crate) reverse: bool,
+    pub(crate) keys_only: bool,
+    /// With `n > 1`, only every n-th row is wanted.
+    pub(crate) sample_step: u32,
+    /// Whether all of it has been read.
+    pub(crate) done: bool,
+}
+
+impl ScanCursor {
+    pub(crate) fn new(range: KeyRange, reverse: bool, keys_only: bool) -> Self {
+        let done = range.is_empty();
+        ScanCursor {
+            rest: range,
+            reverse,
+            keys_only,
+            sample_step: 0,
+            done,
+        }
+    }
+
+    /// Where to go on; `None` if everything has been read.
+    pub(crate) fn place(&self) -> Option<Place<'_>> {
+        match self.reverse {
+            _ if self.done => None,
+            true => Some(Place::Before(self.rest.end())),
+            false => Some(Place::At(self.rest.start())),
+        }
+    }
+
+    /// The part of what is left that `region` holds.
+    pub(crate) fn part(&self, region: &KeyRange) -> KeyRange {
+        self.rest.intersect(region)
+    }
+
+    /// Checks the response of `region` to a request for `limit` rows, and moves past its rows.
+    pub(crate) fn accept(&mut self, page: &Page, region: &KeyRange, limit: u32) -> Result<()> {
+        let part = self.part(region);
+        page.check(&part, self.reverse, limit)?;
+        self.advance(&part, page.last_key(), page.len() >= limit as usize);
+        Ok(())
+    }
+
+    /// Moves on past a page of `part`: to its last key if it was full, else to the part's end.
+    pub(crate) fn advance(&mut self, part: &KeyRange, last: Option<Key>, full: bool) {
+        let (start, end) = (self.rest.start().clone(), self.rest.end().cloned());
+        let full = full && !planted(Bug::OnePageARegion);
+        self.rest = match (self.reverse, last.filter(|_| full)) {
+            (false, Some(last)) => KeyRange::new(last.next(), end),
+            // Not where it would go on for ever.
+            (true, Some(last))
+                if planted(Bug::RepeatRowsInReverse) && end.as_ref() != Some(&last.next()) =>
+            {
+                KeyRange::new(start, Some(last.next()))
+            }
+            (true, Some(last)) => KeyRange::new(start, Some(last)),
+            (true, None) => KeyRange::new(start, Some(part.start().clone())),
+            (false, None) => match part.end() {
+                Some(part_end) => KeyRange::new(part_end.clone(), end),
+                None => {
+                    self.done = true;
+                    return;
+                }
+            },
+        };
+        self.done = self.rest.is_empty();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_moves_on_by_key_in_a_full_page_and_by_region_in_a_short_one() {
+        let range = || KeyRange::from("b".."y");
+        let region = |from: &str, to: Option<&str>| KeyRange::new(from, to.map(Key::from));
+        for (reverse, region, last, full, rest) in [
+            (
+                false,
+                region("a", Some("m")),
+                Some("k"),
+                true,
+                Some(KeyRange::from("k\0".."y")),
+            ),
+            (
+                false,
+                region("a", Some("m")),
+                Some("k"),
+                false,
+                Some(KeyRange::from("m".."y")),
+            ),
+            (false, region("a", Some("y")), None, false, None),
+            (false, region("m", None), None, false, None),
+            (
+                true,
+                region("m", None),
+                Some("n"),
+                true,
+                Some(KeyRange::from("b".."n")),
+            ),
+            (
+                true,
+                region("m", None),
+                None,
+                false,
+                Some(KeyRange::from("b".."m")),
+            ),
+            (true, region("a", Some("m")), None, false, None),
+        ] {
+            let mut cursor = ScanCursor::new(range(), reverse, false);
+            let part = cursor.part(&region);
+            cursor.advance(&part, last.map(Key::from), full);
+            let what = format!("{reverse} {region:?} {last:?} {full}");
+            match rest {
+                Some(rest) => assert_eq!((cursor.done, cursor.rest), (false, rest), "{what}"),
+                None => assert!(cursor.done, "{what}"),
+            }
+        }
+        let mut all = ScanCursor::new(KeyRange::all(), false, false);
+        let part = all.part(&KeyRange::all());
+        all.advance(&part, None, false);
+        assert!(all.done);
+        assert!(ScanCursor::new(KeyRange::from("b".."a"), false, false).done);
+    }
+
+    #[test]
+    fn an_empty_range_is_in_no_region() {
+        assert!(
+            ScanCursor::new(KeyRange::from("b".."b"), false, false)
+                .place()
+                .is_none()
+        );
+    }
+}

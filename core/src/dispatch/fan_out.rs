@@ -1,0 +1,532 @@
+//! Requests to all regions that hold some keys: grouped by region, cut into batches, sent side by side.
+//!
+//! This is the one place where a batch is sent again because its region has changed or because its keys
+//! were locked. What is sent, and what an answer means, is a [`Work`]. (client-go: `batchExecutor`)
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+
+use super::batch::cut;
+use super::concurrency::concurrency;
+use super::to_key::Failed;
+use super::to_region::{Options, Outcome, send};
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::key::Key;
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::wait_reason::Why;
+use crate::call::Call;
+use crate::cluster::Cluster;
+use crate::routing::Region;
+use crate::task::singleflight::until;
+use crate::wire::command::{RegionResponse, TikvRequest};
+
+/// What is to be done to many keys, the items, which are named by their places in a sorted list.
+pub(crate) trait Work: Sync {
+    type Request: TikvRequest<Response: RegionResponse + Send>;
+    /// What keeps the request from being executed: the locks of others, or `Infallible`.
+    type Blocker: Send;
+    /// What a batch remembers until it is done.
+    type State: Default + Send;
+
+    fn key(&self, item: usize) -> &[u8];
+
+    /// What the item adds to the size of its batch.
+    fn weight(&self, item: usize) -> usize;
+
+    /// Whether nothing has to be done to the item, seeing in which region it is.
+    fn is_done(&self, item: usize, region: &Region) -> bool {
+        let (_, _) = (item, region);
+        false
+    }
+
+    fn request(&self, batch: &Batch<Self::State>) -> Self::Request;
+
+    fn options(&self, batch: &mut Batch<Self::State>) -> Options;
+
+    /// Called when a request that locks these items has ended or was dropped, if it may have left the process.
+    fn on_locks_sent(&self, items: &[usize]) {
+        let _ = items;
+    }
+
+    /// Takes in the answer to a batch.
+    ///
+    /// # Errors
+    ///
+    /// The work can't be done.
+    fn on_answer(
+        &self,
+        batch: &mut Batch<Self::State>,
+        answer: <Self::Request as TikvRequest>::Response,
+    ) -> Result<Answer<Self::Blocker>>;
+
+    /// Called at the failure that ends the work while other batches are in flight. Returns how long to wait for them;
+    /// by default they are dropped.
+    fn on_failure(&self, error: &Error) -> Option<Duration> {
+        let _ = error;
+        None
+    }
+
+    /// Waits until the batch can be sent again. Boxed, since it is rare.
+    fn wait_for_blocker<'a>(
+        &'a self,
+        call: &'a mut Call<'_>,
+        state: &'a mut Self::State,
+        blocker: Self::Blocker,
+    ) -> BoxFuture<'a, Result<()>>;
+}
+
+/// What an answer means.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Answer<O> {
+    /// The whole batch is done.
+    Done,
+    /// The items that the batch has now must be sent again, once this is out of the way.
+    Blocked(O),
+}
+
+/// The items that travel in one request.
+#[derive(Debug)]
+pub(crate) struct Batch<S> {
+    pub(crate) region: Arc<Region>,
+    /// In order, at least one.
+    pub(crate) items: Vec<usize>,
+    /// How many items its region got when all were grouped. `None` if they were grouped again since.
+    pub(crate) region_items: Option<usize>,
+    /// Whether a request with these items was sent before.
+    pub(crate) is_retry: bool,
+    /// Whether one without an answer may have been executed.
+    may_be_applied: bool,
+    pub(crate) state: S,
+}
+
+/// How the batches are sent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Policy {
+    /// From which weight on a batch is full.
+    pub(crate) batch_limit: usize,
+    /// How many requests may be under way at once.
+    pub(crate) concurrency: usize,
+    /// The batch with this item is done before all others are sent, which a failure of it prevents.
+    pub(crate) first: Option<usize>,
+    /// Whether the other batches are done although one has failed.
+    pub(crate) continue_on_error: bool,
+}
+
+/// Does the work on all items.
+///
+/// # Errors
+///
+/// The first failure of a batch, at once unless the others go on. Batches that are under way then may be
+/// executed all the same.
+pub(crate) async fn fan_out<W: Work>(
+    cluster: &Arc<Cluster>,
+    call: &mut Call<'_>,
+    work: &W,
+    items: Vec<usize>,
+    policy: Policy,
+) -> Result<(), Failed> {
+    let fan_out = FanOut {
+        cluster,
+        work,
+        policy,
+    };
+    fan_out.run(call, items).await
+}
+
+struct FanOut<'a, W> {
+    cluster: &'a Arc<Cluster>,
+    work: &'a W,
+    policy: Policy,
+}
+
+/// Batches that wait to be sent, each with its part of the call.
+type Queue<'c, S> = VecDeque<(Call<'c>, Batch<S>)>;
+
+impl<W: Work> FanOut<'_, W> {
+    async fn run(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<(), Failed> {
+        let batches = self.group(call, items).await.map_err(Failed::unsent)?;
+        let queued = batches.into_iter().map(|batch| (call.split(), batch));
+        let mut queue: Queue<'_, W::State> = queued.collect();
+        // Most calls have one batch. It needs no `FuturesUnordered`, which makes two large allocations.
+        while queue.len() <= 1 {
+            let Some((part, batch)) = queue.pop_front() else {
+                return Ok(());
+            };
+            let (part, moved) = self.finish(part, batch).await;
+            call.merge(&part);
+            queue.extend(moved?.into_iter().map(|batch| (part.split(), batch)));
+        }
+        let mut first = self.policy.first;
+        first = first.filter(|item| to_front(&mut queue, *item));
+        let mut sent = FuturesUnordered::new();
+        let mut failure = None;
+        loop {
+            let at_once = match first {
+                Some(_) => 1,
+                None => concurrency(call.config(), self.policy.concurrency),
+            };
+            while sent.len() < at_once
+                && let Some((part, batch)) = queue.pop_front()
+            {
+                sent.push(self.finish(part, batch));
+            }
+            let Some((part, ended)) = sent.next().await else {
+                return failure.map_or(Ok(()), Err);
+            };
+            call.merge(&part);
+            match ended {
+                Ok(moved) => {
+                    queue.extend(moved.into_iter().map(|batch| (part.split(), batch)));
+                    first = first.filter(|item| to_front(&mut queue, *item));
+                }
+                Err(failed) if self.policy.continue_on_error && first.is_none() => {
+                    failure.get_or_insert(failed);
+                }
+                Err(mut failed) => {
+                    failed.may_be_applied |= !sent.is_empty();
+                    if let Some(limit) = self.work.on_failure(&failed.error) {
+                        let (limit, ended) = (Some(call.now() + limit), sent.count());
+                        let _ = boxed(until(call.io(), limit, Why::Response, ended)).await;
+                    }
+                    return Err(failed);
+                }
+            }
+        }
+    }
+
+    /// Cuts items into batches of one region each.
+    async fn group(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<Vec<Batch<W::State>>> {
+        let keys: Vec<&[u8]> = items.iter().map(|item| self.work.key(*item)).collect();
+        let mut batches = Vec::new();
+        for (region, places) in self.cluster.regions.group(call, &keys).await? {
+            let of_region = items.get(places).unwrap_or_default();
+            let weight = |item| self.work.weight(item);
+            for items in cut(of_region, self.policy.batch_limit, weight) {
+                let mut items = items.to_vec();
+                items.retain(|item| !self.work.is_done(*item, &region));
+                if items.is_empty() {
+                    continue;
+                }
+                batches.push(Batch {
+                    region: region.clone(),
+                    items,
+                    region_items: Some(of_region.len()),
+                    is_retry: false,
+                    may_be_applied: false,
+                    state: W::State::default(),
+                });
+            }
+        }
+        Ok(batches)
+    }
+
+    /// Sends a batch until it is done; the batches that it was cut into if its region has changed.
+    async fn finish<'c>(
+        &self,
+        mut call: Call<'c>,
+        mut batch: Batch<W::State>,
+    ) -> (Call<'c>, Result<Vec<Batch<W::State>>, Failed>) {
+        let ended = self.send(&mut call, &mut batch).await;
+        let ended = ended.map_err(|error| Failed {
+            error,
+            may_be_applied: batch.may_be_applied,
+        });
+        (call, ended)
+    }
+
+    async fn send(
+        &self,
+        call: &mut Call<'_>,
+        batch: &mut Batch<W::State>,
+    ) -> Result<Vec<Batch<W::State>>> {
+        loop {
+            let (request, options) = (self.work.request(batch), self.work.options(batch));
+            let sent = {
+                let (work, items) = (self.work, &batch.items);
+                let sending = Sending { call, work, items };
+                send(self.cluster, sending.call, &batch.region, request, &options).await
+            };
+            batch.is_retry |= sent.sends > 1 || sent.may_be_applied;
+            batch.may_be_applied |= sent.may_be_applied;
+            match sent.outcome? {
+                Outcome::Answer(answer) => match self.work.on_answer(batch, answer)? {
+                    Answer::Done => {
+                        call.io().advance();
+                        return Ok(Vec::new());
+                    }
+                    Answer::Blocked(blocker) => {
+                        self.work
+                            .wait_for_blocker(call, &mut batch.state, blocker)
+                            .await?;
+                    }
+                },
+                Outcome::Relocate(_) if planted(Bug::OmitMovedKeys) => return Ok(Vec::new()),
+                Outcome::Relocate(relocate) => {
+                    relocate.back_off(call).await?;
+                    let items = std::mem::take(&mut batch.items);
+                    let mut moved = boxed(self.group(call, items)).await?;
+                    // A region that was split or merged holds another number of the items.
+                    let range = batch.region.range();
+                    let is_same = moved.iter().all(|one| one.region.range() == range);
+                    for one in &mut moved {
+                        one.is_retry = batch.is_retry;
+                        one.may_be_applied = batch.may_be_applied;
+                        one.region_items = batch.region_items.filter(|_| is_same);
+                    }
+                    return Ok(moved);
+                }
+            }
+        }
+    }
+}
+
+/// Calls [`Work::on_locks_sent`] when it is dropped: the failure of one batch drops the others.
+struct Sending<'a, 'c, W: Work> {
+    call: &'a mut Call<'c>,
+    work: &'a W,
+    items: &'a [usize],
+}
+
+impl<W: Work> Drop for Sending<'_, '_, W> {
+    fn drop(&mut self) {
+        if self.call.take_sent_locks() {
+            self.work.on_locks_sent(self.items);
+        }
+    }
+}
+
+/// Moves the batch that holds an item to the front; whether there is one.
+fn to_front<S>(queue: &mut Queue<'_, S>, item: usize) -> bool {
+    let holds = |(_, batch): &(_, Batch<S>)| batch.items.binary_search(&item).is_ok();
+    match queue.iter().position(holds) {
+        Some(place) => {
+            queue.swap(0, place);
+            true
+        }
+        None => false,
+    }
+}
+
+/// Work whose requests are never blocked by locks.
+pub(crate) struct KeyWork<'a, K, R, A> {
+    /// Sorted.
+    pub(crate) items: &'a [K],
+    pub(crate) key: fn(&K) -> &[u8],
+    pub(crate) weight: fn(&K) -> usize,
+    pub(crate) options: Options,
+    /// Makes the request for some of the items.
+    pub(crate) request: R,
+    /// Takes in the answer for so many items.
+    pub(crate) on_answer: A,
+}
+
+impl<K, C, R, A> Work for KeyWork<'_, K, R, A>
+where
+    K: Sync,
+    C: TikvRequest<Response: RegionResponse + Send>,
+    R: Fn(Vec<&K>) -> C + Sync,
+    A: Fn(usize, C::Response) -> Result<()> + Sync,
+{
+    type Request = C;
+    type Blocker = Infallible;
+    type State = ();
+
+    fn key(&self, item: usize) -> &[u8] {
+        (self.key)(&self.items[item])
+    }
+
+    fn weight(&self, item: usize) -> usize {
+        (self.weight)(&self.items[item])
+    }
+
+    fn request(&self, batch: &Batch<()>) -> C {
+        (self.request)(batch.items.iter().map(|item| &self.items[*item]).collect())
+    }
+
+    fn options(&self, _: &mut Batch<()>) -> Options {
+        self.options.clone()
+    }
+
+    fn on_answer(&self, batch: &mut Batch<()>, answer: C::Response) -> Result<Answer<Infallible>> {
+        (self.on_answer)(batch.items.len(), answer)?;
+        Ok(Answer::Done)
+    }
+
+    fn wait_for_blocker<'a>(
+        &'a self,
+        _: &'a mut Call<'_>,
+        (): &'a mut (),
+        blocker: Infallible,
+    ) -> BoxFuture<'a, Result<()>> {
+        match blocker {}
+    }
+}
+
+pub(crate) fn key_of(key: &Key) -> &[u8] {
+    key
+}
+
+/// The index of a response's key among the sorted `keys`. Stores answer in order, so `likely` is tried first.
+pub(crate) fn index_of(keys: &[Key], key: &[u8], likely: usize) -> Result<usize> {
+    if keys.get(likely).is_some_and(|known| **known == *key) {
+        return Ok(likely);
+    }
+    let found = keys.binary_search_by(|known| (**known).cmp(key));
+    found.map_err(|_| Error::protocol("a store returned a key that was not requested"))
+}
+
+/// Keys as requests carry them.
+pub(crate) fn to_bytes(keys: Vec<&Key>) -> Vec<Bytes> {
+    keys.into_iter().map(|key| key.as_bytes().clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tikv_proto::{errorpb, kvrpcpb};
+
+    use super::*;
+    use crate::base::config::ProtocolConfig;
+    use crate::base::keyspace::KeyMode;
+    use crate::base::sync::Mutex;
+    use crate::call::Profile;
+    use crate::dispatch::Kind;
+    use crate::driver::Driver;
+    use crate::driver::io::Io;
+    use crate::driver::test_driver::{TestDriver, region_per_letter};
+    use crate::pd::Pd;
+    use crate::wire::command::{Command, Response};
+
+    /// Deletes keys, a region for each letter. The first request with a key named here gets this error
+    /// instead. Returns the keys of each request, and how it ended.
+    fn delete(
+        keys: &[&'static str],
+        policy: Policy,
+        refused: &'static str,
+        error: fn() -> kvrpcpb::RawBatchDeleteResponse,
+    ) -> (Vec<String>, Result<(), Failed>) {
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let (log, mut refused) = (requests.clone(), Some(refused));
+        let driver = TestDriver::new(move |command| {
+            let Command::RawBatchDelete(request) = command else {
+                return region_per_letter(command);
+            };
+            let keys = request.keys.iter().map(|key| String::from_utf8_lossy(key));
+            let keys = keys.collect::<Vec<_>>().join(" ");
+            let is_refused = refused.take_if(|refused| keys.contains(*refused)).is_some();
+            log.lock().push(keys);
+            Response::RawBatchDelete(match is_refused {
+                true => error(),
+                false => Default::default(),
+            })
+        });
+        let profile = Arc::new(Profile::new(ProtocolConfig::default(), 7));
+        let endpoints = vec!["pd:1".to_owned()];
+        let pd = Pd::new(endpoints, false, KeyMode::Raw, profile.clone()).unwrap();
+        let cluster = Cluster::new(Arc::new(pd), profile.clone());
+        let keys: Vec<Key> = keys.iter().map(|key| Key::from(*key)).collect();
+        let work = KeyWork {
+            items: &keys,
+            key: key_of,
+            weight: |_: &Key| 1,
+            options: Options::new(Kind::Write),
+            request: |keys: Vec<&Key>| kvrpcpb::RawBatchDeleteRequest {
+                keys: to_bytes(keys),
+                ..Default::default()
+            },
+            on_answer: |_, reply: kvrpcpb::RawBatchDeleteResponse| match reply.error.is_empty() {
+                true => Ok(()),
+                false => Err(Error::protocol(reply.error)),
+            },
+        };
+        let on: Arc<dyn Driver> = driver.clone();
+        let io = Io::new(&on, "test");
+        let mut call = Call::new(&io, &profile, 1_000);
+        let (cluster, items) = (Arc::new(cluster), (0..keys.len()).collect());
+        let ended = driver.block_on(fan_out(&cluster, &mut call, &work, items, policy));
+        let requests = requests.lock().clone();
+        (requests, ended)
+    }
+
+    const POLICY: Policy = Policy {
+        batch_limit: 2,
+        concurrency: 8,
+        first: None,
+        continue_on_error: false,
+    };
+
+    fn failed() -> kvrpcpb::RawBatchDeleteResponse {
+        kvrpcpb::RawBatchDeleteResponse {
+            error: "refused".into(),
+            ..Default::default()
+        }
+    }
+
+    fn region_lost() -> kvrpcpb::RawBatchDeleteResponse {
+        let lost = errorpb::Error {
+            region_not_found: Some(Default::default()),
+            ..Default::default()
+        };
+        kvrpcpb::RawBatchDeleteResponse {
+            region_error: Some(Box::new(lost)),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn keys_travel_by_region_and_size_and_again_when_their_region_is_lost() {
+        let keys = ["a1", "a2", "a3", "b1", "c1"];
+        let (requests, ended) = delete(&keys, POLICY, "none", failed);
+        assert_eq!(requests, ["a1 a2", "a3", "b1", "c1"]);
+        assert!(ended.is_ok());
+        let (requests, ended) = delete(&keys, POLICY, "b1", region_lost);
+        assert_eq!(requests, ["a1 a2", "a3", "b1", "c1", "b1"]);
+        assert!(ended.is_ok());
+    }
+
+    #[test]
+    fn the_first_batch_goes_alone_and_its_failure_stops_the_others() {
+        let keys = ["a1", "b1", "c1"];
+        let policy = Policy {
+            first: Some(2),
+            continue_on_error: true,
+            ..POLICY
+        };
+        let (requests, ended) = delete(&keys, policy, "none", failed);
+        assert_eq!((requests.len(), &*requests[0]), (3, "c1"));
+        assert!(ended.is_ok());
+        let (requests, ended) = delete(&keys, policy, "c1", region_lost);
+        assert_eq!(
+            (requests.len(), &requests[..2]),
+            (4, &["c1".into(), "c1".into()][..])
+        );
+        assert!(ended.is_ok());
+        let (requests, ended) = delete(&keys, policy, "c1", failed);
+        assert_eq!(requests, ["c1"]);
+        assert!(ended.is_err_and(|failed| !failed.may_be_applied));
+    }
+
+    #[test]
+    fn a_failure_stops_what_is_not_sent_unless_the_others_go_on() {
+        let keys = ["a1", "b1", "c1"];
+        let one_by_one = Policy {
+            concurrency: 1,
+            ..POLICY
+        };
+        let (requests, ended) = delete(&keys, one_by_one, "b1", failed);
+        assert_eq!((requests.len(), ended.is_err()), (2, true));
+        let policy = Policy {
+            continue_on_error: true,
+            ..one_by_one
+        };
+        let (requests, ended) = delete(&keys, policy, "b1", failed);
+        assert_eq!((requests.len(), ended.is_err()), (3, true));
+    }
+}

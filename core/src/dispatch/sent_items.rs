@@ -1,0 +1,29 @@
+//! The items of a call that may be locked, because a request for them has left the process. The others need no rollback.
+
+use smallvec::{SmallVec, smallvec};
+
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::sync::Mutex;
+
+/// A set of items, by their indices.
+pub(crate) struct SentItems(Mutex<SmallVec<[bool; 16]>>);
+
+impl SentItems {
+    /// None of `len` items.
+    pub(crate) fn none_of(len: usize) -> Self {
+        SentItems(Mutex::new(smallvec![false; len]))
+    }
+
+    pub(crate) fn add(&self, items: &[usize]) {
+        let mut sent = self.0.lock();
+        items.iter().for_each(|item| sent[*item] = true);
+    }
+
+    /// The items that were sent or that `is_locked` otherwise, in order. Later calls return none.
+    pub(crate) fn take(&self, is_locked: impl Fn(usize) -> bool) -> Vec<usize> {
+        let sent = std::mem::take(&mut *self.0.lock());
+        let needs_rollback =
+            |item: &usize| sent[*item] || is_locked(*item) || planted(Bug::RollBackUnsent);
+        (0..sent.len()).filter(needs_rollback).collect()
+    }
+}

@@ -1,0 +1,111 @@
+//! Finds out how a store keeps its data, before a request for which TiKV does not check that itself.
+//!
+//! TiKV has no call that reports its API version. So it is sent a raw write that it refuses in any case: one with two
+//! TTLs and no pairs. It checks the API version first, then whether it keeps TTLs, then their number, and all of that
+//! before it looks at the region. The refusal shows how far the request came.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tikv_proto::kvrpcpb;
+
+use super::to_key::send_to;
+use super::to_region::{Kind, Options, response_to};
+use crate::base::error::refusal::{Refusal, refused};
+use crate::base::error::{Error, Result};
+use crate::base::key::Key;
+use crate::call::Call;
+use crate::cluster::{Cluster, Place};
+use crate::routing::Region;
+
+/// The property of a store that a request depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// It has the API version of the client. Otherwise the request could destroy the data of other clients.
+    ApiVersion,
+    /// It keeps TTLs. Otherwise the request would crash it.
+    Ttl,
+}
+
+/// The store that is checked.
+#[derive(Clone, Copy)]
+pub(crate) enum Probe<'a> {
+    /// The leader of the region that holds this key.
+    LeaderOf(&'a Key),
+    Store(u64),
+}
+
+/// Checks that a store has a property.
+///
+/// # Errors
+///
+/// It lacks the property, or did not respond.
+pub(crate) async fn require(
+    cluster: &Arc<Cluster>,
+    call: &mut Call<'_>,
+    need: Need,
+    probe: Probe<'_>,
+) -> Result<()> {
+    // API v2 always keeps TTLs, and TiKV checks the API version of a request for one.
+    let has_keyspace = cluster.pd.codec().keyspace().is_some();
+    if need == Need::Ttl && (has_keyspace || cluster.keeps_ttls.load(Ordering::Relaxed)) {
+        return Ok(());
+    }
+    let request = || kvrpcpb::RawBatchPutRequest {
+        ttls: vec![1, 1],
+        ..Default::default()
+    };
+    let response = match probe {
+        Probe::LeaderOf(key) => {
+            let (options, request) = (Options::new(Kind::Write), |_: &Region| request());
+            let sent = send_to(cluster, call, Place::At(key), &options, request);
+            sent.await?.1
+        }
+        Probe::Store(id) => {
+            let to = cluster.stores.endpoint(call, id).await?;
+            let deadline = call.request_deadline(call.now(), call.config().requests.timeout)?;
+            let sent = cluster.stores.send(call, &to, request().into(), deadline);
+            let response = sent.await.map_err(|error| {
+                // It may have moved.
+                cluster.stores.resolve_later(call.io(), vec![id]);
+                to.failure(error)
+            })?;
+            response_to::<kvrpcpb::RawBatchPutRequest>(response)?
+        }
+    };
+    judge(need, &response.error)?;
+    if need == Need::Ttl {
+        cluster.keeps_ttls.store(true, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+/// Any response but the expected refusals leaves the question open, so it is an error.
+fn judge(need: Need, text: &str) -> Result<()> {
+    match (need, Refusal::of(text)) {
+        (_, Refusal::TtlCount) | (Need::ApiVersion, Refusal::TtlNotEnabled) => Ok(()),
+        _ => refused(text).and(Err(Error::protocol(
+            "TiKV did not refuse a RawBatchPut with TTLs but without pairs",
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_expected_refusals_let_a_request_pass() {
+        let other_api = "Api version in request does not match with TiKV storage";
+        for (text, has_api_version, has_ttl) in [
+            ("The length of ttls does not equal", true, true),
+            ("ttl is not enabled, but get put request", true, false),
+            (other_api, false, false),
+            ("something else", false, false),
+            ("", false, false),
+        ] {
+            let passes = [Need::ApiVersion, Need::Ttl].map(|need| judge(need, text).is_ok());
+            assert_eq!(passes, [has_api_version, has_ttl], "{text}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! One request to whatever region is at a place: a key, or the end of a range.
+
+use std::sync::Arc;
+
+use super::to_region::{Options, Outcome, send};
+use crate::base::error::{Error, Result};
+use crate::call::Call;
+use crate::cluster::{Cluster, Place};
+use crate::routing::Region;
+use crate::wire::command::{RegionResponse, TikvRequest};
+
+/// Why there is no answer.
+#[derive(Debug)]
+pub(crate) struct Failed {
+    pub(crate) error: Error,
+    /// Whether the request may have been executed all the same.
+    pub(crate) may_be_applied: bool,
+}
+
+impl Failed {
+    /// Nothing was sent.
+    pub(crate) fn unsent(error: Error) -> Self {
+        Failed {
+            error,
+            may_be_applied: false,
+        }
+    }
+}
+
+impl From<Failed> for Error {
+    fn from(failed: Failed) -> Self {
+        failed.error
+    }
+}
+
+/// Sends a request to the region at a place until it answers; the region, and its answer. If the region
+/// has changed, it is located again and gets a new request.
+#[expect(clippy::manual_async_fn, reason = "it would keep the arguments twice")]
+pub(crate) fn send_to<'a, C>(
+    cluster: &'a Arc<Cluster>,
+    call: &'a mut Call<'_>,
+    place: Place<'a>,
+    options: &'a Options,
+    request: impl Fn(&Region) -> C + Send,
+) -> impl Future<Output = Result<(Arc<Region>, C::Response), Failed>> + Send
+where
+    C: TikvRequest,
+    C::Response: RegionResponse,
+{
+    async move {
+        let mut may_be_applied = false;
+        loop {
+            let failed = |error| Failed {
+                error,
+                may_be_applied,
+            };
+            let region = cluster.regions.locate(call, place).await.map_err(failed)?;
+            let repeated = may_be_applied.then(|| {
+                Box::new(Options {
+                    is_retry: true,
+                    ..options.clone()
+                })
+            });
+            let options = repeated.as_deref().unwrap_or(options);
+            let sent = send(cluster, call, &region, request(&region), options).await;
+            may_be_applied |= sent.may_be_applied;
+            let failed = |error| Failed {
+                error,
+                may_be_applied,
+            };
+            match sent.outcome.map_err(failed)? {
+                Outcome::Answer(response) => return Ok((region, response)),
+
+                Outcome::Relocate(relocate) => relocate.back_off(call).await.map_err(failed)?,
+            }
+        }
+    }
+}

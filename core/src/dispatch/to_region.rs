@@ -1,0 +1,603 @@
+//! One request to one region: pick a replica, send, judge the answer, back off, again.
+//!
+//! The judging stands in `region::verdict`, the picking in `replica`; here their verdicts are
+//! carried out. What sending to the same region again can't solve is returned to the caller, who
+//! locates the region anew. (client-go: `RegionRequestSender`)
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tikv_proto::errorpb;
+
+use crate::base::boxed::boxed;
+use crate::base::config::RequestConfig;
+use crate::base::error::{Error, Result, TransportError};
+use crate::base::planted_bug::{Bug, planted};
+use crate::base::wait_reason::{BackoffKind, Why};
+use crate::call::{Call, ReadTarget, label_of_read};
+use crate::cluster::Cluster;
+use crate::commit::point::CommitParts;
+use crate::driver::action::Rpc;
+use crate::replica::{self, Selector, Target};
+use crate::routing::store::Liveness;
+use crate::routing::{Effect, Region, RegionError, Then, Verdict};
+use crate::wire::command::{Command, RegionResponse, Response, TikvRequest};
+use crate::wire::context::{AttemptContext, RequestContext};
+
+/// What a request does, which says how long it may take and whether it may be repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Reads a key.
+    Get,
+    /// Reads many keys.
+    Scan,
+    /// Writes, or asks something that may write.
+    Write,
+    /// Writes something that depends on what is there: after an attempt that may have been executed,
+    /// there is no other.
+    WriteOnce,
+}
+
+impl Kind {
+    /// How long one attempt may take.
+    fn timeout(self, config: &RequestConfig) -> Duration {
+        match self {
+            Kind::Scan => config.range_timeout,
+            Kind::Get | Kind::Write | Kind::WriteOnce => config.timeout,
+        }
+    }
+
+    /// How long the server may work on it, if not as long as the attempt may take: a write that it
+    /// executes after its caller has given up could overwrite a later one.
+    fn execution_limit(self, config: &RequestConfig) -> Duration {
+        match self {
+            Kind::Get | Kind::Scan => Duration::MAX,
+            Kind::Write | Kind::WriteOnce => config.write_execution_limit,
+        }
+    }
+}
+
+/// How one request is sent. What it shares with others of its caller is in the caller's profile.
+#[derive(Clone, Debug)]
+pub(crate) struct Options {
+    pub(crate) kind: Kind,
+    /// Whether an earlier request with the same effect may have been executed.
+    pub(crate) is_retry: bool,
+    /// How many keys it reads, at most.
+    pub(crate) keys: u32,
+    /// Whether an earlier request for the same read met a lock.
+    pub(crate) met_lock: bool,
+    /// Whether it carries the coprocessor tasks of several regions.
+    pub(crate) is_batched: bool,
+    /// Transactions whose locks do not matter to it.
+    pub(crate) resolved_locks: Vec<u64>,
+    /// Transactions whose locks hold what it is to read.
+    pub(crate) committed_locks: Vec<u64>,
+    /// What it contributes to the commit of a transaction, if that may be the last thing needed.
+    pub(crate) commits: Option<CommitParts>,
+}
+
+impl Options {
+    pub(crate) fn new(kind: Kind) -> Self {
+        Options {
+            kind,
+            is_retry: false,
+            keys: 1,
+            met_lock: false,
+            is_batched: false,
+            resolved_locks: Vec::new(),
+            committed_locks: Vec::new(),
+            commits: None,
+        }
+    }
+
+    /// Whether it must not be sent again once an attempt may have been executed.
+    pub(crate) fn is_once(&self) -> bool {
+        self.kind == Kind::WriteOnce && !planted(Bug::RepeatSwaps)
+    }
+}
+
+/// The result of a request.
+#[derive(Debug)]
+pub(crate) struct Sent<R> {
+    /// The answer, or why there is none.
+    pub(crate) outcome: Result<Outcome<R>>,
+    /// Whether an attempt without an answer may have been executed. Whether that matters is for
+    /// the caller to say: an answer to a later attempt often settles it.
+    pub(crate) may_be_applied: bool,
+    /// How often it was sent.
+    pub(crate) sends: u32,
+}
+
+/// What a request ended in, if not in an error.
+#[derive(Debug)]
+pub(crate) enum Outcome<R> {
+    /// The region's answer, free of region errors.
+    Answer(R),
+    /// The region must be located again: it moved, split, merged, or can't be reached.
+    Relocate(Relocate),
+}
+
+impl Outcome<Response> {
+    /// The same outcome, with the type of the response to `C`.
+    fn of<C: TikvRequest>(self) -> Result<Outcome<C::Response>> {
+        match self {
+            Outcome::Answer(response) => response_to::<C>(response).map(Outcome::Answer),
+            Outcome::Relocate(relocate) => Ok(Outcome::Relocate(relocate)),
+        }
+    }
+}
+
+/// The message in a response to `C`.
+pub(crate) fn response_to<C: TikvRequest>(response: Response) -> Result<C::Response> {
+    C::response(response)
+        .ok_or_else(|| Error::protocol("the response type does not match the request"))
+}
+
+/// Why a region must be located again.
+#[derive(Debug)]
+pub(crate) struct Relocate {
+    backoff: Option<BackoffKind>,
+    cause: Error,
+}
+
+impl Relocate {
+    /// Why, for a caller who does not go on.
+    pub(crate) fn into_cause(self) -> Error {
+        self.cause
+    }
+
+    /// Waits, unless the server named the current region.
+    pub(crate) async fn back_off(self, call: &mut Call<'_>) -> Result<()> {
+        match self.backoff {
+            Some(kind) => call.back_off(kind, self.cause).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// Sends a request to a region.
+///
+/// Not an `async fn`, whose future would keep the request twice: as it came and as it is sent. What
+/// is not needed before the future is polled is made within, where it stays: nothing large is moved.
+pub(crate) fn send<'a, C>(
+    cluster: &'a Arc<Cluster>,
+    call: &'a mut Call<'_>,
+    region: &'a Arc<Region>,
+    request: C,
+    options: &'a Options,
+) -> impl Future<Output = Sent<C::Response>> + Send
+where
+    C: TikvRequest,
+    C::Response: RegionResponse,
+{
+    let mut command: Command = request.into();
+    command.add_prefixes(cluster.regions.codec());
+    async move {
+        let mut attempts = Attempts::new(cluster, call, region, options);
+        Sent {
+            outcome: attempts
+                .run(call, &command)
+                .await
+                .and_then(Outcome::of::<C>),
+            may_be_applied: attempts.may_be_applied,
+            sends: attempts.sends,
+        }
+    }
+}
+
+/// The attempts of one request.
+struct Attempts<'a> {
+    cluster: &'a Arc<Cluster>,
+    selector: Selector<'a>,
+    options: &'a Options,
+    may_be_applied: bool,
+    sends: u32,
+    /// The replica that a read was sent to first.
+    first_read: Option<ReadTarget>,
+    /// What went wrong last.
+    last: Option<Error>,
+}
+
+/// Why an attempt brought no answer.
+enum Failure {
+    Region(Box<errorpb::Error>),
+    Transport(TransportError),
+}
+
+/// The region error of a store whose time for a request is over.
+fn deadline_exceeded() -> errorpb::Error {
+    let busy = errorpb::ServerIsBusy {
+        reason: "deadline is exceeded while the store waited for its snapshot".into(),
+        ..Default::default()
+    };
+    errorpb::Error {
+        server_is_busy: Some(busy),
+        ..Default::default()
+    }
+}
+
+/// What is rare is boxed: the future of a request that goes well stays small, and is moved about
+/// cheaply.
+impl<'a> Attempts<'a> {
+    fn new(
+        cluster: &'a Arc<Cluster>,
+        call: &Call<'a>,
+        region: &'a Arc<Region>,
+        options: &'a Options,
+    ) -> Self {
+        let profile = call.profile();
+        let replicas = match options.kind {
+            Kind::Get | Kind::Scan if call.config().next_gen => replica::Options {
+                is_read: true,
+                leader_only: true,
+                is_impatient: call.attempt_timeout().is_some(),
+                ..replica::Options::default()
+            },
+            Kind::Get | Kind::Scan => replica::Options {
+                is_batched: options.is_batched,
+                is_impatient: call.attempt_timeout().is_some(),
+                ..profile.reads.of_request(options.keys, options.met_lock)
+            },
+            Kind::Write | Kind::WriteOnce => replica::Options::default(),
+        };
+        let replicas = replica::Options {
+            forwarding: call.config().forwarding,
+            ..replicas
+        };
+        Attempts {
+            cluster,
+            selector: Selector::new(region, replicas, profile.random()),
+            options,
+            may_be_applied: false,
+            sends: 0,
+            first_read: None,
+            last: None,
+        }
+    }
+
+    async fn run(&mut self, call: &mut Call<'_>, command: &Command) -> Result<Outcome<Response>> {
+        loop {
+            let mut now = call.now();
+            let Some(target) = self.selector.next(now) else {
+                if self.sends > 0 && !planted(Bug::NeverPatient) {
+                    call.end_attempt_timeout();
+                }
+                if let Some(pause) = self.selector.last_pause() {
+                    call.back_off(pause.kind, pause.cause).await?;
+                }
+                return Ok(Outcome::Relocate(self.out_of_replicas()));
+            };
+            if let Some(pause) = &target.pause {
+                call.back_off(pause.kind, pause.cause.clone()).await?;
+                now = call.now();
+            }
+            if let Some(checks) = self.cluster.preflight(call, command) {
+                checks.await?;
+                now = call.now();
+            }
+            let mut units = None;
+            if call.profile().resource_group.is_some() {
+                let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
+                let replicas = region.peers().len() + region.other_peers().len();
+                units = boxed(groups.acquire(call, command, replicas)).await?;
+                now = call.now();
+            }
+            // After all other waits, so that the result still holds when the request is sent.
+            if let Some(commits) = &self.options.commits
+                && let Some(check) = commits.prewrite_check(now)
+            {
+                check.check(call).await?;
+                now = call.now();
+            }
+            let timeout = self.timeout(call);
+            let deadline = call.request_deadline(now, timeout)?;
+            let limit = call.config().stores.max_in_flight;
+            let limit = limit.filter(|_| !command.ignores_limit());
+            let in_flight = limit.map(|limit| target.store.count_in_flight(limit));
+            let in_flight = in_flight.transpose()?;
+            if let Some(commits) = &self.options.commits
+                && !commits.try_start(target.store.id())
+            {
+                return Err(call.deadline_exceeded(Why::CallerDeadline, self.last.take()));
+            }
+            self.sends += 1;
+            let sent = {
+                let mut context = self.context(call, &target, deadline.since(now));
+                let mut rpc = Rpc::new(&target.endpoint, command, deadline);
+                if let (Some(units), Some(of)) = (&mut units, &call.profile().resource_group) {
+                    let (of, used) = units.send(target.store.id(), of);
+                    call.record(&used.into());
+                    rpc.priority = of.override_priority.try_into().unwrap_or_default();
+                    context.attempt.resource_control_context = Some(Box::new(of));
+                }
+                rpc.via = target.via.as_ref().map(|via| &via.endpoint);
+                if let Some(progress) = call.io().progress() {
+                    progress.on_request(target.store.id(), call.now());
+                }
+                let sent = call.send(rpc.with_context(&context)).await;
+                if let Some(progress) = call.io().progress() {
+                    progress.on_request_ended(target.store.id());
+                }
+                if let (Some(units), Ok(response)) = (&units, &sent) {
+                    let more = units.settle(call.ended_at(), target.store.id(), response);
+                    call.record(&more.into());
+                }
+                sent
+            };
+            drop(in_flight);
+            let time = call.ended_at().since(now);
+            self.selector.spent(time);
+            self.selector.record_latency(time);
+            let failure = match sent {
+                Ok(mut response) => match self.accept(&target, command, &mut response) {
+                    Ok(()) => {
+                        if call.io().progress().is_some() {
+                            target
+                                .store
+                                .health()
+                                .on_unattended_response(call.ended_at());
+                        }
+                        return Ok(Outcome::Answer(response));
+                    }
+                    Err(failure) => failure,
+                },
+                Err(error) => Failure::Transport(error),
+            };
+            if let Some(relocate) = boxed(self.on_failure(call, target, failure)).await? {
+                return Ok(Outcome::Relocate(relocate));
+            }
+        }
+    }
+
+    /// Checks that a response is the region's answer to `command`, and makes its keys the caller's.
+    fn accept(
+        &mut self,
+        target: &Target<'_>,
+        command: &Command,
+        response: &mut Response,
+    ) -> Result<(), Failure> {
+        let (codec, address) = (self.cluster.regions.codec(), target.endpoint.address());
+        if response.label() != command.label() {
+            return Err(Failure::Transport(TransportError::Decode {
+                address: address.clone(),
+                message: format!("no answer to {}", command.label()).into(),
+            }));
+        }
+        response
+            .remove_prefixes(codec, address)
+            .map_err(Failure::Transport)?;
+        match response.take_region_error() {
+            None if response.is_snapshot_timeout() => {
+                return Err(Failure::Region(Box::new(deadline_exceeded())));
+            }
+            None => self.selector.on_success(),
+            Some(error) if error.data_is_not_ready.is_some() && planted(Bug::NotReadyIsEmpty) => {}
+            Some(error) => return Err(Failure::Region(Box::new(error))),
+        }
+        Ok(())
+    }
+
+    /// How long the next attempt may take.
+    fn timeout(&self, call: &Call<'_>) -> Duration {
+        let kind = self.options.kind;
+        let own = match kind {
+            Kind::Get | Kind::Scan => call.attempt_timeout(),
+            Kind::Write | Kind::WriteOnce => None,
+        };
+        own.unwrap_or_else(|| kind.timeout(&call.config().requests))
+    }
+
+    /// Does what follows from a failure. `None`: the request is to be sent again.
+    async fn on_failure(
+        &mut self,
+        call: &mut Call<'_>,
+        target: Target<'_>,
+        failure: Failure,
+    ) -> Result<Option<Relocate>> {
+        match failure {
+            Failure::Region(error) => self.on_region_error(call, &target, *error).await,
+            Failure::Transport(error) => {
+                self.on_transport_error(call, &target, error).await?;
+                Ok(None)
+            }
+        }
+    }
+
+    /// The context of one attempt, which may take `time`: the caller's, and where this one goes.
+    fn context(&mut self, call: &Call<'_>, target: &Target<'_>, time: Duration) -> RequestContext {
+        let request_source = self.source_of_read(call, target);
+        let options = self.options;
+        let limit = options.kind.execution_limit(&call.config().requests);
+        // To TiKV, zero means no limit.
+        let limit = limit.min(time).max(Duration::from_millis(1));
+        // The leader may have changed during a pause since the replica was chosen.
+        let region = self.selector.region();
+        let is_leader = region.peers()[region.leader_place()].peer.id == target.peer.id;
+        let region = region.ver_id();
+        let attempt = AttemptContext {
+            region_id: region.id,
+            region_epoch: Some(region.epoch()),
+            peer: Some(target.peer),
+            cluster_id: self.cluster.pd.cluster_id(),
+            resolved_locks: options.resolved_locks.clone(),
+            committed_locks: options.committed_locks.clone(),
+            request_source,
+            resource_control_context: None,
+            replica_read: target.replica_read,
+            // A leader may serve a stale read above its safe timestamp without noting the version, and a later
+            // async commit could then appear below it. An ordinary read is noted.
+            stale_read: target.stale_read && (!is_leader || planted(Bug::StaleReadToLeader)),
+            busy_threshold_ms: target.busy_threshold_ms,
+            is_retry_request: options.is_retry || self.sends > 1,
+            max_execution_duration_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
+        };
+        RequestContext {
+            attempt,
+            shared: call.profile().context().clone(),
+        }
+    }
+
+    /// Notes whether the failed attempt may have been executed.
+    fn failed(&mut self, may_be_applied: bool) {
+        self.may_be_applied |= may_be_applied;
+        if let Some(commits) = &self.options.commits {
+            commits.on_failure(may_be_applied);
+        }
+    }
+
+    /// The source of a read, if its caller has named one. Writes are sent with the caller's own.
+    fn source_of_read(&mut self, call: &Call<'_>, target: &Target<'_>) -> String {
+        let Some(source) = &call.profile().source else {
+            return String::new();
+        };
+        match self.options.kind {
+            Kind::Get | Kind::Scan => {}
+            Kind::Write | Kind::WriteOnce => return String::new(),
+        }
+        let asked = ReadTarget {
+            is_leader: target.is_leader,
+            is_stale: target.stale_read,
+        };
+        let first = *self.first_read.get_or_insert(asked);
+        label_of_read(source, first, (self.sends > 1).then_some(asked))
+    }
+
+    async fn on_region_error(
+        &mut self,
+        call: &mut Call<'_>,
+        target: &Target<'_>,
+        error: errorpb::Error,
+    ) -> Result<Option<Relocate>> {
+        let error = RegionError::classify(error);
+        let verdict = self.selector.on_region_error(&error, call.now());
+        let has_new_regions = self.carry_out(call, target, &verdict, &error);
+        let cause = error.to_error(self.selector.region().id(), target.store.id());
+        self.last = Some(cause.clone());
+        self.failed(error.may_be_applied());
+        if self.options.is_once() && self.may_be_applied {
+            return Err(cause);
+        }
+        match verdict.then {
+            Then::Retry | Then::Postpone(_) | Then::Probe => Ok(None),
+            Then::Backoff(kind) => {
+                call.back_off(kind, cause).await?;
+                Ok(None)
+            }
+            Then::Relocate => {
+                let backoff = error.relocation_backoff(has_new_regions);
+                Ok(Some(Relocate { backoff, cause }))
+            }
+            Then::Fail => Err(cause),
+            Then::Close => Err(Error::Closed),
+        }
+    }
+
+    async fn on_transport_error(
+        &mut self,
+        call: &mut Call<'_>,
+        target: &Target<'_>,
+        error: TransportError,
+    ) -> Result<()> {
+        self.failed(error.may_have_been_sent());
+        let verdict = self.selector.on_transport_error(&error, call.now());
+        let mut error = target.contacted().failure(error);
+        if let Error::Transport(failure) = &mut error {
+            failure.region = Some(self.selector.region().id());
+        }
+        let is_last = self.options.is_once() && self.may_be_applied;
+        self.last = Some(error.clone());
+        match verdict.then {
+            // The store is probed all the same, or the next request would go there, too.
+            then if is_last && then != Then::Probe => return Err(error),
+            Then::Close => return Err(Error::Closed),
+            Then::Fail => return Err(error),
+            // Begun even without time left: calls with short timeouts would otherwise never learn that
+            // a store does not answer.
+            Then::Probe => {
+                let probe = self.cluster.stores.probe(call.io(), target.contacted());
+                let found = call.wait(Why::StoreProbe, probe).await;
+                let found = match found {
+                    Ok(found) => found,
+                    Err(Error::Closed) => return Err(Error::Closed),
+                    Err(_) => return Err(call.deadline_exceeded(Why::Response, Some(error))),
+                };
+                self.selector.on_probed(found, call.now());
+                if is_last {
+                    return Err(error);
+                }
+                // A store that can't be reached is not asked again, so the next one need not wait.
+                if found != Liveness::Unreachable {
+                    call.back_off(BackoffKind::TikvRpc, error).await?;
+                }
+            }
+            Then::Backoff(kind) => call.back_off(kind, error).await?,
+            Then::Retry | Then::Postpone(_) | Then::Relocate => {
+                call.check(&error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does what the selector leaves to the sender. Returns whether regions were cached that replace this one.
+    fn carry_out(
+        &self,
+        call: &Call<'_>,
+        target: &Target<'_>,
+        verdict: &Verdict,
+        error: &RegionError,
+    ) -> bool {
+        let mut has_new_regions = false;
+        for effect in &verdict.effects {
+            match effect {
+                Effect::InsertRegions => {
+                    if let RegionError::EpochNotMatch { current } = error {
+                        let (old, store) = (self.selector.region(), target.store.id());
+                        let regions = &self.cluster.regions;
+                        has_new_regions =
+                            regions.on_epoch_not_match(call.io(), old, current, store);
+                    }
+                }
+                Effect::ReplaceBuckets => {
+                    if let RegionError::BucketVersionNotMatch { version, keys } = error {
+                        let region = self.selector.region();
+                        let regions = &self.cluster.regions;
+                        regions.on_bucket_version_not_match(region, *version, keys);
+                    }
+                }
+                Effect::NeedCheck => self.cluster.stores.recheck_later(call.io()),
+                Effect::Reconnect => call.io().reconnect(&target.endpoint),
+                // The selector has done these.
+                Effect::Invalidate(_)
+                | Effect::SwitchLeader(_)
+                | Effect::Follow(_)
+                | Effect::Flag(_)
+                | Effect::AskLeader
+                | Effect::OnceMore
+                | Effect::DropBusyThreshold
+                | Effect::CountBusy
+                | Effect::CountIdle
+                | Effect::EstimatedWait(_)
+                | Effect::MarkSlow => {}
+            }
+        }
+        has_new_regions
+    }
+
+    /// No replica is left to ask, or the region is not what it was: why, as far as is known.
+    fn out_of_replicas(&self) -> Relocate {
+        let region = self.selector.region();
+        // What the other peers say, such as that they do not lead, explains less.
+        let cause = region.leader_loss().or_else(|| self.last.clone());
+        let mut cause = cause.or_else(|| region.loss());
+        if let Some(Error::Transport(failure)) = &mut cause {
+            failure.region = Some(region.id());
+        }
+        Relocate {
+            backoff: Some(BackoffKind::RegionMiss),
+            cause: cause.unwrap_or(Error::NoReplica {
+                region: region.id(),
+            }),
+        }
+    }
+}

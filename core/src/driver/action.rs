@@ -1,0 +1,333 @@
+//! What the core asks of its driver, and what the driver answers. Plain data.
+
+use std::any::Any;
+use std::fmt;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_core::Stream;
+
+use super::endpoint_health::StoreHealth;
+use crate::base::error::{Advertiser, Error, TransportError};
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::Why;
+use crate::wire::batch_commands::frame::Answer;
+use crate::wire::command::{Command, Response};
+use crate::wire::context::RequestContext;
+
+/// Something that the core wants done. It is answered once, through the
+/// [`Responder`](crate::driver::Responder) that comes with it.
+///
+/// More kinds may be added. A driver that does not know one drops its responder, and the call fails.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Action<'a> {
+    /// Send one request to one server. Answer with [`Reply::Response`], at the latest when
+    /// [`Rpc::deadline`] passes.
+    Send(Rpc<'a>),
+    /// Send one request that is answered by a stream. Answer with [`Reply::Stream`] when the server has
+    /// accepted it, at the latest when [`Rpc::deadline`] passes; the stream itself has no deadline.
+    Open(Rpc<'a>),
+    /// Get a timestamp from PD. Answer with [`Reply::Timestamp`], at the latest when
+    /// [`TsoRequest::deadline`] passes.
+    Timestamp(&'a TsoRequest),
+    /// Wait. Answer with [`Reply::Woke`] at, or after, `until`; earlier only if the driver is closed.
+    Sleep {
+        /// Until when.
+        until: Instant,
+        /// What for.
+        why: Why,
+    },
+    /// Get a timestamp from PD's leader through another member, because this process can't reach the leader. Open
+    /// the stream to `via`, with [`TsoRequest::url`] in the header `pd-forwarded-host`, and answer as for
+    /// [`Action::Timestamp`]. Errors name `via`.
+    ///
+    /// If the driver drops the responder, the client sends [`Action::Timestamp`] instead.
+    ForwardedTimestamp {
+        /// The request to the leader. It has no [`group`](TsoRequest::group).
+        request: &'a TsoRequest,
+        /// The URL of the member that forwards it.
+        via: &'a Arc<str>,
+    },
+}
+
+/// One request to one server. A driver that keeps it for longer than [`Driver::start`] takes copies
+/// what it needs.
+///
+/// [`Driver::start`]: crate::driver::Driver::start
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Rpc<'a> {
+    /// The server that executes it.
+    pub to: &'a Arc<Endpoint>,
+    /// The server that forwards it, if this process can't reach `to`: another store, or another member
+    /// of PD. PD does not forward `QueryRegion`: `via` answers it itself. (client-go: `forwardedHost`)
+    pub via: Option<&'a Arc<Endpoint>>,
+    /// The context of this attempt; requests to PD have none.
+    pub context: Option<&'a RequestContext>,
+    /// The request without its context.
+    pub command: &'a Command,
+    /// Requests of higher priority leave a queue first. (client-go: `override_priority`)
+    pub priority: u32,
+    /// When to give up.
+    pub deadline: Instant,
+}
+
+impl<'a> Rpc<'a> {
+    /// A request without a context.
+    pub fn new(to: &'a Arc<Endpoint>, command: &'a Command, deadline: Instant) -> Self {
+        Rpc {
+            to,
+            via: None,
+            context: None,
+            command,
+            priority: 0,
+            deadline,
+        }
+    }
+
+    /// The same request, sent to `via`, which forwards it.
+    pub fn with_via(mut self, via: &'a Arc<Endpoint>) -> Self {
+        self.via = Some(via);
+        self
+    }
+
+    /// The same request with a context.
+    pub fn with_context(mut self, context: &'a RequestContext) -> Self {
+        self.context = Some(context);
+        self
+    }
+
+    /// The region that it is for, if it is for one.
+    pub(crate) fn region(&self) -> Option<u64> {
+        self.context
+            .map(|context| context.attempt.region_id)
+            .filter(|id| *id != 0)
+    }
+
+    /// The request as its server receives it, the context in the message. For drivers that answer
+    /// by a function call.
+    pub fn to_command(&self) -> Command {
+        let mut command = self.command.clone();
+        if let Some(context) = self.context {
+            command.set_context(Box::new(context.to_message()));
+        }
+        command
+    }
+}
+
+/// A server, as the core knows it. All requests to it share one.
+pub struct Endpoint {
+    store_id: Option<u64>,
+    address: Arc<str>,
+    health: Arc<StoreHealth>,
+    accepts_batches: bool,
+    was_reached: AtomicBool,
+    connection: OnceLock<Box<dyn Any + Send + Sync>>,
+}
+
+impl Endpoint {
+    /// A TiKV store and its address in PD.
+    pub fn store(id: u64, address: impl Into<Arc<str>>) -> Arc<Self> {
+        Endpoint::with_health(id, address.into(), Arc::default(), true)
+    }
+
+    /// As [`store`](Self::store), and what is known of the store's health.
+    pub(crate) fn with_health(
+        id: u64,
+        address: Arc<str>,
+        health: Arc<StoreHealth>,
+        accepts_batches: bool,
+    ) -> Arc<Self> {
+        Arc::new(Endpoint {
+            store_id: Some(id),
+            address,
+            health,
+            accepts_batches,
+            was_reached: AtomicBool::new(false),
+            connection: OnceLock::new(),
+        })
+    }
+
+    /// A member of PD and its client URL.
+    pub fn pd(url: impl Into<Arc<str>>) -> Arc<Self> {
+        Arc::new(Endpoint {
+            store_id: None,
+            address: url.into(),
+            health: Arc::default(),
+            accepts_batches: false,
+            was_reached: AtomicBool::new(false),
+            connection: OnceLock::new(),
+        })
+    }
+
+    /// The id of the store; `None` for PD.
+    pub fn store_id(&self) -> Option<u64> {
+        self.store_id
+    }
+
+    /// Whether the server has `BatchCommands`. True for TiKV, false for TiFlash and PD.
+    pub fn accepts_batches(&self) -> bool {
+        self.accepts_batches
+    }
+
+    /// The address or URL to connect to.
+    pub fn address(&self) -> &Arc<str> {
+        &self.address
+    }
+
+    /// Whether the store is slow.
+    pub(crate) fn health(&self) -> &StoreHealth {
+        &self.health
+    }
+
+    /// Notes that the server has responded.
+    pub(crate) fn on_reached(&self) {
+        // All requests share the endpoint, so it is written only once.
+        if !self.was_reached.load(Ordering::Relaxed) {
+            self.was_reached.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// The error of a request that was sent to this store.
+    pub(crate) fn failure(&self, error: TransportError) -> Error {
+        let advertiser = match self.accepts_batches {
+            true => Advertiser::Tikv,
+            false => Advertiser::Tiflash,
+        };
+        let was_never_reached = !self.was_reached.load(Ordering::Relaxed);
+        let error = error.at(self.store_id);
+        error.advertised_by(|| was_never_reached.then_some(advertiser))
+    }
+
+    /// Keeps what a driver has for this server, such as its connections, so that it is looked up
+    /// once. `None` if a value of another type is kept. Drivers of the same type get the same value, so the value must
+    /// identify the driver that created it.
+    pub fn connection<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Option<&T> {
+        let kept = self.connection.get_or_init(|| Box::new(make()));
+        kept.downcast_ref()
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.store_id {
+            Some(id) => write!(f, "store {id} at {}", self.address),
+            None => write!(f, "PD at {}", self.address),
+        }
+    }
+}
+
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Endpoint({self})")
+    }
+}
+
+/// A request for one timestamp.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TsoRequest {
+    /// The URL of the server that allocates timestamps.
+    pub url: Arc<str>,
+    /// The cluster, which goes into the header.
+    pub cluster_id: u64,
+    /// For a server of the timestamp microservice (`tsopb.TSO`), the keyspace group. `None` for a member of PD
+    /// (`pdpb.PD`).
+    pub group: Option<TsoGroup>,
+    /// When to give up.
+    pub deadline: Instant,
+}
+
+/// A keyspace group of the timestamp microservice. Each has its own timestamps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TsoGroup {
+    /// The id of the group.
+    pub id: u32,
+    /// The keyspace of the client, by which the server finds the group if that has changed. [`u32::MAX`] if
+    /// the client is in none.
+    pub keyspace_id: u32,
+}
+
+/// The result of an [`Action`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Reply {
+    /// The response to a request, or why there is none.
+    Response(Result<Received, TransportError>),
+    /// The responses to a request that has many, or why there are none.
+    Stream(Result<ResponseStream, TransportError>),
+    /// A timestamp, or why there is none.
+    Timestamp(Result<Timestamp, TransportError>),
+    /// The sleep is over.
+    Woke,
+}
+
+impl Reply {
+    /// The reply to a request whose response is decoded already.
+    pub fn response(response: Result<Response, TransportError>) -> Self {
+        Reply::Response(response.map(Received::from))
+    }
+}
+
+/// The responses to one request, in order. The server sends no more than flow control allows while
+/// nobody reads. Dropped, it ends the call.
+pub struct ResponseStream(Pin<Box<dyn Stream<Item = Result<Response, TransportError>> + Send>>);
+
+impl ResponseStream {
+    /// A stream that a driver has opened.
+    pub fn new(
+        responses: impl Stream<Item = Result<Response, TransportError>> + Send + 'static,
+    ) -> Self {
+        ResponseStream(Box::pin(responses))
+    }
+}
+
+impl Stream for ResponseStream {
+    type Item = Result<Response, TransportError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.as_mut().poll_next(cx)
+    }
+}
+
+impl fmt::Debug for ResponseStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ResponseStream")
+    }
+}
+
+/// A response, and what only the driver knows of it.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Received {
+    /// The response.
+    pub payload: Payload,
+    /// How long the request waited in this process before it was sent.
+    pub queued: Duration,
+}
+
+impl Received {
+    /// A response whose request was queued for so long.
+    pub fn new(payload: Payload, queued: Duration) -> Self {
+        Received { payload, queued }
+    }
+}
+
+impl From<Response> for Received {
+    fn from(response: Response) -> Self {
+        Received::new(Payload::Decoded(Box::new(response)), Duration::ZERO)
+    }
+}
+
+/// A response, decoded or not.
+#[derive(Clone, Debug)]
+pub enum Payload {
+    /// A message. Boxed, so that the replies of drivers with a network stay small.
+    Decoded(Box<Response>),
+    /// Its encoding. The task that waits decodes it, so that the one that reads a connection does
+    /// not have to.
+    Encoded(Answer),
+}

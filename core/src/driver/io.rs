@@ -1,0 +1,621 @@
+//! How the protocol's async functions reach the driver: each awaits an [`Action`] and nothing else.
+//!
+//! An [`Io`] belongs to one call. It hands the driver an action together with a `Responder`; the
+//! task that waits is woken when the driver answers. (client-go: none; its functions block)
+
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRequest};
+use super::contract::{Driver, Span, Ticket};
+use super::responder::Wait;
+use super::task_progress::Progress;
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, TransportError};
+use crate::base::sync::RwLock;
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::{BackoffKind, Why};
+use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
+use crate::telemetry::metrics::Measure;
+use crate::wire::command::{Decoding, Response};
+
+/// One call of a user, or one piece of background work, and its access to the driver.
+///
+/// ```
+/// # use std::sync::Arc;
+/// # use tikv_core::driver::{Driver, Instant, Io, Why};
+/// async fn wait_until(driver: &Arc<dyn Driver>, until: Instant) {
+///     let io = Io::new(driver, "wait");
+///     io.sleep_until(until, Why::CallerDeadline).await;
+/// }
+/// ```
+///
+/// # Dropping a future
+///
+/// Cancels the action that it waits for. A request that was sent may be executed all the same.
+pub struct Io<'d> {
+    driver: DriverRef<'d>,
+    label: &'static str,
+    began: Instant,
+    reported_slow: AtomicBool,
+    /// Whether it is a whole call of the application, whose time is measured.
+    is_call: bool,
+    span: Option<SpanRef>,
+}
+
+enum SpanRef {
+    /// The span ends with this call.
+    Owned(Arc<dyn Span>),
+    /// Work that a call has spawned reports to its span, but does not prolong it.
+    Spawned(Weak<dyn Span>),
+}
+
+enum DriverRef<'d> {
+    /// The caller keeps the driver.
+    Borrowed(&'d Arc<dyn Driver>),
+    /// The call does.
+    Owned(Arc<dyn Driver>),
+    /// Background work does not: it ends with the last client.
+    Task(Arc<TaskDriver>),
+}
+
+/// The driver of one background task.
+struct TaskDriver {
+    weak: Weak<dyn Driver>,
+    /// Set while the task is polled. The driver's reference count is contended, so it is incremented once per poll, not
+    /// per use.
+    polled: RwLock<Option<Arc<dyn Driver>>>,
+    progress: Progress,
+}
+
+impl TaskDriver {
+    /// Polls the task, unless the driver is dropped: all its actions would fail.
+    fn poll(&self, poll: impl FnOnce() -> Poll<()>) -> Poll<()> {
+        let Some(driver) = self.weak.upgrade() else {
+            return Poll::Ready(());
+        };
+        *self.polled.write() = Some(driver);
+        let polled = poll();
+        // Dropped outside of the lock: the last reference drops the driver, and with it other tasks.
+        let _driver = self.polled.write().take();
+        polled
+    }
+}
+
+impl<'d> Io<'d> {
+    /// Begins a call of the application. The label names it in logs and metrics.
+    pub fn new(driver: &'d Arc<dyn Driver>, label: &'static str) -> Self {
+        Io::begin(DriverRef::Borrowed(driver), label, driver.now(), true)
+    }
+
+    /// Begins a call that keeps its driver.
+    pub fn owned(driver: Arc<dyn Driver>, label: &'static str) -> Io<'static> {
+        let began = driver.now();
+        Io::begin(DriverRef::Owned(driver), label, began, true)
+    }
+
+    /// Begins a part of a call. Its time is that of the call, and is not measured by itself.
+    pub(crate) fn unmeasured(driver: &'d Arc<dyn Driver>, label: &'static str) -> Self {
+        Io::begin(DriverRef::Borrowed(driver), label, driver.now(), false)
+    }
+
+    fn begin(driver: DriverRef<'d>, label: &'static str, began: Instant, is_call: bool) -> Self {
+        let mut io = Io {
+            driver,
+            label,
+            began,
+            reported_slow: AtomicBool::new(false),
+            is_call,
+            span: None,
+        };
+        if is_call {
+            io.span = io
+                .with_driver(|driver| driver.span(label))
+                .flatten()
+                .map(SpanRef::Owned);
+        }
+        io
+    }
+
+    /// The span of the call, if it is traced and has not ended.
+    pub(crate) fn span(&self) -> Option<Arc<dyn Span>> {
+        match self.span.as_ref()? {
+            SpanRef::Owned(span) => Some(span.clone()),
+            SpanRef::Spawned(span) => span.upgrade(),
+        }
+    }
+
+    fn with_driver<T>(&self, act: impl FnOnce(&Arc<dyn Driver>) -> T) -> Option<T> {
+        match &self.driver {
+            DriverRef::Borrowed(driver) => Some(act(driver)),
+            DriverRef::Owned(driver) => Some(act(driver)),
+            DriverRef::Task(task) => {
+                if let Some(driver) = &*task.polled.read() {
+                    return Some(act(driver));
+                }
+                task.weak.upgrade().map(|driver| act(&driver))
+            }
+        }
+    }
+
+    /// The progress of this background task, also before it is recorded. `None` for a call of the application.
+    pub(crate) fn task_progress(&self) -> Option<&Progress> {
+        match &self.driver {
+            DriverRef::Task(task) => Some(&task.progress),
+            _ => None,
+        }
+    }
+
+    /// The progress of this background task, if it is recorded.
+    pub(crate) fn progress(&self) -> Option<&Progress> {
+        self.task_progress()
+            .filter(|progress| progress.is_started())
+    }
+
+    /// Records that a batch is complete, if progress is recorded.
+    pub(crate) fn advance(&self) {
+        if let Some(progress) = self.progress() {
+            progress.advance(self.now());
+        }
+    }
+
+    /// When the call began.
+    pub(crate) fn began(&self) -> Instant {
+        self.began
+    }
+
+    /// The time. When the driver is gone, every deadline has passed.
+    pub fn now(&self) -> Instant {
+        self.with_driver(|driver| driver.now())
+            .unwrap_or(Instant::FAR_FUTURE)
+    }
+
+    /// Sends one request and waits for the response.
+    ///
+    /// # Errors
+    ///
+    /// No response came, or none that can be read.
+    pub async fn send(&self, rpc: Rpc<'_>) -> Result<Response, TransportError> {
+        let reply = self.perform(Action::Send(rpc)).await;
+        self.response(&rpc, reply, Decoding::FULL)
+    }
+
+    /// The response in the driver's reply to a request.
+    pub(crate) fn response(
+        &self,
+        rpc: &Rpc<'_>,
+        reply: Option<Reply>,
+        decoding: Decoding,
+    ) -> Result<Response, TransportError> {
+        let address = rpc.to.address();
+        let Some(Reply::Response(received)) = reply else {
+            return Err(no_reply(address));
+        };
+        let received = received?;
+        rpc.via.unwrap_or(rpc.to).on_reached();
+        match received.payload {
+            Payload::Decoded(response) => Ok(*response),
+            Payload::Encoded(answer) => {
+                if let Some(score) = answer.slow_score {
+                    rpc.to.health().on_slow_score(score.get(), self.now());
+                }
+                answer.decode_with(rpc.command, address, decoding)
+            }
+        }
+    }
+
+    /// Sends one request that is answered by a stream.
+    ///
+    /// # Errors
+    ///
+    /// The server did not accept it.
+    pub async fn open(&self, rpc: Rpc<'_>) -> Result<ResponseStream, TransportError> {
+        match self.perform(Action::Open(rpc)).await {
+            Some(Reply::Stream(responses)) => responses,
+            _ => Err(no_reply(rpc.to.address())),
+        }
+    }
+
+    /// Gets one timestamp from PD.
+    ///
+    /// # Errors
+    ///
+    /// PD did not grant one in time.
+    pub async fn timestamp(&self, request: &TsoRequest) -> Result<Timestamp, TransportError> {
+        match self.perform(Action::Timestamp(request)).await {
+            Some(Reply::Timestamp(result)) => result,
+            _ => Err(no_reply(&request.url)),
+        }
+    }
+
+    /// As [`timestamp`](Self::timestamp), through the member of PD at `via` if the driver can forward.
+    pub(crate) async fn forwarded_timestamp(
+        &self,
+        request: &TsoRequest,
+        via: &Arc<str>,
+    ) -> Result<Timestamp, TransportError> {
+        let forwarded = Action::ForwardedTimestamp { request, via };
+        match self.perform(forwarded).await {
+            Some(Reply::Timestamp(result)) => result,
+            _ => self.timestamp(request).await,
+        }
+    }
+
+    /// Waits until a point in time.
+    pub async fn sleep_until(&self, until: Instant, why: Why) {
+        self.perform(Action::Sleep { until, why }).await;
+    }
+
+    /// Runs work in the background. It goes on after this call has ended, until it is done or the
+    /// last client of the driver is dropped.
+    pub fn spawn<F, Fut>(&self, label: &'static str, work: F)
+    where
+        F: FnOnce(Io<'static>) -> Fut + Send + 'static,
+        Fut: Future<Output = ()> + Send + 'static,
+    {
+        let span = self
+            .span()
+            .map(|span| SpanRef::Spawned(Arc::downgrade(&span)));
+        let work = |mut io: Io<'static>| {
+            io.span = span;
+            work(io)
+        };
+        self.with_driver(|driver| spawn(driver, label, work));
+    }
+
+    /// See [`Driver::reconnect`].
+    pub(crate) fn reconnect(&self, store: &Endpoint) {
+        self.with_driver(|driver| driver.reconnect(store));
+    }
+
+    /// Reports something that is worth a line in a log.
+    pub fn report(&self, event: &Event) {
+        self.with_driver(|driver| match self.span() {
+            Some(span) => span.in_scope(&|| driver.report(event)),
+            None => driver.report(event),
+        });
+    }
+
+    /// Hands a figure to the driver.
+    pub(crate) fn measure(&self, measure: &Measure<'_>) {
+        self.with_driver(|driver| driver.measure(measure));
+    }
+
+    /// Reports that something is tried again after `pause`.
+    pub(crate) fn report_retry(&self, kind: BackoffKind, pause: Duration, cause: &Error) {
+        self.report(&Event::Retry {
+            call: self.label,
+            kind,
+            pause,
+            cause: cause.clone(),
+        });
+    }
+
+    /// Reports it if the locks of an ended transaction could not be removed.
+    pub(crate) fn report_cleanup(&self, start_ts: Timestamp, result: Result<(), impl Into<Error>>) {
+        if let Err(cause) = result.map_err(Into::into) {
+            self.report(&Event::LocksLeft { start_ts, cause });
+        }
+    }
+
+    /// Marks background work that a caller waits for. Only such work is reported as slow.
+    pub(crate) fn awaited(self) -> Self {
+        self.reported_slow.store(false, Ordering::Relaxed);
+        self
+    }
+
+    /// Whether this call takes long enough for a line in a log, and has none yet.
+    pub(crate) fn is_slow(&self, now: Instant) -> bool {
+        now.since(self.began) >= SLOW_CALL && !self.reported_slow.load(Ordering::Relaxed)
+    }
+
+    /// Reports this call as slow if it is by now, once: with the region and store that it waits
+    /// for, and what went wrong last.
+    pub(crate) fn report_if_slow(
+        &self,
+        failures: u32,
+        attempts: u32,
+        (region, store): (Option<u64>, Option<u64>),
+        queued: Duration,
+        cause: Option<&Error>,
+    ) {
+        let elapsed = self.now().since(self.began);
+        let is_slow = elapsed >= SLOW_CALL || failures >= SLOW_CALL_FAILURES;
+        if !is_slow || self.reported_slow.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        self.report(&Event::SlowCall {
+            call: self.label,
+            region,
+            store,
+            elapsed,
+            attempts,
+            queued,
+            cause: cause.cloned(),
+        });
+    }
+
+    /// Starts an action and waits for its reply.
+    pub(crate) fn perform<'a>(&'a self, action: Action<'a>) -> Perform<'a, 'd> {
+        let stage = Stage::New(action);
+        Perform {
+            io: self,
+            stage,
+            sent: None,
+        }
+    }
+}
+
+impl Drop for Io<'_> {
+    /// The call has ended.
+    fn drop(&mut self) {
+        if !self.is_call {
+            return;
+        }
+        self.with_driver(|driver| {
+            if driver.measures() {
+                driver.measure(&Measure::Call {
+                    call: self.label,
+                    time: driver.now().since(self.began),
+                });
+            }
+        });
+    }
+}
+
+impl fmt::Debug for Io<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Io({})", self.label)
+    }
+}
+
+/// Runs work in the background of a driver.
+pub(crate) fn spawn<F, Fut>(driver: &Arc<dyn Driver>, label: &'static str, work: F)
+where
+    F: FnOnce(Io<'static>) -> Fut + Send + 'static,
+    Fut: Future<Output = ()> + Send + 'static,
+{
+    let task = Arc::new(TaskDriver {
+        weak: Arc::downgrade(driver),
+        polled: RwLock::default(),
+        progress: Progress::default(),
+    });
+    let io = Io::begin(DriverRef::Task(task.clone()), label, driver.now(), false);
+    // Periodic work runs as long as its client, and is not slow for that.
+    io.reported_slow.store(true, Ordering::Relaxed);
+    driver.spawn(boxed(async move {
+        let mut work = pin!(work(io));
+        poll_fn(|cx| task.poll(|| work.as_mut().poll(cx))).await;
+    }));
+}
+
+fn no_reply(address: &Arc<str>) -> TransportError {
+    TransportError::Broken {
+        address: address.clone(),
+        message: "the driver dropped the request".into(),
+        sent: true,
+    }
+}
+
+/// Starts an action when it is first polled, and waits for the reply. `None`: the driver dropped the
+/// responder.
+pub(crate) struct Perform<'a, 'd> {
+    io: &'a Io<'d>,
+    stage: Stage<'a>,
+    /// Set when the request ends or is dropped, if it may have left the process.
+    sent: Option<&'a mut bool>,
+}
+
+enum Stage<'a> {
+    New(Action<'a>),
+    Started(Arc<Wait>, Ticket),
+    Ended,
+}
+
+impl<'a> Perform<'a, '_> {
+    /// Sets `sent` when the request ends or is dropped, unless it is known not to have left the process.
+    pub(crate) fn noting_sent(mut self, sent: Option<&'a mut bool>) -> Self {
+        self.sent = sent;
+        self
+    }
+
+    fn note_sent(&mut self) {
+        if let Some(sent) = self.sent.take() {
+            *sent = true;
+        }
+    }
+
+    pub(crate) fn is_in_flight(&self) -> bool {
+        matches!(self.stage, Stage::Started(..))
+    }
+
+    /// Cancels the request if it is still queued. Returns whether it was.
+    pub(crate) fn withdraw(&mut self) -> bool {
+        let Stage::Started(_, ticket) = self.stage else {
+            return false;
+        };
+        let is_withdrawn = self.io.with_driver(|driver| driver.withdraw(ticket)) == Some(true);
+        if is_withdrawn {
+            self.stage = Stage::Ended;
+        }
+        is_withdrawn
+    }
+
+    /// Stops waiting without cancelling the action. Returns its reply, if it has started and not ended.
+    pub(crate) fn detach(&mut self) -> Option<Arc<Wait>> {
+        match std::mem::replace(&mut self.stage, Stage::Ended) {
+            Stage::Started(wait, _) => {
+                self.note_sent();
+                Some(wait)
+            }
+            Stage::New(_) | Stage::Ended => None,
+        }
+    }
+}
+
+impl Future for Perform<'_, '_> {
+    type Output = Option<Reply>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
+        match &self.stage {
+            Stage::New(action) => {
+                let (wait, responder) = Wait::new(self.io.label, self.io.began, cx);
+                // A reply that comes before this returns has woken the task.
+                let started = self
+                    .io
+                    .with_driver(|driver| driver.start(*action, responder));
+                self.stage = Stage::Started(wait, started.unwrap_or_default());
+                Poll::Pending
+            }
+            Stage::Started(wait, _) => {
+                let polled = wait.poll(cx);
+                if let Poll::Ready(reply) = &polled {
+                    if !matches!(reply, Some(Reply::Response(Err(error))) if !error.may_have_been_sent())
+                    {
+                        self.note_sent();
+                    }
+                    self.stage = Stage::Ended;
+                }
+                polled
+            }
+            Stage::Ended => Poll::Ready(None),
+        }
+    }
+}
+
+impl Drop for Perform<'_, '_> {
+    fn drop(&mut self) {
+        if self.sent.is_some() && self.withdraw() {
+            return;
+        }
+        if let Stage::Started(_, ticket) = self.stage {
+            self.note_sent();
+            self.io.with_driver(|driver| driver.cancel(ticket));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::base::sync::Mutex;
+    use crate::driver::{Responder, Task};
+
+    /// Keeps what it is asked for.
+    #[derive(Default)]
+    struct Queue {
+        started: Mutex<Vec<Responder>>,
+        cancelled: Mutex<Vec<Ticket>>,
+        tasks: Mutex<Vec<Task>>,
+    }
+
+    impl Driver for Queue {
+        fn start(&self, _: Action<'_>, reply: Responder) -> Ticket {
+            let mut started = self.started.lock();
+            started.push(reply);
+            Ticket(started.len() as u64, 0)
+        }
+
+        fn cancel(&self, ticket: Ticket) {
+            self.cancelled.lock().push(ticket);
+        }
+
+        fn spawn(&self, task: Task) {
+            self.tasks.lock().push(task);
+        }
+
+        fn now(&self) -> Instant {
+            Instant::from_millis(1)
+        }
+
+        fn seed(&self) -> u64 {
+            0
+        }
+    }
+
+    fn queue() -> (Arc<Queue>, Arc<dyn Driver>) {
+        let queue = Arc::new(Queue::default());
+        (queue.clone(), queue)
+    }
+
+    fn request() -> TsoRequest {
+        TsoRequest {
+            url: "pd".into(),
+            cluster_id: 1,
+            group: None,
+            deadline: Instant::FAR_FUTURE,
+        }
+    }
+
+    #[test]
+    fn a_reply_ends_the_wait_and_a_dropped_responder_too() {
+        let (queue, driver) = queue();
+        let io = Io::new(&driver, "test");
+        let request = request();
+        let mut answered = pin!(io.timestamp(&request));
+        let mut dropped = pin!(io.timestamp(&request));
+        let mut of_another_kind = pin!(io.timestamp(&request));
+        assert!(answered.as_mut().now_or_never().is_none());
+        assert!(dropped.as_mut().now_or_never().is_none());
+        assert!(of_another_kind.as_mut().now_or_never().is_none());
+        let replies = [
+            Some(Reply::Timestamp(Ok(7.into()))),
+            None,
+            Some(Reply::Woke),
+        ];
+        for (responder, reply) in queue.started.lock().drain(..).zip(replies) {
+            assert_eq!(responder.label(), "test");
+            match reply {
+                Some(reply) => responder.complete(reply),
+                None => drop(responder),
+            }
+        }
+        assert_eq!(answered.now_or_never(), Some(Ok(7.into())));
+        for failed in [dropped, of_another_kind] {
+            let error = failed.now_or_never().unwrap().unwrap_err();
+            assert!(error.may_have_been_sent(), "{error}");
+        }
+        assert!(queue.cancelled.lock().is_empty());
+    }
+
+    #[test]
+    fn only_what_is_waited_for_is_cancelled() {
+        let (queue, driver) = queue();
+        let io = Io::new(&driver, "test");
+        drop(io.sleep_until(Instant::ZERO, Why::Heartbeat));
+        assert!(queue.started.lock().is_empty(), "never polled");
+        assert!(
+            io.sleep_until(Instant::ZERO, Why::Heartbeat)
+                .now_or_never()
+                .is_none()
+        );
+        assert_eq!(*queue.cancelled.lock(), [Ticket(1, 0)]);
+        // The answer comes too late.
+        let late = queue.started.lock().pop().unwrap();
+        late.complete(Reply::Woke);
+    }
+
+    #[test]
+    fn background_work_ends_with_its_driver() {
+        let (queue, driver) = queue();
+        let io = Io::new(&driver, "parent");
+        io.spawn("child", move |io| async move {
+            io.sleep_until(Instant::ZERO, Why::Heartbeat).await;
+        });
+        let mut task = queue.tasks.lock().pop().unwrap();
+        assert!(task.as_mut().now_or_never().is_none());
+        assert_eq!(queue.started.lock()[0].label(), "child");
+        queue.started.lock().clear();
+        drop(io);
+        drop(driver);
+        drop(queue);
+        assert_eq!(task.now_or_never(), Some(()));
+    }
+}

@@ -1,0 +1,69 @@
+//! The progress of one background task: when it last completed a batch, and which stores it waits for.
+//!
+//! Requests record it, and `txn::unattended` reads it. No decision is made here.
+
+use std::sync::Weak;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use smallvec::SmallVec;
+
+use crate::base::sync::Mutex;
+use crate::base::time::Instant;
+
+/// The progress of a task. Nothing is recorded before [`start`](Self::start).
+#[derive(Default)]
+pub(crate) struct Progress {
+    is_started: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct State {
+    /// When the last batch was completed, or the limit began to apply.
+    pub(crate) advanced_at: Instant,
+    /// The store of each request in flight, and when it was sent.
+    pub(crate) requests: SmallVec<[(u64, Instant); 2]>,
+    /// Alive for as long as a caller waits for the task.
+    pub(crate) caller: Weak<()>,
+    /// Whether one request may handle a whole region.
+    pub(crate) has_slow_requests: bool,
+}
+
+impl Progress {
+    pub(crate) fn start(&self) {
+        self.is_started.store(true, Ordering::Relaxed);
+        self.state.lock().requests.clear();
+    }
+
+    pub(crate) fn set_caller(&self, caller: Weak<()>) {
+        self.state.lock().caller = caller;
+    }
+
+    pub(crate) fn expect_slow_requests(&self) {
+        self.state.lock().has_slow_requests = true;
+    }
+
+    pub(crate) fn is_started(&self) -> bool {
+        self.is_started.load(Ordering::Relaxed)
+    }
+
+    /// Records a completed batch. A response that leads to a retry is no progress.
+    pub(crate) fn advance(&self, now: Instant) {
+        self.state.lock().advanced_at = now;
+    }
+
+    pub(crate) fn on_request(&self, store: u64, now: Instant) {
+        self.state.lock().requests.push((store, now));
+    }
+
+    pub(crate) fn on_request_ended(&self, store: u64) {
+        let requests = &mut self.state.lock().requests;
+        if let Some(index) = requests.iter().position(|(id, _)| *id == store) {
+            requests.remove(index);
+        }
+    }
+
+    pub(crate) fn state(&self) -> State {
+        self.state.lock().clone()
+    }
+}

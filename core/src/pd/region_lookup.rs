@@ -1,0 +1,252 @@
+//! Look-ups of regions. Those of one client share requests (`queries`), and ranges are looked up together.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tikv_proto::pdpb;
+
+use super::lookup_batch::{Batch, Query};
+use super::{Pd, PdRegion, is_final, read};
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::key::{Key, KeyRange};
+use crate::base::wait_reason::{BackoffKind, Why};
+use crate::call::Call;
+use crate::driver::io::Io;
+use crate::task::singleflight::until;
+
+/// Which member of PD is asked.
+#[derive(Clone, Copy)]
+enum Member {
+    Leader,
+    Follower,
+}
+
+impl Pd {
+    /// The region that holds a key. An answer without a region counts as a failure and is asked
+    /// for again: every key belongs to a region.
+    pub(crate) async fn region_by_key(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        key: &Key,
+        with_buckets: bool,
+    ) -> Result<PdRegion> {
+        let key = self.codec().encode_key(key);
+        self.region(call, Query::Holding { key, with_buckets })
+            .await
+    }
+
+    /// The region with this id, if there is one.
+    pub(crate) async fn region_by_id(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        id: u64,
+    ) -> Result<Option<PdRegion>> {
+        self.find_region(call, Query::Id(id)).await
+    }
+
+    /// The region that holds a key according to a follower, which may lag. `None` if it fails or finds none.
+    pub(crate) async fn region_from_follower(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        key: &Key,
+    ) -> Option<PdRegion> {
+        if self.support.lacks_query_region() {
+            return None;
+        }
+        let query = Query::Holding {
+            key: self.codec().encode_key(key),
+            with_buckets: false,
+        };
+        self.query(call.io(), Member::Follower, query).await.ok()?
+    }
+
+    /// The region that ends at, or holds, the key before `end`; the last region for `None`.
+    pub(crate) async fn region_by_end(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        end: Option<&Key>,
+    ) -> Result<PdRegion> {
+        let codec = self.codec();
+        let bound = codec.encode_end(end);
+        if bound.is_empty() {
+            return self.last_region(call).await;
+        }
+        let at_bound = Query::Holding {
+            key: bound,
+            with_buckets: false,
+        };
+        let mut found = self.region(call, at_bound.clone()).await?;
+        loop {
+            let region = &found.region;
+            let range = codec.decode_range(&region.start_key, &region.end_key);
+            if range.is_some_and(|range| end.is_none_or(|end| range.start() < end)) {
+                return Ok(found);
+            }
+            // It begins at `end`: the one before it is meant. (Where there is raw data, too, that
+            // one may hold no key of transactions.)
+            let start_key = region.start_key.clone();
+            let before = Query::Before(start_key.clone());
+            // Between the two requests the regions may have merged; then the one that holds the
+            // key may have none before it, or one that ends elsewhere.
+            found = match self.find_region(call, before).await? {
+                Some(before) if before.region.end_key == start_key => before,
+                Some(_) | None => {
+                    call.back_off(BackoffKind::PdRpc, no_region()).await?;
+                    self.region(call, at_bound.clone()).await?
+                }
+            };
+        }
+    }
+
+    /// PD finds a region by a key in it. No key is certain to be in the last region but the
+    /// largest one that can be; whatever is stored sorts below it.
+    async fn last_region(self: &Arc<Self>, call: &mut Call<'_>) -> Result<PdRegion> {
+        let mut largest = Bytes::from_static(&[0xFF; 64]);
+        loop {
+            let query = Query::Holding {
+                key: largest.clone(),
+                with_buckets: false,
+            };
+            let found = self.region(call, query).await?;
+            if found.region.end_key.is_empty() {
+                return Ok(found);
+            }
+            if found.region.end_key <= largest {
+                // Not the one that was asked for.
+                call.back_off(BackoffKind::PdRpc, no_region()).await?;
+            }
+            largest = found.region.end_key.max(largest);
+        }
+    }
+
+    async fn region(self: &Arc<Self>, call: &mut Call<'_>, query: Query) -> Result<PdRegion> {
+        loop {
+            match self.find_region(call, query.clone()).await? {
+                Some(region) => return Ok(region),
+                None => call.back_off(BackoffKind::PdRpc, no_region()).await?,
+            }
+        }
+    }
+
+    /// The region that PD finds, if it finds one.
+    async fn find_region(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        query: Query,
+    ) -> Result<Option<PdRegion>> {
+        loop {
+            let mut batched = None;
+            // PD does not forward `QueryRegion`.
+            if !self.support.lacks_query_region() && self.forwarder().is_none() {
+                let asked = self.query(call.io(), Member::Leader, query.clone());
+                let asked = call.wait(Why::Response, asked).await;
+                batched = Some(asked.map_err(|error| error.or_last(|| self.loss()))?);
+            }
+            let found = match batched {
+                None | Some(Err(Error::Unsupported(_))) => {
+                    boxed(self.look_up_unbatched(call, query.clone())).await
+                }
+                Some(found) => found,
+            };
+            match found {
+                Ok(found) => return Ok(found),
+                Err(error) if is_final(&error) => return Err(error),
+                Err(error) => call.back_off(BackoffKind::PdRpc, error).await?,
+            }
+        }
+    }
+
+    /// Looks up a region once, together with all that are looked up at the same time.
+    async fn query(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        to: Member,
+        query: Query,
+    ) -> Result<Option<PdRegion>> {
+        let (batch, place, is_new) = match to {
+            Member::Leader => self.queries.add(query),
+            Member::Follower => self.follower_queries.add(query),
+        };
+        if is_new {
+            let (pd, batch) = (self.clone(), batch.clone());
+            let answer = batch.answer.clone();
+            answer.run(io, "query_regions", move |io| async move {
+                pd.send_queries(&io, to, &batch).await
+            });
+        }
+        place.region(&*batch.answer.wait().await??)
+    }
+
+    async fn send_queries(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        to: Member,
+        batch: &Batch,
+    ) -> Result<Arc<pdpb::QueryRegionResponse>> {
+        if let Some(before) = &batch.before {
+            // Its result is for others. One that is lost must not hold up these.
+            let patience = io.now() + BEFORE_MAX;
+            let _ = until(io, Some(patience), Why::Response, before.wait()).await;
+        }
+        // Each caller has a deadline of its own.
+        let mut call = Call::new(io, &self.profile, 0).with_deadline(None);
+        let response = match to {
+            Member::Leader => self.call_once(&mut call, batch.take()).await,
+            Member::Follower => self.ask_follower(&mut call, batch.take()).await,
+        };
+        response.map(Arc::new)
+    }
+
+    async fn ask_follower(
+        &self,
+        call: &mut Call<'_>,
+        mut request: pdpb::QueryRegionRequest,
+    ) -> Result<pdpb::QueryRegionResponse> {
+        let url = self
+            .members
+            .read(|members| members.follower(self.profile.random().draw()));
+        let url = url.ok_or_else(no_region)?;
+        request.header = Some(self.header(self.cluster_id()));
+        let sent = self.send_to_member(call, &url, request.into()).await;
+        read::<pdpb::QueryRegionRequest>(
+            sent.inspect_err(|_| self.members.write(|members| members.skip_follower(&url)))?,
+        )
+    }
+
+    /// The regions of sorted ranges, `limit` at most, in order, without their buckets. PD may leave some
+    /// out.
+    pub(crate) async fn scan_regions(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        ranges: &[KeyRange],
+        limit: usize,
+    ) -> Result<Vec<PdRegion>> {
+        let encode = |range: &KeyRange| {
+            let (start_key, end_key) = self.codec().encode_range(range);
+            pdpb::KeyRange { start_key, end_key }
+        };
+        let region =
+            |found: pdpb::Region| PdRegion::new(found.region, found.leader, found.down_peers, None);
+        let request = pdpb::BatchScanRegionsRequest {
+            ranges: ranges.iter().map(encode).collect(),
+            limit: i32::try_from(limit).unwrap_or(i32::MAX),
+            ..Default::default()
+        };
+        let found = self.ask(call, request).await?.regions;
+        Ok(found.into_iter().filter_map(region).collect())
+    }
+}
+
+/// How long look-ups wait at most for the request before theirs.
+const BEFORE_MAX: Duration = Duration::from_millis(100);
+
+fn no_region() -> Error {
+    Error::Pd {
+        call: "QueryRegion",
+        message:
+            "PD returned no matching region; the cluster may be starting, or the region may be splitting or merging"
+                .into(),
+    }
+}

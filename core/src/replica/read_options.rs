@@ -1,0 +1,307 @@
+//! The options of reads: which replicas they may go to, and how. Which options go together is
+//! decided here, before anything is sent.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tikv_proto::kvrpcpb::IsolationLevel;
+
+use super::Options;
+use crate::base::error::{Error, Result};
+use crate::base::time::Timestamp;
+use crate::routing::store::Label;
+
+/// Which replicas of a region a read may go to (client-go: `kv.ReplicaReadType`).
+///
+/// Whatever replica answers, a read of a version sees the same data: a follower or learner first asks
+/// its leader how far it has to be, which costs a round trip between stores. If the preferred
+/// replicas do not answer, others are asked. Writes always go to the leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ReplicaRead {
+    /// The leader.
+    #[default]
+    Leader,
+    /// A follower. In every mode except `Leader`, labels and store speed take precedence over the role.
+    Follower,
+    /// Any replica. Without labels, requests are spread over all of them.
+    Mixed,
+    /// A learner, which has no vote; any other replica if there is none.
+    Learner,
+    /// The leader, unless its store is slow or lacks the labels.
+    PreferLeader,
+}
+
+/// What a read does about transactions that are under way (client-go: `txnsnapshot.IsoLevel`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Isolation {
+    /// Reads exactly what was committed at the version, and waits for transactions that may still
+    /// commit below it.
+    #[default]
+    Snapshot,
+    /// Reads what is committed when the request arrives, up to the version, and waits for nothing: two
+    /// reads of a key may differ.
+    ReadCommitted,
+    /// As `ReadCommitted`, but fails with [`Error::WriteConflict`] if the key is locked or has a
+    /// newer version. Only leaders can tell.
+    ReadCommittedCheck,
+}
+
+impl Isolation {
+    pub(crate) fn to_wire(self) -> IsolationLevel {
+        match self {
+            Isolation::Snapshot => IsolationLevel::Si,
+            Isolation::ReadCommitted => IsolationLevel::Rc,
+            Isolation::ReadCommittedCheck => IsolationLevel::RcCheckTs,
+        }
+    }
+}
+
+/// How the replica of a read is chosen.
+#[derive(Clone)]
+pub(crate) enum ReplicaChoice {
+    Fixed(ReplicaRead),
+    /// By the number of keys that a request reads.
+    ByKeys(Arc<dyn Fn(usize) -> ReplicaRead + Send + Sync>),
+}
+
+impl Default for ReplicaChoice {
+    fn default() -> Self {
+        ReplicaChoice::Fixed(ReplicaRead::Leader)
+    }
+}
+
+impl fmt::Debug for ReplicaChoice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ReplicaChoice::Fixed(read_type) => read_type.fmt(f),
+            ReplicaChoice::ByKeys(_) => f.write_str("ByKeys"),
+        }
+    }
+}
+
+/// What the reads of a snapshot have in common.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReadOptions {
+    pub(crate) replicas: ReplicaChoice,
+    /// Stores with all of these labels are preferred.
+    pub(crate) labels: Vec<Label>,
+    pub(crate) stale_read: bool,
+    /// Zero for none.
+    pub(crate) busy_threshold: Duration,
+    pub(crate) attempt_timeout: Option<Duration>,
+    pub(crate) isolation: Isolation,
+}
+
+impl ReadOptions {
+    /// Checks that the options can work together in reads of `version`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`] that names the options.
+    pub(crate) fn check(&self, version: Timestamp) -> Result<()> {
+        let leader = matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Leader));
+        let mixed = matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Mixed));
+        let only_leader = self.is_for_leaders();
+        let wrong = if self.stale_read && version == Timestamp::MAX {
+            "a stale read needs the version of a timestamp; Timestamp::MAX is none"
+        } else if self.stale_read && !leader && !mixed {
+            "a stale read may go to any replica: it can't be combined with another choice of replicas"
+        } else if only_leader && !self.labels.is_empty() {
+            "labels choose among replicas, but only leaders are read: set ReplicaRead::Mixed as well"
+        } else if !only_leader && self.isolation == Isolation::ReadCommittedCheck {
+            "Isolation::ReadCommittedCheck needs the leader: it can't be combined with options that let \
+             other replicas answer"
+        } else if self.attempt_timeout.is_some_and(|time| time < MILLISECOND) {
+            "the timeout of an attempt must be at least 1 ms"
+        } else if !self.busy_threshold.is_zero() && self.busy_threshold < MILLISECOND {
+            "the threshold of busy replicas must be zero, for none, or at least 1 ms"
+        } else {
+            return Ok(());
+        };
+        Err(Error::invalid_argument(wrong))
+    }
+
+    /// Whether no option lets another replica than the leader answer.
+    pub(crate) fn is_for_leaders(&self) -> bool {
+        matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Leader))
+            && !self.stale_read
+            && self.busy_threshold.is_zero()
+            && self.attempt_timeout.is_none()
+    }
+
+    pub(crate) fn set_labels<K: Into<Arc<str>>, V: Into<Arc<str>>>(
+        &mut self,
+        labels: impl IntoIterator<Item = (K, V)>,
+    ) {
+        let label = |(key, value): (K, V)| Label {
+            key: key.into(),
+            value: value.into(),
+        };
+        self.labels = labels.into_iter().map(label).collect();
+    }
+
+    /// What one request wants that reads so many keys. A stale read that has `met_lock` goes on at the
+    /// leader, where the lock is resolved first.
+    pub(crate) fn of_request(&self, keys: u32, met_lock: bool) -> Options<'_> {
+        let leader = Options {
+            is_read: true,
+            ..Options::default()
+        };
+        if self.stale_read && met_lock {
+            return leader;
+        }
+        let read_type = match &self.replicas {
+            _ if self.stale_read => ReplicaRead::Mixed,
+            ReplicaChoice::Fixed(read_type) => *read_type,
+            ReplicaChoice::ByKeys(choose) => choose(keys as usize),
+        };
+        Options {
+            read_type,
+            stale_read: self.stale_read,
+            labels: &self.labels,
+            busy_threshold_ms: u32::try_from(self.busy_threshold.as_millis()).unwrap_or(u32::MAX),
+            ..leader
+        }
+    }
+}
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(change: impl FnOnce(&mut ReadOptions)) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        change(&mut options);
+        options
+    }
+
+    fn label() -> Label {
+        Label {
+            key: "zone".into(),
+            value: "a".into(),
+        }
+    }
+
+    #[test]
+    fn options_that_can_not_work_together_are_refused() {
+        let second = Duration::from_secs(1);
+        let fixed = |of: &mut ReadOptions, to| of.replicas = ReplicaChoice::Fixed(to);
+        let by_keys = |of: &mut ReadOptions| {
+            of.replicas = ReplicaChoice::ByKeys(Arc::new(|_| ReplicaRead::Leader));
+        };
+        let check = |of: &mut ReadOptions| of.isolation = Isolation::ReadCommittedCheck;
+        for (options, fits) in [
+            (with(|_| ()), true),
+            (with(|of| of.stale_read = true), true),
+            (
+                with(|of| {
+                    of.stale_read = true;
+                    fixed(of, ReplicaRead::Mixed);
+                }),
+                true,
+            ),
+            (
+                with(|of| {
+                    of.stale_read = true;
+                    fixed(of, ReplicaRead::Follower);
+                }),
+                false,
+            ),
+            (
+                with(|of| {
+                    of.stale_read = true;
+                    by_keys(of);
+                }),
+                false,
+            ),
+            (with(|of| of.labels = vec![label()]), false),
+            (
+                with(|of| {
+                    of.labels = vec![label()];
+                    of.stale_read = true;
+                }),
+                true,
+            ),
+            (
+                with(|of| {
+                    of.labels = vec![label()];
+                    by_keys(of);
+                }),
+                true,
+            ),
+            (
+                with(|of| {
+                    of.labels = vec![label()];
+                    of.busy_threshold = second;
+                }),
+                true,
+            ),
+            (with(check), true),
+            (
+                with(|of| {
+                    check(of);
+                    fixed(of, ReplicaRead::PreferLeader);
+                }),
+                false,
+            ),
+            (
+                with(|of| {
+                    check(of);
+                    of.attempt_timeout = Some(second);
+                }),
+                false,
+            ),
+            (with(|of| of.attempt_timeout = Some(second)), true),
+            (with(|of| of.attempt_timeout = Some(Duration::ZERO)), false),
+            (
+                with(|of| of.busy_threshold = Duration::from_micros(9)),
+                false,
+            ),
+        ] {
+            let checked = options.check(Timestamp::new(1, 0));
+            assert_eq!(checked.is_ok(), fits, "{options:?}: {checked:?}");
+        }
+        let stale = with(|of| of.stale_read = true);
+        assert!(stale.check(Timestamp::MAX).is_err());
+    }
+
+    #[test]
+    fn a_stale_read_that_met_a_lock_goes_to_the_leader() {
+        let second = Duration::from_secs(1);
+        let stale = with(|of| {
+            of.stale_read = true;
+            of.busy_threshold = second;
+        });
+        let first = stale.of_request(1, false);
+        assert_eq!(
+            (first.read_type, first.stale_read),
+            (ReplicaRead::Mixed, true)
+        );
+        let next = stale.of_request(1, true);
+        assert_eq!(
+            (next.read_type, next.stale_read),
+            (ReplicaRead::Leader, false)
+        );
+        assert!(next.is_read && next.busy_threshold_ms == 0);
+        let follower = with(|of| of.replicas = ReplicaChoice::Fixed(ReplicaRead::Follower));
+        let next = follower.of_request(1, true);
+        assert_eq!(next.read_type, ReplicaRead::Follower);
+    }
+
+    #[test]
+    fn replica_read_adjuster() {
+        let few = with(|of| {
+            of.replicas = ReplicaChoice::ByKeys(Arc::new(|keys| match keys {
+                0..=2 => ReplicaRead::Leader,
+                _ => ReplicaRead::Follower,
+            }));
+        });
+        assert_eq!(few.of_request(2, false).read_type, ReplicaRead::Leader);
+        assert_eq!(few.of_request(3, false).read_type, ReplicaRead::Follower);
+    }
+}

@@ -1,0 +1,190 @@
+//! Queues in which calls wait for their turn, one for each key.
+//!
+//! Two things wait here. The lock calls and the commit of one pessimistic transaction, which run one after
+//! the other, in the queue of the empty key. And the repeated transactions of one client, in the queue of
+//! the key over which they failed: an optimistic transaction fails whenever another one was faster, so on a
+//! busy key some would fail again and again. One that has failed is repeated when it is at the head; a first
+//! attempt that is about to write such a key gives way. Other clients are not bound by it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Poll, Waker};
+
+use crate::base::key::Key;
+use crate::base::sync::{Mutex, MutexGuard};
+
+/// The queues of one client, or of one transaction.
+#[derive(Default)]
+pub(crate) struct Turns {
+    /// How many queues there are: without any, no lock is taken.
+    len: AtomicUsize,
+    /// Numbers the tickets.
+    next: AtomicU64,
+    queues: Mutex<BTreeMap<Key, VecDeque<Ticket>>>,
+}
+
+struct Ticket {
+    number: u64,
+    waker: Option<Waker>,
+}
+
+/// A place in a queue; left when this is dropped.
+pub(crate) struct Turn {
+    turns: Arc<Turns>,
+    key: Key,
+    number: u64,
+}
+
+impl Turns {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, VecDeque<Ticket>>> {
+        self.queues.lock()
+    }
+
+    /// Takes the last place in the queue of `key`.
+    pub(crate) fn enter(self: &Arc<Self>, key: Key) -> Turn {
+        let mut queues = self.lock();
+        let queue = queues.entry(key.clone()).or_default();
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let waker = None;
+        queue.push_back(Ticket { number, waker });
+        self.len.store(queues.len(), Ordering::Release);
+        Turn {
+            turns: self.clone(),
+            key,
+            number,
+        }
+    }
+
+    fn leave(&self, key: &Key, number: u64) {
+        let mut queues = self.lock();
+        let Some(queue) = queues.get_mut(key) else {
+            return;
+        };
+        if let Some(place) = find(queue, number) {
+            queue.remove(place);
+        }
+        let next = queue.front_mut().and_then(|head| head.waker.take());
+        if queue.is_empty() {
+            queues.remove(key);
+        }
+        self.len.store(queues.len(), Ordering::Release);
+        drop(queues);
+        next.into_iter().for_each(Waker::wake);
+    }
+
+    /// The first key with a queue of which `is_written` is true.
+    pub(crate) fn first_busy(&self, is_written: impl Fn(&Key) -> bool) -> Option<Key> {
+        if self.len.load(Ordering::Acquire) == 0 {
+            return None;
+        }
+        self.lock().keys().find(|key| is_written(key)).cloned()
+    }
+}
+
+impl Turn {
+    /// The key of the queue.
+    pub(crate) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    /// Whether it is at the head of the queue.
+    pub(crate) fn is_first(&self) -> bool {
+        self.head() == Some(self.number)
+    }
+
+    /// Whether it was not [passed over](Self::pass_over).
+    pub(crate) fn is_queued(&self) -> bool {
+        let queues = self.turns.lock();
+        queues
+            .get(&self.key)
+            .is_some_and(|queue| find(queue, self.number).is_some())
+    }
+
+    /// The number at the head of the queue.
+    pub(crate) fn head(&self) -> Option<u64> {
+        let queues = self.turns.lock();
+        let head = queues.get(&self.key).and_then(VecDeque::front);
+        head.map(|head| head.number)
+    }
+
+    /// Takes the head out of the queue, if it has this number still.
+    pub(crate) fn pass_over(&self, head: u64) {
+        if self.head() == Some(head) {
+            self.turns.leave(&self.key, head);
+        }
+    }
+
+    /// Waits for the head of the queue.
+    pub(crate) async fn wait(&self) {
+        poll_fn(|cx| {
+            let mut queues = self.turns.lock();
+            let Some(queue) = queues.get_mut(&self.key) else {
+                return Poll::Ready(());
+            };
+            match find(queue, self.number) {
+                // A skipped waiter has left the queue and must not block.
+                None | Some(0) => Poll::Ready(()),
+                Some(place) => {
+                    queue[place].waker = Some(cx.waker().clone());
+                    Poll::Pending
+                }
+            }
+        })
+        .await;
+    }
+}
+
+/// The place of a ticket. Numbers are given under the lock of the queues, so each queue is sorted.
+fn find(queue: &VecDeque<Ticket>, number: u64) -> Option<usize> {
+    queue
+        .binary_search_by_key(&number, |ticket| ticket.number)
+        .ok()
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.turns.leave(&self.key, self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn turns_come_in_the_order_of_arrival() {
+        let turns = Arc::<Turns>::default();
+        let is_first = |turn: &Turn| turn.wait().now_or_never().is_some();
+        let [first, second, third] = ["k", "k", "k"].map(|key| turns.enter(key.into()));
+        let other = turns.enter("l".into());
+        assert!(is_first(&first) && is_first(&other));
+        assert!(!is_first(&second) && !is_first(&third));
+        assert_eq!(third.head(), Some(first.number));
+        // One that leaves early is no obstacle.
+        drop(second);
+        assert!(!is_first(&third));
+        drop(first);
+        assert!(is_first(&third));
+
+        assert_eq!(turns.first_busy(|key| *key >= "l".into()), Some("l".into()));
+        drop((third, other));
+        assert_eq!(turns.first_busy(|_| true), None);
+        assert!(turns.lock().is_empty());
+    }
+
+    #[test]
+    fn a_turn_that_is_passed_over_harms_nobody() {
+        let turns = Arc::<Turns>::default();
+        let [slow, second, third] = ["k", "k", "k"].map(|key| turns.enter(key.into()));
+        second.pass_over(slow.number);
+        assert!(second.is_first() && !slow.is_queued() && !slow.is_first());
+        assert!(slow.wait().now_or_never().is_some());
+        second.pass_over(slow.number);
+        drop(slow);
+        assert!(second.is_first() && third.is_queued());
+    }
+}

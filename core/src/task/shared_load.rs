@@ -1,0 +1,250 @@
+//! Loads from PD that several callers share, and that end with their last waiter.
+//!
+//! A load that is younger than its grace period may go on without waiters, because callers whose timeout is shorter
+//! than PD's latency would otherwise never fill a cache. The number of such loads is limited. A load is dropped at any
+//! await, so a write must be safe to leave half done.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{AbortHandle, Abortable, Either, select};
+
+use super::singleflight::{Dropped, Flight};
+use crate::base::config::ProtocolConfig;
+use crate::base::sync::Mutex;
+use crate::base::wait_reason::Why;
+use crate::driver::io::Io;
+
+/// How long a load may run without a waiter: long enough for its few requests, however slow a working PD is.
+pub(crate) fn grace_period(config: &ProtocolConfig) -> Duration {
+    config.pd.timeout.saturating_mul(5)
+}
+
+/// Aborts work when its owner is dropped.
+pub(crate) struct AbortOnDrop(pub(crate) AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The loads in flight, by what they load.
+pub(crate) struct Loads<K, V> {
+    table: Mutex<Table<K, V>>,
+    grace_period: Duration,
+    unattended_max: usize,
+}
+
+struct Table<K, V> {
+    running: BTreeMap<K, Load<V>>,
+    /// How many of them have no waiter.
+    unattended: usize,
+}
+
+/// The result is `None` if the load was ended early.
+type Outcome<V> = Arc<Flight<Option<V>>>;
+
+struct Load<V> {
+    outcome: Outcome<V>,
+    abort: AbortHandle,
+    waiters: usize,
+    is_past_grace: bool,
+}
+
+impl<K, V> Loads<K, V>
+where
+    K: Ord + Clone + Send + Sync + 'static,
+    V: Clone + Send + 'static,
+{
+    /// Loads of which at most `unattended_max` go on without a waiter.
+    pub(crate) fn new(config: &ProtocolConfig, unattended_max: usize) -> Arc<Self> {
+        Arc::new(Loads {
+            table: Mutex::new(Table {
+                running: BTreeMap::new(),
+                unattended: 0,
+            }),
+            grace_period: grace_period(config),
+            unattended_max,
+        })
+    }
+
+    /// Starts the load of `key` unless it is in flight. The future is a waiter until it is dropped.
+    ///
+    /// # Errors
+    ///
+    /// The driver is closed, or the load panicked.
+    pub(crate) fn join<F, Fut>(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        label: &'static str,
+        key: K,
+        work: F,
+    ) -> impl Future<Output = Result<V, Dropped>> + Send + use<K, V, F, Fut>
+    where
+        F: FnOnce(Arc<Io<'static>>) -> Fut + Send + 'static,
+        Fut: Future<Output = V> + Send + 'static,
+    {
+        let mut registration = None;
+        let outcome = {
+            let table = &mut *self.table.lock();
+            let load = table.running.entry(key.clone()).or_insert_with(|| {
+                let (abort, new) = AbortHandle::new_pair();
+                registration = Some(new);
+                table.unattended += 1;
+                Load {
+                    outcome: Arc::default(),
+                    abort,
+                    waiters: 0,
+                    is_past_grace: false,
+                }
+            });
+            table.unattended -= usize::from(load.waiters == 0);
+            load.waiters += 1;
+            load.outcome.clone()
+        };
+        let handle = |key| Handle {
+            loads: self.clone(),
+            key,
+            outcome: outcome.clone(),
+        };
+        if let Some(registration) = registration {
+            let running = Running(handle(key.clone()));
+            outcome.run(io, label, move |io| async move {
+                let result = Abortable::new(running.run(io, work), registration).await;
+                // Before the waiters wake: a caller that comes after this result must get a newer one.
+                drop(running);
+                result.ok()
+            });
+        }
+        let waiter = Waiter(handle(key));
+        async move {
+            let waiter = waiter;
+            waiter.0.outcome.wait().await?.ok_or(Dropped)
+        }
+    }
+}
+
+/// A reference to one load. A later load of the same key is another one.
+struct Handle<K: Ord, V> {
+    loads: Arc<Loads<K, V>>,
+    key: K,
+    outcome: Outcome<V>,
+}
+
+impl<K: Ord, V> Handle<K, V> {
+    /// Changes the load if it is in flight, and ends it if it must not go on. `change` returns whether it is done.
+    fn update(&self, change: impl FnOnce(&mut Load<V>) -> bool) {
+        let mut guard = self.loads.table.lock();
+        let table = &mut *guard;
+        let load = table.running.get_mut(&self.key);
+        let Some(load) = load.filter(|load| Arc::ptr_eq(&load.outcome, &self.outcome)) else {
+            return;
+        };
+        table.unattended -= usize::from(load.waiters == 0);
+        let is_done = change(load);
+        let may_be_unattended = !load.is_past_grace && table.unattended < self.loads.unattended_max;
+        if !is_done && (load.waiters > 0 || may_be_unattended) {
+            table.unattended += usize::from(load.waiters == 0);
+            return;
+        }
+        let ended = table.running.remove(&self.key);
+        drop(guard);
+        // Outside of the lock: it wakes the task.
+        if let Some(ended) = ended.filter(|_| !is_done) {
+            ended.abort.abort();
+        }
+    }
+}
+
+/// The task of a load, which leaves the table when this is dropped.
+struct Running<K: Ord, V>(Handle<K, V>);
+
+impl<K: Ord, V> Running<K, V> {
+    async fn run<Fut: Future<Output = V>>(
+        &self,
+        io: Io<'static>,
+        work: impl FnOnce(Arc<Io<'static>>) -> Fut,
+    ) -> V {
+        let io = Arc::new(io);
+        let grace = async {
+            let until = io.began() + self.0.loads.grace_period;
+            io.sleep_until(until, Why::CallerDeadline).await;
+            self.0.update(|load| {
+                load.is_past_grace = true;
+                false
+            });
+            pending().await
+        };
+        match select(pin!(work(io.clone())), pin!(grace)).await {
+            Either::Left((result, _)) | Either::Right((result, _)) => result,
+        }
+    }
+}
+
+impl<K: Ord, V> Drop for Running<K, V> {
+    fn drop(&mut self) {
+        self.0.update(|_| true);
+    }
+}
+
+struct Waiter<K: Ord, V>(Handle<K, V>);
+
+impl<K: Ord, V> Drop for Waiter<K, V> {
+    fn drop(&mut self) {
+        self.0.update(|load| {
+            load.waiters -= 1;
+            false
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::driver::Driver;
+    use crate::driver::test_driver::TestDriver;
+
+    fn keys(loads: &Loads<u8, u32>) -> (Vec<u8>, usize) {
+        let table = loads.table.lock();
+        (table.running.keys().copied().collect(), table.unattended)
+    }
+
+    #[test]
+    fn the_first_loads_outlive_their_waiters_and_the_others_do_not() {
+        let test = TestDriver::idle();
+        let driver: Arc<dyn Driver> = test.clone();
+        let io = Io::new(&driver, "caller");
+        let loads = Loads::new(&ProtocolConfig::default(), 2);
+        let join = |key| loads.join(&io, "load", key, |_| pending());
+        let waiting = [join(1), join(1)];
+        (1..=4).for_each(|key| drop(join(key)));
+        assert_eq!(keys(&loads), (vec![1, 2, 3], 2));
+        let again = join(2);
+        drop(waiting);
+        assert_eq!(keys(&loads), (vec![1, 2, 3], 2));
+        drop(again);
+        assert_eq!(keys(&loads), (vec![1, 3], 2));
+        // The task of the earlier load of this key leaves the new one alone.
+        let later = loads.join(&io, "load", 4, async |_| 7);
+        assert_eq!(test.block_on(later), Ok(7));
+    }
+
+    #[test]
+    fn a_load_that_is_dropped_fails_its_waiters_and_leaves_no_trace() {
+        let test = TestDriver::idle();
+        let driver: Arc<dyn Driver> = test.clone();
+        let io = Io::new(&driver, "caller");
+        let loads = Loads::new(&ProtocolConfig::default(), 2);
+        let waiting = loads.join(&io, "load", 1, |_| pending());
+        drop(loads.join(&io, "load", 2, |_| pending()));
+        drop(test.take_tasks());
+        assert_eq!(waiting.now_or_never(), Some(Err(Dropped)));
+        assert_eq!(keys(&loads), (vec![], 0));
+    }
+}

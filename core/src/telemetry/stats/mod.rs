@@ -1,0 +1,742 @@
+//! What calls cost, summed up for a caller who asks: requests, pauses, traffic, and what TiKV says of its
+//! own work. Plain sums; nothing is measured here. Calls that nobody sums up do not come here.
+
+mod read_pool;
+mod request_units;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tikv_proto::kvrpcpb;
+
+pub use self::read_pool::{ReadPoolStats, Spread};
+pub use self::request_units::RequestUnits;
+use super::metrics::{EndedRequest, Measure, ReadFrom};
+use crate::base::sync::Mutex;
+use crate::base::wait_reason::BackoffKind;
+
+/// Sums up what calls cost: those of every client, snapshot, transaction and request that has it as its
+/// `stats` option. A clone is the same sum. (client-go: `SnapshotRuntimeStats`, `util.ExecDetails`)
+///
+/// ```
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// use tikv_core::stats::Stats;
+///
+/// let stats = Stats::new();
+/// let snapshot = client.snapshot().await?.with_stats(&stats);
+/// snapshot.get("k").await?;
+/// // Get:{num_rpc:1, total_time:412µs}, reads:{leader:1}, time_detail:{tikv_wall_time:97µs}, ..
+/// println!("{}", stats.report());
+/// # Ok(())
+/// # }
+/// ```
+///
+/// Not included: what calls share with others, such as the look-up of a region that several wait for.
+#[derive(Clone, Debug, Default)]
+pub struct Stats(Arc<Mutex<StatsReport>>);
+
+impl Stats {
+    /// A sum of nothing yet.
+    pub fn new() -> Self {
+        Stats::default()
+    }
+
+    /// The sum so far.
+    pub fn report(&self) -> StatsReport {
+        self.0.lock().clone()
+    }
+
+    /// The sum since the last time that this was called.
+    pub fn take(&self) -> StatsReport {
+        std::mem::take(&mut self.0.lock())
+    }
+
+    pub(crate) fn add(&self, measure: &Measure<'_>) {
+        self.0.lock().add(measure);
+    }
+}
+
+/// What calls have cost. Its `Display` is one line, without what is zero, with client-go's names.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct StatsReport {
+    /// Requests to TiKV and PD by name, retries included, and how long they took, one after the other. A
+    /// request for a timestamp is a `Tso`.
+    pub commands: BTreeMap<&'static str, Tally>,
+    /// Requests that failed, by what TiKV answered (`not_leader`) or what went wrong on the way
+    /// (`deadline`).
+    pub errors: BTreeMap<&'static str, u64>,
+    /// Pauses before something was tried again.
+    pub backoffs: BTreeMap<BackoffKind, Tally>,
+    /// Where reads were sent.
+    pub reads: ReadStats,
+    /// Locks of other transactions that were in the way, and how long it took to find out what became of
+    /// these.
+    pub resolved_locks: Tally,
+    /// Commits.
+    pub commit: CommitStats,
+    /// What TiKV says of its own work.
+    pub server: ServerStats,
+    /// Bytes of requests and responses, without what gRPC adds.
+    pub traffic: Traffic,
+    /// What requests have used of their resource groups.
+    pub request_units: RequestUnits,
+    /// The request to TiKV that took longest.
+    pub slowest: Option<SlowestRequest>,
+}
+
+impl StatsReport {
+    fn add(&mut self, measure: &Measure<'_>) {
+        let commit = &mut self.commit;
+        match *measure {
+            Measure::Request(ended) => self.add_request(ended),
+            Measure::Timestamp(time) => self.commands.entry("Tso").or_default().add(1, time),
+            Measure::Backoff { kind, pause } => {
+                self.backoffs.entry(kind).or_default().add(1, pause);
+            }
+            Measure::ResolvedLocks { count, time } => self.resolved_locks.add(count, time),
+            Measure::LocalLatch(time) => commit.local_latch += time,
+            Measure::Prewrite { keys, bytes, time } => {
+                commit.keys += keys;
+                commit.bytes += bytes;
+                commit.prewrite += time;
+            }
+            Measure::CommitTimestamp(time) => commit.get_commit_ts += time,
+            Measure::CommitTimestampLag(time) => commit.commit_ts_lag += time,
+            Measure::CommitPrimary(time) => commit.commit += time,
+            Measure::RequestUnitsWait(time) => self.request_units.waited += time,
+            Measure::RequestUnits { read, write } => {
+                self.request_units.read += read;
+                self.request_units.write += write;
+            }
+            // The caller knows, or the requests for it are counted.
+            Measure::Call { .. }
+            | Measure::RegionLoad { .. }
+            | Measure::Flush { .. }
+            | Measure::WriteThrottle(_)
+            | Measure::Commit { .. } => {}
+        }
+    }
+
+    fn add_request(&mut self, ended: &EndedRequest<'_>) {
+        let (request, time) = (ended.request, ended.time);
+        self.commands
+            .entry(request.command)
+            .or_default()
+            .add(1, time);
+        self.traffic.sent += request.bytes;
+        if let Some(response) = ended.response {
+            self.traffic.received += response.bytes;
+            self.server.add(&response.server);
+        }
+        if let Some(error) = ended.failure() {
+            *self.errors.entry(error).or_default() += 1;
+        }
+        // Of equally slow ones the first counts.
+        if request.store != 0 && self.slowest.is_none_or(|known| time > known.time) {
+            self.slowest = Some(SlowestRequest {
+                command: request.command,
+                region: request.region.unwrap_or_default(),
+                store: request.store,
+                time,
+            });
+        }
+        match ended.read_from {
+            Some(ReadFrom::Leader) => self.reads.leader += 1,
+            Some(ReadFrom::Replica) => self.reads.replica += 1,
+            Some(ReadFrom::Stale) => self.reads.stale += 1,
+            None => {}
+        }
+    }
+}
+
+/// Which request took longest (client-go: `util.ReqDetailInfo`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SlowestRequest {
+    /// Its name.
+    pub command: &'static str,
+    /// The region that it was for, 0 if for none.
+    pub region: u64,
+    /// The store that it was sent to.
+    pub store: u64,
+    /// How long it took.
+    pub time: Duration,
+}
+
+/// How often, and how long in all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tally {
+    /// How often.
+    pub count: u64,
+    /// How long in all.
+    pub time: Duration,
+}
+
+impl Tally {
+    pub(crate) fn add(&mut self, count: u64, time: Duration) {
+        self.count += count;
+        self.time += time;
+    }
+}
+
+/// Where reads were sent, retries included.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReadStats {
+    /// To the leader.
+    pub leader: u64,
+    /// To a replica that asks its leader first.
+    pub replica: u64,
+    /// To any replica whose data is complete up to the timestamp of the read.
+    pub stale: u64,
+}
+
+/// What commits have cost (client-go: `util.CommitDetails`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CommitStats {
+    /// How long the prewrites took.
+    pub prewrite: Duration,
+    /// How long commit timestamps took.
+    pub get_commit_ts: Duration,
+    /// How much of that was waiting for PD's clock to pass a timestamp.
+    pub commit_ts_lag: Duration,
+    /// How long it took to commit primary keys, which decides. The others follow in the background.
+    pub commit: Duration,
+    /// How long commits waited for others of the same client, which only
+    /// [`local_latches`](crate::config::TxnConfig::local_latches) cause.
+    pub local_latch: Duration,
+    /// How many keys were written or checked.
+    pub keys: u64,
+    /// How long these were, with their values.
+    pub bytes: u64,
+}
+
+/// Bytes on the way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Traffic {
+    /// Of requests.
+    pub sent: u64,
+    /// Of responses.
+    pub received: u64,
+}
+
+/// What TiKV says of its own work (client-go: `util.TiKVExecDetails`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServerStats {
+    /// How long it took.
+    pub time: ServerTime,
+    /// What was read for it.
+    pub scan: ScanStats,
+    /// How writes were carried out.
+    pub write: WriteStats,
+    /// How reads fared on the threads for them.
+    pub read_pool: ReadPoolStats,
+    /// What it counts as request units of version 2.
+    pub units: UnitCounters,
+}
+
+impl ServerStats {
+    pub(crate) fn add(&mut self, other: &ServerStats) {
+        self.time.add(&other.time);
+        self.scan.add(&other.scan);
+        self.write.add(&other.write);
+        self.read_pool.add(&other.read_pool);
+        self.units.add(&other.units);
+    }
+}
+
+impl From<&kvrpcpb::ExecDetailsV2> for ServerStats {
+    fn from(details: &kvrpcpb::ExecDetailsV2) -> Self {
+        fn sent<W, T: for<'a> From<&'a W> + Default>(part: Option<&W>) -> T {
+            part.map(T::from).unwrap_or_default()
+        }
+        ServerStats {
+            time: sent(details.time_detail_v2.as_ref()),
+            scan: sent(details.scan_detail_v2.as_ref()),
+            write: sent(details.write_detail.as_ref()),
+            read_pool: sent(details.read_pool_task_details.as_ref()),
+            units: sent(details.ru_v2.as_ref()),
+        }
+    }
+}
+
+/// Defines sums of what TiKV reports: for each the field of TiKV's message, and its name in a report.
+macro_rules! server_figures {
+    ($(
+        $(#[$about:meta])*
+        $Name:ident of $Message:ident {
+            $( $(#[$doc:meta])* $field:ident: $Type:ident = $wire:ident, $label:literal; )*
+        }
+    )*) => {$(
+        $(#[$about])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub struct $Name {
+            $( $(#[$doc])* pub $field: $Type, )*
+        }
+
+        impl $Name {
+            pub(crate) fn add(&mut self, other: &$Name) {
+                $( self.$field = self.$field.saturating_add(other.$field); )*
+            }
+
+            fn figures(&self) -> impl Iterator<Item = (&'static str, Figure)> {
+                [$( ($label, Figure::from(self.$field)) ),*].into_iter()
+            }
+        }
+
+        impl From<&kvrpcpb::$Message> for $Name {
+            fn from(message: &kvrpcpb::$Message) -> Self {
+                $Name { $( $field: $Type::of_wire(message.$wire), )* }
+            }
+        }
+    )*};
+}
+
+server_figures! {
+    /// How long TiKV worked on requests (client-go: `util.TimeDetail`).
+    ServerTime of TimeDetailV2 {
+        /// Working.
+        process: Duration = process_wall_time_ns, "total_process_time";
+        /// Interrupted, so that others could work.
+        suspend: Duration = process_suspend_wall_time_ns, "total_suspend_time";
+        /// Waiting to be worked on, and for a snapshot of the region.
+        wait: Duration = wait_wall_time_ns, "total_wait_time";
+        /// Reading.
+        kv_read: Duration = kv_read_wall_time_ns, "total_kv_read_wall_time";
+        /// In the server's transport, working.
+        grpc_process: Duration = kv_grpc_process_time_ns, "tikv_grpc_process_time";
+        /// In the server's transport, waiting.
+        grpc_wait: Duration = kv_grpc_wait_time_ns, "tikv_grpc_wait_time";
+        /// From a request's arrival to its response.
+        total: Duration = total_rpc_wall_time_ns, "tikv_wall_time";
+    }
+
+    /// What TiKV read for requests (client-go: `util.ScanDetail`).
+    ScanStats of ScanDetailV2 {
+        /// Versions that belong to the result.
+        processed_keys: u64 = processed_versions, "total_process_keys";
+        /// How many bytes these are.
+        processed_bytes: u64 = processed_versions_size, "total_process_keys_size";
+        /// Versions that were looked at. Far more than belong to the result: garbage is in the way.
+        total_keys: u64 = total_versions, "total_keys";
+        /// Waiting for a snapshot of the region.
+        get_snapshot: Duration = get_snapshot_nanos, "get_snapshot_time";
+        /// Deleted entries that were skipped.
+        deletes_skipped: u64 = rocksdb_delete_skipped_count, "delete_skipped_count";
+        /// Entries that were skipped.
+        keys_skipped: u64 = rocksdb_key_skipped_count, "key_skipped_count";
+        /// Blocks found in the cache.
+        blocks_cached: u64 = rocksdb_block_cache_hit_count, "block_cache_hit_count";
+        /// Blocks read from the disk.
+        blocks_read: u64 = rocksdb_block_read_count, "block_read_count";
+        /// How many bytes these are.
+        block_bytes_read: u64 = rocksdb_block_read_byte, "block_read_byte";
+        /// How long that took.
+        block_read: Duration = rocksdb_block_read_nanos, "block_read_time";
+        /// Parts of files in object storage that were found in the store's cache.
+        remote_cached: u64 = ia_cache_hit_count, "ia_cache_hit_count";
+        /// Parts that had to be fetched from there.
+        remote_read: u64 = ia_remote_read_segment_count, "ia_remote_read_count";
+        /// How many bytes these are.
+        remote_bytes_read: u64 = ia_remote_read_segment_bytes, "ia_remote_read_byte";
+        /// How long that took.
+        remote_read_time: Duration = ia_remote_read_segment_nanos, "ia_remote_read_time";
+    }
+
+    /// How long each step of writes took, in their order (client-go: `util.WriteDetail`).
+    WriteStats of WriteDetail {
+        /// Waiting for other writes of the same keys.
+        latch_wait: Duration = latch_wait_nanos, "latch_wait";
+        /// Waiting for locks of other transactions.
+        lock_wait: Duration = pessimistic_lock_wait_nanos, "lock_wait";
+        /// Checking locks and versions.
+        process: Duration = process_nanos, "process";
+        /// Held back because the store has too much to write.
+        throttle: Duration = throttle_nanos, "throttle";
+        /// Waiting for the thread that proposes writes to the region's replicas.
+        store_batch_wait: Duration = store_batch_wait_nanos, "store_batch_wait";
+        /// Until the proposal was sent to the other replicas.
+        propose_send_wait: Duration = propose_send_wait_nanos, "propose_send_wait";
+        /// Writing the log of the leader.
+        persist_log: Duration = persist_log_nanos, "persist_log";
+        /// Of that, waiting to be written together with others.
+        persist_wait: Duration = raft_db_write_leader_wait_nanos, "persist_log_write_leader_wait";
+        /// Of that, until the disk had it.
+        persist_sync: Duration = raft_db_sync_log_nanos, "persist_log_sync_log";
+        /// Of that, in memory.
+        persist_memtable: Duration = raft_db_write_memtable_nanos, "persist_log_write_memtable";
+        /// Until most replicas had written it.
+        commit_log: Duration = commit_log_nanos, "commit_log";
+        /// Waiting for the thread that applies writes.
+        apply_batch_wait: Duration = apply_batch_wait_nanos, "apply_batch_wait";
+        /// Applying them.
+        apply: Duration = apply_log_nanos, "apply";
+        /// Of that, waiting for a lock of the storage engine.
+        apply_mutex: Duration = apply_mutex_lock_nanos, "apply_mutex_lock";
+        /// Of that, waiting to be written together with others.
+        apply_wait: Duration = apply_write_leader_wait_nanos, "apply_write_leader_wait";
+        /// Of that, in the engine's log.
+        apply_wal: Duration = apply_write_wal_nanos, "apply_write_wal";
+        /// Of that, in memory.
+        apply_memtable: Duration = apply_write_memtable_nanos, "apply_write_memtable";
+    }
+
+    /// What TiKV counts to calculate request units of version 2 (client-go: `kvrpcpb.RUV2`).
+    UnitCounters of Ruv2 {
+        /// Blocks that were not in the cache.
+        cache_misses: u64 = kv_engine_cache_miss, "kv_engine_cache_miss";
+        /// Rows that the steps of coprocessor plans have processed.
+        executor_rows: u64 = executor_inputs, "executor_inputs";
+        /// How often a step of a coprocessor plan was executed.
+        executor_iterations: u64 = coprocessor_executor_iterations, "coprocessor_executor_iterations";
+        /// Bytes of results of the coprocessor.
+        coprocessor_bytes: u64 = coprocessor_response_bytes, "coprocessor_response_bytes";
+        /// Bytes that writes have added to the log of their regions.
+        written_bytes: u64 = raftstore_store_write_trigger_wb_bytes, "raftstore_store_write_trigger_wb_bytes";
+        /// Keys found by requests for many keys.
+        batch_get_keys: u64 = storage_processed_keys_batch_get, "storage_processed_keys_batch_get";
+        /// Keys found by requests for one key.
+        get_keys: u64 = storage_processed_keys_get, "storage_processed_keys_get";
+        /// Requests that read.
+        read_requests: u64 = read_rpc_count, "read_rpc_count";
+        /// Requests that write.
+        write_requests: u64 = write_rpc_count, "write_rpc_count";
+    }
+}
+
+trait OfWire<T = u64> {
+    fn of_wire(value: T) -> Self;
+}
+
+impl OfWire for u64 {
+    fn of_wire(value: u64) -> Self {
+        value
+    }
+}
+
+/// Times are in nanoseconds.
+impl OfWire for Duration {
+    fn of_wire(value: u64) -> Self {
+        Duration::from_nanos(value)
+    }
+}
+
+/// A number in the text of a report.
+#[derive(Clone, Copy, PartialEq)]
+enum Figure {
+    Count(u64),
+    Time(Duration),
+    Units(f64),
+}
+
+impl From<u64> for Figure {
+    fn from(count: u64) -> Self {
+        Figure::Count(count)
+    }
+}
+
+impl From<f64> for Figure {
+    fn from(units: f64) -> Self {
+        Figure::Units(units)
+    }
+}
+
+impl From<Duration> for Figure {
+    fn from(time: Duration) -> Self {
+        Figure::Time(time)
+    }
+}
+
+impl fmt::Display for Figure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Figure::Count(count) => write!(f, "{count}"),
+            Figure::Time(time) => write!(f, "{:?}", rounded(*time)),
+            Figure::Units(units) => write!(f, "{units:.2}"),
+        }
+    }
+}
+
+/// Three digits are enough to read. (client-go: `FormatDuration`)
+fn rounded(time: Duration) -> Duration {
+    let nanos = time.as_nanos();
+    let unit = match nanos {
+        1_000_000_000.. => 1_000_000_000,
+        1_000_000.. => 1_000_000,
+        1_000.. => 1_000,
+        _ => return time,
+    };
+    let step = if nanos < 10 * unit {
+        unit / 100
+    } else {
+        unit / 10
+    };
+    let nanos = (nanos + step / 2) / step * step;
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+}
+
+impl fmt::Display for StatsReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut line = Line { f, is_empty: true };
+        for (command, sent) in &self.commands {
+            let sent = [
+                ("num_rpc", sent.count.into()),
+                ("total_time", sent.time.into()),
+            ];
+            line.group(command, sent)?;
+        }
+        let errors = self.errors.iter();
+        line.group(
+            "rpc_errors",
+            errors.map(|(label, count)| (*label, (*count).into())),
+        )?;
+        for (kind, paused) in &self.backoffs {
+            line.group(format_args!("{kind}_backoff"), tally(*paused))?;
+        }
+        let ReadStats {
+            leader,
+            replica,
+            stale,
+        } = self.reads;
+        let reads = [("leader", leader), ("replica", replica), ("stale", stale)];
+        line.group("reads", reads.map(|(name, count)| (name, count.into())))?;
+        line.group("resolve_lock", tally(self.resolved_locks))?;
+        let commit = &self.commit;
+        let commit = [
+            ("prewrite", commit.prewrite.into()),
+            ("get_commit_ts", commit.get_commit_ts.into()),
+            ("commit_ts_lag", commit.commit_ts_lag.into()),
+            ("commit", commit.commit.into()),
+            ("local_latch", commit.local_latch.into()),
+            ("write_keys", commit.keys.into()),
+            ("write_byte", commit.bytes.into()),
+        ];
+        line.group("commit", commit)?;
+        line.group("time_detail", self.server.time.figures())?;
+        line.group("scan_detail", self.server.scan.figures())?;
+        line.group("write_detail", self.server.write.figures())?;
+        line.group("read_pool", self.server.read_pool.figures())?;
+        line.group("ru_v2", self.server.units.figures())?;
+        let Traffic { sent, received } = self.traffic;
+        let traffic = [("sent", sent.into()), ("received", received.into())];
+        line.group("traffic", traffic)?;
+        line.group("request_units", self.request_units.figures())?;
+        let Some(slowest) = &self.slowest else {
+            return Ok(());
+        };
+        let figures = [
+            ("region", slowest.region.into()),
+            ("store", slowest.store.into()),
+            ("total_time", slowest.time.into()),
+        ];
+        line.group(format_args!("slowest_{}", slowest.command), figures)
+    }
+}
+
+fn tally(Tally { count, time }: Tally) -> [(&'static str, Figure); 2] {
+    [("num", count.into()), ("total_time", time.into())]
+}
+
+/// Groups of figures, `name:{figure:value, ..}`, without those that are zero.
+struct Line<'a, 'f> {
+    f: &'a mut fmt::Formatter<'f>,
+    is_empty: bool,
+}
+
+impl Line<'_, '_> {
+    fn group(
+        &mut self,
+        name: impl fmt::Display,
+        figures: impl IntoIterator<Item = (&'static str, Figure)>,
+    ) -> fmt::Result {
+        let is_zero = |figure: &Figure| {
+            let zeros = [
+                Figure::Count(0),
+                Figure::Time(Duration::ZERO),
+                Figure::Units(0.0),
+            ];
+            zeros.contains(figure)
+        };
+        let is_shown = |(_, figure): &(&str, Figure)| !is_zero(figure);
+        let mut shown = figures.into_iter().filter(is_shown);
+        let Some((label, figure)) = shown.next() else {
+            return Ok(());
+        };
+        let comma = if self.is_empty { "" } else { ", " };
+        self.is_empty = false;
+        write!(self.f, "{comma}{name}:{{{label}:{figure}")?;
+        for (label, figure) in shown {
+            write!(self.f, ", {label}:{figure}")?;
+        }
+        self.f.write_str("}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+    use crate::interceptor::{RequestInfo, ResponseInfo};
+
+    /// Adds a request that has taken so long. PD is store 0.
+    fn add_get(stats: &Stats, store: u64, ms: u64, server: ServerStats) {
+        let request = RequestInfo {
+            command: "Get",
+            start_ts: None,
+            region: Some(2),
+            store,
+            address: "tikv".into(),
+            attempt: 1,
+            bytes: 0,
+            is_write: false,
+            is_background: false,
+            resource_tag: Default::default(),
+        };
+        let response = ResponseInfo {
+            server,
+            ..ResponseInfo::default()
+        };
+        stats.add(&Measure::Request(&EndedRequest {
+            request: &request,
+            read_from: None,
+            is_internal: false,
+            time: Duration::from_millis(ms),
+            response: Some(&response),
+            error: None,
+        }));
+    }
+
+    #[test]
+    fn snapshot_runtime_stats() {
+        let stats = Stats::new();
+        assert_eq!(stats.report().to_string(), "");
+        let details = kvrpcpb::ExecDetailsV2 {
+            time_detail_v2: Some(kvrpcpb::TimeDetailV2 {
+                wait_wall_time_ns: 100_000_000,
+                process_wall_time_ns: 100_000_000,
+                ..Default::default()
+            }),
+            scan_detail_v2: Some(kvrpcpb::ScanDetailV2 {
+                processed_versions: 10,
+                processed_versions_size: 10,
+                total_versions: 15,
+                get_snapshot_nanos: 500,
+                rocksdb_block_read_count: 20,
+                rocksdb_block_read_byte: 15,
+                rocksdb_delete_skipped_count: 5,
+                rocksdb_key_skipped_count: 1,
+                rocksdb_block_cache_hit_count: 10,
+                ..Default::default()
+            }),
+            write_detail: Some(kvrpcpb::WriteDetail {
+                persist_log_nanos: 1_000_000,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let server = ServerStats::from(&details);
+        for _ in 0..2 {
+            add_get(&stats, 0, 1000, server);
+            add_get(&stats, 0, 1, ServerStats::default());
+            stats.add(&Measure::Backoff {
+                kind: BackoffKind::TxnLockFast,
+                pause: Duration::from_millis(5),
+            });
+            stats.add(&Measure::ResolvedLocks {
+                count: 1,
+                time: Duration::from_millis(500),
+            });
+        }
+        let expected = "Get:{num_rpc:4, total_time:2s}, \
+            txnLockFast_backoff:{num:2, total_time:10ms}, \
+            resolve_lock:{num:2, total_time:1s}, \
+            time_detail:{total_process_time:200ms, total_wait_time:200ms}, \
+            scan_detail:{total_process_keys:20, total_process_keys_size:20, total_keys:30, \
+            get_snapshot_time:1µs, delete_skipped_count:10, key_skipped_count:2, \
+            block_cache_hit_count:20, block_read_count:40, block_read_byte:30}, \
+            write_detail:{persist_log:2ms}";
+        assert_eq!(stats.report().to_string(), expected);
+        assert_eq!(stats.take().to_string(), expected);
+        assert_eq!(stats.report(), StatsReport::default());
+    }
+
+    /// A message that has 1, 2, 3 .. in its fields, the first fifteen at most.
+    fn numbered<M: Message + Default>(fields: u8) -> M {
+        let encoded: Vec<u8> = (1..=fields).flat_map(|field| [field << 3, field]).collect();
+        M::decode(&*encoded).unwrap()
+    }
+
+    #[test]
+    fn scan_detail_merge() {
+        let scan = ScanStats::from(&numbered::<kvrpcpb::ScanDetailV2>(15));
+        let mut sum = scan;
+        sum.add(&scan);
+        assert_eq!((sum.processed_keys, sum.total_keys), (2, 4));
+        assert_eq!((sum.processed_bytes, sum.remote_cached), (16, 30));
+        assert_eq!(sum.get_snapshot, Duration::from_nanos(20));
+    }
+
+    #[test]
+    fn write_detail_merge() {
+        let write = WriteStats::from(&numbered::<kvrpcpb::WriteDetail>(15));
+        let mut sum = write;
+        sum.add(&write);
+        let nanos = |time: Duration| time.as_nanos();
+        assert_eq!((nanos(sum.persist_log), nanos(sum.persist_wait)), (6, 8));
+        assert_eq!((nanos(sum.apply), nanos(sum.apply_memtable)), (18, 26));
+        assert_eq!(sum.figures().count(), 17);
+    }
+
+    #[test]
+    fn time_detail_merge() {
+        let time = ServerTime::from(&numbered::<kvrpcpb::TimeDetailV2>(7));
+        let mut sum = time;
+        sum.add(&time);
+        for ((name, once), (_, twice)) in time.figures().zip(sum.figures()) {
+            let (Figure::Time(once), Figure::Time(twice)) = (once, twice) else {
+                panic!("{name} is a time");
+            };
+            assert_eq!((twice, once.is_zero()), (once * 2, false), "{name}");
+        }
+    }
+
+    #[test]
+    fn commit_details_merge_slowest_not_replaced() {
+        let stats = Stats::new();
+        let add = |store, ms| {
+            add_get(&stats, store, ms, ServerStats::default());
+            stats.report().slowest.map(|slowest| slowest.store)
+        };
+        assert_eq!(add(1, 100), Some(1));
+        assert_eq!(add(2, 100), Some(1));
+        assert_eq!(add(3, 90), Some(1));
+        assert_eq!(add(4, 101), Some(4));
+        let text = "slowest_Get:{region:2, store:4, total_time:101ms}";
+        assert!(stats.report().to_string().ends_with(text));
+    }
+
+    #[test]
+    fn times_are_rounded_to_three_digits() {
+        for (nanos, expected) in [
+            (0, "0ns"),
+            (999, "999ns"),
+            (1_000, "1µs"),
+            (9_412_345, "9.41ms"),
+            (10_412_345, "10.4ms"),
+            (5_999_000_000, "6s"),
+            (100_000_000_000, "100s"),
+        ] {
+            let shown = Figure::Time(Duration::from_nanos(nanos)).to_string();
+            assert_eq!(shown, expected);
+        }
+    }
+}

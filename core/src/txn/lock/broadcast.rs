@@ -1,0 +1,58 @@
+//! Tells all stores how a pipelined transaction stands. Its locks may be in any region, and a store that
+//! knows their transaction need not ask for its primary. Nothing depends on the delivery.
+//! (client-go: `broadcastToAllStores`)
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tikv_proto::kvrpcpb;
+
+use crate::base::wait_reason::Why;
+use crate::call::Call;
+use crate::cluster::Cluster;
+use crate::driver::io::Io;
+use crate::routing::store::Store;
+use crate::wire::command::Command;
+
+/// How long a store may take to answer (client-go: `broadcastRpcTimeout`).
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Tells all stores after `delay`, in the background.
+pub(crate) fn broadcast(
+    io: &Io<'_>,
+    cluster: &Arc<Cluster>,
+    delay: Duration,
+    status: kvrpcpb::TxnStatus,
+) {
+    let cluster = cluster.clone();
+    io.spawn("broadcast", move |io| async move {
+        if !delay.is_zero() {
+            io.sleep_until(io.now() + delay, Why::Broadcast).await;
+        }
+        let command = Command::BroadcastTxnStatus(kvrpcpb::BroadcastTxnStatusRequest {
+            txn_status: vec![status],
+            ..Default::default()
+        });
+        if cluster.stores.table.missing().used_by(&command).is_some() {
+            // An older store has joined. The broadcast only saves readers a request.
+            return;
+        }
+        let stores = cluster.stores.table.tikv_stores();
+        join_all(
+            stores
+                .iter()
+                .map(|store| send_status(&io, &cluster, store, &command)),
+        )
+        .await;
+    });
+}
+
+async fn send_status(io: &Io<'_>, cluster: &Cluster, store: &Store, command: &Command) {
+    if let Some(endpoint) = store.endpoint() {
+        let mut call = Call::new(io, &cluster.profile, 0);
+        let (command, deadline) = (command.clone(), io.now() + TIMEOUT);
+        let sent = cluster.stores.send(&mut call, &endpoint, command, deadline);
+        let _ = sent.await;
+    }
+}

@@ -1,0 +1,211 @@
+//! Keeps the primary lock of a transaction alive. (client-go: `ttlManager`)
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::{AbortHandle, Abortable, select};
+use tikv_proto::kvrpcpb;
+
+use super::broadcast::broadcast;
+use super::ttl::millis;
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::Result;
+use crate::base::key::Key;
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::Why;
+use crate::call::{Call, Profile};
+use crate::cluster::{Cluster, Place};
+use crate::dispatch::{Kind, Options, send_to};
+use crate::driver::io::Io;
+use crate::routing::Region;
+
+/// The age at which the heartbeats of a pipelined transaction end (client-go: `maxPipelinedTxnTTL`).
+pub(crate) const MAX_LIFE_PIPELINED: Duration = Duration::from_secs(24 * 3600);
+/// The interval between heartbeats that extend no lock.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// A primary lock that is to be kept alive.
+#[derive(Clone, Debug)]
+pub(crate) struct PrimaryLock {
+    pub(crate) key: Key,
+    pub(crate) start_ts: Timestamp,
+    /// Whether it is known to be there. If not, it may still be written.
+    pub(crate) is_locked: bool,
+    /// Whether heartbeats raise the lowest commit timestamp to PD's time, so that reads and followers of changes
+    /// do not wait for a transaction that takes hours. Not while it commits: a heartbeat could raise it above the
+    /// timestamp that is being fetched.
+    pub(crate) raises_min_commit_ts: bool,
+    /// How old the transaction may become: `txn.max_lock_ttl`, or [`MAX_LIFE_PIPELINED`].
+    pub(crate) max_life: Duration,
+    /// How long it lives after its first heartbeat is due.
+    pub(crate) margin: Duration,
+}
+
+/// Extends a primary lock from `due` on, until it is lost or the deadline of the call has passed. Others may
+/// end the transaction once the lock has expired. A heartbeat is postponed as long as `may_send` returns `false`.
+///
+/// `due` is when half of the lock TTL is over, so that a short commit of any size sends none.
+/// (client-go: only for large transactions, as soon as the primary is locked)
+pub(crate) async fn keep_alive(
+    call: &Call<'_>,
+    cluster: &Arc<Cluster>,
+    mut lock: PrimaryLock,
+    due: Instant,
+    may_send: impl Fn() -> bool,
+) {
+    let (io, ttl) = (call.io(), call.config().txn.lock_ttl);
+    let (mut next, mut expires) = (due, due + lock.margin);
+    loop {
+        io.sleep_until(next, Why::Heartbeat).await;
+        let began = io.now();
+        if call.deadline().is_some_and(|deadline| began >= deadline) {
+            return;
+        }
+        next = began + RETRY;
+        if !may_send() {
+            continue;
+        }
+        // Boxed, since it is rare and large, and a part of the future of each commit.
+        match boxed(extend_before(call, cluster, &lock, expires)).await {
+            Ok(true) => {
+                lock.is_locked = true;
+                (next, expires) = (began + ttl / 2, began + ttl);
+            }
+            Ok(false) if lock.is_locked => return,
+            Ok(false) | Err(_) => {}
+        }
+    }
+}
+
+/// Sends a heartbeat, and more if it gets no response in time for the lock's expiry. The first stays in flight: the
+/// network may only be slow.
+async fn extend_before(
+    call: &Call<'_>,
+    cluster: &Arc<Cluster>,
+    lock: &PrimaryLock,
+    expires: Instant,
+) -> Result<bool> {
+    let more = async {
+        let interval = || resend_after(expires.since(call.now()));
+        let mut next = call.now() + interval();
+        while next < expires {
+            call.io().sleep_until(next, Why::Heartbeat).await;
+            match extend(call, cluster, lock, Some(interval())).await {
+                Err(error) if error.is_temporary() => next = call.now().max(next + RETRY),
+                ended => return ended,
+            }
+        }
+        // From now on they would only add to the load of an outage.
+        pending().await
+    };
+    let first = extend(call, cluster, lock, None);
+    select(pin!(first), pin!(more)).await.factor_first().0
+}
+
+/// How long to wait for the response to a heartbeat before the next one, if the lock expires in `left`.
+fn resend_after(left: Duration) -> Duration {
+    (left / 2).max(RETRY)
+}
+
+/// Sends one heartbeat. `false`: there is no lock to extend, or it has reached its maximum TTL.
+async fn extend(
+    call: &Call<'_>,
+    cluster: &Arc<Cluster>,
+    lock: &PrimaryLock,
+    timeout: Option<Duration>,
+) -> Result<bool> {
+    let step = || {
+        let step = call.step(budget::HEARTBEAT_MS).in_background();
+        step.with_deadline(timeout.map(|timeout| call.now() + timeout))
+    };
+    let ttl = call.config().txn.lock_ttl;
+    let now = cluster.oracle.timestamp(&mut step()).await?;
+    let age_ms = now
+        .physical_ms()
+        .saturating_sub(lock.start_ts.physical_ms());
+    let age = Duration::from_millis(age_ms);
+    if age > lock.max_life {
+        return Ok(false);
+    }
+    let min_commit_ts = match lock.raises_min_commit_ts {
+        true => now,
+        false => Timestamp::ZERO,
+    };
+    let request = |_: &Region| kvrpcpb::TxnHeartBeatRequest {
+        primary_lock: lock.key.as_bytes().clone(),
+        start_version: lock.start_ts.as_u64(),
+        advise_lock_ttl: millis(age + ttl),
+        min_commit_ts: min_commit_ts.as_u64(),
+        ..Default::default()
+    };
+    let options = Options::new(Kind::Write);
+    let place = Place::At(&lock.key);
+    let (_, reply) = send_to(cluster, &mut step(), place, &options, request).await?;
+    let is_locked = reply.error.is_none();
+    if is_locked && lock.raises_min_commit_ts {
+        let status = kvrpcpb::TxnStatus {
+            start_ts: lock.start_ts.as_u64(),
+            min_commit_ts: min_commit_ts.as_u64(),
+            ..Default::default()
+        };
+        broadcast(call.io(), cluster, Duration::ZERO, status);
+    }
+    Ok(is_locked)
+}
+
+/// Heartbeats that are sent in the background until this is dropped.
+pub(crate) struct Heartbeats {
+    task: AbortHandle,
+    lost: Arc<AtomicBool>,
+}
+
+impl Heartbeats {
+    /// Sends the first one when it is due, as for [`keep_alive`].
+    pub(crate) fn start(
+        io: &Io<'_>,
+        profile: Arc<Profile>,
+        cluster: Arc<Cluster>,
+        lock: PrimaryLock,
+        due: Instant,
+    ) -> Self {
+        let (task, registration) = AbortHandle::new_pair();
+        let lost = Arc::new(AtomicBool::new(false));
+        let noted = lost.clone();
+        io.spawn("heartbeat", move |io| async move {
+            let call = Call::new(&io, &profile, 0).in_background();
+            let beats = keep_alive(&call, &cluster, lock, due, || true);
+            if Abortable::new(beats, registration).await.is_ok() {
+                noted.store(true, Ordering::Relaxed);
+            }
+        });
+        Heartbeats { task, lost }
+    }
+
+    /// Whether the lock is gone, so that the transaction can't be committed any more.
+    pub(crate) fn are_lost(&self) -> bool {
+        self.lost.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Heartbeats {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_heartbeat_is_sent_again_before_its_lock_expires() {
+        let ms = Duration::from_millis;
+        for (left, expected) in [(10_000, 5_000), (1_500, 750), (100, 500)] {
+            assert_eq!(resend_after(ms(left)), ms(expected));
+        }
+    }
+}

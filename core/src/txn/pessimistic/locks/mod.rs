@@ -1,0 +1,370 @@
+//! What a pessimistic transaction knows of its locks: the primary, their timestamp, and who keeps them
+//! alive. Which keys are locked stands in the flags of its buffer, and in the [`Statement`] that is running.
+
+mod fair;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tikv_proto::kvrpcpb;
+
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::key::Key;
+use crate::base::sync::Mutex;
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::Why;
+use crate::call::{Call, Profile};
+use crate::cluster::Cluster;
+use crate::dispatch::{KeyWork, Kind, Options, Policy, fan_out, key_of, to_bytes};
+use crate::driver::io::Io;
+use crate::task::key_queue::{Turn, Turns};
+use crate::task::singleflight::until;
+use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
+use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock};
+use crate::txn::pessimistic::statement::Statement;
+use crate::txn::resolver::{LockResolver, rolled_back};
+use crate::txn::unattended;
+
+/// The locks of one pessimistic transaction.
+pub(crate) struct TxnLocks {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) resolver: Arc<LockResolver>,
+    pub(super) buffer: Arc<Mutex<MemBuffer>>,
+    pub(super) start_ts: Timestamp,
+    /// When the transaction began, on the driver's clock.
+    began: Instant,
+    /// Calls that lock or remove locks, and the commit, run one after the other: a rollback that is late
+    /// would remove the locks of the next call.
+    turns: Arc<Turns>,
+    pub(super) state: Mutex<State>,
+}
+
+pub(super) struct State {
+    /// The first key that was locked. All locks name it, but for those of an earlier attempt of the statement.
+    primary: Option<Key>,
+    /// No lock has a larger one.
+    for_update_ts: Timestamp,
+    /// Keys that were locked by `WakeUpModeForceLock`, and the `for_update_ts` of their locks. If such a lock is
+    /// lost, a late copy of its request could lock the key again, although others have written it meanwhile. The
+    /// commit checks for that.
+    forced: BTreeMap<Key, Timestamp>,
+    /// Whether such a request got no response. It may lock its key at any timestamp.
+    pub(super) has_lost_forced_request: bool,
+    /// The statement with fair locking that is running.
+    statement: Option<Statement>,
+    /// Those of the primary. Until a new attempt of the statement has one, those of the attempt before.
+    heartbeats: Option<(Key, Heartbeats)>,
+    /// Whether a commit or a rollback has taken over.
+    has_ended: bool,
+    /// The queue in which the locks of late requests wait for the commit to end. Set by the first late request.
+    pub(super) after_commit: Option<Arc<Turns>>,
+}
+
+/// What a commit has to know of the locks.
+#[derive(Default)]
+pub(crate) struct HandedOver {
+    /// The largest one.
+    pub(crate) for_update_ts: Timestamp,
+    /// The `for_update_ts` that some locks must have.
+    pub(crate) locked_at: BTreeMap<Key, Timestamp>,
+    /// They keep the locks alive until the commit does.
+    pub(crate) heartbeats: Option<Heartbeats>,
+    /// To be dropped when the commit has ended. Until then, the locks of late requests are not removed.
+    pub(crate) commit_guard: Option<Turn>,
+}
+
+impl TxnLocks {
+    /// The transaction of this start timestamp and buffer, which has no locks yet.
+    pub(crate) fn new(
+        cluster: Arc<Cluster>,
+        resolver: Arc<LockResolver>,
+        buffer: Arc<Mutex<MemBuffer>>,
+        start_ts: Timestamp,
+        began: Instant,
+    ) -> Self {
+        TxnLocks {
+            cluster,
+            resolver,
+            buffer,
+            start_ts,
+            began,
+            turns: Arc::default(),
+            state: Mutex::new(State {
+                primary: None,
+                for_update_ts: start_ts,
+                forced: BTreeMap::new(),
+                has_lost_forced_request: false,
+                statement: None,
+                heartbeats: None,
+                has_ended: false,
+                after_commit: None,
+            }),
+        }
+    }
+
+    /// Waits until the calls before have ended, with the rollback after those that failed. The next ones
+    /// wait until the result is dropped.
+    ///
+    /// # Errors
+    ///
+    /// The deadline has passed, or the transaction has ended meanwhile.
+    pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
+        let turn = self.turns.enter(Key::EMPTY);
+        until(io, deadline, Why::EarlierLockCall, turn.wait()).await?;
+        match self.has_ended() {
+            true => Err(Error::TransactionEnded),
+            false => Ok(turn),
+        }
+    }
+
+    /// Gives the locks to the commit, which ends them whatever its outcome is. To be called in its
+    /// [turn](Self::enter).
+    pub(crate) fn hand_over(&self) -> HandedOver {
+        let mut state = self.state.lock();
+        state.has_ended = true;
+        HandedOver {
+            for_update_ts: state.for_update_ts,
+            locked_at: std::mem::take(&mut state.forced),
+            heartbeats: state.heartbeats.take().map(|(_, heartbeats)| heartbeats),
+            commit_guard: state
+                .after_commit
+                .as_ref()
+                .map(|turns| turns.enter(Key::EMPTY)),
+        }
+    }
+
+    /// Ends the transaction. What is returned removes its locks, once the running call has ended. `None`:
+    /// there are none, or it has ended already.
+    pub(crate) fn roll_back(
+        self: &Arc<Self>,
+        profile: Arc<Profile>,
+    ) -> Option<impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<>> {
+        {
+            let mut state = self.state.lock();
+            if std::mem::replace(&mut state.has_ended, true) || !state.has_locks() {
+                return None;
+            }
+        }
+        let (locks, running) = (self.clone(), self.cluster.background.enter());
+        let turn = self.turns.enter(Key::EMPTY);
+        Some(move |io| -> BoxFuture<'static, ()> {
+            boxed(async move {
+                let _running = running;
+                turn.wait().await;
+                let keys = locks.take_keys();
+                let up_to = locks.for_update_ts();
+                locks.remove(&io, &profile, keys, up_to).await;
+            })
+        })
+    }
+
+    /// Every key that is locked, in order. Their locks are about to be removed.
+    fn take_keys(&self) -> Vec<Key> {
+        let statement = {
+            let mut state = self.state.lock();
+            (state.primary, state.heartbeats) = (None, None);
+            state.statement.take()
+        };
+        let buffer = self.buffer.lock();
+        let locked = buffer.iter_with_flags(..);
+        let locked = locked.filter(|entry| entry.flags().is_locked());
+        let mut keys: Vec<Key> = locked.map(|entry| entry.to_key()).collect();
+        if let Some(statement) = statement {
+            keys.extend(statement.keys().cloned());
+            keys.sort();
+        }
+        keys
+    }
+
+    /// Clears the flag of keys that were presumed absent, and could not be locked. With it, a later write would be an
+    /// insertion. A value that was inserted already keeps it, and is checked by the commit.
+    pub(super) fn presume_nothing(&self, keys: &[Key]) {
+        let mut buffer = self.buffer.lock();
+        for key in keys {
+            if buffer.presumes_not_exists(key) && matches!(buffer.get(key), Ok(None)) {
+                let _ = buffer.update_flags(key, &[FlagOp::DelPresumeKeyNotExists]);
+            }
+        }
+    }
+
+    /// Removes the locks of these keys, which are sorted, up to this `for_update_ts`. What fails is left to others
+    /// that meet the locks, once they have expired.
+    pub(super) async fn remove(
+        &self,
+        io: &Io<'_>,
+        profile: &Profile,
+        keys: Vec<Key>,
+        for_update_ts: Timestamp,
+    ) {
+        let mut call = Call::new(io, profile, budget::CLEANUP_MS).in_background();
+        let policy = Policy {
+            batch_limit: call.config().txn.commit_batch_bytes,
+            concurrency: call.config().txn.commit_concurrency,
+            first: None,
+            continue_on_error: true,
+        };
+        let work = KeyWork {
+            items: &keys,
+            key: key_of,
+            weight: |key: &Key| key.len(),
+            options: Options::new(Kind::Write),
+            request: |keys: Vec<&Key>| kvrpcpb::PessimisticRollbackRequest {
+                start_version: self.start_ts.as_u64(),
+                for_update_ts: for_update_ts.as_u64(),
+                keys: to_bytes(keys),
+                ..Default::default()
+            },
+            on_answer: |_, reply| rolled_back(reply),
+        };
+        let all = (0..keys.len()).collect();
+        let removal = pin!(fan_out(&self.cluster, &mut call, &work, all, policy));
+        let removed = unattended::limit(io, &self.cluster, removal).await;
+        io.report_cleanup(self.start_ts, removed.and_then(|removed| Ok(removed?)));
+    }
+
+    /// Removes the locks that a late request may have taken on these keys, unless the transaction has
+    /// locked them since and still needs them.
+    pub(super) async fn remove_unwanted(
+        &self,
+        io: &Io<'_>,
+        profile: &Profile,
+        keys: BTreeSet<Key>,
+    ) {
+        let turn = self.turns.enter(Key::EMPTY);
+        turn.wait().await;
+        let mut keys = Vec::from_iter(keys);
+        if self.has_ended() {
+            drop(turn);
+            let queue = self
+                .state
+                .lock()
+                .after_commit
+                .get_or_insert_default()
+                .clone();
+            queue.enter(Key::EMPTY).wait().await;
+        } else {
+            if let Some(statement) = &self.state.lock().statement {
+                keys.retain(|key| statement.current(key).is_none() && !statement.was_locked(key));
+            }
+            let buffer = self.buffer.lock();
+            keys.retain(|key| !buffer.flags(key).is_some_and(KeyFlags::is_locked));
+        }
+        // A forced lock may have any `for_update_ts`.
+        self.remove(io, profile, keys, Timestamp::MAX).await;
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.state.lock().has_ended
+    }
+
+    pub(crate) fn for_update_ts(&self) -> Timestamp {
+        self.state.lock().for_update_ts
+    }
+
+    /// Locks are taken with this `for_update_ts` from now on, unless theirs is larger already.
+    pub(crate) fn raise_for_update_ts(&self, to: Timestamp) {
+        let mut state = self.state.lock();
+        state.for_update_ts = state.for_update_ts.max(to);
+    }
+
+    /// Called when locks may remain that name an abandoned primary. A client that finds such a lock removes all of this
+    /// transaction's locks in the region, up to that lock's `for_update_ts`. So later locks get a higher
+    /// `for_update_ts`, unless that could be above PD's next timestamp, where reads are refused.
+    pub(super) fn protect_later_locks(&self, state: &mut State) {
+        if self.cluster.oracle.has_reached(state.for_update_ts) {
+            state.for_update_ts = state.for_update_ts.next();
+        }
+    }
+
+    /// Raises the `for_update_ts` to a timestamp of PD, if it is one that a store has calculated and that is ahead of
+    /// PD. With such a one, requests would push later commits ahead of PD too, where a transaction that begins next
+    /// does not see them.
+    pub(crate) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<()> {
+        let oracle = &self.cluster.oracle;
+        if !oracle.has_reached(self.for_update_ts()) {
+            self.raise_for_update_ts(oracle.timestamp(call).await?);
+        }
+        Ok(())
+    }
+
+    /// Whether a failed call may have left a lock with a higher `for_update_ts`. TiKV answers a request for such a key
+    /// with the old value and no conflict, so the commit has to check the timestamp of the lock.
+    pub(super) fn may_have_lock_above(&self, asked_at: Timestamp) -> bool {
+        let state = self.state.lock();
+        state.has_lost_forced_request || asked_at < state.for_update_ts
+    }
+
+    /// The commit has to find the lock of this key with this `for_update_ts`.
+    pub(super) fn note_forced(&self, key: &Key, for_update_ts: Timestamp) {
+        let mut state = self.state.lock();
+        state.forced.insert(key.clone(), for_update_ts);
+    }
+
+    /// These keys, which are sorted, were locked in another way.
+    pub(super) fn remove_forced<'k>(&self, keys: impl Iterator<Item = &'k Key>) {
+        let mut state = self.state.lock();
+        for key in keys {
+            state.forced.remove(key);
+        }
+    }
+
+    /// The primary, if any key is locked.
+    pub(crate) fn primary(&self) -> Option<Key> {
+        self.state.lock().primary.clone()
+    }
+
+    /// The primary. If there is none, `first` becomes it, which the second part says.
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended: nobody would remove the lock.
+    pub(super) fn primary_or(&self, first: &Key) -> Result<(Key, bool)> {
+        let mut state = self.state.lock();
+        if state.has_ended {
+            return Err(Error::TransactionEnded);
+        }
+        let is_new = state.primary.is_none();
+        let primary = state.primary.get_or_insert_with(|| first.clone());
+        Ok((primary.clone(), is_new))
+    }
+
+    /// The primary is not locked after all.
+    pub(super) fn unset_primary(&self) {
+        let mut state = self.state.lock();
+        let primary = state.primary.take();
+        // If it was not locked yet, they keep the primary of the statement's last attempt alive.
+        let is_its = |(alive, _): &mut (Key, Heartbeats)| Some(&*alive) == primary.as_ref();
+        state.heartbeats.take_if(is_its);
+    }
+
+    /// How long ago the transaction began.
+    pub(super) fn age(&self, now: Instant) -> Duration {
+        let oracle = &self.cluster.oracle;
+        oracle.txn_age(self.start_ts, self.began, now)
+    }
+
+    /// Extends the lock of the primary from now on, until the transaction ends.
+    pub(super) fn start_heartbeats(&self, io: &Io<'_>, profile: Arc<Profile>, sent_at: Instant) {
+        let mut state = self.state.lock();
+        let Some(key) = state.primary.clone() else {
+            return;
+        };
+        let lock = PrimaryLock {
+            key: key.clone(),
+            start_ts: self.start_ts,
+            is_locked: true,
+            raises_min_commit_ts: false,
+            max_life: profile.config.txn.max_lock_ttl,
+            margin: profile.config.txn.lock_ttl / 2,
+        };
+        // The TTL counts from when the request was sent, which may have waited for another lock since.
+        let due = sent_at + profile.config.txn.lock_ttl / 2;
+        let heartbeats = Heartbeats::start(io, profile, self.cluster.clone(), lock, due);
+        state.heartbeats = Some((key, heartbeats));
+    }
+}

@@ -1,0 +1,250 @@
+//! What the answer to a lock request means. No I/O.
+
+use bytes::Bytes;
+use tikv_proto::kvrpcpb::{self, PessimisticLockKeyResultType};
+
+use super::plan::LockOptions;
+use crate::base::error::{ConflictReason, Error, WriteConflict};
+use crate::base::time::Timestamp;
+use crate::txn::key_error::KeyFailure;
+use crate::txn::lock::{Lock, locked};
+
+/// The owner of a lock that changed so recently, in milliseconds, is alive. TiKV says so after it made the
+/// request wait. (client-go: `skipResolveThresholdMs`)
+const RECENT_MS: u64 = 300;
+
+/// What follows from an answer.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Verdict {
+    /// The keys are locked; what is known of each, in their order.
+    Locked(Vec<Found>),
+    /// None is locked. They are to be asked for again, once this is out of the way.
+    Blocked(Blocker),
+    /// None is locked, and none can be.
+    Fail(Error),
+}
+
+/// A key as it was when it was locked.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Found {
+    pub(super) value: Option<Bytes>,
+    pub(super) exists: bool,
+    /// When it was written, if that was after the request's `for_update_ts`; else zero.
+    pub(super) conflict_ts: Timestamp,
+}
+
+impl Found {
+    /// When it was written, if that was after the request's `for_update_ts`.
+    pub(super) fn conflict(&self) -> Option<Timestamp> {
+        Some(self.conflict_ts).filter(|ts| !ts.is_zero())
+    }
+}
+
+/// What keeps keys from being locked.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Blocker {
+    /// A version was committed after the request's `for_update_ts`.
+    NewerVersion(Box<WriteConflict>),
+    /// Others hold locks.
+    Locks {
+        /// One of them, as an error.
+        held: Error,
+        /// Those whose owners may be gone.
+        to_resolve: Vec<Lock>,
+    },
+}
+
+/// Judges the answer to a request for `keys` keys. Of several errors the first that is final decides.
+pub(super) fn judge(
+    answer: kvrpcpb::PessimisticLockResponse,
+    keys: usize,
+    options: &LockOptions,
+) -> Verdict {
+    let (mut held, mut to_resolve) = (None, Vec::new());
+    for error in answer.errors {
+        let is_recent =
+            |lock: &kvrpcpb::LockInfo| (1..RECENT_MS).contains(&lock.duration_to_last_update_ms);
+        let is_alive = error.locked.as_deref().is_some_and(is_recent);
+        match KeyFailure::from(error) {
+            KeyFailure::Locked(locks) => {
+                held.get_or_insert_with(|| locked(&locks));
+                if !is_alive {
+                    to_resolve.extend(locks);
+                }
+            }
+            KeyFailure::Fatal(Error::WriteConflict(conflict))
+                if options.for_update_ts.is_none()
+                    && conflict.reason == ConflictReason::PessimisticRetry =>
+            {
+                return Verdict::Blocked(Blocker::NewerVersion(conflict));
+            }
+            failure => return Verdict::Fail(failure.into_error()),
+        }
+    }
+    if let Some(held) = held {
+        return Verdict::Blocked(Blocker::Locks { held, to_resolve });
+    }
+    if let [result] = &answer.results[..]
+        && keys == 1
+    {
+        return forced(result, options);
+    }
+    let values = if options.return_values { keys } else { 0 };
+    if answer.not_founds.len() != keys || answer.values.len() != values {
+        let (found, values) = (answer.not_founds.len(), answer.values.len());
+        return Verdict::Fail(Error::protocol(format!(
+            "{keys} keys were locked, the response has {found} results and {values} values"
+        )));
+    }
+    let mut values = answer.values.into_iter();
+    let found = answer.not_founds.into_iter().map(|not_found| Found {
+        value: values.next().filter(|_| !not_found),
+        exists: !not_found,
+        conflict_ts: Timestamp::ZERO,
+    });
+    Verdict::Locked(found.collect())
+}
+
+/// Judges the result of a request with `WakeUpModeForceLock`.
+fn forced(result: &kvrpcpb::PessimisticLockKeyResult, options: &LockOptions) -> Verdict {
+    if result.r#type() == PessimisticLockKeyResultType::LockResultFailed {
+        return Verdict::Fail(Error::protocol("a key was not locked, and no reason given"));
+    }
+    let exists = result.existence;
+    let conflict_ts = Timestamp::from(result.locked_with_conflict_ts);
+    // With a conflict the value is there, whatever was asked for. The next attempt of the statement may need it.
+    let has_value = options.return_values || (options.read_ts.is_some() && !conflict_ts.is_zero());
+    Verdict::Locked(vec![Found {
+        value: (exists && has_value).then(|| result.value.clone()),
+        exists,
+        conflict_ts,
+    }])
+}
+
+#[cfg(test)]
+mod tests {
+    use kvrpcpb::{KeyError, LockInfo, PessimisticLockResponse, write_conflict::Reason};
+
+    use super::*;
+
+    fn judged(errors: Vec<KeyError>, options: &LockOptions) -> Verdict {
+        let answer = PessimisticLockResponse {
+            errors,
+            ..Default::default()
+        };
+        judge(answer, 2, options)
+    }
+
+    fn locked_for(duration_to_last_update_ms: u64) -> KeyError {
+        KeyError {
+            locked: Some(Box::new(LockInfo {
+                key: "k".into(),
+                lock_version: 7,
+                duration_to_last_update_ms,
+                ..Default::default()
+            })),
+            ..Default::default()
+        }
+    }
+
+    fn conflict(reason: Reason) -> KeyError {
+        KeyError {
+            conflict: Some(kvrpcpb::WriteConflict {
+                key: "k".into(),
+                reason: reason.into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }
+    }
+
+    fn exists() -> KeyError {
+        KeyError {
+            already_exist: Some(kvrpcpb::AlreadyExist { key: "k".into() }),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_newer_version_is_locked_unless_the_caller_named_a_timestamp() {
+        let any = LockOptions::default();
+        let at = LockOptions {
+            for_update_ts: Some(5.into()),
+            ..any
+        };
+        let newer = || vec![conflict(Reason::PessimisticRetry)];
+        let retried = judged(newer(), &any);
+        assert!(
+            matches!(retried, Verdict::Blocked(Blocker::NewerVersion(_))),
+            "{retried:?}"
+        );
+        for ended in [
+            judged(newer(), &at),
+            judged(vec![conflict(Reason::SelfRolledBack)], &any),
+        ] {
+            assert!(
+                matches!(ended, Verdict::Fail(Error::WriteConflict(_))),
+                "{ended:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn locks_are_resolved_unless_their_owner_is_known_to_be_alive() {
+        let options = LockOptions::default();
+        for (errors, expected) in [
+            (vec![locked_for(0)], 1),
+            (vec![locked_for(1)], 0),
+            (vec![locked_for(299)], 0),
+            (vec![locked_for(300)], 1),
+            (vec![locked_for(5), locked_for(0)], 1),
+        ] {
+            let Verdict::Blocked(Blocker::Locks { held, to_resolve }) = judged(errors, &options)
+            else {
+                panic!("not blocked");
+            };
+            assert!(matches!(held, Error::Locked(lock) if lock.held_by == 7.into()));
+            assert_eq!(to_resolve.len(), expected);
+        }
+        let failed = judged(vec![locked_for(0), exists()], &options);
+        assert_eq!(failed, Verdict::Fail(Error::KeyExists { key: "k".into() }));
+    }
+
+    #[test]
+    fn each_key_has_a_result() {
+        let answer = |values: &[&'static str], not_founds: &[bool]| PessimisticLockResponse {
+            values: values.iter().map(|value| (*value).into()).collect(),
+            not_founds: not_founds.to_vec(),
+            ..Default::default()
+        };
+        let found = |value: Option<&'static str>, exists| Found {
+            value: value.map(Into::into),
+            exists,
+            conflict_ts: Timestamp::ZERO,
+        };
+        let plain = LockOptions::default();
+        let values = LockOptions {
+            return_values: true,
+            ..plain
+        };
+        assert_eq!(
+            judge(answer(&[], &[false, true]), 2, &plain),
+            Verdict::Locked(vec![found(None, true), found(None, false)])
+        );
+        assert_eq!(
+            judge(answer(&["v", ""], &[false, true]), 2, &values),
+            Verdict::Locked(vec![found(Some("v"), true), found(None, false)])
+        );
+        for (answer, options) in [
+            (answer(&[], &[false]), &plain),
+            (answer(&[], &[false, false]), &values),
+            (answer(&["v"], &[false, true]), &values),
+        ] {
+            let judged = judge(answer, 2, options);
+            assert!(
+                matches!(judged, Verdict::Fail(Error::Protocol { .. })),
+                "{judged:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,571 @@
+//! Resolves locks: checks the status of their transactions, removes the locks of ended transactions, and
+//! returns whether the caller can continue, can ignore the locks, or has to wait.
+//!
+//! What is decided stands in `verdict`. A reader's clean-up runs in the background, a writer waits
+//! for its own. (client-go: `LockResolver`)
+
+mod async_commit;
+mod status;
+mod waits;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream;
+use tikv_proto::kvrpcpb;
+
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::Result;
+use crate::base::key::Key;
+use crate::base::sync::{Mutex, MutexGuard};
+use crate::base::time::Timestamp;
+use crate::base::wait_reason::{BackoffKind, Why};
+use crate::call::Call;
+use crate::cluster::{Cluster, Place};
+use crate::dispatch::{
+    KeyWork, Kind, Options, Policy, concurrency, fan_out, key_of, send_to, to_bytes,
+};
+use crate::driver::io::Io;
+use crate::routing::Region;
+use crate::task::shared_load::Loads;
+use crate::task::singleflight::Flights;
+use crate::telemetry::metrics::Measure;
+use crate::txn::key_error::KeyFailure;
+use crate::txn::lock::status::{StatusCache, TxnStatus};
+use crate::txn::lock::verdict::{Caller, Cleanup, LockAction, LowResolution, TxnOutcome, judge};
+use crate::txn::lock::{Lock, LockKind, locked};
+use crate::txn::unattended::{self, copy_key};
+use crate::wire::command::{RegionResponse, TikvRequest};
+
+use self::waits::LockWaits;
+
+/// Resolves locks for all transactions and snapshots of a client.
+pub(crate) struct LockResolver {
+    cluster: Arc<Cluster>,
+    ended: Mutex<StatusCache>,
+    /// What is being cleaned up in the background, of which transaction.
+    under_way: Mutex<BTreeSet<(Timestamp, Target)>>,
+    /// Requests that remove all locks of a transaction from a region, by transaction, region and `is_async`.
+    regions: Arc<RegionsResolved>,
+    /// Requests to the secondaries of a transaction with async commit, by transaction and
+    /// interval. `None`: its primary decides after all.
+    secondaries: Arc<SecondariesAsked>,
+    waits: Arc<LockWaits>,
+}
+
+type RegionsResolved = Loads<(Timestamp, u64, bool), Result<()>>;
+type SecondariesAsked = Flights<(Timestamp, u64), Result<Option<TxnStatus>>>;
+
+/// The result of resolving the locks that a request met.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Resolved {
+    /// How many milliseconds to wait before trying again; `None`: try at once.
+    pub(crate) wait_ms: Option<u64>,
+    /// Transactions whose locks the read ignores (`resolved_locks`).
+    pub(crate) ignore: Vec<Timestamp>,
+    /// Committed transactions whose locked values it reads (`committed_locks`).
+    pub(crate) access: Vec<Timestamp>,
+}
+
+impl Resolved {
+    fn add(&mut self, txn: Timestamp, passage: LockAction) {
+        match passage {
+            LockAction::Cleared => {}
+            LockAction::Ignore => self.ignore.push(txn),
+            LockAction::Access => self.access.push(txn),
+            LockAction::Wait(ms) => {
+                let ms = ms.min(LOOK_AGAIN_MS);
+                self.wait_ms = Some(self.wait_ms.map_or(ms, |least| least.min(ms)));
+            }
+        }
+    }
+}
+
+/// What is cleaned up at once.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    Key(Key),
+    /// All that a region has; `None` for regions that are not cached.
+    Region(Option<u64>),
+}
+
+/// What one background task cleans up.
+struct Claimed {
+    resolver: Arc<LockResolver>,
+    items: BTreeSet<(Timestamp, Target)>,
+}
+
+impl Drop for Claimed {
+    fn drop(&mut self) {
+        let mut under_way = self.resolver.under_way.lock();
+        for item in &self.items {
+            under_way.remove(item);
+        }
+    }
+}
+
+/// What was found out about transactions.
+type Statuses = BTreeMap<Question, Asked>;
+
+/// What is asked: how a transaction stands, by this primary. Left-over pessimistic locks may name another one.
+type Question = (Timestamp, LockKind, Key);
+
+struct Asked {
+    status: TxnStatus,
+    /// Whether no request was needed. One also ends the lock on the primary, if it can.
+    is_known: bool,
+}
+
+fn question(lock: &Lock) -> Question {
+    (lock.txn, lock.kind, lock.primary.clone())
+}
+
+/// What there is to clean up, gathered so that one request does for many locks.
+#[derive(Default)]
+struct Cleanups {
+    /// Keys to end, by transaction.
+    keys: BTreeMap<Timestamp, (TxnOutcome, Vec<Key>)>,
+    /// Whole regions to end, each by a key in it.
+    regions: Vec<(Timestamp, TxnOutcome, Key)>,
+    /// Pessimistic locks to remove, with the others of their transactions in the same regions.
+    pessimistic: Vec<Lock>,
+    /// Pessimistic locks to remove by key, by transaction and `for_update_ts`.
+    pessimistic_keys: BTreeMap<(Timestamp, Timestamp), Vec<Key>>,
+}
+
+/// A live transaction may end long before its locks expire, so it is looked at again after so long.
+/// (client-go: the pause grows to 3 s)
+const LOOK_AGAIN_MS: u64 = 1_000;
+/// How many bytes of keys one request names. TiKV writes them in one Raft entry.
+const BATCH_BYTES: usize = 64 * 1024;
+/// How many requests of one clean-up may be under way at once.
+const CLEANUP_CONCURRENCY: usize = 32;
+/// How much may be cleaned up in the background at once. What is beyond is left to later readers.
+/// (client-go: `maxResolveLocksConcurrency`)
+const UNDER_WAY_MAX: usize = 10_000;
+
+impl Cleanups {
+    fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+            && self.regions.is_empty()
+            && self.pessimistic.is_empty()
+            && self.pessimistic_keys.is_empty()
+    }
+
+    /// Replaces slices of responses by copies.
+    fn copy_keys(&mut self) {
+        let keys = self.keys.values_mut().map(|(_, keys)| keys);
+        let keys = keys.chain(self.pessimistic_keys.values_mut()).flatten();
+        let keys = keys.chain(self.regions.iter_mut().map(|(_, _, key)| key));
+        keys.for_each(|key| *key = copy_key(key));
+        self.pessimistic.iter_mut().for_each(copy_keys);
+    }
+
+    fn add_key(&mut self, txn: Timestamp, ending: TxnOutcome, key: Key) {
+        self.keys
+            .entry(txn)
+            .or_insert_with(|| (ending, Vec::new()))
+            .1
+            .push(key);
+    }
+}
+
+impl LockResolver {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
+        let config = &cluster.profile.config;
+        LockResolver {
+            regions: Loads::new(config, config.txn.max_stalled_tasks),
+            cluster,
+            ended: Mutex::new(StatusCache::default()),
+            under_way: Mutex::default(),
+            secondaries: Arc::default(),
+            waits: Arc::default(),
+        }
+    }
+
+    /// Lists a call as waiting for these locks, until it ends or meets others.
+    pub(crate) fn list_wait(&self, call: &mut Call<'_>, waiting: Timestamp, locks: &[Lock]) {
+        if !waiting.is_zero() && !locks.is_empty() {
+            call.keep(self.waits.enter(waiting, locks.to_vec()));
+        }
+    }
+
+    /// The locks that calls wait for, each with the timestamp of the transaction or snapshot that waits.
+    pub(crate) fn waits(&self) -> Vec<(Timestamp, Lock)> {
+        self.waits.all()
+    }
+
+    fn ended(&self) -> MutexGuard<'_, StatusCache> {
+        self.ended.lock()
+    }
+
+    /// Resolves the locks that `caller` met.
+    ///
+    /// # Errors
+    ///
+    /// Statuses could not be asked within the budget; for writers also: clean-up failed.
+    pub(crate) async fn resolve(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        caller: Caller,
+        locks: Vec<Lock>,
+    ) -> Result<Resolved> {
+        if locks.is_empty() {
+            return Ok(Resolved::default());
+        }
+        self.list_wait(call, caller.start_ts(), &locks);
+        let (count, timer) = (locks.len() as u64, call.timer());
+        let resolved = boxed(self.resolve_all(call, caller, locks)).await;
+        timer.stop(call, |time| Measure::ResolvedLocks { count, time });
+        resolved
+    }
+
+    /// Waits until the locks that a writer met are gone, or may be. `cleared` are those that were said to be
+    /// gone after its last request.
+    pub(crate) async fn wait_for_locks(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        caller: Caller,
+        locks: Vec<Lock>,
+        cleared: &mut Vec<Lock>,
+    ) -> Result<()> {
+        let cause = locked(&locks);
+        let resolved = self.resolve(call, caller, locks.clone()).await?;
+        let cap = resolved.wait_ms.map(Duration::from_millis);
+        // Locks that were cleared and are there again did not go, whatever the store said.
+        let is_stuck = cap.is_none() && locks == *cleared;
+        *cleared = if cap.is_none() { locks } else { Vec::new() };
+        match cap.is_some() || is_stuck {
+            true => {
+                let kind = BackoffKind::TxnLockFast;
+                call.back_off_at_most(cap, kind, cause).await
+            }
+            false => Ok(()),
+        }
+    }
+
+    async fn resolve_all(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        caller: Caller,
+        locks: Vec<Lock>,
+    ) -> Result<Resolved> {
+        let mut resolved = Resolved::default();
+        let mut cleanups = Cleanups::default();
+        let statuses = self.ask_primaries(call, caller, &locks).await?;
+        for lock in locks {
+            let Some(asked) = statuses.get(&question(&lock)) else {
+                continue;
+            };
+            let judged = self.judge_one(call, caller, &lock, &mut cleanups, asked);
+            resolved.add(lock.txn, judged.await?);
+        }
+        if resolved.wait_ms == Some(0) {
+            // A lock should have expired by now. The next check needs a timestamp that shows it.
+            self.cluster.oracle.timestamp(call).await?;
+        }
+        if cleanups.is_empty() {
+            return Ok(resolved);
+        }
+        if caller.is_reader() {
+            self.clean_up_later(call, cleanups);
+        } else {
+            boxed(self.clean_up(call, cleanups)).await?;
+        }
+        Ok(resolved)
+    }
+
+    /// Cleans up in the background what is not being cleaned up already.
+    fn clean_up_later(self: &Arc<Self>, call: &Call<'_>, mut cleanups: Cleanups) {
+        let (resolver, claimed) = (self.clone(), self.claim(&mut cleanups));
+        if cleanups.is_empty() {
+            return;
+        }
+        cleanups.copy_keys();
+        let profile = call.profile().clone();
+        call.io().spawn("resolve_locks", move |io| async move {
+            let _claimed = claimed;
+            let call = Call::new(&io, &profile, budget::ASYNC_RESOLVE_MS);
+            let mut call = call.in_background();
+            // Best effort: the next request that meets these locks does it again.
+            let work = boxed(resolver.clean_up(&mut call, cleanups));
+            if unattended::limit(&io, &resolver.cluster, work)
+                .await
+                .is_err()
+            {
+                // Its requests may still be queued at the store, so the claim keeps other readers from repeating them.
+                let until = io.began() + unattended::progress_timeout(&profile.config);
+                io.sleep_until(until, Why::Response).await;
+            }
+        });
+    }
+
+    /// Leaves out what is being cleaned up already: many readers may meet the same locks. The rest is
+    /// under way until the result is dropped.
+    fn claim(self: &Arc<Self>, cleanups: &mut Cleanups) -> Claimed {
+        let mut under_way = self.under_way.lock();
+        let mut items = BTreeSet::new();
+        let region_of =
+            |key: &Key| Target::Region(self.cluster.regions.cached(key).map(|region| region.id()));
+        let mut claim = |txn: Timestamp, target: Target| {
+            let item = (txn, target);
+            if under_way.len() >= UNDER_WAY_MAX || under_way.contains(&item) {
+                return items.contains(&item);
+            }
+            let item = match item {
+                (txn, Target::Key(key)) => (txn, Target::Key(copy_key(&key))),
+                item => item,
+            };
+            under_way.insert(item.clone());
+            items.insert(item)
+        };
+        cleanups.keys.retain(|txn, (_, keys)| {
+            keys.retain(|key| claim(*txn, Target::Key(key.clone())));
+            !keys.is_empty()
+        });
+        let regions = &mut cleanups.regions;
+        regions.retain(|(txn, _, key)| claim(*txn, region_of(key)));
+        let pessimistic = &mut cleanups.pessimistic;
+        pessimistic.retain(|lock| claim(lock.txn, region_of(&lock.key)));
+        drop(under_way);
+        Claimed {
+            resolver: self.clone(),
+            items,
+        }
+    }
+
+    async fn judge_one(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        caller: Caller,
+        lock: &Lock,
+        cleanups: &mut Cleanups,
+        asked: &Asked,
+    ) -> Result<LockAction> {
+        let now = self.cluster.oracle.low_resolution(call).await?;
+        let (mut is_known, mut status) = (asked.is_known, asked.status.clone());
+        let low = LowResolution(now.physical_ms());
+        let mut judged = judge(lock, &status, caller, low, false);
+        if judged.0 == Cleanup::AskSecondaries {
+            status = self.end_async_commit(call, lock, &status, caller).await?;
+            is_known = true;
+            judged = judge(lock, &status, caller, low, true);
+        }
+        let (cleanup, mut passage) = judged;
+        if let LockAction::Wait(ms) = &mut passage {
+            // The lock's age was judged by a timestamp that lags; PD's clock has gone on.
+            let lag_ms = self.cluster.oracle.lag(call.now()).as_millis();
+            *ms = ms.saturating_sub(u64::try_from(lag_ms).unwrap_or(u64::MAX));
+        }
+        match cleanup {
+            Cleanup::Nothing | Cleanup::AskSecondaries => {}
+            // CheckTxnStatus has already resolved the primary lock, unless the status was cached.
+            Cleanup::Key(_) | Cleanup::PessimisticRollback
+                if lock.key == lock.primary && !is_known => {}
+            Cleanup::Key(ending) => cleanups.add_key(lock.txn, ending, lock.key.clone()),
+            Cleanup::Region(ending) => cleanups.regions.push((lock.txn, ending, lock.key.clone())),
+            Cleanup::PessimisticRollback if caller.resolves_by_key() => {
+                let keys = cleanups
+                    .pessimistic_keys
+                    .entry((lock.txn, lock.for_update_ts));
+                keys.or_default().push(lock.key.clone());
+            }
+            Cleanup::PessimisticRollback => cleanups.pessimistic.push(lock.clone()),
+        }
+        Ok(passage)
+    }
+
+    /// Sends a request to each region that holds some of the keys, which are sorted.
+    async fn for_each_region<C>(
+        &self,
+        call: &mut Call<'_>,
+        keys: &[Key],
+        request: impl Fn(Vec<&Key>) -> C + Sync,
+        on_answer: impl Fn(usize, C::Response) -> Result<()> + Sync,
+    ) -> Result<()>
+    where
+        C: TikvRequest<Response: RegionResponse + Send>,
+    {
+        let work = KeyWork {
+            items: keys,
+            key: key_of,
+            weight: |key: &Key| key.len(),
+            options: Options::new(Kind::Write),
+            request,
+            on_answer,
+        };
+        let policy = Policy {
+            batch_limit: BATCH_BYTES,
+            concurrency: CLEANUP_CONCURRENCY,
+            first: None,
+            continue_on_error: false,
+        };
+        let items = (0..keys.len()).collect();
+        Ok(fan_out(&self.cluster, call, &work, items, policy).await?)
+    }
+
+    /// Sends a request to the region that holds a key.
+    async fn send<C>(
+        &self,
+        call: &mut Call<'_>,
+        key: &Key,
+        request: impl Fn(&Region) -> C + Send,
+    ) -> Result<C::Response>
+    where
+        C: TikvRequest<Response: RegionResponse>,
+    {
+        let options = Options::new(Kind::Write);
+        let sent = send_to(&self.cluster, call, Place::At(key), &options, request).await;
+        Ok(sent?.1)
+    }
+
+    /// Cleans everything up, all transactions and regions at once.
+    async fn clean_up(self: &Arc<Self>, call: &mut Call<'_>, cleanups: Cleanups) -> Result<()> {
+        let mut work: Vec<BoxFuture<'_, Result<()>>> = Vec::new();
+        for (txn, (ending, mut keys)) in cleanups.keys {
+            keys.sort();
+            keys.dedup();
+            let mut call = call.split();
+            work.push(boxed(async move {
+                let request = |keys: Vec<&Key>| resolve_request(txn, ending, to_bytes(keys));
+                let on_answer = |_, reply| resolved(reply);
+                self.for_each_region(&mut call, &keys, request, on_answer)
+                    .await
+            }));
+        }
+        for ((txn, for_update_ts), mut keys) in cleanups.pessimistic_keys {
+            keys.sort();
+            let mut call = call.split();
+            work.push(boxed(async move {
+                let request =
+                    |keys: Vec<&Key>| rollback_request(txn, for_update_ts, to_bytes(keys));
+                self.for_each_region(&mut call, &keys, request, |_, reply| rolled_back(reply))
+                    .await
+            }));
+        }
+        // Of each transaction one request for a region is enough.
+        let mut done = BTreeSet::new();
+        for (txn, ending, key) in cleanups.regions {
+            let region = self.cluster.regions.locate(call, Place::At(&key)).await?;
+            if done.insert((txn, region.ver_id())) {
+                let call = call.split();
+                work.push(boxed(async move {
+                    self.end_in_region(&call, region.id(), txn, ending, key)
+                        .await
+                }));
+            }
+        }
+        let mut newest: BTreeMap<_, Lock> = BTreeMap::new();
+        for lock in cleanups.pessimistic {
+            let place = Place::At(&lock.key);
+            let region = self.cluster.regions.locate(call, place).await?;
+            let newest = newest
+                .entry((lock.txn, region.ver_id()))
+                .or_insert_with(|| lock.clone());
+            if lock.for_update_ts > newest.for_update_ts {
+                *newest = lock;
+            }
+        }
+        for lock in newest.into_values() {
+            let mut call = call.split();
+            work.push(boxed(async move {
+                let request =
+                    |_: &Region| rollback_request(lock.txn, lock.for_update_ts, Vec::new());
+                rolled_back(self.send(&mut call, &lock.key, request).await?)
+            }));
+        }
+        let (io, at_once) = (call.io(), concurrency(call.config(), CLEANUP_CONCURRENCY));
+        let mut work = stream::iter(work).buffer_unordered(at_once);
+        while let Some(ended) = work.next().await {
+            ended?;
+            io.advance();
+        }
+        Ok(())
+    }
+
+    /// Removes all locks of a transaction from the region that holds `key`. Callers that want this at the
+    /// same time share one request, which ends with the last of them. (client-go: `reqCollapse`)
+    async fn end_in_region(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        region: u64,
+        txn: Timestamp,
+        ending: TxnOutcome,
+        key: Key,
+    ) -> Result<()> {
+        let resolver = self.clone();
+        // Such a store can answer at once, and remove the locks later.
+        let is_async = call.config().next_gen && call.is_background();
+        let key = copy_key(&key);
+        let work = move |io: Arc<Io<'static>>| async move {
+            let profile = &resolver.cluster.profile;
+            let mut call = Call::new(&io, profile, budget::ASYNC_RESOLVE_MS);
+            let request = |_: &Region| kvrpcpb::ResolveLockRequest {
+                is_async,
+                ..resolve_request(txn, ending, Vec::new())
+            };
+            resolved(resolver.send(&mut call, &key, request).await?)
+        };
+        let key = (txn, region, is_async);
+        let ended = self.regions.join(call.io(), "resolve_region", key, work);
+        call.wait(Why::Response, ended).await??
+    }
+}
+
+/// Replaces the keys of a lock, which are slices of a response, by copies.
+fn copy_keys(lock: &mut Lock) {
+    let keys = [&mut lock.key, &mut lock.primary].into_iter();
+    keys.chain(&mut lock.secondaries)
+        .for_each(|key| *key = copy_key(key));
+}
+
+/// Removes these pessimistic locks of a transaction, up to a `for_update_ts`; without keys, all that the region has.
+fn rollback_request(
+    txn: Timestamp,
+    up_to: Timestamp,
+    keys: Vec<Bytes>,
+) -> kvrpcpb::PessimisticRollbackRequest {
+    kvrpcpb::PessimisticRollbackRequest {
+        start_version: txn.as_u64(),
+        for_update_ts: if up_to.is_zero() {
+            u64::MAX
+        } else {
+            up_to.as_u64()
+        },
+        keys,
+        ..Default::default()
+    }
+}
+
+pub(super) fn rolled_back(reply: kvrpcpb::PessimisticRollbackResponse) -> Result<()> {
+    match reply.errors.into_iter().next() {
+        Some(error) => Err(KeyFailure::from(error).into_error()),
+        None => Ok(()),
+    }
+}
+
+/// Ends these keys of a transaction; without any, all that the region has.
+pub(crate) fn resolve_request(
+    txn: Timestamp,
+    ending: TxnOutcome,
+    keys: Vec<Bytes>,
+) -> kvrpcpb::ResolveLockRequest {
+    kvrpcpb::ResolveLockRequest {
+        start_version: txn.as_u64(),
+        commit_version: ending.commit_version(),
+        keys,
+        ..Default::default()
+    }
+}
+
+pub(crate) fn resolved(reply: kvrpcpb::ResolveLockResponse) -> Result<()> {
+    match reply.error {
+        Some(error) => Err(KeyFailure::from(*error).into_error()),
+        None => Ok(()),
+    }
+}

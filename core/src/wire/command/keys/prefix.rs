@@ -1,0 +1,224 @@
+//! Adds the prefix of a client's keyspace to the keys of its requests, and removes it from those of the responses.
+
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tikv_proto::{kvrpcpb, mpp};
+
+use super::{Visitor, visit_request, visit_response};
+use crate::base::error::TransportError;
+use crate::base::key::{KeyRange, LAST, is_end_of_all};
+use crate::base::keyspace::{KeyCodec, PREFIX_LEN};
+use crate::wire::command::{Command, EncodedRows, Response};
+
+impl Command {
+    /// Makes the caller's keys those that are stored. Once for each request, whatever the number of attempts.
+    pub(crate) fn add_prefixes(&mut self, codec: KeyCodec) {
+        if let (Some(prefix), Some(end)) = (codec.prefix(), codec.end()) {
+            let mut size = Size(0);
+            visit_request(self, &mut size);
+            let buffer = BytesMut::with_capacity(size.0);
+            let mut add = Add {
+                codec,
+                prefix,
+                end,
+                buffer,
+            };
+            visit_request(self, &mut add);
+        }
+    }
+}
+
+impl Response {
+    /// Makes the keys that are stored, and the bounds of regions, the caller's keys.
+    ///
+    /// # Errors
+    ///
+    /// A server at `address` answered with a key that is not in the keyspace.
+    pub(crate) fn remove_prefixes(
+        &mut self,
+        codec: KeyCodec,
+        address: &Arc<str>,
+    ) -> Result<(), TransportError> {
+        let Some(prefix) = codec.prefix() else {
+            if !codec.is_plain() {
+                visit_response(self, &mut DecodeBounds(codec));
+            }
+            return Ok(());
+        };
+        let mut remove = Remove {
+            codec,
+            prefix,
+            found_foreign: false,
+        };
+        visit_response(self, &mut remove);
+        match remove.found_foreign {
+            false => Ok(()),
+            true => Err(TransportError::Decode {
+                address: address.clone(),
+                message: format!("{} with a key of another keyspace", self.label()).into(),
+            }),
+        }
+    }
+}
+
+/// How many bytes [`Add`] will write, except in the last keyspace, where ends are longer.
+struct Size(usize);
+
+impl Visitor for Size {
+    fn key(&mut self, key: &mut Bytes) {
+        self.0 += PREFIX_LEN + key.len();
+    }
+
+    fn range(&mut self, start: &mut Bytes, end: &mut Bytes) {
+        self.key(start);
+        self.0 += PREFIX_LEN;
+        if !is_end_of_all(end) {
+            self.0 += end.len();
+        }
+    }
+
+    fn region(&mut self, _: &mut Bytes, _: &mut Bytes) -> bool {
+        true
+    }
+
+    fn bound(&mut self, _: &mut Bytes) -> bool {
+        true
+    }
+}
+
+struct Add {
+    codec: KeyCodec,
+    prefix: [u8; PREFIX_LEN],
+    /// The first key after the keyspace.
+    end: [u8; PREFIX_LEN],
+    /// All keys of the request share one.
+    buffer: BytesMut,
+}
+
+impl Add {
+    fn write(&mut self, prefix: [u8; PREFIX_LEN], key: &[u8]) -> Bytes {
+        self.buffer.put_slice(&prefix);
+        self.buffer.put_slice(key);
+        match self.buffer.len() == self.buffer.capacity() {
+            // The last key, and often the only one, takes the buffer itself.
+            true => std::mem::take(&mut self.buffer).freeze(),
+            false => self.buffer.split().freeze(),
+        }
+    }
+}
+
+impl Visitor for Add {
+    fn key(&mut self, key: &mut Bytes) {
+        *key = self.write(self.prefix, key);
+    }
+
+    fn range(&mut self, start: &mut Bytes, end: &mut Bytes) {
+        self.key(start);
+        *end = match end.is_empty() || is_end_of_all(end) {
+            // TiKV wants both bounds to begin with the same byte. Those of the last keyspace would not.
+            true if self.end[0] != self.prefix[0] => self.write(self.prefix, &LAST),
+            true => self.write(self.end, &[]),
+            false => self.write(self.prefix, end),
+        };
+    }
+
+    fn region(&mut self, start: &mut Bytes, end: &mut Bytes) -> bool {
+        let range = KeyRange::from_wire(start.clone(), end.clone());
+        (*start, *end) = self.codec.encode_range(&range);
+        true
+    }
+
+    fn bound(&mut self, bound: &mut Bytes) -> bool {
+        *bound = self.codec.encode_key(&bound.clone().into());
+        true
+    }
+
+    fn task(&mut self, meta: &mut mpp::TaskMeta) {
+        meta.api_version = kvrpcpb::ApiVersion::V2.into();
+        let id = self
+            .codec
+            .keyspace()
+            .map(mpp::task_meta::Keyspace::KeyspaceId);
+        meta.keyspace = id;
+    }
+
+    fn compaction(&mut self, request: &mut kvrpcpb::CompactRequest) {
+        request.api_version = kvrpcpb::ApiVersion::V2.into();
+        let id = self
+            .codec
+            .keyspace()
+            .map(kvrpcpb::compact_request::Keyspace::KeyspaceId);
+        request.keyspace = id;
+    }
+}
+
+struct Remove {
+    codec: KeyCodec,
+    prefix: [u8; PREFIX_LEN],
+    /// Whether a key did not have the prefix.
+    found_foreign: bool,
+}
+
+impl Visitor for Remove {
+    fn key(&mut self, key: &mut Bytes) {
+        match key.starts_with(&self.prefix) {
+            true => key.advance(PREFIX_LEN),
+            // TiKV leaves keys out that do not matter.
+            false => self.found_foreign |= !key.is_empty(),
+        }
+    }
+
+    fn range(&mut self, start: &mut Bytes, end: &mut Bytes) {
+        self.key(start);
+        let is_after_all = **end == self.codec.end().unwrap_or_default();
+        if !is_after_all {
+            self.key(end);
+        }
+        let is_last_keyspace = self.codec.end().is_some_and(|end| end[0] != self.prefix[0]);
+        if is_after_all || is_last_keyspace && **end == LAST {
+            end.clear();
+        }
+    }
+
+    fn region(&mut self, start: &mut Bytes, end: &mut Bytes) -> bool {
+        DecodeBounds(self.codec).region(start, end)
+    }
+
+    fn bound(&mut self, bound: &mut Bytes) -> bool {
+        DecodeBounds(self.codec).bound(bound)
+    }
+
+    fn rows(&mut self, rows: &mut EncodedRows) {
+        self.found_foreign |= !rows.strip_prefix(&self.prefix);
+    }
+
+    fn is_own(&self, key: &Bytes) -> bool {
+        key.starts_with(&self.prefix)
+    }
+}
+
+/// All there is to do without a keyspace.
+struct DecodeBounds(KeyCodec);
+
+impl Visitor for DecodeBounds {
+    fn key(&mut self, _: &mut Bytes) {}
+
+    fn range(&mut self, _: &mut Bytes, _: &mut Bytes) {}
+
+    fn region(&mut self, start: &mut Bytes, end: &mut Bytes) -> bool {
+        let range = self.0.decode_range(start, end);
+        let range = range.filter(|range| !range.is_empty());
+        let has_keys = range.is_some();
+        let range = range.unwrap_or_default();
+        (*start, *end) = (range.start().clone().into(), range.wire_end().into());
+        has_keys
+    }
+
+    fn bound(&mut self, bound: &mut Bytes) -> bool {
+        let key = self.0.decode_bound(bound);
+        let has_keys = key.is_some();
+        *bound = key.unwrap_or_default().into();
+        has_keys
+    }
+}

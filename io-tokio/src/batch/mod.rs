@@ -1,0 +1,5 @@
+//! The BatchCommands streams to stores.
+
+mod messages;
+pub(crate) mod pool;
+pub(crate) mod shards;

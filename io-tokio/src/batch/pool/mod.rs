@@ -1,0 +1,462 @@
+//! Connections to one store, and the requests on them.
+//!
+//! What goes where is decided by [`Mux`]; this file gives it a lock, a clock and tasks. Callers push
+//! and cancel, the tasks of the connections (see [`stream`]) pull frames and hand
+//! responses in, and one task watches deadlines and idleness.
+
+mod probe;
+mod stream;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use tikv_core::batch_commands::frame::{Answer, RequestFrame, SplitFrame};
+use tikv_core::batch_commands::mux::{
+    Done, Entry, Link, Mux, MuxConfig, MuxStats, Rejected, Silence, Ticket,
+};
+use tikv_core::driver::{Endpoint, Instant, Payload, Received, Reply, Responder, TransportError};
+use tokio::sync::Notify;
+
+use crate::grpc::connect::Dialer;
+use crate::net::status;
+use crate::runtime::clock::Clock;
+use crate::runtime::deadlines::Deadlines;
+use crate::runtime::tasks::Tasks;
+use crate::runtime::writer::Writer;
+
+/// How often [`Pool::reconnect`] has an effect.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a cancelled request is counted as in flight if no limit depends on it. A store that hangs leaves an entry for
+/// each request of this period.
+const ABANDONED_TTL_WITHOUT_LIMIT: Duration = Duration::from_secs(20);
+
+/// Connections to one store that share a queue. They open with the first request and close when none has come for
+/// a while; the pool itself stays.
+#[derive(Debug)]
+pub(crate) struct Pool {
+    id: u64,
+    address: Arc<str>,
+    /// The store to which the one at the other end forwards all requests.
+    forward_to: Option<Arc<Endpoint>>,
+    dialer: Arc<Dialer>,
+    clock: Clock,
+    idle_timeout: Duration,
+    tasks: Tasks,
+    state: Mutex<State>,
+    /// Notified when a deadline is earlier than the maintenance task knows.
+    earlier: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    mux: Mux<Waiter>,
+    deadlines: Deadlines<Ticket>,
+    /// One per connection.
+    writers: Box<[Arc<Writer>]>,
+    /// When the maintenance task wakes by itself.
+    wake_at: Instant,
+    /// The tasks of the open connections, which stop together. `None` while there are none.
+    connections: Option<Tasks>,
+    reconnect_from: Instant,
+    closed: bool,
+}
+
+/// A request to be sent.
+#[derive(Debug)]
+pub(crate) struct Submission {
+    /// The encoded item of a frame.
+    pub(crate) part: Bytes,
+    pub(crate) priority: u32,
+    pub(crate) deadline: Instant,
+    pub(crate) reply: Responder,
+}
+
+/// A call that waits for a response.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    reply: Responder,
+    queued_at: Instant,
+    /// Its place among the deadlines.
+    slot: u32,
+}
+
+/// What is to be done once the lock is released.
+#[derive(Default)]
+struct FollowUps {
+    maintain: bool,
+    connect: SmallVec<[Link; 4]>,
+    wake: SmallVec<[Arc<Writer>; 4]>,
+    notify: bool,
+}
+
+/// Requests that have ended, to be answered once the lock is released.
+pub(crate) type Ended = Vec<Done<Waiter>>;
+
+impl Pool {
+    /// A pool with no connection yet. The id names it in tickets.
+    pub(crate) fn new(
+        id: u64,
+        address: Arc<str>,
+        forward_to: Option<Arc<Endpoint>>,
+        connections: usize,
+        dialer: Arc<Dialer>,
+        clock: Clock,
+        tasks: Tasks,
+    ) -> Arc<Self> {
+        let config = dialer.config();
+        let mux = MuxConfig {
+            connections,
+            frame_entries_max: config.max_batch_size,
+            in_flight_max: config.max_in_flight.unwrap_or(usize::MAX),
+            abandoned_ttl: match config.max_in_flight {
+                Some(_) => MuxConfig::default().abandoned_ttl,
+                None => ABANDONED_TTL_WITHOUT_LIMIT,
+            },
+            ..MuxConfig::default()
+        };
+        Arc::new(Pool {
+            id,
+            state: Mutex::new(State {
+                writers: (0..mux.connections).map(|_| Arc::default()).collect(),
+                mux: Mux::new(address.clone(), mux),
+                deadlines: Deadlines::new(),
+                wake_at: Instant::FAR_FUTURE,
+                connections: None,
+                reconnect_from: Instant::ZERO,
+                closed: false,
+            }),
+            address,
+            forward_to,
+            idle_timeout: config.idle_timeout,
+            dialer,
+            clock,
+            tasks,
+            earlier: Notify::new(),
+        })
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Where the connections go.
+    pub(crate) fn address(&self) -> &Arc<str> {
+        &self.address
+    }
+
+    /// Queues a request. It is answered at its deadline at the latest.
+    pub(crate) fn push(self: &Arc<Self>, submission: Submission) -> Option<Ticket> {
+        let now = self.clock.now();
+        let (pushed, follow_ups) = {
+            let mut state = self.lock();
+            let is_idle = !state.closed && state.connections.is_none();
+            if is_idle {
+                state.connections = Some(self.tasks.child());
+            }
+            let deadline = submission.deadline;
+            let entry = Entry {
+                part: submission.part,
+                priority: submission.priority,
+                deadline,
+                completion: Waiter {
+                    reply: submission.reply,
+                    queued_at: now,
+                    slot: state.deadlines.next_slot(),
+                },
+            };
+            let pushed = state.mux.push(now, entry);
+            if let Ok(ticket) = &pushed {
+                state.deadlines.insert(deadline, *ticket);
+            }
+            let mut follow_ups = state.follow_ups(now);
+            follow_ups.maintain = is_idle;
+            (pushed, follow_ups)
+        };
+        self.follow_up(follow_ups);
+        match pushed {
+            Ok(ticket) => Some(ticket),
+            Err(Rejected(entry, error)) => {
+                entry.completion.answer(Err(error));
+                None
+            }
+        }
+    }
+
+    /// Takes a request back that nobody waits for any more.
+    pub(crate) fn cancel(self: &Arc<Self>, ticket: Ticket) {
+        self.cancel_if(ticket, |_| true);
+    }
+
+    /// Takes a request back if it has not been sent, and returns whether it did.
+    pub(crate) fn withdraw(self: &Arc<Self>, ticket: Ticket) -> bool {
+        self.cancel_if(ticket, |mux| mux.is_queued(ticket))
+    }
+
+    fn cancel_if(
+        self: &Arc<Self>,
+        ticket: Ticket,
+        condition: impl FnOnce(&Mux<Waiter>) -> bool,
+    ) -> bool {
+        let now = self.clock.now();
+        let (cancelled, follow_ups) = {
+            let mut state = self.lock();
+            if !condition(&state.mux) {
+                return false;
+            }
+            let cancelled = state.mux.cancel(now, ticket);
+            if let Some(cancelled) = &cancelled {
+                state.deadlines.remove(cancelled.completion.slot);
+            }
+            (cancelled, state.follow_ups(now))
+        };
+        self.follow_up(follow_ups);
+        // It is dropped outside of the lock, because that may wake a task.
+        cancelled.is_some()
+    }
+
+    /// The next frame for the writer of a connection.
+    pub(crate) fn poll_frame(self: &Arc<Self>, link: Link) -> Option<RequestFrame> {
+        self.change(&mut Vec::new(), |mux, now, ended| {
+            mux.poll_frame(now, link, ended)
+        })
+    }
+
+    /// Hands out the responses of a frame. `ended` is memory to be used again.
+    pub(crate) fn receive(self: &Arc<Self>, link: Link, frame: &mut SplitFrame, ended: &mut Ended) {
+        self.change(ended, |mux, now, ended| {
+            mux.handle_frame(now, link, frame, ended)
+        });
+    }
+
+    /// The connection is open; `writer` is woken when it is its turn to send.
+    /// Returns `false` if it is no longer wanted.
+    pub(crate) fn on_connected(&self, link: Link, writer: Arc<Writer>) -> bool {
+        let mut state = self.lock();
+        let is_wanted = state.mux.on_connected(link);
+        if is_wanted {
+            state.writers[link.connection()] = writer;
+        }
+        is_wanted
+    }
+
+    /// Since when a connection has been silent with a request in flight.
+    fn silence(&self, link: Link) -> Option<Silence> {
+        self.lock().mux.silence(link)
+    }
+
+    /// Replaces all connections, unless that has just been done: many requests find out at the same time.
+    pub(crate) fn reconnect(self: &Arc<Self>) {
+        let (now, mut ended) = (self.clock.now(), Vec::new());
+        let old = {
+            let mut state = self.lock();
+            if state.connections.is_none() || now < state.reconnect_from {
+                return;
+            }
+            state.reconnect_from = now + RECONNECT_INTERVAL;
+            let reason = "closed, because another store has answered at this address";
+            let error = status::broken(&self.address, reason.into());
+            state.mux.on_all_broken(&error, &mut ended);
+            state.connections.replace(self.tasks.child())
+        };
+        old.iter().for_each(Tasks::stop);
+        self.change(&mut ended, |_, _, _| ());
+    }
+
+    pub(crate) fn on_connect_failed(self: &Arc<Self>, link: Link, message: &Arc<str>) {
+        self.change(&mut Vec::new(), |mux, now, ended| {
+            mux.on_connect_failed(now, link, message, ended);
+        });
+    }
+
+    pub(crate) fn on_broken(self: &Arc<Self>, link: Link, error: &TransportError) {
+        self.change(&mut Vec::new(), |mux, now, ended| {
+            mux.on_broken(now, link, error, ended)
+        });
+    }
+
+    /// Fails everything that is waited for, and all that comes later.
+    pub(crate) fn close(&self) {
+        let mut ended = Vec::new();
+        let connections = {
+            let mut state = self.lock();
+            state.closed = true;
+            state.mux.close(&mut ended);
+            state.connections.take()
+        };
+        if let Some(connections) = connections {
+            connections.stop();
+        }
+        answer_all(&mut ended);
+    }
+
+    /// Watches deadlines until nothing has been asked of the store for a while. Then it closes the
+    /// connections.
+    async fn run_maintenance(self: Arc<Self>) {
+        loop {
+            let now = self.clock.now();
+            let wake_at = {
+                let mut state = self.lock();
+                let idle_at = state
+                    .mux
+                    .idle_since()
+                    .map(|since| since + self.idle_timeout);
+                if idle_at.is_some_and(|at| at <= now) {
+                    if let Some(connections) = state.connections.take() {
+                        connections.stop();
+                    }
+                    if !state.closed {
+                        state.mux.on_idle_closed();
+                    }
+                    return;
+                }
+                // While requests are in flight it looks again after as long as it takes to be
+                // idle: more often is of no use.
+                let look_at = idle_at.unwrap_or(now + self.idle_timeout);
+                state.wake_at = state.next_deadline().min(look_at);
+                state.wake_at
+            };
+            tokio::select! {
+                biased;
+                () = self.earlier.notified() => {}
+                () = tokio::time::sleep_until(self.clock.to_tokio(wake_at)) => {}
+            }
+            self.expire();
+        }
+    }
+
+    /// Ends what has passed its deadline.
+    fn expire(self: &Arc<Self>) {
+        let now = self.clock.now();
+        let mut late = Vec::new();
+        let follow_ups = {
+            let mut state = self.lock();
+            state.mux.tick(now);
+            for ticket in state.deadlines.passed(now) {
+                if let Some(cancelled) = state.mux.cancel(now, ticket) {
+                    state.deadlines.remove(cancelled.completion.slot);
+                    late.push(cancelled);
+                }
+            }
+            state.follow_ups(now)
+        };
+        self.follow_up(follow_ups);
+        for cancelled in late {
+            let address = self.address.clone();
+            let error = TransportError::Deadline {
+                address,
+                sent: cancelled.sent,
+            };
+            cancelled.completion.answer(Err(error));
+        }
+    }
+
+    /// What the pool holds and has done.
+    pub(crate) fn stats(&self) -> PoolStats {
+        let state = self.lock();
+        PoolStats {
+            is_connected: state.connections.is_some(),
+            mux: *state.mux.stats(),
+            queued: state.mux.queued(),
+            in_flight: state.mux.in_flight(),
+        }
+    }
+
+    /// Changes the multiplexer and does what follows from it.
+    fn change<R>(
+        self: &Arc<Self>,
+        ended: &mut Ended,
+        change: impl FnOnce(&mut Mux<Waiter>, Instant, &mut Ended) -> R,
+    ) -> R {
+        let now = self.clock.now();
+        let (result, follow_ups) = {
+            let mut state = self.lock();
+            let result = change(&mut state.mux, now, ended);
+            for done in ended.iter() {
+                state.deadlines.remove(done.completion.slot);
+            }
+            (result, state.follow_ups(now))
+        };
+        self.follow_up(follow_ups);
+        answer_all(ended);
+        result
+    }
+
+    fn follow_up(self: &Arc<Self>, follow_ups: FollowUps) {
+        for writer in follow_ups.wake {
+            writer.wake();
+        }
+        if follow_ups.maintain {
+            self.tasks.spawn(self.clone().run_maintenance());
+        }
+        if !follow_ups.connect.is_empty() {
+            let connections = self.lock().connections.clone();
+            for link in follow_ups.connect {
+                if let Some(connections) = &connections {
+                    connections.spawn(stream::run(self.clone(), link, connections.clone()));
+                }
+            }
+        }
+        if follow_ups.notify {
+            self.earlier.notify_one();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // The multiplexer has no panic in it.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn follow_ups(&mut self, now: Instant) -> FollowUps {
+        let mut follow_ups = FollowUps::default();
+        while let Some(link) = self.mux.poll_connect(now) {
+            follow_ups.connect.push(link);
+        }
+        while let Some(link) = self.mux.poll_wake() {
+            follow_ups
+                .wake
+                .push(self.writers[link.connection()].clone());
+        }
+        let next = self.next_deadline();
+        if next < self.wake_at {
+            self.wake_at = next;
+            follow_ups.notify = true;
+        }
+        follow_ups
+    }
+
+    fn next_deadline(&self) -> Instant {
+        self.mux
+            .next_deadline()
+            .unwrap_or(Instant::FAR_FUTURE)
+            .min(self.deadlines.first())
+    }
+}
+
+impl Waiter {
+    fn answer(self, result: Result<Answer, TransportError>) {
+        let queued_at = self.queued_at;
+        self.reply.complete(Reply::Response(result.map(|answer| {
+            let queued = answer.sent_at - queued_at;
+            Received::new(Payload::Encoded(answer), queued)
+        })));
+    }
+}
+
+fn answer_all(ended: &mut Ended) {
+    for done in ended.drain(..) {
+        done.completion.answer(done.result);
+    }
+}
+
+/// What a pool holds and has done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PoolStats {
+    pub(crate) is_connected: bool,
+    pub(crate) mux: MuxStats,
+    pub(crate) queued: usize,
+    pub(crate) in_flight: usize,
+}

@@ -1,0 +1,59 @@
+//! Finds a BatchCommands stream that is dead on a live connection. An HTTP/2 ping covers one hop only: a proxy responds
+//! to it even if it has lost its connection to the store.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tikv_core::batch_commands::frame::RequestFrame;
+use tikv_core::batch_commands::mux::Link;
+use tikv_core::planted_bug::{Bug, is_planted};
+
+use super::Pool;
+use crate::runtime::writer::Writer;
+
+/// An empty request that the writer of a stream sends on demand.
+#[derive(Debug, Default)]
+pub(super) struct Probe {
+    is_due: AtomicBool,
+}
+
+impl Probe {
+    /// The frame of the probe, once for each time that it is due.
+    pub(super) fn take(&self) -> Option<RequestFrame> {
+        let is_due = self.is_due.swap(false, Ordering::AcqRel);
+        is_due.then(RequestFrame::probe)
+    }
+
+    /// Sends a probe whenever the stream has been silent for the keepalive interval. Returns if that gets no response.
+    ///
+    /// The probe may wait behind a slow upload or download. So it has the keepalive timeout, or until the last deadline
+    /// of the requests before it if that is later.
+    pub(super) async fn watch(&self, pool: &Pool, link: Link, writer: &Writer) {
+        let (config, clock) = (pool.dialer.config(), pool.clock);
+        let interval = config.keepalive_interval;
+        // The start of the silence that was probed, and when the probe expires.
+        let mut probed = None;
+        loop {
+            let now = clock.now();
+            let silence = pool.silence(link);
+            let wake_at = match (silence, probed) {
+                _ if is_planted(Bug::SilentStreamKept) => now + interval,
+                (None, _) => now + interval,
+                (Some(silence), Some((since, expires))) if since == silence.since => {
+                    if expires <= now {
+                        return;
+                    }
+                    (now + interval).min(expires)
+                }
+                (Some(silence), _) if now < silence.since + interval => silence.since + interval,
+                (Some(silence), _) => {
+                    let expires = silence.last_deadline.max(now + config.keepalive_timeout);
+                    probed = Some((silence.since, expires));
+                    self.is_due.store(true, Ordering::Release);
+                    writer.wake();
+                    continue;
+                }
+            };
+            tokio::time::sleep_until(clock.to_tokio(wake_at)).await;
+        }
+    }
+}

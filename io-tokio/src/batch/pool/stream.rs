@@ -1,0 +1,137 @@
+//! One connection to a store and its BatchCommands stream, from connecting to the break.
+//!
+//! The task only moves bytes: frames are put together from parts and taken apart into slices, and
+//! no message is encoded or decoded here.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use futures_core::Stream;
+use tikv_core::batch_commands::frame::{RequestFrame, SplitFrame};
+use tikv_core::batch_commands::mux::Link;
+use tikv_core::driver::TransportError;
+use tikv_core::planted_bug::{Bug, is_planted};
+use tonic::Request;
+use tonic::codec::EncodeBuf;
+
+use super::Pool;
+use super::probe::Probe;
+use crate::batch::messages::Messages;
+use crate::grpc::connection::Connection;
+use crate::grpc::raw_codec::RawMessage;
+use crate::net::status;
+use crate::runtime::tasks::{Tasks, catch_panic};
+use crate::runtime::writer::{Outgoing, StreamGuard};
+
+const PATH: &str = "/tikvpb.Tikv/BatchCommands";
+
+/// Runs one connection until it breaks. Its tasks belong to `tasks`.
+pub(crate) async fn run(pool: Arc<Pool>, link: Link, tasks: Tasks) {
+    let error = match catch_panic(run_stream(&pool, link, &tasks)).await {
+        Ok(Ok(reason)) => status::broken(pool.address(), reason),
+        Ok(Err(error)) => return pool.on_connect_failed(link, &status::reason(&error)),
+        Err(_) if is_planted(Bug::StreamPanicNotReported) => return,
+        Err(panic) => status::broken(pool.address(), panic),
+    };
+    pool.on_broken(link, &error);
+}
+
+/// Sends and receives until the stream ends, and returns why it ended. Fails if it can't be opened.
+async fn run_stream(
+    pool: &Arc<Pool>,
+    link: Link,
+    tasks: &Tasks,
+) -> Result<Arc<str>, TransportError> {
+    let connection = pool.dialer.connect(pool.address(), tasks).await?;
+    let metadata = pool
+        .dialer
+        .metadata(&connection, PATH, pool.forward_to.as_deref())?;
+    let (life, probe) = (StreamGuard::begin(), Arc::<Probe>::default());
+    let writer = life.writer();
+    if !pool.on_connected(link, writer.clone()) {
+        return Ok("the connection is not needed".into());
+    }
+    let frames = Frames {
+        pool: pool.clone(),
+        link,
+        outgoing: life.outgoing(),
+        probe: probe.clone(),
+    };
+    let request = Request::from_parts(metadata, Default::default(), frames);
+    Ok(tokio::select! {
+        biased;
+        Err(reason) = receive(pool, link, connection, request) => reason,
+        () = probe.watch(pool, link, &writer) => "no response on the stream, even to an empty request".into(),
+    })
+}
+
+async fn receive(
+    pool: &Arc<Pool>,
+    link: Link,
+    connection: Connection,
+    request: Request<Frames>,
+) -> Result<Infallible, Arc<str>> {
+    let compression = pool.dialer.config().compression;
+    // The headers of a server's answer come with its first frame of answers. Requests do not wait
+    // for them: the connection pulls them out of `request` meanwhile.
+    let mut answers = Messages::open(connection, PATH, request, compression).await?;
+    let mut frame = SplitFrame::default();
+    let mut ended = Vec::new();
+    loop {
+        let bytes = answers.next().await?;
+        frame.read(bytes).map_err(|error| error.to_string())?;
+        pool.receive(link, &mut frame, &mut ended);
+    }
+}
+
+/// What a connection is to send.
+struct Frames {
+    pool: Arc<Pool>,
+    link: Link,
+    outgoing: Outgoing,
+    probe: Arc<Probe>,
+}
+
+impl Stream for Frames {
+    type Item = Frame;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Frame>> {
+        let this = self.get_mut();
+        this.outgoing.poll_next(cx, || {
+            let probe = this.probe.take();
+            let frame = probe.or_else(|| this.pool.poll_frame(this.link))?;
+            let sent_unix_ns = unix_ns();
+            Some(Frame {
+                frame,
+                sent_unix_ns,
+            })
+        })
+    }
+}
+
+/// A frame with the time at which it is sent.
+struct Frame {
+    frame: RequestFrame,
+    sent_unix_ns: u64,
+}
+
+impl RawMessage for Frame {
+    fn len(&self) -> usize {
+        self.frame.encoded_len(self.sent_unix_ns)
+    }
+
+    fn put(self, buf: &mut EncodeBuf<'_>) {
+        self.frame.encode(self.sent_unix_ns, buf);
+    }
+}
+
+/// The wall clock, from which the server measures the way; 0 if it is of no use.
+fn unix_ns() -> u64 {
+    let since_epoch = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    u64::try_from(since_epoch.as_nanos()).unwrap_or(0)
+}

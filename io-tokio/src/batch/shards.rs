@@ -1,0 +1,85 @@
+//! Divides the connections to one store among several pools, so that threads do not all take the same lock.
+
+use std::sync::Arc;
+
+use super::pool::{Pool, PoolStats};
+use crate::config::GrpcConfig;
+use crate::runtime::thread;
+
+/// While one connection of a pool is stalled or broken, its requests use another.
+const CONNECTIONS_MIN: usize = 2;
+
+/// The pools of one store. There is at least one.
+#[derive(Debug)]
+pub(crate) struct Shards(Box<[Arc<Pool>]>);
+
+impl Shards {
+    /// Creates the pools for `workers` worker threads. `make` receives each pool's connection count.
+    pub(crate) fn new(
+        config: &GrpcConfig,
+        workers: usize,
+        make: impl FnMut(usize) -> Arc<Pool>,
+    ) -> Self {
+        Shards(sizes(config, workers).map(make).collect())
+    }
+
+    pub(crate) fn single(pool: Arc<Pool>) -> Self {
+        Shards([pool].into())
+    }
+
+    /// The pool of the calling thread.
+    pub(crate) fn local(&self) -> &Arc<Pool> {
+        &self.0[thread::index(self.0.len())]
+    }
+
+    pub(crate) fn find(&self, id: u64) -> Option<&Arc<Pool>> {
+        self.0.iter().find(|pool| pool.id() == id)
+    }
+
+    pub(crate) fn reconnect(&self) {
+        self.0.iter().for_each(Pool::reconnect);
+    }
+
+    pub(crate) fn close(&self) {
+        self.0.iter().for_each(|pool| pool.close());
+    }
+
+    pub(crate) fn stats(&self) -> impl Iterator<Item = PoolStats> {
+        self.0.iter().map(|pool| pool.stats())
+    }
+}
+
+/// The number of connections of each pool.
+fn sizes(config: &GrpcConfig, workers: usize) -> impl Iterator<Item = usize> {
+    let pools = match config.max_in_flight {
+        // Requests that wait for the limit are served by priority, which needs one queue.
+        Some(_) => 1,
+        None => workers.min(config.connections / CONNECTIONS_MIN).max(1),
+    };
+    (0..pools).map(move |pool| (config.connections + pool) / pools)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_are_divided_among_workers() {
+        for (connections, max_in_flight, workers, expected) in [
+            (1, None, 8, &[1][..]),
+            (3, None, 8, &[3]),
+            (4, None, 1, &[4]),
+            (4, None, 8, &[2, 2]),
+            (4, Some(100), 8, &[4]),
+            (7, None, 8, &[2, 2, 3]),
+            (16, None, 3, &[5, 5, 6]),
+        ] {
+            let config = GrpcConfig {
+                connections,
+                max_in_flight,
+                ..GrpcConfig::default()
+            };
+            assert_eq!(sizes(&config, workers).collect::<Vec<_>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Opens one connection: the address, a byte stream from the connector, TLS, HTTP/2.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use http::Uri;
+use tikv_core::driver::{Endpoint, TransportError};
+use tokio::time::timeout;
+use tonic::client::Grpc;
+use tonic::metadata::MetadataMap;
+
+use super::connect_error::{Failure, Stage};
+use super::connection::Connection;
+use crate::config::{Config, GrpcConfig};
+use crate::net::address::{Address, AddressMap};
+use crate::net::connector::{Connector, Target};
+use crate::net::tcp::Tcp;
+use crate::net::tls::Tls;
+use crate::runtime::tasks::{Tasks, catch_panic};
+
+/// After how long without a result another attempt to connect begins.
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
+/// How many attempts run beside each other.
+const ATTEMPTS_MAX: usize = 5;
+
+/// Makes the connections of a driver, and the headers of their calls.
+#[derive(Debug)]
+pub(crate) struct Dialer {
+    config: GrpcConfig,
+    tls: Option<Tls>,
+    connector: Connector,
+    address_map: AddressMap,
+    tcp: Tcp,
+    has_connected: AtomicBool,
+}
+
+impl Dialer {
+    pub(crate) fn new(config: &Config) -> tikv_core::Result<Self> {
+        Ok(Dialer {
+            address_map: config.grpc.parsed_address_map()?,
+            tcp: Tcp::new(config.grpc.connect_timeout, config.grpc.keepalive_timeout),
+            config: config.grpc.clone(),
+            tls: config.tls.clone(),
+            connector: config.connector.clone(),
+            has_connected: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn config(&self) -> &GrpcConfig {
+        &self.config
+    }
+
+    /// Connects to a store's address or a URL of PD, and waits for the server's HTTP/2 settings. Ends after
+    /// [`connect_timeout`](GrpcConfig::connect_timeout) at the latest. The connection's tasks belong to `tasks`.
+    ///
+    /// While one attempt hangs, others begin beside it: lost packets are retransmitted so seldom that a server that has come
+    /// back would be noticed late, and a load balancer may choose another server.
+    pub(crate) async fn connect(
+        &self,
+        address: &Arc<str>,
+        tasks: &Tasks,
+    ) -> Result<Connection, TransportError> {
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            if attempts.len() < ATTEMPTS_MAX {
+                attempts.push(self.attempt(address, tasks));
+            }
+            if let Ok(Some(result)) = timeout(ATTEMPT_INTERVAL, attempts.next()).await {
+                return result;
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        address: &Arc<str>,
+        tasks: &Tasks,
+    ) -> Result<Connection, TransportError> {
+        let (server, origin) = self.parse(address).map_err(|message| {
+            let (address, message) = (address.clone(), message.into());
+            TransportError::Address { address, message }
+        })?;
+        let mapped = self.address_map.get(&server);
+        let (mut stage, limit) = (Stage::Stream, self.config.connect_timeout);
+        let connecting = async {
+            let target = mapped.as_ref().unwrap_or(&server).to_string();
+            let stream = self
+                .connector
+                .open(Target::new(target, self.tcp.clone()))
+                .await?;
+            let stream = match &self.tls {
+                Some(tls) => {
+                    stage = Stage::Tls;
+                    tls.connect(server.host(), stream).await?
+                }
+                None => stream,
+            };
+            stage = Stage::Http2;
+            Connection::handshake(stream, origin, &self.config, tasks).await
+        };
+        let error = match timeout(limit, catch_panic(connecting)).await {
+            Ok(Ok(Ok(connection))) => {
+                self.has_connected.store(true, Ordering::Relaxed);
+                return Ok(connection);
+            }
+            Ok(Ok(Err(error))) => error,
+            Ok(Err(panic)) => io::Error::other(&*panic),
+            Err(_) => stage.timed_out(limit),
+        };
+        let failure = Failure {
+            error,
+            stage,
+            mapped,
+            has_connected: self.has_connected.load(Ordering::Relaxed),
+        };
+        Err(failure.into_error(address))
+    }
+
+    /// TLS is used when the driver has been given an authority to trust, and never otherwise: a
+    /// URL that asks for it then is an error, not a plain connection.
+    fn parse(&self, address: &str) -> Result<(Address, Uri), String> {
+        let is_tls = self.tls.is_some();
+        if !is_tls && address.starts_with("https://") {
+            return Err("the address asks for TLS, but `Config::tls` is not set".into());
+        }
+        let server = Address::parse(address)?.with_default_port(is_tls);
+        let origin = server.uri(is_tls)?;
+        Ok((server, origin))
+    }
+
+    /// The headers of a call: those of the application, and the server that the call is to be forwarded to.
+    pub(crate) fn metadata(
+        &self,
+        connection: &Connection,
+        path: &str,
+        forward_to: Option<&Endpoint>,
+    ) -> Result<MetadataMap, TransportError> {
+        let headers = self.connector.headers(connection.authority(), path);
+        let mut headers = headers.map_err(|error| TransportError::Refused(Box::new(error)))?;
+        if let Some(to) = forward_to {
+            let name = match to.store_id() {
+                Some(_) => "tikv-forwarded-host",
+                None => "pd-forwarded-host",
+            };
+            let host = to.address().parse().map_err(|_| TransportError::Address {
+                address: to.address().clone(),
+                message: "the address is not valid in gRPC metadata".into(),
+            })?;
+            headers.insert(name, host);
+        }
+        Ok(MetadataMap::from_headers(headers))
+    }
+
+    /// A client for raw messages of any size to a store, with compression.
+    #[cfg(feature = "gzip")]
+    pub(crate) fn store_client(&self, connection: &Connection) -> Grpc<Connection> {
+        use tonic::codec::CompressionEncoding;
+
+        use crate::config::Compression;
+
+        // Whether responses are compressed is up to the store. `pool::messages` accepts the same encodings.
+        let client = connection.client();
+        let client = client.accept_compressed(CompressionEncoding::Gzip);
+        match self.config.compression {
+            Compression::None => client,
+            Compression::Gzip => client.send_compressed(CompressionEncoding::Gzip),
+        }
+    }
+
+    #[cfg(not(feature = "gzip"))]
+    pub(crate) fn store_client(&self, connection: &Connection) -> Grpc<Connection> {
+        connection.client()
+    }
+}

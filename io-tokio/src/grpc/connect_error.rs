@@ -1,0 +1,179 @@
+//! Classifies a failed attempt to connect: whether another attempt can help, and what to check.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tikv_core::driver::TransportError;
+
+use super::connection::NotHttp2;
+use crate::net::address::Address;
+use crate::net::tls::Rejection;
+
+/// The step at which connecting failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Stream,
+    Tls,
+    Http2,
+}
+
+impl Stage {
+    pub(crate) fn timed_out(self, limit: Duration) -> io::Error {
+        let what = match self {
+            Stage::Stream => "no connection",
+            Stage::Tls => "the connection was accepted, but there was no TLS handshake",
+            Stage::Http2 => "the connection was accepted, but the server sent nothing",
+        };
+        let message = format!("{what} within {limit:?} (grpc.connect_timeout)");
+        io::Error::new(ErrorKind::TimedOut, message)
+    }
+}
+
+/// A failed attempt to connect.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) error: io::Error,
+    pub(crate) stage: Stage,
+    /// The address that was used in place of the server's own.
+    pub(crate) mapped: Option<Address>,
+    /// Whether any connection of the driver has succeeded.
+    pub(crate) has_connected: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Permanent,
+    Temporary,
+    /// The server closed the connection without a reason. The core adds what to check if this persists.
+    Closed,
+}
+
+impl Failure {
+    pub(crate) fn into_error(self, address: &Arc<str>) -> TransportError {
+        let (verdict, hint) = self.classify();
+        let mut message = match hint {
+            Some(hint) => format!("{hint} ({})", self.error),
+            None => self.error.to_string(),
+        };
+        if let Some(mapped) = &self.mapped {
+            message += &format!(" (grpc.address_map replaces the address with {mapped})");
+        }
+        let (address, message) = (address.clone(), message.into());
+        match verdict {
+            Verdict::Permanent => TransportError::Address { address, message },
+            Verdict::Temporary => TransportError::Connect { address, message },
+            Verdict::Closed => TransportError::Broken {
+                address,
+                message,
+                sent: false,
+            },
+        }
+    }
+
+    fn classify(&self) -> (Verdict, Option<&'static str>) {
+        // Once the certificates have worked, a rejection probably means that they are being renewed.
+        let certificate = match self.has_connected {
+            true => Verdict::Temporary,
+            false => Verdict::Permanent,
+        };
+        let is_closed = matches!(
+            self.error.kind(),
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+        );
+        let is_other_protocol = self.error.get_ref().is_some_and(|it| it.is::<NotHttp2>());
+        let (verdict, hint) = match (Rejection::of(&self.error), self.stage) {
+            (Some(Rejection::NotTls), _) => (Verdict::Permanent, "the server does not speak TLS"),
+            (Some(Rejection::ServerName), _) => (
+                certificate,
+                "the server's certificate needs its host as a subject alternative name, since the common name is \
+                 ignored; or set `Tls::server_name`",
+            ),
+            (Some(Rejection::ServerCertificate), _) => (
+                certificate,
+                "the server's certificate was rejected; check it against the CA of `Config::tls`",
+            ),
+            (Some(Rejection::ClientCertificate), _) => (
+                certificate,
+                "the server requires a valid client certificate; check `Tls::identity_files`",
+            ),
+            _ if is_other_protocol => (
+                Verdict::Permanent,
+                "the port does not speak plain gRPC: it may be a status port, or require TLS",
+            ),
+            // Or it is just stopping, so the attempt is worth repeating.
+            (None, Stage::Tls) if is_closed => (
+                Verdict::Temporary,
+                "the server closed the connection during the TLS handshake; check that TLS is enabled on the server",
+            ),
+            (None, Stage::Http2) if is_closed => return (Verdict::Closed, None),
+            // Also if the host is unknown: names of servers may appear with the servers.
+            (None, _) => return (Verdict::Temporary, None),
+        };
+        (verdict, Some(hint))
+    }
+}
+
+#[cfg(all(test, feature = "tls"))]
+mod tests {
+    use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+
+    use super::Stage::{Http2, Stream, Tls};
+    use super::Verdict::{Closed, Permanent, Temporary};
+    use super::*;
+
+    #[test]
+    fn only_what_another_attempt_cannot_change_is_permanent() {
+        let tls = |error: Error| io::Error::new(ErrorKind::InvalidData, error);
+        let certificate = |error: CertificateError| tls(error.into());
+        let refused = || tls(Error::AlertReceived(AlertDescription::CertificateRequired));
+        let plain = tls(InvalidMessage::InvalidContentType.into());
+        for (error, stage, has_connected, expected) in [
+            (
+                ErrorKind::ConnectionRefused.into(),
+                Stream,
+                false,
+                Temporary,
+            ),
+            (ErrorKind::UnexpectedEof.into(), Tls, false, Temporary),
+            (ErrorKind::ConnectionReset.into(), Http2, false, Closed),
+            (Http2.timed_out(Duration::ZERO), Http2, false, Temporary),
+            (io::Error::other(NotHttp2), Http2, true, Permanent),
+            (plain, Tls, true, Permanent),
+            (
+                certificate(CertificateError::NotValidForName),
+                Tls,
+                false,
+                Permanent,
+            ),
+            (
+                certificate(CertificateError::UnknownIssuer),
+                Tls,
+                false,
+                Permanent,
+            ),
+            (
+                certificate(CertificateError::UnknownIssuer),
+                Tls,
+                true,
+                Temporary,
+            ),
+            (
+                certificate(CertificateError::NotValidYet),
+                Tls,
+                false,
+                Temporary,
+            ),
+            (refused(), Http2, false, Permanent),
+            (refused(), Http2, true, Temporary),
+        ] {
+            let failure = Failure {
+                error,
+                stage,
+                mapped: None,
+                has_connected,
+            };
+            assert_eq!(failure.classify().0, expected, "{failure:?}");
+        }
+    }
+}

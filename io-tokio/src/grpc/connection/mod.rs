@@ -1,0 +1,217 @@
+//! One HTTP/2 connection, and the gRPC calls on it.
+//!
+//! It never reconnects. When the last handle and the last call are gone, its tasks stop at once and drop the byte stream,
+//! so that nothing more is delivered.
+
+mod keepalive;
+mod transport;
+
+use std::error::Error as StdError;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use futures_core::future::BoxFuture;
+use http::header::USER_AGENT;
+use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use http_body::Frame;
+use hyper::body::Incoming;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tikv_core::planted_bug::{Bug, is_planted};
+use tonic::body::Body;
+use tonic::client::Grpc;
+use tower_service::Service;
+
+pub(crate) use self::transport::NotHttp2;
+
+use self::keepalive::{Calls, Keepalive};
+use self::transport::Transport;
+use crate::config::GrpcConfig;
+use crate::net::connector::BoxStream;
+use crate::net::status;
+use crate::net::status::NotSent;
+use crate::runtime::tasks::Tasks;
+
+/// The largest HTTP/2 frame that a server may send. With the default of 16 KiB, a page of a scan takes many system
+/// calls. A connection may keep a buffer of this size.
+const FRAME_BYTES_MAX: u32 = 1 << 20;
+/// The largest window of HTTP/2. The connection has it, so that a stream that is not read blocks only itself.
+const WINDOW_BYTES_MAX: u32 = 0x7FFF_FFFF;
+/// hyper only sends the pings. It would time out on one that waits behind a slow upload, so [`Keepalive`] decides.
+const PING_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const AGENT: &str = concat!("tikv-rust/", env!("CARGO_PKG_VERSION"));
+
+/// A handle of a connection.
+#[derive(Clone)]
+pub(crate) struct Connection {
+    sender: SendRequest<Body>,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    /// The scheme and the authority of all requests.
+    origin: Uri,
+    calls: Arc<Calls>,
+    tasks: Tasks,
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.tasks.stop();
+    }
+}
+
+impl Connection {
+    /// Starts HTTP/2, and waits for the first frame of the server: a tunnel accepts a connection long before it has
+    /// reached the server.
+    pub(crate) async fn handshake(
+        stream: BoxStream,
+        origin: Uri,
+        config: &GrpcConfig,
+        tasks: &Tasks,
+    ) -> io::Result<Self> {
+        let shared = Arc::new(Shared {
+            origin,
+            calls: Calls::new(),
+            tasks: tasks.child(),
+        });
+        let keepalive = Keepalive::new(config, shared.calls.clone());
+        let (transport, preface) = Transport::new(stream, keepalive);
+        let started = Builder::new(shared.tasks.clone())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(config.keepalive_interval)
+            .keep_alive_timeout(PING_TIMEOUT)
+            .max_frame_size(FRAME_BYTES_MAX)
+            .initial_stream_window_size(config.window_bytes)
+            .initial_connection_window_size(WINDOW_BYTES_MAX)
+            .handshake(TokioIo::new(transport))
+            .await;
+        let sender = started.map(|(sender, dispatch)| {
+            let calls = shared.calls.clone();
+            shared.tasks.spawn(async move {
+                // Each call gets the error of the connection.
+                drop(dispatch.await);
+                calls.on_draining();
+            });
+            sender
+        });
+        // After an I/O error, this has the original one.
+        let closed = |_| io::Error::from(io::ErrorKind::ConnectionReset);
+        preface.await.map_err(closed)??;
+        let sender = sender.map_err(|error| io::Error::other(&*status::cause(&error)))?;
+        Ok(Connection { sender, shared })
+    }
+
+    /// A client for raw messages of any size.
+    pub(crate) fn client(&self) -> Grpc<Connection> {
+        Grpc::new(self.clone())
+            .max_decoding_message_size(usize::MAX)
+            .max_encoding_message_size(usize::MAX)
+    }
+
+    /// The server's `host:port`.
+    pub(crate) fn authority(&self) -> &str {
+        self.shared.origin.authority().map_or("", |it| it.as_str())
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.shared.calls.age()
+    }
+
+    /// Whether it accepts no more calls.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    /// Whether both are handles of the same connection.
+    pub(crate) fn is(&self, other: &Connection) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Connection({})", self.authority())
+    }
+}
+
+impl Service<Request<Body>> for Connection {
+    type Response = Response<Body>;
+    type Error = Box<dyn StdError + Send + Sync>;
+    type Future = BoxFuture<'static, Result<Response<Body>, Self::Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let mut call = Call::begin(self.clone());
+        Box::pin(async move {
+            let mut uri = call.0.shared.origin.clone().into_parts();
+            uri.path_and_query = request.uri().path_and_query().cloned();
+            *request.uri_mut() = Uri::from_parts(uri)?;
+            let agent = request.headers_mut().entry(USER_AGENT);
+            agent.or_insert(HeaderValue::from_static(AGENT));
+            match call.0.sender.try_send_request(request).await {
+                Ok(mut response) => {
+                    remove_details(response.headers_mut());
+                    Ok(response.map(|body| Body::new(ResponseBody { body, call })))
+                }
+                // hyper returns a request that it has not begun to send.
+                Err(error) if error.message().is_some() => Err(NotSent.into()),
+                Err(error) => Err(error.into_error().into()),
+            }
+        })
+    }
+}
+
+/// An open call. It keeps its connection open.
+struct Call(Connection);
+
+impl Call {
+    fn begin(connection: Connection) -> Self {
+        connection.shared.calls.begin();
+        Call(connection)
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.0.shared.calls.end();
+    }
+}
+
+struct ResponseBody {
+    body: Incoming,
+    call: Call,
+}
+
+impl http_body::Body for ResponseBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let mut frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        self.call.0.shared.calls.on_consumed();
+        if let Some(Ok(frame)) = &mut frame
+            && let Some(trailers) = frame.trailers_mut()
+        {
+            remove_details(trailers);
+        }
+        Poll::Ready(frame)
+    }
+}
+
+/// tonic panics if the details of a status are not Base64. The client does not use them.
+fn remove_details(headers: &mut HeaderMap) {
+    if !is_planted(Bug::StreamPanicNotReported) {
+        headers.remove("grpc-status-details-bin");
+    }
+}

@@ -1,0 +1,9 @@
+//! HTTP/2 connections, and the gRPC calls on them other than BatchCommands.
+
+pub(crate) mod connect;
+mod connect_error;
+pub(crate) mod connection;
+mod exchange;
+pub(crate) mod raw_codec;
+pub(crate) mod tso;
+pub(crate) mod unary;

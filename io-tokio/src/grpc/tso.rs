@@ -1,0 +1,468 @@
+//! The timestamp stream of one member of PD, or of one server of the timestamp microservice.
+//!
+//! Who asks for how many timestamps, and who gets which, is decided by [`TsoBatcher`]; this file
+//! gives it a lock, a clock and a task. The task exists while a caller waits or the stream is in
+//! use: it owns the stream and watches the deadlines.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_core::Stream;
+use http::uri::PathAndQuery;
+use prost::Message;
+use tikv_core::driver::{
+    Endpoint, Instant, Reply, Responder, TransportError, TsoGroup, TsoRequest,
+};
+use tikv_core::planted_bug::{Bug, is_planted};
+use tikv_core::tso::{TsoBatcher, TsoConfig, TsoDone, TsoGrant, TsoRejected, TsoTicket};
+use tikv_proto::{pdpb, tsopb};
+use tokio::sync::Notify;
+
+use super::connection::Connection;
+use super::raw_codec::RawCodec;
+use super::unary::UnaryChannel;
+use crate::net::status;
+use crate::runtime::clock::Clock;
+use crate::runtime::deadlines::Deadlines;
+use crate::runtime::tasks::{Tasks, catch_panic};
+use crate::runtime::writer::{Outgoing, StreamGuard, Writer};
+
+/// The timestamp stream of one server.
+#[derive(Debug)]
+pub(crate) struct TsoStream {
+    id: u64,
+    channel: Arc<UnaryChannel>,
+    cluster_id: u64,
+    /// `None` for a member of PD.
+    group: Option<TsoGroup>,
+    /// The leader of PD, if the member at the other end forwards the stream to it.
+    forward_to: Option<Arc<Endpoint>>,
+    clock: Clock,
+    tasks: Tasks,
+    idle_timeout: Duration,
+    /// How long PD may take to answer before its stream is given up.
+    batch_timeout: Duration,
+    state: Mutex<State>,
+    /// Notified when a deadline is earlier than the task knows.
+    earlier: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    batcher: TsoBatcher<Waiter>,
+    deadlines: Deadlines<TsoTicket>,
+    /// When the task wakes by itself.
+    wake_at: Instant,
+    /// Whether there is a task.
+    streaming: bool,
+    /// The stream that the task has open, or will have.
+    writer: Arc<Writer>,
+    last_used: Instant,
+}
+
+/// A call that waits for a timestamp.
+#[derive(Debug)]
+struct Waiter {
+    reply: Responder,
+    slot: u32,
+}
+
+impl TsoStream {
+    pub(crate) fn new(
+        id: u64,
+        channel: Arc<UnaryChannel>,
+        request: &TsoRequest,
+        clock: Clock,
+        tasks: Tasks,
+        batch_timeout: Duration,
+    ) -> Arc<Self> {
+        let is_forwarded = *channel.address() != request.url;
+        let config = TsoConfig {
+            batch_timeout,
+            ..TsoConfig::default()
+        };
+        Arc::new(TsoStream {
+            id,
+            state: Mutex::new(State {
+                batcher: TsoBatcher::new(channel.address().clone(), config),
+                deadlines: Deadlines::new(),
+                wake_at: Instant::FAR_FUTURE,
+                streaming: false,
+                writer: Arc::default(),
+                last_used: Instant::ZERO,
+            }),
+            idle_timeout: channel.dialer().config().idle_timeout,
+            channel,
+            cluster_id: request.cluster_id,
+            group: request.group,
+            forward_to: is_forwarded.then(|| Endpoint::pd(request.url.clone())),
+            clock,
+            tasks,
+            batch_timeout,
+            earlier: Notify::new(),
+        })
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Whether this is the stream for a request that is sent to `to`.
+    pub(crate) fn serves(&self, request: &TsoRequest, to: &Arc<str>) -> bool {
+        let own = self.channel.address();
+        let server = self.forward_to.as_ref().map_or(own, |it| it.address());
+        (self.cluster_id, self.group) == (request.cluster_id, request.group)
+            && (own, server) == (to, &request.url)
+    }
+
+    /// Asks for a timestamp. The reply comes at the request's deadline at the latest.
+    pub(crate) fn push(
+        self: &Arc<Self>,
+        request: &TsoRequest,
+        reply: Responder,
+    ) -> Option<TsoTicket> {
+        let (ticket, writer, notify, start) = {
+            let mut state = self.lock();
+            let slot = state.deadlines.next_slot();
+            let waiter = Waiter { reply, slot };
+            match state.batcher.push(request.deadline, waiter) {
+                Ok(ticket) => {
+                    state.deadlines.insert(request.deadline, ticket);
+                    let notify = request.deadline < state.wake_at;
+                    state.wake_at = state.wake_at.min(request.deadline);
+                    let start = !std::mem::replace(&mut state.streaming, true);
+                    // The first request of a batch wakes the writer for all of them.
+                    let wakes = state.batcher.queued() == 1 && state.batcher.is_ready();
+                    let writer = wakes.then(|| state.writer.clone());
+                    (ticket, writer, notify, start)
+                }
+                Err(TsoRejected(waiter, error)) => {
+                    drop(state);
+                    waiter.answer(Err(error));
+                    return None;
+                }
+            }
+        };
+        if start {
+            self.tasks.spawn(self.clone().run());
+        } else {
+            if let Some(writer) = writer {
+                writer.wake();
+            }
+            if notify {
+                self.earlier.notify_one();
+            }
+        }
+        Some(ticket)
+    }
+
+    /// Takes a request back that nobody waits for any more.
+    pub(crate) fn cancel(&self, ticket: TsoTicket) {
+        let mut state = self.lock();
+        let cancelled = state.batcher.cancel(ticket);
+        if let Some(cancelled) = &cancelled {
+            state.deadlines.remove(cancelled.slot);
+        }
+        drop(state);
+        // Not under the lock: it may wake a task.
+        drop(cancelled);
+    }
+
+    /// Ends everything that is waited for.
+    pub(crate) fn close(&self) {
+        self.change(|batcher, done| batcher.close(done));
+    }
+
+    /// How many requests wait, and how many batches are under way.
+    pub(crate) fn pending(&self) -> usize {
+        let state = self.lock();
+        state.batcher.queued() + state.batcher.outstanding()
+    }
+
+    /// Keeps a stream as long as it is needed.
+    async fn run(self: Arc<Self>) {
+        loop {
+            let (mut used, mut has_received) = (None, false);
+            let life = StreamGuard::begin();
+            self.lock().writer = life.writer();
+            let error = tokio::select! {
+                biased;
+                ended = catch_panic(self.run_stream(&life, &mut used, &mut has_received)) => match ended {
+                    Ok(error) => error,
+                    Err(_) if is_planted(Bug::StreamPanicNotReported) => return,
+                    Err(panic) => status::broken(self.channel.address(), panic),
+                },
+                end = self.watch() => match end {
+                    Some(error) => error,
+                    None => return,
+                },
+            };
+            drop(life);
+            if let (Some(connection), TransportError::Deadline { .. }) = (used, &error) {
+                self.channel.on_timeout(&connection, self.batch_timeout);
+            }
+            let message = status::reason(&error);
+            let waiting = {
+                let mut done = Vec::new();
+                let mut state = self.lock();
+                state.batcher.on_broken(&error, &mut done);
+                if !has_received {
+                    // A stream without a response counts as a failed connection; the next request tries again.
+                    state.batcher.on_connect_failed(&message, &mut done);
+                }
+                state.retire(&done);
+                let waiting = state.batcher.queued() > 0;
+                state.streaming = waiting;
+                drop(state);
+                deliver(done);
+                waiting
+            };
+            if !waiting {
+                return;
+            }
+        }
+    }
+
+    /// Sends and receives until the stream ends, and says how it ended.
+    async fn run_stream(
+        self: &Arc<Self>,
+        life: &StreamGuard,
+        used: &mut Option<Connection>,
+        has_received: &mut bool,
+    ) -> TransportError {
+        let address = self.channel.address();
+        let connection = match self.channel.connection().await {
+            Ok(connection) => &*used.insert(connection),
+            Err(error) => return error,
+        };
+        let path = match self.group {
+            None => "/pdpb.PD/Tso",
+            Some(_) => "/tsopb.TSO/Tso",
+        };
+        let dialer = self.channel.dialer();
+        let metadata = match dialer.metadata(connection, path, self.forward_to.as_deref()) {
+            Ok(metadata) => metadata,
+            Err(error) => return error,
+        };
+        let failed = |status: tonic::Status| {
+            // The name in the address may belong to another server by now: the next stream resolves it anew.
+            self.channel.discard(connection);
+            status::call_failed(address, &status)
+        };
+        let batches = Batches {
+            oracle: self.clone(),
+            outgoing: life.outgoing(),
+            writer: life.writer(),
+        };
+        let request = tonic::Request::from_parts(metadata, Default::default(), batches);
+        let (path, codec) = (PathAndQuery::from_static(path), RawCodec::<Bytes>::new());
+        // As on any stream, the answer's headers may come with the first answer only.
+        let mut answers = match connection.client().streaming(request, path, codec).await {
+            Ok(response) => response.into_inner(),
+            Err(status) => return failed(status),
+        };
+        loop {
+            match answers.message().await {
+                Ok(Some(bytes)) => {
+                    if let Err(error) = self.receive(bytes) {
+                        return error;
+                    }
+                    *has_received = true;
+                    // There is room for the next batch.
+                    life.writer().wake();
+                }
+                Ok(None) => return status::broken(address, "the server ended the stream".into()),
+                Err(status) => return failed(status),
+            }
+        }
+    }
+
+    fn next_batch(&self, writer: &Writer) -> Option<Bytes> {
+        let now = self.clock.now();
+        // Checked under the lock: a stream that has just broken must not take the batch of its successor.
+        let batch = self.change(|batcher, done| match writer.is_over() {
+            true => None,
+            false => batcher.poll_batch(now, done),
+        })?;
+        self.lock().last_used = now;
+        Some(encode_request(self.cluster_id, self.group, batch.count))
+    }
+
+    fn receive(&self, bytes: Bytes) -> Result<(), TransportError> {
+        let address = self.channel.address();
+        let unreadable = |message: String| TransportError::Decode {
+            address: address.clone(),
+            message: message.into(),
+        };
+        // `tsopb.TsoResponse` has the same fields, and more that are not needed.
+        let answer = pdpb::TsoResponse::decode(bytes).map_err(|e| unreadable(e.to_string()))?;
+        if let Some(error) = answer.header.and_then(|header| header.error)
+            && error.r#type != pdpb::ErrorType::Ok as i32
+        {
+            return Err(TransportError::Status {
+                address: address.clone(),
+                code: tonic::Code::Unknown as u32,
+                message: error.message.into(),
+            });
+        }
+        let timestamp = answer.timestamp.unwrap_or_default();
+        let grant = TsoGrant {
+            physical: timestamp.physical,
+            logical: timestamp.logical,
+            count: answer.count,
+            suffix_bits: timestamp.suffix_bits,
+        };
+        self.change(|batcher, done| batcher.on_reply(grant, done))
+            .map_err(|error| unreadable(error.to_string()))
+    }
+
+    /// Ends what has passed its deadline, until the stream must be given up (with the error) or
+    /// is needed no longer (without one).
+    async fn watch(&self) -> Option<TransportError> {
+        loop {
+            let now = self.clock.now();
+            let wake_at = {
+                let mut state = self.lock();
+                if state.batcher.next_deadline().is_some_and(|at| at <= now) {
+                    let address = self.channel.address().clone();
+                    return Some(TransportError::Deadline {
+                        address,
+                        sent: true,
+                    });
+                }
+                let idle_at = state.last_used + self.idle_timeout;
+                let used = state.batcher.queued() + state.batcher.outstanding() > 0;
+                if !used && idle_at <= now {
+                    state.streaming = false;
+                    return None;
+                }
+                // A batch that begins later is also given up later, so that its timeout need not
+                // wake this task: looking this often is enough.
+                let look_at = match state.batcher.next_deadline() {
+                    Some(at) => at,
+                    None if used => now + self.batch_timeout.min(self.idle_timeout),
+                    None => idle_at,
+                };
+                state.wake_at = state.deadlines.first().min(look_at);
+                state.wake_at
+            };
+            tokio::select! {
+                biased;
+                () = self.earlier.notified() => {}
+                () = tokio::time::sleep_until(self.clock.to_tokio(wake_at)) => {}
+            }
+            self.expire();
+        }
+    }
+
+    fn expire(&self) {
+        let now = self.clock.now();
+        let mut late = Vec::new();
+        {
+            let mut state = self.lock();
+            for ticket in state.deadlines.passed(now) {
+                let waiting = state.batcher.queued();
+                if let Some(waiter) = state.batcher.cancel(ticket) {
+                    let sent = state.batcher.queued() == waiting;
+                    state.deadlines.remove(waiter.slot);
+                    late.push((waiter, sent));
+                }
+            }
+        }
+        for (waiter, sent) in late {
+            let address = self.channel.address().clone();
+            waiter.answer(Err(TransportError::Deadline { address, sent }));
+        }
+    }
+
+    fn change<R>(
+        &self,
+        change: impl FnOnce(&mut TsoBatcher<Waiter>, &mut Vec<TsoDone<Waiter>>) -> R,
+    ) -> R {
+        let mut done = Vec::new();
+        let result = {
+            let mut state = self.lock();
+            let result = change(&mut state.batcher, &mut done);
+            state.retire(&done);
+            result
+        };
+        deliver(done);
+        result
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // The batcher has no panic in it.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn retire(&mut self, done: &[TsoDone<Waiter>]) {
+        for done in done {
+            self.deadlines.remove(done.completion.slot);
+        }
+    }
+}
+
+impl Waiter {
+    fn answer(self, result: Result<tikv_core::Timestamp, TransportError>) {
+        self.reply.complete(Reply::Timestamp(result));
+    }
+}
+
+fn deliver(done: Vec<TsoDone<Waiter>>) {
+    for done in done {
+        done.completion.answer(done.result);
+    }
+}
+
+fn encode_request(cluster_id: u64, group: Option<TsoGroup>, count: u32) -> Bytes {
+    let request = match group {
+        None => pdpb::TsoRequest {
+            header: Some(pdpb::RequestHeader {
+                cluster_id,
+                ..Default::default()
+            }),
+            count,
+            ..Default::default()
+        }
+        .encode_to_vec(),
+        Some(group) => tsopb::TsoRequest {
+            header: Some(tsopb::RequestHeader {
+                cluster_id,
+                keyspace: Some(tsopb::request_header::Keyspace::KeyspaceId(
+                    group.keyspace_id,
+                )),
+                keyspace_group_id: group.id,
+                ..Default::default()
+            }),
+            count,
+            ..Default::default()
+        }
+        .encode_to_vec(),
+    };
+    request.into()
+}
+
+/// What the stream is to send.
+struct Batches {
+    oracle: Arc<TsoStream>,
+    outgoing: Outgoing,
+    writer: Arc<Writer>,
+}
+
+impl Stream for Batches {
+    type Item = Bytes;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let Batches {
+            oracle,
+            outgoing,
+            writer,
+        } = self.get_mut();
+        outgoing.poll_next(cx, || oracle.next_batch(writer))
+    }
+}

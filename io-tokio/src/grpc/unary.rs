@@ -1,0 +1,346 @@
+//! The connection to one address for requests that BatchCommands does not carry: those to PD and TiFlash,
+//! a few to TiKV, and those that are answered by a stream. The timestamp stream opens on it, too.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_core::future::BoxFuture;
+use futures_util::FutureExt;
+use futures_util::future::Shared;
+use http::uri::PathAndQuery;
+use tikv_core::driver::{Endpoint, TransportError};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+use tonic::client::Grpc;
+use tonic::{Response, Status, Streaming};
+
+use super::connect::Dialer;
+use super::connection::Connection;
+use super::exchange::Exchange;
+use super::raw_codec::RawCodec;
+use crate::net::status;
+use crate::runtime::tasks::{Tasks, catch_panic};
+
+/// The least time between a failed attempt to connect and the next one.
+const CONNECT_BACKOFF: Duration = Duration::from_millis(100);
+/// A connection that has not answered for so long may be dead.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
+
+type Connecting = BoxFuture<'static, Result<Connection, TransportError>>;
+
+/// One address, connected on first use.
+#[derive(Debug)]
+pub(crate) struct UnaryChannel {
+    address: Arc<str>,
+    dialer: Arc<Dialer>,
+    /// Runs the attempts to connect, independently of the callers: a slow connection is established even if
+    /// every caller has a short deadline.
+    tasks: Tasks,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    connection: Option<Connection>,
+    /// The attempt to connect.
+    connecting: Option<Shared<Connecting>>,
+    /// A stream of the connection that waits for its next request.
+    exchange: Option<Exchange>,
+    /// When the connection was asked for last.
+    used_at: Option<Instant>,
+    /// Whether a task closes the connection when it is idle.
+    is_watched: bool,
+    failed_at: Option<Instant>,
+}
+
+impl State {
+    fn uses(&self, connection: &Connection) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.is(connection))
+    }
+
+    fn discard(&mut self) {
+        (self.connection, self.exchange) = (None, None);
+    }
+}
+
+/// One encoded request.
+#[derive(Clone)]
+pub(crate) struct Request {
+    pub(crate) path: &'static str,
+    pub(crate) body: Bytes,
+    /// Whether a store answers it. PD does not know compressed messages.
+    pub(crate) to_store: bool,
+    /// The server for which the one at the other end forwards it.
+    pub(crate) forward_to: Option<Arc<Endpoint>>,
+}
+
+impl UnaryChannel {
+    pub(crate) fn new(address: Arc<str>, dialer: Arc<Dialer>, tasks: Tasks) -> Self {
+        UnaryChannel {
+            address,
+            dialer,
+            tasks,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Where the connection goes.
+    pub(crate) fn address(&self) -> &Arc<str> {
+        &self.address
+    }
+
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// Makes the next request open a new connection.
+    pub(crate) fn reconnect(&self) {
+        self.lock().discard();
+    }
+
+    /// Sends a request; the encoded response, at the latest at the deadline.
+    pub(crate) async fn call(
+        self: &Arc<Self>,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Bytes, TransportError> {
+        let send = async |mut grpc: Grpc<Connection>, request, path| {
+            grpc.unary(request, path, RawCodec::<Bytes>::new()).await
+        };
+        Ok(self.send(request, deadline, send).await?.0)
+    }
+
+    /// As [`call`](Self::call), on a stream that is kept for the next request.
+    pub(crate) async fn exchange(
+        self: &Arc<Self>,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Bytes, TransportError> {
+        let mut used_kept = false;
+        let send = async |grpc, request: tonic::Request<Bytes>, path| {
+            let kept = self.lock().exchange.take();
+            used_kept = kept.is_some();
+            Exchange::send_on(kept, grpc, path, request).await
+        };
+        let mut ended = self.send(request.clone(), deadline, send).await;
+        // The server may have ended the stream that was kept, or its connection. These requests only read.
+        if used_kept
+            && matches!(
+                ended,
+                Err(TransportError::Broken { .. } | TransportError::Status { .. })
+            )
+        {
+            let open =
+                async |grpc, request, path| Exchange::send_on(None, grpc, path, request).await;
+            ended = self.send(request, deadline, open).await;
+        }
+        let ((exchange, response), connection) = ended?;
+        let mut state = self.lock();
+        if state.uses(&connection) {
+            state.exchange = Some(exchange);
+        }
+        Ok(response)
+    }
+
+    /// Sends a request that is answered by a stream, which must begin before the deadline.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Streaming<Bytes>, TransportError> {
+        let send = async |mut grpc: Grpc<Connection>, request, path| {
+            let codec = RawCodec::<Bytes>::new();
+            grpc.server_streaming(request, path, codec).await
+        };
+        Ok(self.send(request, deadline, send).await?.0)
+    }
+
+    /// Returns the response, and the connection that has carried it.
+    async fn send<T>(
+        self: &Arc<Self>,
+        request: Request,
+        deadline: Instant,
+        send: impl AsyncFnOnce(
+            Grpc<Connection>,
+            tonic::Request<Bytes>,
+            PathAndQuery,
+        ) -> Result<Response<T>, Status>,
+    ) -> Result<(T, Connection), TransportError> {
+        let late = |sent| TransportError::Deadline {
+            address: self.address.clone(),
+            sent,
+        };
+        let connection = timeout_at(deadline, self.connection()).await;
+        let connection = connection.map_err(|_| late(false))??;
+        // From here on the request may leave the process at any moment.
+        let sent_at = Instant::now();
+        let call = async {
+            let grpc = match request.to_store {
+                true => self.dialer.store_client(&connection),
+                false => connection.client(),
+            };
+            let forward_to = request.forward_to.as_deref();
+            let metadata = self
+                .dialer
+                .metadata(&connection, request.path, forward_to)?;
+            let path = PathAndQuery::from_static(request.path);
+            let request = tonic::Request::from_parts(metadata, Default::default(), request.body);
+            let response = send(grpc, request, path).await;
+            response.map_err(|status| status::call_failed(&self.address, &status))
+        };
+        let error = match timeout_at(deadline, catch_panic(call)).await {
+            Ok(Ok(Ok(response))) => return Ok((response.into_inner(), connection)),
+            Ok(Ok(Err(error))) => error,
+            Ok(Err(panic)) => status::broken(&self.address, panic),
+            Err(_) => late(true),
+        };
+        match error {
+            TransportError::Broken { .. } => self.discard(&connection),
+            TransportError::Deadline { .. } => self.on_timeout(&connection, sent_at.elapsed()),
+            _ => {}
+        }
+        Err(error)
+    }
+
+    /// The connection, made if there is none.
+    pub(crate) async fn connection(self: &Arc<Self>) -> Result<Connection, TransportError> {
+        let connecting = {
+            let mut state = self.lock();
+            state.used_at = Some(Instant::now());
+            match &state.connection {
+                Some(connection) if !connection.is_closed() => return Ok(connection.clone()),
+                _ => state.discard(),
+            }
+            let failed_at = state.failed_at;
+            let connect = || self.connect(failed_at).shared();
+            state.connecting.get_or_insert_with(connect).clone()
+        };
+        connecting.await
+    }
+
+    /// Begins an attempt to connect, not too soon after the last one.
+    fn connect(self: &Arc<Self>, failed_at: Option<Instant>) -> Connecting {
+        let (this, (ended, result)) = (self.clone(), oneshot::channel());
+        self.tasks.spawn(async move {
+            if let Some(failed_at) = failed_at {
+                tokio::time::sleep_until(failed_at + CONNECT_BACKOFF).await;
+            }
+            let connected = this.dialer.connect(&this.address, &this.tasks).await;
+            this.on_connected(&connected);
+            let is_first =
+                connected.is_ok() && !std::mem::replace(&mut this.lock().is_watched, true);
+            // The caller may have given up.
+            let _ = ended.send(connected);
+            if is_first {
+                let channel = Arc::downgrade(&this);
+                drop(this);
+                Self::close_when_idle(channel).await;
+            }
+        });
+        async move {
+            let closed = TransportError::Closed { sent: false };
+            result.await.unwrap_or(Err(closed))
+        }
+        .boxed()
+    }
+
+    /// Closes the connection once it has not been used for as long as connections are kept. Calls and
+    /// streams that use it then end by themselves.
+    async fn close_when_idle(channel: Weak<Self>) {
+        while let Some(this) = channel.upgrade() {
+            let idle_at = {
+                let mut state = this.lock();
+                let idle_timeout = this.dialer.config().idle_timeout;
+                let idle_at = state.used_at.map(|used_at| used_at + idle_timeout);
+                match idle_at.filter(|at| *at > Instant::now()) {
+                    Some(idle_at) => idle_at,
+                    None => {
+                        state.discard();
+                        state.is_watched = false;
+                        return;
+                    }
+                }
+            };
+            drop(this);
+            tokio::time::sleep_until(idle_at).await;
+        }
+    }
+
+    fn on_connected(&self, connected: &Result<Connection, TransportError>) {
+        let mut state = self.lock();
+        state.connecting = None;
+        match connected {
+            Ok(connection) => state.connection = Some(connection.clone()),
+            Err(_) => state.failed_at = Some(Instant::now()),
+        }
+    }
+
+    /// A request on a connection has had no response for `waited`. A new connection is kept: a proxy may still be
+    /// connecting to the server, and would have to begin again.
+    pub(crate) fn on_timeout(&self, connection: &Connection, waited: Duration) {
+        if waited >= SILENCE_MAX && connection.age() >= self.dialer.config().connect_timeout {
+            self.discard(connection);
+        }
+    }
+
+    /// Has the next request use another connection. Open calls continue on this one.
+    pub(crate) fn discard(&self, connection: &Connection) {
+        let mut state = self.lock();
+        if state.uses(connection) {
+            state.discard();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use tikv_mock::server::GrpcCluster;
+    use tikv_proto::pdpb;
+
+    use super::*;
+    use crate::Config;
+
+    fn look_up() -> Request {
+        let query = pdpb::QueryRegionRequest {
+            header: Some(pdpb::RequestHeader {
+                cluster_id: 1,
+                ..Default::default()
+            }),
+            keys: vec!["k".into()],
+            ..Default::default()
+        };
+        Request {
+            path: "/pdpb.PD/QueryRegion",
+            body: query.encode_to_vec().into(),
+            to_store: false,
+            forward_to: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn the_stream_of_a_discarded_connection_is_not_kept() {
+        let cluster = GrpcCluster::builder().start().await.unwrap();
+        let channel = Arc::new(UnaryChannel::new(
+            cluster.pd_address().to_string().into(),
+            Arc::new(Dialer::new(&Config::default()).unwrap()),
+            Tasks::new(tokio::runtime::Handle::current()),
+        ));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        channel.exchange(look_up(), deadline).await.unwrap();
+        assert!(channel.lock().exchange.is_some());
+
+        // The server runs on this thread, so it can't respond during the first poll.
+        let mut pending = Box::pin(channel.exchange(look_up(), deadline));
+        assert!(pending.as_mut().now_or_never().is_none());
+        channel.reconnect();
+        channel.connection().await.unwrap();
+        pending.await.unwrap();
+        assert!(channel.lock().exchange.is_none());
+    }
+}

@@ -1,0 +1,7 @@
+//! Byte streams to servers: addresses, TCP, TLS, and the errors of the transport.
+
+pub(crate) mod address;
+pub mod connector;
+pub(crate) mod status;
+pub(crate) mod tcp;
+pub(crate) mod tls;

@@ -1,0 +1,8 @@
+//! Time and tasks on tokio.
+
+pub(crate) mod clock;
+pub(crate) mod deadlines;
+pub(crate) mod tasks;
+pub(crate) mod thread;
+pub(crate) mod timers;
+pub(crate) mod writer;

@@ -1,0 +1,194 @@
+//! The sleeps of one driver, behind one task. A sleep that is cancelled leaves nothing behind.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::join_all;
+use tikv_core::driver::{Instant, Reply, Responder};
+use tokio::sync::Notify;
+
+use super::clock::Clock;
+use super::thread;
+
+/// A queue for each worker thread, because every commit starts a sleep.
+#[derive(Debug)]
+pub(crate) struct Timers(Box<[Queue]>);
+
+impl Timers {
+    pub(crate) fn new(clock: Clock, workers: usize) -> Arc<Self> {
+        Arc::new(Timers((0..workers).map(|_| Queue::new(clock)).collect()))
+    }
+
+    /// Answers at `until`; at once if the driver is closed. Returns the number of the sleep, which names its queue.
+    pub(crate) fn start(&self, until: Instant, reply: Responder) -> u64 {
+        let queue = thread::index(self.0.len());
+        self.0[queue].start(until, reply) * self.0.len() as u64 + queue as u64
+    }
+
+    /// Cancels a sleep, from any thread.
+    pub(crate) fn cancel(&self, until: Instant, number: u64) {
+        let queues = self.0.len() as u64;
+        self.0[(number % queues) as usize].cancel(until, number / queues);
+    }
+
+    /// Ends every sleep now, and all later ones at once.
+    pub(crate) fn close(&self) {
+        self.0.iter().for_each(Queue::close);
+    }
+
+    /// Answers each sleep in time, for as long as it is polled.
+    pub(crate) async fn run(&self) {
+        join_all(self.0.iter().map(Queue::run)).await;
+    }
+}
+
+/// Sleeps by when they end.
+#[derive(Debug)]
+#[repr(align(128))] // Two queues share no cache line.
+struct Queue {
+    clock: Clock,
+    state: Mutex<State>,
+    /// Called when a sleep ends before the task would look.
+    earlier: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    sleeps: BTreeMap<(Instant, u64), Responder>,
+    started: u64,
+    /// When the task wakes by itself.
+    wake_at: Instant,
+    closed: bool,
+}
+
+impl Queue {
+    fn new(clock: Clock) -> Self {
+        Queue {
+            clock,
+            state: Mutex::new(State {
+                sleeps: BTreeMap::new(),
+                started: 0,
+                wake_at: Instant::FAR_FUTURE,
+                closed: false,
+            }),
+            earlier: Notify::new(),
+        }
+    }
+
+    fn start(&self, until: Instant, reply: Responder) -> u64 {
+        let mut state = self.lock();
+        if state.closed {
+            drop(state);
+            reply.complete(Reply::Woke);
+            return 0;
+        }
+        state.started += 1;
+        let number = state.started;
+        state.sleeps.insert((until, number), reply);
+        let is_first = until < state.wake_at;
+        state.wake_at = state.wake_at.min(until);
+        drop(state);
+        if is_first {
+            self.earlier.notify_one();
+        }
+        number
+    }
+
+    fn cancel(&self, until: Instant, number: u64) {
+        let cancelled = self.lock().sleeps.remove(&(until, number));
+        // Not under the lock: it may wake a task.
+        drop(cancelled);
+    }
+
+    fn close(&self) {
+        let sleeps = {
+            let mut state = self.lock();
+            state.closed = true;
+            std::mem::take(&mut state.sleeps)
+        };
+        for reply in sleeps.into_values() {
+            reply.complete(Reply::Woke);
+        }
+    }
+
+    async fn run(&self) {
+        loop {
+            let now = self.clock.now();
+            let (due, next) = {
+                let mut state = self.lock();
+                let later = state.sleeps.split_off(&(now, u64::MAX));
+                let due = std::mem::replace(&mut state.sleeps, later);
+                let next = state.sleeps.keys().next().map(|(until, _)| *until);
+                state.wake_at = next.unwrap_or(Instant::FAR_FUTURE);
+                (due, next)
+            };
+            for reply in due.into_values() {
+                reply.complete(Reply::Woke);
+            }
+            let next = self.clock.to_tokio(next.unwrap_or(Instant::FAR_FUTURE));
+            tokio::select! {
+                biased;
+                () = self.earlier.notified() => {}
+                () = tokio::time::sleep_until(next) => {}
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Nothing under the lock can panic half way through a change.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tikv_core::driver::{Action, Driver, Io, Task, Ticket, Why};
+
+    use super::*;
+
+    impl Driver for Timers {
+        fn start(&self, _: Action<'_>, reply: Responder) -> Ticket {
+            Ticket(self.start(Instant::FAR_FUTURE, reply), 0)
+        }
+
+        fn cancel(&self, ticket: Ticket) {
+            self.cancel(Instant::FAR_FUTURE, ticket.0);
+        }
+
+        fn spawn(&self, _: Task) {}
+
+        fn now(&self) -> Instant {
+            Instant::ZERO
+        }
+
+        fn seed(&self) -> u64 {
+            0
+        }
+    }
+
+    #[test]
+    fn another_thread_cancels_exactly_the_sleep_that_was_dropped() {
+        let timers = Timers::new(Clock::start(), 3);
+        let driver: Arc<dyn Driver> = timers.clone();
+        let io = Io::new(&driver, "test");
+        let start = |_| {
+            let mut sleep = Box::pin(io.sleep_until(Instant::FAR_FUTURE, Why::Heartbeat));
+            let ended = std::thread::scope(|threads| {
+                threads.spawn(|| sleep.as_mut().now_or_never()).join()
+            });
+            assert_eq!(ended.unwrap(), None);
+            sleep
+        };
+        let mut sleeps: Vec<_> = (0..12).map(start).collect();
+        while sleeps.pop().is_some() {
+            assert!(
+                sleeps
+                    .iter_mut()
+                    .all(|sleep| sleep.now_or_never().is_none())
+            );
+            let queued: usize = timers.0.iter().map(|queue| queue.lock().sleeps.len()).sum();
+            assert_eq!(queued, sleeps.len());
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Hands the figures of the core to the `metrics` facade, and so to the recorder that the application has installed.
+//!
+//! Names and labels are those of client-go, so that its dashboards work. An operator finds the table in the book.
+
+use std::time::Duration;
+
+use metrics::{Key, KeyName, Label, Level, Metadata, Unit, with_recorder};
+use tikv_core::CommitMode;
+use tikv_core::driver::{BackoffKind, EndedRequest, Event, Measure, ReadFrom};
+
+use super::stats::IoStats;
+use crate::config::MetricsConfig;
+
+/// Defines the metrics: field, name, kind, unit and description.
+macro_rules! metrics {
+    ($($metric:ident = $name:literal, $describe:ident, $unit:ident, $about:literal;)*) => {
+        /// The metrics of a client, with their full names.
+        #[derive(Debug)]
+        pub(crate) struct Metrics {
+            /// Those of every series.
+            labels: Vec<Label>,
+            $( $metric: KeyName, )*
+        }
+
+        impl Metrics {
+            pub(crate) fn new(config: &MetricsConfig) -> Self {
+                let label = |(name, value): (&String, &String)| Label::new(name.clone(), value.clone());
+                let metrics = Metrics {
+                    labels: config.labels.iter().map(label).collect(),
+                    $( $metric: KeyName::from(format!("{}{}", config.prefix, $name)), )*
+                };
+                with_recorder(|recorder| {
+                    $( recorder.$describe(metrics.$metric.clone(), Some(Unit::$unit), $about.into()); )*
+                });
+                metrics
+            }
+        }
+
+        /// Name and description of each, for the book.
+        #[cfg(test)]
+        const TABLE: &[(&str, &str)] = &[$(($name, $about)),*];
+    };
+}
+
+metrics! {
+    txn_calls = "txn_cmd_duration_seconds", describe_histogram, Seconds, "calls of clients, except raw reads and writes, by `type`";
+    raw_calls = "rawkv_cmd_seconds", describe_histogram, Seconds, "raw reads and writes, by `type`";
+    requests = "request_seconds", describe_histogram, Seconds, "requests to stores and PD, every attempt by itself, by `type`, `store`, `stale_read` and `scope` (`true`: internal requests)";
+    network = "rpc_net_latency_seconds", describe_histogram, Seconds, "what a request took beyond its time in TiKV, by `store`";
+    region_errors = "region_err_total", describe_counter, Count, "requests that TiKV refused because of the region, by `type` and `store`";
+    rpc_errors = "rpc_err_total", describe_counter, Count, "requests without a response, by `type` and `store`";
+    timestamps = "ts_future_wait_seconds", describe_histogram, Seconds, "timestamps from PD";
+    backoffs = "backoff_seconds", describe_histogram, Seconds, "pauses before something is tried again, by `type`";
+    locks = "lock_resolver_locks_total", describe_counter, Count, "locks of other transactions that were in the way";
+    lock_time = "lock_resolver_seconds", describe_histogram, Seconds, "finding out what became of the transactions that hold locks";
+    latches = "local_latch_wait_seconds", describe_histogram, Seconds, "commits that wait for others of this client";
+    written_keys = "txn_write_kv_num", describe_histogram, Count, "keys of a transaction that commits";
+    written_bytes = "txn_write_size_bytes", describe_histogram, Bytes, "bytes of a transaction that commits";
+    commit_steps = "txn_commit_step_seconds", describe_histogram, Seconds, "steps of commits, by `type`: `prewrite`, `get_commit_ts`, `commit_ts_lag`, `commit`";
+    commits = "commit_txn_counter", describe_counter, Count, "commits in two phases (`type` is `ok`), and those that have failed (`err`)";
+    async_commits = "async_commit_txn_counter", describe_counter, Count, "async commits";
+    one_phase_commits = "one_pc_txn_counter", describe_counter, Count, "commits in one phase";
+    flushed_keys = "pipelined_flush_len", describe_histogram, Count, "keys of a flush of a pipelined transaction";
+    flushed_bytes = "pipelined_flush_size", describe_histogram, Bytes, "bytes written by a flush of a pipelined transaction";
+    flushes = "pipelined_flush_duration", describe_histogram, Seconds, "duration of a flush of a pipelined transaction";
+    throttled = "pipelined_flush_throttle_seconds", describe_histogram, Seconds, "pauses of pipelined transactions, to leave room for others";
+    region_loads = "load_region_total", describe_counter, Count, "regions that were looked up at PD, by `reason`";
+    region_load_time = "load_region_cache_seconds", describe_histogram, Seconds, "time that calls waited for region look-ups at PD";
+    liveness = "store_liveness_state", describe_gauge, Count, "0 if a `store` responds, 1 if not";
+    units = "resource_group_request_units", describe_histogram, Count, "request units of a request, by `type` (`read`, `write`)";
+    units_wait = "resource_group_wait_seconds", describe_histogram, Seconds, "requests that wait until their resource group has request units again";
+    queued = "batch_pending_requests", describe_gauge, Count, "requests that wait to be sent";
+    in_flight = "requests_in_flight", describe_gauge, Count, "requests without a response, for 20 s also those that timed out";
+    background = "background_tasks", describe_gauge, Count, "tasks that go on after the call that began them";
+    frames = "batch_frames_total", describe_counter, Count, "messages to stores, each with one or more requests";
+}
+
+impl Metrics {
+    pub(crate) fn record(&self, measure: &Measure<'_>) {
+        match *measure {
+            Measure::Call { call, time } => match call.strip_prefix("raw_") {
+                Some(call) => self.time(&self.raw_calls, time, [("type", raw_label(call))]),
+                None => self.time(&self.txn_calls, time, [("type", call)]),
+            },
+            Measure::Request(ended) => self.record_request(ended),
+            Measure::Timestamp(time) => self.time(&self.timestamps, time, []),
+            Measure::Backoff { kind, pause } => {
+                self.time(&self.backoffs, pause, [("type", backoff_label(kind))]);
+            }
+            Measure::ResolvedLocks { count, time } => {
+                self.count(&self.locks, count, []);
+                self.time(&self.lock_time, time, []);
+            }
+            Measure::LocalLatch(time) => self.time(&self.latches, time, []),
+            Measure::Prewrite { keys, bytes, time } => {
+                self.observe(&self.written_keys, keys as f64, []);
+                self.observe(&self.written_bytes, bytes as f64, []);
+                self.time(&self.commit_steps, time, [("type", "prewrite")]);
+            }
+            Measure::CommitTimestamp(time) => {
+                self.time(&self.commit_steps, time, [("type", "get_commit_ts")]);
+            }
+            Measure::CommitTimestampLag(time) => {
+                self.time(&self.commit_steps, time, [("type", "commit_ts_lag")]);
+            }
+            Measure::CommitPrimary(time) => {
+                self.time(&self.commit_steps, time, [("type", "commit")]);
+            }
+            Measure::Commit { mode } => match mode {
+                Some(CommitMode::Async) => self.count(&self.async_commits, 1, [OK]),
+                Some(CommitMode::OnePhase) => self.count(&self.one_phase_commits, 1, [OK]),
+                Some(_) => self.count(&self.commits, 1, [OK]),
+                None => self.count(&self.commits, 1, [FAILED]),
+            },
+            Measure::Flush { keys, bytes, time } => {
+                self.observe(&self.flushed_keys, keys as f64, []);
+                self.observe(&self.flushed_bytes, bytes as f64, []);
+                self.time(&self.flushes, time, []);
+            }
+            Measure::RequestUnitsWait(time) => self.time(&self.units_wait, time, []),
+            Measure::RequestUnits { read, write } => {
+                for (kind, units) in [("read", read), ("write", write)] {
+                    if units > 0.0 {
+                        self.observe(&self.units, units, [("type", kind)]);
+                    }
+                }
+            }
+            Measure::WriteThrottle(pause) => self.time(&self.throttled, pause, []),
+            Measure::RegionLoad { reason, time } => {
+                self.count(&self.region_loads, 1, [("reason", reason)]);
+                self.time(&self.region_load_time, time, []);
+            }
+            // A later version of the core measures something new.
+            _ => {}
+        }
+    }
+
+    fn record_request(&self, ended: &EndedRequest<'_>) {
+        let store = Label::new("store", ended.request.store.to_string());
+        let yes_or_no = |is_so: bool| if is_so { "true" } else { "false" };
+        let is_stale = ended.read_from == Some(ReadFrom::Stale);
+        let labels = [
+            ("type", ended.request.command),
+            ("stale_read", yes_or_no(is_stale)),
+            ("scope", yes_or_no(ended.is_internal)),
+        ];
+        let key = self.key(&self.requests, labels, Some(&store));
+        observe(&key, ended.time.as_secs_f64());
+        let Some(response) = ended.response else {
+            if let Some(error) = ended.error {
+                count(
+                    &self.key(&self.rpc_errors, [("type", error)], Some(&store)),
+                    1,
+                );
+            }
+            return;
+        };
+        let in_tikv = response.server.time.total;
+        if !in_tikv.is_zero() {
+            let beyond = ended.time.saturating_sub(in_tikv);
+            observe(
+                &self.key(&self.network, [], Some(&store)),
+                beyond.as_secs_f64(),
+            );
+        }
+        if let Some(error) = response.region_error {
+            count(
+                &self.key(&self.region_errors, [("type", error)], Some(&store)),
+                1,
+            );
+        }
+    }
+
+    /// Notes what the log says of stores.
+    pub(crate) fn on_event(&self, event: &Event) {
+        let (store, state) = match event {
+            Event::StoreReachable { store, .. } => (store, 0.0),
+            Event::StoreUnreachable { store, .. } => (store, 1.0),
+            _ => return,
+        };
+        let store = Label::new("store", store.to_string());
+        set(&self.key(&self.liveness, [], Some(&store)), state);
+    }
+
+    /// What the driver holds now. `before` is what it held the last time.
+    pub(crate) fn record_driver(&self, now: &IoStats, before: &IoStats) {
+        self.gauge(&self.queued, now.queued);
+        self.gauge(&self.in_flight, now.in_flight);
+        self.gauge(&self.background, now.background);
+        self.count(&self.frames, now.frames.saturating_sub(before.frames), []);
+    }
+
+    fn key<const N: usize>(&self, name: &KeyName, labels: Labels<N>, store: Option<&Label>) -> Key {
+        let labels = labels.map(|(name, value)| Label::from_static_parts(name, value));
+        let labels = self
+            .labels
+            .iter()
+            .cloned()
+            .chain(labels)
+            .chain(store.cloned());
+        Key::from_parts(name.clone(), labels.collect::<Vec<Label>>())
+    }
+
+    fn time<const N: usize>(&self, name: &KeyName, time: Duration, labels: Labels<N>) {
+        self.observe(name, time.as_secs_f64(), labels);
+    }
+
+    fn observe<const N: usize>(&self, name: &KeyName, value: f64, labels: Labels<N>) {
+        observe(&self.key(name, labels, None), value);
+    }
+
+    fn count<const N: usize>(&self, name: &KeyName, by: u64, labels: Labels<N>) {
+        count(&self.key(name, labels, None), by);
+    }
+
+    fn gauge(&self, name: &KeyName, value: usize) {
+        set(&self.key(name, [], None), value as f64);
+    }
+}
+
+/// client-go's label of a raw call.
+fn raw_label(call: &'static str) -> &'static str {
+    match call {
+        "scan" => "raw_scan",
+        "checksum" => "raw_checksum",
+        other => other,
+    }
+}
+
+/// client-go's label of a pause, which is not always its name in errors.
+fn backoff_label(kind: BackoffKind) -> &'static str {
+    match kind {
+        BackoffKind::TiflashRpc => "tikvRPC",
+        BackoffKind::TxnLockFast => "tikvLockFast",
+        BackoffKind::TikvServerBusy | BackoffKind::TiflashServerBusy => "serverBusy",
+        other => other.name(),
+    }
+}
+
+/// Names and values.
+type Labels<const N: usize> = [(&'static str, &'static str); N];
+
+fn observe(key: &Key, value: f64) {
+    with_recorder(|recorder| recorder.register_histogram(key, &METADATA).record(value));
+}
+
+fn count(key: &Key, by: u64) {
+    with_recorder(|recorder| recorder.register_counter(key, &METADATA).increment(by));
+}
+
+fn set(key: &Key, value: f64) {
+    with_recorder(|recorder| recorder.register_gauge(key, &METADATA).set(value));
+}
+
+const OK: (&str, &str) = ("type", "ok");
+const FAILED: (&str, &str) = ("type", "err");
+
+static METADATA: Metadata<'static> = Metadata::new("tikv", Level::INFO, Some(module_path!()));
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_book_lists_every_metric() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/src/observability.md");
+        let page = std::fs::read_to_string(page).unwrap();
+        for (name, about) in TABLE {
+            let is_listed = |line: &str| {
+                line.starts_with(&format!("| `{name}` ")) && line.ends_with(&format!("| {about} |"))
+            };
+            assert!(page.lines().any(is_listed), "{name}: {about}");
+        }
+    }
+}

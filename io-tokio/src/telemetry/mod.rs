@@ -1,0 +1,6 @@
+//! Logs, metrics and statistics of the driver.
+
+pub(crate) mod log;
+#[cfg(feature = "metrics")]
+pub(crate) mod metrics;
+pub mod stats;
