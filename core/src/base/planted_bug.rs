@@ -1,8 +1,38 @@
-//! Deliberate mistakes in the protocol, to prove that the simulation notices them.
+//! Deliberate bugs in the protocol, to prove that the simulation finds them.
 //!
-//! A condition on one is constantly false without the feature `mutations`, which only this workspace's tests enable.
-//! What is set holds for the current thread, so simulations that run side by side do not disturb each
-//! other.
+//! A bug replaces the result of one function, through [`plant!`](crate::plant) on its first line.
+//! A wrong result that needs more than an expression is computed in a file `planted.rs` beside
+//! the function. Unless [`COMPILED_IN`] is true, the compiler removes all of it.
+//!
+//! An enabled bug affects the current thread only, so simulations can run in parallel.
+
+/// Whether this build contains the bugs: with the feature `mutations`, or with `debug-mutations`
+/// and debug assertions.
+pub const COMPILED_IN: bool = cfg!(any(
+    feature = "mutations",
+    all(feature = "debug-mutations", debug_assertions)
+));
+
+/// Returns a wrong result from the enclosing function: `plant!(Bug => result)` if that bug is
+/// enabled, `plant!(option)` if the option is `Some`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! plant {
+    ($bug:ident => $wrong:expr) => {
+        if $crate::planted_bug::COMPILED_IN
+            && $crate::planted_bug::is_planted($crate::planted_bug::Bug::$bug)
+        {
+            return $wrong;
+        }
+    };
+    ($wrong:expr) => {
+        if $crate::planted_bug::COMPILED_IN
+            && let Some(wrong) = $wrong
+        {
+            return wrong;
+        }
+    };
+}
 
 /// Defines `Bug`, an enum of mistakes, and `set` and `planted`, which are about the current thread's.
 #[doc(hidden)]
@@ -46,7 +76,7 @@ macro_rules! planted_bugs {
 
         /// Whether this mistake is to be made.
         pub(crate) fn planted(bug: Bug) -> bool {
-            cfg!(feature = "mutations") && ACTIVE.get() == Some(bug)
+            $crate::planted_bug::COMPILED_IN && ACTIVE.get() == Some(bug)
         }
     };
 }
