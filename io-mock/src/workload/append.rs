@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tikv_core::{Key, KeyRange, Result, codec};
 
 use super::recorded_client::{RecordedClient, RecordedTransaction};
-use super::{resolve_for_good, under_faults, write_first};
+use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::{CheckResult, append};
 use crate::sim::{CoveragePoint, Sim};
 
@@ -60,7 +60,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     .await?;
 
     let mut auditor = RecordedClient::without_timeout(&sim, size.clients + 1);
-    resolve_for_good(&sim, async || auditor.resolve_all_locks(&lists()).await).await?;
+    resolve_all_locks(&sim, &mut auditor, &lists()).await?;
     let check = sim.check();
     check.protocol_checks()?;
     if append::dependencies(&sim.history().lock())? == append::WriteSkew::Found {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tikv_core::{Error, Key, KeyRange, Mode, Result, codec};
 
 use super::recorded_client::RecordedClient;
-use super::{resolve_for_good, under_faults, write_first};
+use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::{CheckResult, constant_total};
 use crate::sim::Sim;
 
@@ -56,7 +56,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     .await?;
 
     let mut auditor = RecordedClient::without_timeout(&sim, size.clients + 1);
-    resolve_for_good(&sim, async || auditor.resolve_all_locks(&accounts()).await).await?;
+    resolve_all_locks(&sim, &mut auditor, &accounts()).await?;
     let check = sim.check();
     check.protocol_checks()?;
     check.transactions()?;

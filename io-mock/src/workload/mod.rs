@@ -44,7 +44,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Key, Value};
+use tikv_core::{Key, KeyRange, Value};
 
 pub use self::recorded_client::{BoxedWork, RecordedClient, RecordedTransaction};
 
@@ -126,10 +126,19 @@ async fn write_first(sim: &Sim, pairs: impl IntoIterator<Item = (Key, Value)>) -
 
 /// Resolves all locks once faults have ended, and again when every late message has arrived, which
 /// may leave another one.
-async fn resolve_for_good(sim: &Sim, mut resolve: impl AsyncFnMut() -> CheckResult) -> CheckResult {
+async fn resolve_twice(sim: &Sim, mut resolve: impl AsyncFnMut() -> CheckResult) -> CheckResult {
     resolve().await?;
     sim.late_messages_arrived().await;
     resolve().await
+}
+
+/// Resolves all locks in a range, as [`resolve_twice`] does.
+async fn resolve_all_locks(
+    sim: &Sim,
+    auditor: &mut RecordedClient,
+    range: &KeyRange,
+) -> CheckResult {
+    resolve_twice(sim, async || auditor.resolve_all_locks(range).await).await
 }
 
 /// Runs clients at the same time, under faults. They are numbered from 1.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tikv_core::{Key, KeyRange, Result, codec};
 
 use super::recorded_client::RecordedClient;
-use super::{resolve_for_good, under_faults, write_first};
+use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::CheckResult;
 use crate::sim::Sim;
 
@@ -73,10 +73,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     .await?;
 
     let mut auditor = RecordedClient::without_timeout(&sim, clients + 1);
-    resolve_for_good(&sim, async || {
-        auditor.resolve_all_locks(&everything()).await
-    })
-    .await?;
+    resolve_all_locks(&sim, &mut auditor, &everything()).await?;
     let check = sim.check();
     check.protocol_checks()?;
     check.transactions()

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tikv_core::{Error, Key, KeyRange, Result, Timestamp, Value, codec};
 
 use super::recorded_client::{RecordedClient, RecordedTransaction};
-use super::{resolve_for_good, under_faults, write_first};
+use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::queue::{QueueTxn, in_order};
 use crate::check::{CheckResult, Violation, constant_total};
 use crate::sim::Sim;
@@ -74,10 +74,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     .await?;
 
     let mut auditor = RecordedClient::without_timeout(&sim, clients + 1);
-    resolve_for_good(&sim, async || {
-        auditor.resolve_all_locks(&everything()).await
-    })
-    .await?;
+    resolve_all_locks(&sim, &mut auditor, &everything()).await?;
     deadlock(&sim, [head(0), tail(0)]).await?;
     let left = what_is_left(&sim, queues).await?;
     let check = sim.check();

@@ -15,7 +15,7 @@ use tikv_core::{
 use super::calls::{Caller, call, start};
 use super::recorded_client::{RecordedClient, read_latest};
 use super::refusals::checked;
-use super::{resolve_for_good, under_faults, write_first};
+use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::{CheckResult, Violation, constant_total};
 use crate::history::{Query, TxnId};
 use crate::sim::{Sim, SimRng};
@@ -86,10 +86,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     .await?;
 
     let mut auditor = RecordedClient::without_timeout(&sim, clients + 1);
-    resolve_for_good(&sim, async || {
-        auditor.resolve_all_locks(&everything()).await
-    })
-    .await?;
+    resolve_all_locks(&sim, &mut auditor, &everything()).await?;
     remove_excused_reads(&sim);
     let check = sim.check();
     check.protocol_checks()?;

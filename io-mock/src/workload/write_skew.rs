@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tikv_core::{Key, KeyRange, Result, codec};
 
 use super::recorded_client::RecordedClient;
-use super::{resolve_for_good, under_faults, write_first};
+use super::{resolve_twice, under_faults, write_first};
 use crate::check::{CheckResult, Violation, write_skew};
 use crate::sim::{CoveragePoint, Sim};
 
@@ -69,7 +69,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     .await?;
 
     let mut auditor = RecordedClient::without_timeout(&sim, size.clients + 1);
-    resolve_for_good(&sim, async || {
+    resolve_twice(&sim, async || {
         let locking = auditor.must_succeed_after_faults(|client| Box::pin(lock_all(client, size)));
         locking.await
     })

@@ -59,9 +59,7 @@ impl ClusterState {
     /// Elects leaders on other stores for the regions of a stopped store, as a real cluster does after some
     /// seconds. Returns the number of new leaders.
     pub fn fail_over(&mut self, now_ms: u64, from: StoreId) -> usize {
-        let regions = self.regions.iter();
-        let led = regions.filter(|region| region.leader == Some(from));
-        let led: Vec<RegionId> = led.map(|region| region.meta.id).collect();
+        let led = self.regions.led_by(from);
         let others = self.store_ids().filter(|id| *id != from && self.is_up(*id));
         let others: Vec<StoreId> = others.collect();
         let elected = led.into_iter().enumerate().filter(|(turn, region)| {

@@ -240,6 +240,12 @@ impl RegionMap {
         self.by_id.keys().copied()
     }
 
+    /// The ids of the regions whose leader is on a store.
+    pub(crate) fn led_by(&self, store: StoreId) -> Vec<RegionId> {
+        let led = self.iter().filter(|region| region.leader == Some(store));
+        led.map(|region| region.meta.id).collect()
+    }
+
     /// Number of regions.
     pub fn len(&self) -> usize {
         self.by_id.len()

@@ -53,13 +53,7 @@ impl ClusterState {
             store.up = false;
         }
         self.cancel_waits_on_store(store);
-        let led: Vec<_> = self
-            .regions
-            .iter()
-            .filter(|r| r.leader == Some(store))
-            .map(|r| r.meta.id)
-            .collect();
-        for id in led {
+        for id in self.regions.led_by(store) {
             if let Some(region) = self.regions.get_mut(id) {
                 region.memory_locks.clear();
             }
@@ -90,13 +84,7 @@ impl ClusterState {
                 region.read_index_safe_ts.remove(&store);
             }
         }
-        let led: Vec<_> = self
-            .regions
-            .iter()
-            .filter(|r| r.leader == Some(store))
-            .map(|r| r.meta.id)
-            .collect();
-        for id in led {
+        for id in self.regions.led_by(store) {
             self.elect(now_ms, id, store);
         }
         // The followers on this store need a new safe timestamp from their leaders.

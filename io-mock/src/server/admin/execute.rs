@@ -215,10 +215,7 @@ impl GrpcCluster {
     }
 
     fn led_by(&self, store: StoreId) -> Vec<RegionId> {
-        self.with(|cluster, _| {
-            let led = cluster.regions().iter().filter(|r| r.leader == Some(store));
-            led.map(|region| region.meta.id).collect()
-        })
+        self.with(|cluster, _| cluster.regions().led_by(store))
     }
 }
 

@@ -36,7 +36,7 @@ use self::mix::{KEYS, Mix, key};
 use self::model::Model;
 use self::transactions::Worker;
 use super::recorded_client::RecordedClient;
-use super::{resolve_for_good, under_faults, write_first};
+use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::{CheckResult, GroundTruth, Violation};
 
 use crate::cluster::mvcc::write_record::WriteKind;
@@ -108,10 +108,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     .await?;
 
     let mut auditor = RecordedClient::without_timeout(&sim, clients + 1);
-    resolve_for_good(&sim, async || {
-        auditor.resolve_all_locks(&KeyRange::all()).await
-    })
-    .await?;
+    resolve_all_locks(&sim, &mut auditor, &KeyRange::all()).await?;
     let check = sim.check();
     check.protocol_checks()?;
     let applied: Vec<(Key, Timestamp)> = sim.with_cluster(|cluster, _| {

@@ -21,7 +21,7 @@ use tikv_core::{Barrier, Error, Key, KeyRange, Result, codec};
 use super::calls::{Caller, call, start};
 use super::recorded_client::{RecordedClient, RecordedTransaction};
 use super::refusals::checked;
-use super::{resolve_for_good, under_faults, write_first};
+use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::{CheckResult, Violation};
 use crate::sim::{CoveragePoint, Fault, Sim, SimConfig, SpawnedTask};
 
@@ -100,10 +100,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     }
 
     let mut auditor = RecordedClient::without_timeout(&sim, clients + 1);
-    resolve_for_good(&sim, async || {
-        auditor.resolve_all_locks(&KeyRange::all()).await
-    })
-    .await?;
+    resolve_all_locks(&sim, &mut auditor, &KeyRange::all()).await?;
     whole_round(&mut auditor).await?;
     let check = sim.check();
     check.protocol_checks()?;

@@ -134,7 +134,7 @@ impl SimState {
         self.faults.isolated_stores.insert(store);
         let end = FaultEffect::EndIsolation(store);
         self.schedule(until, Event::FaultEffect(end));
-        for region in self.led_by(store) {
+        for region in self.cluster.regions().led_by(store) {
             let after = self.rng.duration(LEASE);
             let end = FaultEffect::ExpireLease { region, store };
             self.schedule(after, Event::FaultEffect(end));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tikv_core::wire::Command;
 
 use crate::address_book::Node;
-use crate::cluster::region::{RegionId, StoreId};
+use crate::cluster::region::StoreId;
 use crate::cluster::store::CrashPoint;
 use crate::cluster::store::DiskUsage;
 use crate::cluster::store::StoreLoad;
@@ -68,18 +68,11 @@ impl SimState {
         self.cluster.is_up(store) && (stores == 1 || (down + 1) * 2 <= stores)
     }
 
-    /// The regions whose leader is on a store.
-    pub(crate) fn led_by(&self, store: StoreId) -> Vec<RegionId> {
-        let regions = self.cluster.regions().iter();
-        let led = regions.filter(|region| region.leader == Some(store));
-        led.map(|region| region.meta.id).collect()
-    }
-
     /// Stops a store and schedules its start.
     pub(crate) fn stop_store(&mut self, store: StoreId) {
         let how = self.draw_outage();
         self.log(|| format!("s{store} stops, {how:?}"));
-        let led = self.led_by(store);
+        let led = self.cluster.regions().led_by(store);
         self.cluster.stop_store(store);
         self.take_down(Node::Store(store), how);
         let after = self.rng.duration(STORE_DOWN);
@@ -98,7 +91,7 @@ impl SimState {
         let now_ms = self.now_ms();
         self.cluster.start_store(now_ms, store);
         self.bring_up(Node::Store(store));
-        let led = self.led_by(store);
+        let led = self.cluster.regions().led_by(store);
         self.after_region_change(&led);
     }
 
