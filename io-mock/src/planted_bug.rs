@@ -1,8 +1,8 @@
 //! Deliberate bugs of the simulated cluster, to show that the checkers find them.
 //!
-//! They exist with the feature `mutations` only. Most change a request before a node executes it,
-//! or the response after that; the others are in the code of the cluster. An enabled bug affects
-//! the current thread only.
+//! They exist only in a build with the feature `mutations`, or with `debug-mutations` and debug
+//! assertions. The wrong behaviour of each is in a file `planted.rs` beside the code that it
+//! affects. An enabled bug affects the current thread only.
 
 tikv_core::planted_bugs! {
     /// A store ignores locks in reads.
@@ -53,7 +53,9 @@ tikv_core::planted_bugs! {
     IgnoreSafeTs = "follower-ignores-safe-ts",
 }
 
-/// The bug that is enabled on this thread.
+/// The bug that is enabled on this thread. Always `None` in a build without planted bugs.
 pub fn active() -> Option<Bug> {
-    ACTIVE.get()
+    tikv_core::planted_bug::COMPILED_IN
+        .then(|| ACTIVE.get())
+        .flatten()
 }
