@@ -233,7 +233,7 @@ pub(crate) fn restart_leader(cluster: &mut ClusterState, now_ms: u64, key: &Key)
     report_regions(cluster);
 }
 
-/// Stops the store that leads the region of a key, and has other stores take over what it led.
+/// Stops the store that leads the region of a key, and moves its leaders to other stores.
 pub(crate) fn stop_leader(cluster: &mut ClusterState, now_ms: u64, key: &Key) -> StoreId {
     let (store, _) = leader(cluster, now_ms, key);
     cluster.stop_store(store);

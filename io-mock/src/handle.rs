@@ -83,7 +83,7 @@ impl Cluster {
         }
     }
 
-    /// The same cluster for clients in a keyspace, which must have been created
+    /// Returns a handle of this cluster for a keyspace, which must have been created
     /// ([`ClusterBuilder::keyspace`](crate::ClusterBuilder::keyspace)). Keys that its methods take are keys in
     /// this keyspace.
     ///
@@ -130,27 +130,27 @@ impl Cluster {
         }
     }
 
-    /// A new client of transactions, of the type that production uses.
+    /// Connects a transactional client, of the type that production uses.
     ///
     /// # Errors
     ///
-    /// PD does not answer, which only a test can cause.
+    /// PD does not respond, which only a test can cause.
     pub async fn client(&self) -> Result<TransactionClient> {
         let config = self.client_config();
         TransactionClient::connect_on(self.driver(), self.pd_endpoints(), config).await
     }
 
-    /// A new client of raw data, of the type that production uses.
+    /// Connects a raw client, of the type that production uses.
     ///
     /// # Errors
     ///
-    /// PD does not answer, which only a test can cause.
+    /// PD does not respond, which only a test can cause.
     pub async fn raw_client(&self) -> Result<RawClient> {
         let config = self.client_config();
         RawClient::connect_on(self.driver(), self.pd_endpoints(), config).await
     }
 
-    /// The driver of a new client, for clients with a configuration of their own.
+    /// Creates the driver of a new client, for a client with a custom configuration.
     pub fn driver(&self) -> Arc<dyn Driver> {
         self.host.clone().new_driver()
     }
@@ -217,14 +217,13 @@ impl Cluster {
         self.with(|cluster, now_ms| by_key::move_leader(cluster, now_ms, &key))
     }
 
-    /// Restarts the store that leads the region of a key. Other stores take over what it led.
+    /// Restarts the store that leads the region of a key. Its regions elect leaders on other stores.
     pub fn restart_leader_of(&self, key: impl Into<Key>) {
         let key = self.stored(key);
         self.with(|cluster, now_ms| by_key::restart_leader(cluster, now_ms, &key));
     }
 
-    /// Stops the store that leads the region of a key, until the result is dropped. Other stores take over
-    /// what it led.
+    /// Stops the store that leads the region of a key, until the result is dropped. Its regions elect leaders on other stores.
     pub fn stop_leader_of(&self, key: impl Into<Key>) -> Outage {
         let key = self.stored(key);
         let store = self.with(|cluster, now_ms| by_key::stop_leader(cluster, now_ms, &key));
@@ -263,7 +262,7 @@ impl Cluster {
         });
     }
 
-    /// Restarts a store with another version, which may be an older one. Other stores take over what it led.
+    /// Restarts a store with another version, which may be an older one. Its regions elect leaders on other stores.
     ///
     /// # Panics
     ///
@@ -283,7 +282,7 @@ impl Cluster {
         assert!(exists, "{}", no_store(store));
     }
 
-    /// Restarts a PD member, counted from 0, with another version. If it led, the next member leads.
+    /// Restarts a PD member, counted from 0, with another version. If it was the leader, the next member becomes the leader.
     ///
     /// # Panics
     ///
@@ -311,7 +310,7 @@ impl Cluster {
         assert!(exists, "{}", no_store(store));
     }
 
-    /// Leaves PD without a leader until the result is dropped: it gives no timestamps and finds no regions.
+    /// Leaves PD without a leader until the result is dropped: timestamp requests and region look-ups fail.
     pub fn stop_pd(&self) -> Outage {
         let led = self.with(|cluster, now_ms| {
             let leader = cluster.pd().leader();
@@ -377,7 +376,7 @@ impl Cluster {
         self.with(|cluster, _| cluster.set_request_hook(hook));
     }
 
-    /// How many requests stores have received so far, from all clients.
+    /// The number of requests that stores have received from all clients.
     pub fn requests(&self) -> u64 {
         self.with(|cluster, _| cluster.requests())
     }
@@ -388,7 +387,7 @@ impl Cluster {
         self.host.advance_time(by);
     }
 
-    /// Gives access to the state machine and its clock in milliseconds, for what has no method here.
+    /// Calls `act` with the cluster's state and its time in milliseconds, for changes that have no method here.
     ///
     /// # Panics
     ///

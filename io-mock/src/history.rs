@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tikv_core::driver::Instant;
 use tikv_core::{Key, KeyRange, Timestamp, Value};
 
-/// What clients did and saw.
+/// The operations of clients and their results.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Transactions, in the order in which they were started.
@@ -24,7 +24,7 @@ pub struct History {
 pub struct LatestRead {
     /// The client.
     pub client: u32,
-    /// When it started.
+    /// The start time.
     pub invoked: Instant,
     /// The key.
     pub key: Key,
@@ -61,13 +61,13 @@ pub struct Transaction {
     pub commit_invoked: Option<Instant>,
     /// When the client learned the outcome.
     pub commit_returned: Option<Instant>,
-    /// The outcome that the client was told.
+    /// The outcome that the client reported.
     pub outcome: Outcome,
     /// Whether stores have chosen the commit timestamp. PD may hand out the same one later.
     pub async_commit: bool,
 }
 
-/// The outcome of a transaction, as its client was told.
+/// The outcome of a transaction, as its client reported it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     /// `commit` was not called.
@@ -86,9 +86,9 @@ pub enum Outcome {
 pub struct Read {
     /// The timestamp that it read at.
     pub ts: Timestamp,
-    /// How many of the transaction's own writes came before it.
+    /// The number of the transaction's own writes before it.
     pub own_writes: usize,
-    /// What it asked for.
+    /// The requested keys or range.
     pub query: Query,
     /// The rows that it returned, in order.
     pub rows: Vec<(Key, Value)>,
@@ -115,9 +115,9 @@ pub enum Query {
 pub struct RawCall {
     /// The client.
     pub client: u32,
-    /// When it started.
+    /// The start time.
     pub invoked: Instant,
-    /// When it returned; `None` if there was no result.
+    /// The end time; `None` if there was no result.
     pub answered: Option<Instant>,
     /// The key.
     pub key: Key,

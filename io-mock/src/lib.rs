@@ -1,8 +1,14 @@
 //! A simulated TiKV + PD cluster and the drivers that run the client against it.
 //!
-//! [`cluster`] is the pure state machine of stores, regions, MVCC and PD. [`sim`] runs clients
-//! against it in virtual time, with faults, from one seed; what clients saw is written into a
-//! [`history`] and judged by [`check`].
+//! | entry point | use | feature |
+//! |---|---|---|
+//! | [`Cluster`] | unit tests with injected failures, in real time | |
+//! | `simulate` | deterministic runs with virtual time and random faults | `sim` (default) |
+//! | `server::GrpcCluster` | the same cluster over gRPC | `serve` |
+//!
+//! [`cluster`] is the state machine behind all three. Its models of MVCC, PD and regions, the
+//! single checkers and the built-in workloads are public too, but only the feature `internal-docs`
+//! shows their documentation.
 //!
 //! ```
 //! use tikv_mock::{Cluster, Result};
@@ -23,6 +29,7 @@ pub mod check;
 pub mod cluster;
 mod handle;
 #[cfg(feature = "sim")]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod history;
 mod in_process;
 #[cfg(feature = "serve")]
@@ -30,7 +37,9 @@ pub mod network;
 #[doc(hidden)] // For the tests of this workspace.
 pub mod planted_bug;
 #[cfg(all(feature = "serve", feature = "workloads"))]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod real_driver;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod request;
 #[cfg(feature = "serve")]
 pub mod server;
@@ -51,7 +60,7 @@ pub use sim::{Fault, Faults, Sim, Simulation};
 #[cfg(feature = "sim")]
 pub use simulate::simulate;
 
-/// What tests need of the client.
+/// The client types that tests need.
 pub use tikv_core::{
     Error, Key, KeyRange, ProtocolConfig, RawClient, Result, Runtime, Timestamp, Transaction,
     TransactionClient, Value,

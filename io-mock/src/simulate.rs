@@ -61,7 +61,7 @@ impl Simulation {
             let page = variable::<String>("TIKV_SIM_HTML").map(|path| {
                 File::create(&path).unwrap_or_else(|error| panic!("TIKV_SIM_HTML={path}: {error}"))
             });
-            // Prints the panic of the run as well, with its place.
+            // Prints the panic of the run as well, with its source location.
             if let Err(failure) = self.run_once(seed, &limits, page, &body) {
                 panic!("{failure}");
             }
@@ -129,13 +129,13 @@ async fn check(sim: &Sim, keyspaces: &[String]) -> CheckResult {
         return Err(Violation::new("nothing to check", detail));
     }
     sim.stop_faults().await;
-    // Messages that are still on their way may leave another lock.
+    // Messages that are still in flight may leave another lock.
     sim.late_messages_arrived().await;
     resolve_all_locks(sim, keyspaces).await?;
     sim.check().clients_of_one_run()
 }
 
-/// How often, and how long apart, locks are looked for that may still expire.
+/// The number and interval of the scans for locks that may still expire.
 const LOCK_SCANS_MAX: u32 = 64;
 const LOCK_SCAN_PAUSE: Duration = Duration::from_secs(5);
 

@@ -31,7 +31,7 @@ pub enum WriteSkew {
 
 type Word = String;
 
-/// What a transaction did to a list.
+/// The operations of a transaction on a list.
 #[derive(Default)]
 struct Touch {
     /// The list without the transaction's own words, if it was read.
@@ -76,7 +76,7 @@ fn words(value: &Value) -> Vec<Word> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// What a transaction did to each list.
+/// The operations of a transaction on each list.
 fn touches(transaction: &Transaction) -> BTreeMap<&Key, Touch> {
     let mut touches: BTreeMap<&Key, Touch> = BTreeMap::new();
     for (key, value) in &transaction.writes {

@@ -1,4 +1,4 @@
-//! The ground truth: everything that was written to the cluster, whatever clients were told.
+//! The ground truth: everything that was written to the cluster, whatever clients reported.
 
 use std::collections::BTreeMap;
 

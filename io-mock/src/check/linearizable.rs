@@ -11,9 +11,9 @@ use tikv_core::driver::Instant;
 /// A call.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
-    /// When it started.
+    /// The start time.
     pub invoked: Instant,
-    /// When it returned; `None` if there was no response.
+    /// The end time; `None` if there was no response.
     pub answered: Option<Instant>,
     /// The operation.
     pub what: RegisterOp,

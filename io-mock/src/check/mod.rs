@@ -1,60 +1,69 @@
-//! Checkers: pure functions that compare what clients saw ([`History`]) with what was written to
-//! the cluster ([`GroundTruth`]).
+//! The consistency checkers: pure functions that compare the history of the clients' operations with the writes that the cluster applied.
 //!
 //! | checker | what must hold |
 //! |---|---|
-//! | [`txn_outcome::atomicity`] | a transaction is there with all its writes at one timestamp, or not at all |
-//! | [`txn_outcome::no_lost_commit`] | an acknowledged commit is there, at the timestamp that was returned |
-//! | [`txn_outcome::failed_txns_left_nothing`] | a transaction that was reported as failed is not there |
-//! | [`txn_outcome::inserts_found_no_value`] | an inserted key had no value before |
-//! | [`isolation::snapshot`] | a read returns exactly the commits at or below its timestamp, and its own writes |
-//! | [`isolation::latest`] | a read of the latest version returns what was acknowledged before |
-//! | [`isolation::first_committer_wins`] | two transactions that write one key do not overlap |
-//! | [`isolation::real_time`] | timestamps follow real time |
-//! | [`append::dependencies`] | there is no forbidden cycle of dependencies |
-//! | [`leftover_locks::no_leftover_locks`] | no lock is left after all have expired |
-//! | [`queue::in_order`] | each item of a queue is taken once, in its order |
-//! | [`constant_total::constant_total`] | every snapshot of a range has the same total |
-//! | [`raw::reads_are_current`] | a raw read returns a value that was current while it ran |
-//! | [`raw::no_lost_write`] | an acknowledged raw write was applied while its call ran |
-//! | [`raw::linearizable`] | raw calls on one key are linearizable |
+//! | `txn_outcome::atomicity` | a transaction is there with all its writes at one timestamp, or not at all |
+//! | `txn_outcome::no_lost_commit` | an acknowledged commit is there, at the timestamp that was returned |
+//! | `txn_outcome::failed_txns_left_nothing` | a transaction that was reported as failed is not there |
+//! | `txn_outcome::inserts_found_no_value` | an inserted key had no value before |
+//! | `isolation::snapshot` | a read returns exactly the commits at or below its timestamp, and its own writes |
+//! | `isolation::latest` | a read of the latest version returns what was acknowledged before |
+//! | `isolation::first_committer_wins` | two transactions that write one key do not overlap |
+//! | `isolation::real_time` | timestamps follow real time |
+//! | `append::dependencies` | there is no forbidden cycle of dependencies |
+//! | `leftover_locks::no_leftover_locks` | no lock is left after all have expired |
+//! | `queue::in_order` | each item of a queue is taken once, in its order |
+//! | `constant_total::constant_total` | every snapshot of a range has the same total |
+//! | `raw::reads_are_current` | a raw read returns a value that was current while it ran |
+//! | `raw::no_lost_write` | an acknowledged raw write was applied while its call ran |
+//! | `raw::linearizable` | raw calls on one key are linearizable |
 //!
 //! Write skew is no violation, since snapshot isolation allows it.
 //!
-//! [`transactions`], [`raw_calls`] and [`constant_total::constant_total`] fail if the history
+//! `transactions`, `raw_calls` and `constant_total::constant_total` fail if the history
 //! contains nothing for them to check.
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod append;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod constant_total;
 mod ground_truth;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod isolation;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod leftover_locks;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod linearizable;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod queue;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod raw;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_outcome;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod write_skew;
 
 use std::fmt;
 
 use tikv_core::Value;
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub use self::ground_truth::{GroundTruth, LeftoverLock, RawWrite, Version, VersionKind};
 use crate::history::History;
 
-/// A violated rule.
+/// A consistency violation that a checker has found.
 ///
 /// Any error can be turned into one, so that tests can use `?`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The rule.
+    /// The name of the violated rule.
     pub rule: &'static str,
-    /// What violated it.
+    /// The operations or data that violate it.
     pub detail: String,
 }
 
 impl Violation {
-    /// A violation of `rule`.
+    /// Creates a violation of `rule`.
     pub fn new(rule: &'static str, detail: impl Into<String>) -> Self {
         Violation {
             rule,
@@ -110,6 +119,7 @@ pub(crate) fn not_recorded(detail: impl Into<String>) -> Violation {
 /// # Errors
 ///
 /// The first violation, or no transaction was recorded.
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub fn transactions(history: &History, truth: &GroundTruth) -> CheckResult {
     transactions_are_recorded(history)?;
     txn_outcome::atomicity(history, truth)?;
@@ -143,6 +153,7 @@ pub(crate) fn clients(history: &History, truth: &GroundTruth) -> CheckResult {
 /// # Errors
 ///
 /// The first violation, or no raw call was recorded.
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub fn raw_calls(history: &History, truth: &GroundTruth) -> CheckResult {
     if history.raw.is_empty() {
         return Err(not_recorded(

@@ -7,7 +7,7 @@ use tikv_core::{Timestamp, Value};
 use super::ground_truth::GroundTruth;
 use super::{CheckResult, Violation, show};
 
-/// What a transaction does to queues if it is committed.
+/// The effect of a transaction on queues if it is committed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueTxn {
     /// Its start timestamp.

@@ -1,4 +1,4 @@
-//! Checks that transactions ended as their clients were told.
+//! Checks that transactions ended as their clients reported.
 
 use std::collections::BTreeMap;
 

@@ -18,7 +18,7 @@ pub enum KeyMode {
     Raw,
 }
 
-/// What is needed to check the keys of one request.
+/// The parameters for checking the keys of one request.
 #[derive(Clone, Copy, Debug)]
 pub struct ApiCheck<'a> {
     /// The API version of the storage.

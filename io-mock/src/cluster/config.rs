@@ -17,9 +17,9 @@ pub struct Config {
     pub pd_members: u64,
     /// The storage API version.
     pub api_version: ApiVersion,
-    /// What to do with a timestamp that is ahead of PD. Stores before 8.5.7 always accept it.
+    /// The action for a timestamp that is ahead of PD. Stores before 8.5.7 always accept it.
     pub invalid_max_ts: InvalidMaxTsAction,
-    /// How far a read may be ahead of PD.
+    /// The maximum lead of a read timestamp over PD's clock.
     pub max_ts_drift_ms: u64,
     /// Leaders keep pessimistic locks in memory, as TiKV does by default.
     pub in_memory_pessimistic_locks: bool,
@@ -27,7 +27,7 @@ pub struct Config {
     pub immediate_max_ts_sync: bool,
     /// Leaders report changes of regions to PD at once. Otherwise call `send_region_heartbeat`.
     pub immediate_region_heartbeat: bool,
-    /// How long PD's operators are reported as running.
+    /// The time for which PD reports an operator as running.
     pub operator_duration_ms: u64,
     /// Record all applied write records, for checkers.
     pub record_applied_writes: bool,
@@ -38,7 +38,7 @@ pub struct Config {
     pub fail_reads_below_gc: bool,
     /// Record the requests that would make a real TiKV panic.
     pub record_protocol_violations: bool,
-    /// Answers requests that stores do not implement.
+    /// The handler of requests that stores do not implement.
     pub coprocessor_plugin: Option<PluginHandle>,
 }
 

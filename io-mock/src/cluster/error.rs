@@ -7,6 +7,7 @@ use super::mvcc::error::MvccError;
 
 /// An error of a command.
 #[derive(Clone, Debug, PartialEq)]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub enum CommandError {
     /// The store cannot serve the request for this region.
     Region(Box<errorpb::Error>),
@@ -68,7 +69,7 @@ pub struct GrpcError {
 pub enum GrpcCode {
     /// The request is invalid.
     InvalidArgument,
-    /// Something that the request names does not exist.
+    /// A requested entity does not exist.
     NotFound,
     /// The server belongs to another cluster.
     FailedPrecondition,
@@ -85,7 +86,7 @@ pub enum GrpcCode {
 }
 
 impl GrpcError {
-    /// An error with a message.
+    /// Creates an error with a code and a message.
     pub fn new(code: GrpcCode, message: impl Into<String>) -> Self {
         GrpcError {
             code,

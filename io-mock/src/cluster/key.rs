@@ -1,6 +1,6 @@
 //! Memcomparable encoding of keys. Regions, locks and versions are ordered by encoded keys.
 //!
-//! A [`Key`] always holds the encoded form. Raw data of API v1 is not encoded. Decoding never
+//! A `Key` always holds the encoded form. Raw data of API v1 is not encoded. Decoding never
 //! fails: bytes that are not a valid encoding decode to themselves.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,6 +12,7 @@ const MARKER: u8 = 0xff;
 
 /// A memcomparable-encoded key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub struct Key(Bytes);
 
 impl Key {
@@ -50,6 +51,7 @@ impl Key {
 }
 
 /// Length of the encoding of `len` user bytes.
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub fn encoded_len(len: usize) -> usize {
     (len / GROUP + 1) * (GROUP + 1)
 }
@@ -79,7 +81,7 @@ pub fn encode_bound(user: &[u8]) -> Bytes {
     }
 }
 
-/// Decodes an encoding; `None` if the bytes are not exactly one.
+/// Decodes a key; `None` unless the bytes are exactly one encoded key.
 pub fn decode(encoded: &[u8]) -> Option<Bytes> {
     let mut out = BytesMut::with_capacity(encoded.len());
     let mut rest = encoded;

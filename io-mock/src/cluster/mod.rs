@@ -2,7 +2,7 @@
 //!
 //! [`ClusterState`] holds stores, regions, data and PD. Each request is a function call with the current
 //! time as an argument. It returns the response, and its effects are applied when it returns. Only a
-//! request that waits for a lock returns later ([`lock_wait`]). There is no clock, no thread, no
+//! request that waits for a lock returns later (`lock_wait`). There is no clock, no thread, no
 //! randomness, and no map with an unspecified order.
 //!
 //! Deliberately absent: delivery. The caller decides whether a request arrives, how long that takes,
@@ -11,41 +11,50 @@
 //!
 //! | subject | where |
 //! |---|---|
-//! | keys | [`key`], [`api_version`] |
-//! | versions, locks and Percolator's rules for one key | [`mvcc`] |
+//! | keys | [`key`], `api_version` |
+//! | versions, locks and Percolator's rules for one key | `mvcc` |
 //! | transactional requests and the coprocessor | [`commands`] |
-//! | raw requests | [`raw`] |
-//! | requests that wait for a lock, and deadlocks | [`lock_wait`] |
+//! | raw requests | `raw` |
+//! | requests that wait for a lock, and deadlocks | `lock_wait` |
 //! | regions: their map, changes, region errors, replica reads | [`region`] |
 //! | stores: start and stop, load, disks | [`store`] |
-//! | the way of a write: proposed, committed, applied | `propose`, [`unapplied_writes`], `apply` |
-//! | faults on demand | [`request_hook`], [`inject`], [`crash_point`], [`region::lagging_peers`] |
-//! | requests that a correct client never sends | [`protocol_violations`] |
-//! | PD | [`pd`] |
+//! | the way of a write: proposed, committed, applied | `propose`, `unapplied_writes`, `apply` |
+//! | faults on demand | [`request_hook`], `inject`, `crash_point`, `region::lagging_peers` |
+//! | requests that a correct client never sends | `protocol_violations` |
+//! | PD | `pd` |
 //! | differences between releases and `master` | [`ServerVersion`](crate::ServerVersion) |
 //!
 //! Times are milliseconds since the Unix epoch, like the physical part of PD's timestamps.
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod api_version;
 mod apply;
 pub mod commands;
 mod config;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod crash_point;
 pub mod error;
 mod gc;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod inject;
 pub mod key;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod lock_wait;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod mvcc;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod pd;
 mod propose;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod protocol_violations;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod raw;
 mod read_request;
 pub mod region;
 pub mod request_hook;
 pub mod store;
 pub mod types;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod unapplied_writes;
 pub(crate) mod version;
 mod write_options;
@@ -72,7 +81,7 @@ use self::store::Store;
 use self::store::versions::StoreVersions;
 use self::types::{RegionId, StoreId};
 
-/// Stores, regions, data and PD.
+/// The state of a simulated cluster: its stores, regions, data and PD.
 #[derive(Clone, Debug)]
 pub struct ClusterState {
     config: Config,
@@ -97,7 +106,7 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
-    /// A cluster with one region over the whole key space. It has a peer on each store and is led
+    /// Creates a cluster with one region over the whole key space. It has a peer on each store and is led
     /// by store 1.
     pub fn new(config: Config, now_ms: u64) -> Self {
         let mut pd = Pd::new(config.cluster_id, config.pd_members);
@@ -164,43 +173,47 @@ impl ClusterState {
         self.stores.keys().copied()
     }
 
-    /// A store.
+    /// The store with this id.
     pub fn store(&self, id: StoreId) -> Option<&Store> {
         self.stores.get(&id)
     }
 
-    /// A store, mutable.
+    /// The store with this id, for changes.
     pub fn store_mut(&mut self, id: StoreId) -> Option<&mut Store> {
         self.stores.get_mut(&id)
     }
 
-    /// The present regions. PD may have older information.
+    /// The current regions. PD may have older information.
     pub fn regions(&self) -> &RegionMap {
         &self.regions
     }
 
-    /// A region.
+    /// The region with this id.
     pub fn region(&self, id: RegionId) -> Option<&Region> {
         self.regions.get(id)
     }
 
     /// The data that the leaders have applied.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn engine(&self) -> &Engine {
         &self.engine
     }
 
     /// All write records applied since the start, in order. Empty unless
     /// [`Config::record_applied_writes`] is set.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn applied_writes(&self) -> &[AppliedWrite] {
         &self.applied_writes
     }
 
     /// PD.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn pd(&self) -> &Pd {
         &self.pd
     }
 
     /// PD, mutable.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn pd_mut(&mut self) -> &mut Pd {
         &mut self.pd
     }

@@ -16,7 +16,7 @@ const KEPT_MAX: usize = 100;
 /// A request that a correct client never sends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProtocolViolation {
-    /// When the request arrived.
+    /// The arrival time of the request.
     pub at_ms: u64,
     /// The store that received it.
     pub store: StoreId,
@@ -26,6 +26,7 @@ pub struct ProtocolViolation {
     pub text: String,
 }
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// The recorded violations. Empty unless the configuration enables it.
     pub fn protocol_violations(&self) -> &[ProtocolViolation] {

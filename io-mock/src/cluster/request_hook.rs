@@ -1,4 +1,4 @@
-//! Failures on demand: of the next request for a key, or of any request that a hook chooses.
+//! Injected failures: of the next request for a key, or of any request that a hook chooses.
 
 use std::cell::Cell;
 use std::fmt;
@@ -17,12 +17,12 @@ use super::lock_wait::WaiterId;
 use super::region::errors::{disk_full, region_not_found, stale_command, unknown_leader};
 use super::types::{RegionId, StoreId};
 
-/// What happens to a request instead of its normal execution. A client retries after most of them, but can't
+/// An injected failure of a request. A client retries after most of them, but can't
 /// know whether a commit has taken effect whose response is lost.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The store has too many requests.
+    /// The store is overloaded.
     ServerIsBusy,
     /// The replica is not the leader, and does not know the leader.
     NotLeader,
@@ -34,10 +34,9 @@ pub enum Failure {
     DiskFull,
     /// The request is executed, but its connection breaks before the response arrives.
     LoseReply,
-    /// The store crashes when it has executed the request. Other stores take over what it led, and it starts
-    /// again at once.
+    /// The store crashes when it has executed the request. Its regions elect leaders on other stores, and it restarts at once.
     Crash,
-    /// The request is executed this much later.
+    /// The request is executed after this delay.
     Delay(Duration),
     /// The request is not executed, and this is the response. For tests of what a client does with responses
     /// that no correct server sends.
@@ -75,7 +74,7 @@ impl Failure {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct RequestInfo<'a> {
-    /// Its name, such as `"Prewrite"`, `"Commit"`, `"Get"` or `"RawPut"`.
+    /// The command name, such as `"Prewrite"`, `"Commit"`, `"Get"` or `"RawPut"`.
     pub command: &'static str,
     /// The store that has received it; `None` for a request to PD.
     pub store: Option<StoreId>,
@@ -86,7 +85,7 @@ pub struct RequestInfo<'a> {
 }
 
 impl RequestInfo<'_> {
-    /// The keys that the request names, as the application wrote them. A scan names its start.
+    /// The keys of the request, without the keyspace prefix. For a scan, the start key.
     pub fn keys(&self) -> Vec<Key> {
         let without_prefix = |key: Bytes| key.slice(self.prefix_len.min(key.len())..).into();
         keys(self.message).into_iter().map(without_prefix).collect()

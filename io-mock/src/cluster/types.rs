@@ -1,4 +1,4 @@
-//! Types that all parts of the cluster use. Imports nothing of this crate.
+//! Ids and other basic types of the cluster.
 
 use tikv_proto::errorpb;
 
@@ -12,8 +12,9 @@ pub type PeerId = u64;
 /// A region error, boxed because it is large.
 pub type RegionError = Box<errorpb::Error>;
 
-/// How a request accesses a region.
+/// The kind of a request's access to a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub enum Access {
     /// Reads at a version. `None` if the data has no versions.
     Read(Option<u64>),
@@ -27,9 +28,10 @@ pub enum Access {
 
 /// Identifies a request that waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub struct WaiterId(pub(crate) u64);
 
-/// How full the disk of a store is.
+/// The disk usage level of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serve", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serve", serde(rename_all = "snake_case"))]

@@ -23,7 +23,7 @@ pub struct ClusterBuilder {
     pub(crate) config: cluster::Config,
     versions: StartVersions,
     keyspaces: Vec<String>,
-    /// Where regions start, in the first keyspace if there is one.
+    /// The start keys of regions, in the first keyspace if there is one.
     split_keys: Vec<(KeyMode, Key)>,
     split_encoded: Vec<Bytes>,
     from: Option<Box<ClusterState>>,
@@ -45,13 +45,13 @@ impl Cluster {
 }
 
 impl ClusterBuilder {
-    /// The number of stores. Default: 3.
+    /// Sets the number of stores. Default: 3.
     pub fn stores(mut self, stores: u64) -> Self {
         self.config.stores = stores.max(1);
         self
     }
 
-    /// The number of PD members. Default: 1.
+    /// Sets the number of PD members. Default: 1.
     pub fn pd_members(mut self, members: u64) -> Self {
         self.config.pd_members = members.max(1);
         self
@@ -60,19 +60,19 @@ impl ClusterBuilder {
     version_setters!("It must exist at the start.");
 
     /// Creates a keyspace. The cluster has API version 2 then. Clients are in the first keyspace that is created;
-    /// [`Cluster::in_keyspace`] gives those of others.
+    /// [`Cluster::in_keyspace`] returns a handle for another one.
     pub fn keyspace(mut self, name: impl Into<String>) -> Self {
         self.config.api_version = ApiVersion::V2;
         self.keyspaces.push(name.into());
         self
     }
 
-    /// Transactional keys at which regions start. Default: none, which makes one region.
+    /// Sets the transactional keys at which regions start. Default: none, which makes one region.
     pub fn split_at<K: Into<Key>>(self, keys: impl IntoIterator<Item = K>) -> Self {
         self.split(KeyMode::Txn, keys)
     }
 
-    /// Raw keys at which regions start. Raw and transactional data share their regions.
+    /// Sets the raw keys at which regions start. Raw and transactional data share their regions.
     pub fn split_raw_at<K: Into<Key>>(self, keys: impl IntoIterator<Item = K>) -> Self {
         self.split(KeyMode::Raw, keys)
     }
@@ -96,7 +96,7 @@ impl ClusterBuilder {
         self.seed(0)
     }
 
-    /// Raw values may have a time to live. Transactions are not supported then, as in a TiKV with
+    /// Enables TTLs for raw values. Transactions are not supported then, as in a TiKV with
     /// `storage.enable-ttl`.
     pub fn raw_ttl(mut self) -> Self {
         // API v2 always has it.
@@ -106,7 +106,7 @@ impl ClusterBuilder {
         self
     }
 
-    /// Answers coprocessor requests, whose plans stores do not execute.
+    /// Sets the handler of coprocessor requests, whose plans stores do not execute.
     pub fn coprocessor(mut self, plugin: impl Into<PluginHandle>) -> Self {
         self.config.coprocessor_plugin = Some(plugin.into());
         self
@@ -119,7 +119,7 @@ impl ClusterBuilder {
         self
     }
 
-    /// The seed of the clients' random choices. Default: different in every process.
+    /// Sets the seed of the clients' random choices. Default: different in every process.
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self

@@ -41,7 +41,7 @@ impl Drop for Client {
     }
 }
 
-/// The lowest bit of a ticket's first number tells what it names.
+/// The lowest bit of a ticket's first number encodes its kind.
 const SLEEP: u64 = 0;
 const LOCK_WAIT: u64 = 1;
 

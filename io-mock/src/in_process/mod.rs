@@ -28,7 +28,7 @@ use crate::cluster::lock_wait::{CommandReply, WaiterId};
 use crate::handle::Host;
 use crate::request;
 
-/// What the drivers and servers of a cluster share.
+/// The state that the drivers and servers of a cluster share.
 pub(crate) struct Shared {
     inner: Mutex<Inner>,
     clock: Clock,
@@ -59,7 +59,7 @@ pub(crate) struct Inner {
 /// Gets the response to a request that has waited.
 pub(crate) type Waiter = Box<dyn FnOnce(Result<Response, GrpcError>) + Send>;
 
-/// What a [`Waiter`] gets when the deadline of its request has passed.
+/// The error text that a [`Waiter`] gets when the deadline of its request has passed.
 const DEADLINE_EXCEEDED: &str = "the deadline of the client has passed";
 
 impl Shared {
@@ -203,7 +203,7 @@ impl Shared {
         drop(left);
     }
 
-    /// When [`settle`](Self::settle) has something to do.
+    /// The next time at which [`settle`](Self::settle) must be called.
     fn next_wake(&self) -> Option<Instant> {
         let inner = lock(&self.inner);
         let timer = inner.cluster.next_timer_ms().map(|at_ms| {

@@ -39,7 +39,7 @@ struct Task {
     timer_thread: Weak<TimerThread>,
 }
 
-/// What the thread does next.
+/// The next step of the thread.
 enum Next {
     Poll(Arc<Task>),
     Wake(Responder),

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
-/// The properties of the way between a client and a server, in each direction.
+/// The latency, bandwidth and buffer sizes of a connection, in each direction.
 ///
 /// ```
 /// use std::time::Duration;

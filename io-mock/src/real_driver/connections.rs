@@ -55,7 +55,7 @@ struct Open {
     applied: Condition,
 }
 
-/// What all faults together do to a connection.
+/// The combined effect of all faults on a connection.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Condition {
     loses_packets: bool,

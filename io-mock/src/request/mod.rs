@@ -381,7 +381,7 @@ macro_rules! store_calls {
                     let response = cluster.get_store_safe_ts(now_ms, store, request);
                     Ok(Response::GetStoreSafeTs(response))
                 }
-                // The core may know more commands. The plugin or an error answers them.
+                // The core may know more commands. The plugin handles them, or they fail.
                 other => call_plugin(cluster, now_ms, store, &other),
             }
         }
@@ -516,7 +516,7 @@ macro_rules! pd_calls {
     };
 }
 
-// Followers answer no region look-ups here: the clients do not ask for that.
+// Followers serve no region look-ups here: the clients do not ask for that.
 pd_calls! {
     |cluster, now_ms, member, request|
     GetMembers => cluster.pd().get_members(member, request);

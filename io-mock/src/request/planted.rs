@@ -1,6 +1,6 @@
 //! The [planted bugs](crate::planted_bug) of the execution of requests.
 //!
-//! Without the feature `mutations`, this function has no effect.
+//! In a build without planted bugs, this function has no effect.
 
 use tikv_core::wire::Response;
 

@@ -36,7 +36,7 @@ pub struct GrpcClusterBuilder {
     servers: Servers,
 }
 
-/// How a cluster is served.
+/// The options of a cluster's servers.
 #[derive(Clone, Debug)]
 struct Servers {
     pd_address: SocketAddr,
@@ -78,7 +78,7 @@ impl GrpcClusterBuilder {
         self
     }
 
-    /// Splits regions at these keys of transactions.
+    /// Splits regions at these transactional keys.
     pub fn regions<K: Into<Key>>(mut self, keys: impl IntoIterator<Item = K>) -> Self {
         self.cluster = self.cluster.split_at(keys);
         self
@@ -227,7 +227,7 @@ impl Servers {
 
 impl Cluster {
     /// Serves the cluster over gRPC on free ports of the loopback address, for clients in any language.
-    /// Returns what they connect to. The servers stop when the last handle of the cluster is dropped.
+    /// Returns the PD endpoints. The servers stop when the last handle of the cluster is dropped.
     ///
     /// Must be called on a tokio runtime, which runs the servers. Clients in this process keep working.
     ///

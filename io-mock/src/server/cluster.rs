@@ -54,7 +54,7 @@ pub(crate) struct Shared {
 
 type Stores = BTreeMap<StoreId, Server<StoreServer>>;
 
-/// A server: its listener, and the service that answers the requests.
+/// A server: its listener, and the service that handles the requests.
 #[derive(Debug)]
 pub(super) struct Server<S> {
     pub(super) listener: Arc<Listener>,
@@ -210,7 +210,7 @@ impl GrpcCluster {
         self.with(|cluster, _| cluster.pd_mut().set_client_urls(member, vec![url]));
     }
 
-    /// Stops a store: its port closes, connections are closed, and what it held in memory is lost.
+    /// Stops a store: its port closes, connections are closed, and its in-memory state is lost.
     /// The regions that it led have no leader until it starts again or [other stores are
     /// elected](Self::fail_over). Returns when the port is closed.
     pub async fn stop_store(&self, id: StoreId) {
@@ -273,7 +273,7 @@ impl GrpcCluster {
             .lose_replies(count);
     }
 
-    /// Makes a store respond to the requests of a batch in a random order, or in theirs.
+    /// Makes a store respond to the requests of a batch in random order, or in request order.
     pub fn reorder_replies(&self, id: StoreId, shuffled: bool) {
         self.shared.state.faults(Node::Store(id)).shuffle(shuffled);
     }

@@ -32,13 +32,13 @@ const SHUFFLE_US: u32 = 2_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServerFaultStatus {
-    /// It does not handle requests.
+    /// Whether the server is paused, and handles no requests.
     pub paused: bool,
-    /// It responds to the requests of a batch in a random order.
+    /// Whether it responds to the requests of a batch in a random order.
     pub shuffled: bool,
-    /// Writes get no response.
+    /// Whether writes get no response.
     pub writes_hang: bool,
-    /// Every request is delayed by this time.
+    /// The delay of every request.
     pub delay: Duration,
     /// Number of responses that will be dropped.
     pub replies_to_drop: u64,

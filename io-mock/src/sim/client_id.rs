@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A client of a simulation.
+/// The id of a client in a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub(crate) u32);
 

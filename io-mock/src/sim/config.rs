@@ -1,4 +1,4 @@
-//! What a seed draws before the run starts: the cluster, the network and the faults. One seed
+//! The configuration that a seed draws before the run starts: the cluster, the network and the faults. One seed
 //! always draws the same.
 
 use std::collections::BTreeSet;
@@ -20,12 +20,11 @@ pub struct SimConfig {
     pub pd_members: u64,
     /// The number of regions at the start.
     pub regions: u64,
-    /// How long messages take.
+    /// The network latency.
     pub latency: Latency,
     /// Whether messages between a client and a node arrive in order.
     pub in_order_delivery: bool,
-    /// Whether requests to stores travel in `BatchCommands` streams. Otherwise each is a call of
-    /// its own.
+    /// Whether requests to stores travel in `BatchCommands` streams. Otherwise each is a unary call.
     pub batch_commands: bool,
     /// Whether clients reach leaders through other stores, and look up regions at PD's followers.
     pub indirect_routes: bool,
@@ -37,13 +36,13 @@ pub struct SimConfig {
     pub scan_page_size: u32,
     /// The TTL of locks that a client keeps alive.
     pub managed_lock_ttl: Duration,
-    /// How many keys a pipelined transaction keeps in memory before it writes them to TiKV.
+    /// The number of keys that a pipelined transaction keeps in memory before it writes them to TiKV.
     pub flush_keys: usize,
-    /// How long faults happen, from their start.
+    /// The duration of the fault phase.
     pub fault_duration: Duration,
-    /// How long a call may take after faults have ended.
+    /// The time limit of a call after faults have ended.
     pub call_deadline_after_faults: Duration,
-    /// How long the run may take after faults have ended.
+    /// The time limit of the run after faults have ended.
     pub time_limit: Duration,
     /// The largest number of clients; `None` leaves it to the workload.
     pub clients_max: Option<u32>,
@@ -55,16 +54,16 @@ pub struct SimConfig {
     pub faults: EnabledFaults,
 }
 
-/// How long a message takes in one direction.
+/// The distribution of the one-way network latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Latency {
-    /// The shortest.
+    /// The minimum latency.
     pub min: Duration,
-    /// The longest of most messages.
+    /// The upper bound for most messages.
     pub typical: Duration,
     /// The probability that a message takes longer than `typical`, in millionths.
     pub slow: Ppm,
-    /// The longest.
+    /// The maximum latency.
     pub max: Duration,
 }
 
@@ -121,7 +120,7 @@ impl SimConfig {
         }
     }
 
-    /// Stretches the time with faults, which then come at longer intervals. For applications that take minutes
+    /// Multiplies the duration of the fault phase and the intervals between faults. For applications that take minutes
     /// over one step.
     pub fn slow_faults_down(&mut self, times: u32) {
         self.fault_duration *= times;

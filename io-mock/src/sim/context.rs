@@ -1,4 +1,4 @@
-//! What a test holds while its simulation runs: clients, time, tasks, faults and checkers.
+//! The handle of a running simulation: clients, time, tasks, faults and checkers.
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -75,12 +75,12 @@ impl Sim {
         }
     }
 
-    /// The cluster, as tests in real time have it.
+    /// The simulated cluster, with the same methods as in unit tests.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// The driver of a new client. What it does is not recorded.
+    /// Creates the driver of a new client. Its operations are not recorded.
     pub fn driver(&self) -> SimDriver {
         SimDriver::new(self.shared.clone())
     }
@@ -99,40 +99,39 @@ impl Sim {
         shared
     }
 
-    /// A new client of transactions. What it does is recorded for [`check`](Sim::check).
+    /// Connects a transactional client. Its operations are recorded for [`check`](Sim::check).
     ///
     /// # Errors
     ///
-    /// PD did not answer within the time for connecting.
+    /// PD did not respond within the connect timeout.
     pub async fn client(&self) -> Result<TransactionClient> {
         self.cluster.client().await
     }
 
-    /// As [`client`](Sim::client), on a driver that can be crashed. What it does is not recorded.
+    /// As [`client`](Sim::client), on a driver that can be crashed. Its operations are not recorded.
     ///
     /// # Errors
     ///
-    /// PD did not answer within the time for connecting.
+    /// PD did not respond within the connect timeout.
     pub async fn client_on(&self, driver: &SimDriver) -> Result<TransactionClient> {
         let (driver, config) = (self.share(driver), self.cluster.client_config());
         TransactionClient::connect_on(driver, self.pd_endpoints(), config).await
     }
 
-    /// A new client of raw data. What it does is recorded for [`check`](Sim::check).
+    /// Connects a raw client. Its operations are recorded for [`check`](Sim::check).
     ///
     /// # Errors
     ///
-    /// PD did not answer within the time for connecting.
+    /// PD did not respond within the connect timeout.
     pub async fn raw_client(&self) -> Result<RawClient> {
         self.cluster.raw_client().await
     }
 
-    /// As [`raw_client`](Sim::raw_client), on a driver that can be crashed. What it does is not
-    /// recorded.
+    /// As [`raw_client`](Sim::raw_client), on a driver that can be crashed. Its operations are not recorded.
     ///
     /// # Errors
     ///
-    /// PD did not answer within the time for connecting.
+    /// PD did not respond within the connect timeout.
     pub async fn raw_client_on(&self, driver: &SimDriver) -> Result<RawClient> {
         let (driver, config) = (self.share(driver), self.cluster.client_config());
         RawClient::connect_on(driver, self.pd_endpoints(), config).await
@@ -153,7 +152,7 @@ impl Sim {
         self.shared.lock().now
     }
 
-    /// Virtual time and tasks, as the application gets them from its client.
+    /// The runtime for virtual time and tasks, which clients also return.
     pub fn runtime(&self) -> Runtime {
         Runtime::new(Arc::new(SimDriver::of_application(self.shared.clone())))
     }
@@ -176,6 +175,7 @@ impl Sim {
     }
 
     /// The number of clients that a workload should have: `drawn`, or the limit of this run.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn limit_clients(&self, drawn: u32) -> u32 {
         self.config()
             .clients_max
@@ -183,6 +183,7 @@ impl Sim {
     }
 
     /// The number of operations that a client should do: `drawn`, or the limit of this run.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn limit_operations(&self, drawn: u64) -> u64 {
         self.config()
             .operations_max
@@ -232,7 +233,7 @@ impl Sim {
         self.shared.lock().start_faults();
     }
 
-    /// Ends all faults, repairs what they have done and waits until the cluster has recovered. From
+    /// Ends all faults, repairs their effects and waits until the cluster has recovered. From
     /// now on every call must end in time.
     pub async fn stop_faults(&self) {
         self.shared.lock().stop_faults();
@@ -255,7 +256,7 @@ impl Sim {
             .await;
     }
 
-    /// Starts the faults, runs `task` so many times at once and returns all results.
+    /// Starts the faults, runs `tasks` instances of `task` concurrently, and returns all results.
     pub async fn race<T>(&self, tasks: usize, task: impl AsyncFn(usize) -> T) -> Vec<T> {
         self.start_faults();
         let mut rng = self.rng("race");
@@ -294,7 +295,7 @@ impl Sim {
         self.shared.lock().phase == Phase::Faults
     }
 
-    /// Draws whether a fault that hits calls happens now. For applications that crash their
+    /// Decides randomly whether a fault of the application happens now. For applications that crash their
     /// clients.
     pub fn should_inject(&self, fault: Fault) -> bool {
         let mut state = self.shared.lock();
@@ -341,7 +342,7 @@ impl Sim {
         .await
     }
 
-    /// Awaits a call for at most `time`. Returns `None` if that was too short.
+    /// Awaits a call for at most `time`. Returns `None` on timeout.
     pub async fn within<T>(&self, time: Duration, call: impl Future<Output = T>) -> Option<T> {
         let (mut call, mut limit) = (pin!(call), pin!(self.sleep(time)));
         std::future::poll_fn(|cx| match call.as_mut().poll(cx) {
@@ -352,6 +353,7 @@ impl Sim {
     }
 
     /// Records that the run has reached a state worth testing.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn hit(&self, point: CoveragePoint) {
         self.shared.lock().recorder.hit(point);
     }
@@ -375,14 +377,14 @@ impl Sim {
         state.network.delay_replies(Node::Store(store), more);
     }
 
-    /// Partitions a store from all clients that have used it, for so long. Other stores still reach it.
+    /// Partitions a store from all clients that have used it, for `time`. Other stores still reach it.
     pub fn partition_from_clients(&self, store: StoreId, time: Duration) {
         let mut state = self.shared.lock();
         let until = state.now + time;
         state.network.partition_all_until(Node::Store(store), until);
     }
 
-    /// Partitions a member of PD, counted from 0, from all clients that have used it, for so long. Other members
+    /// Partitions a member of PD, counted from 0, from all clients that have used it, for `time`. Other members
     /// still reach it.
     pub fn partition_pd_from_clients(&self, member: usize, time: Duration) {
         let mut state = self.shared.lock();
@@ -390,18 +392,20 @@ impl Sim {
         state.network.partition_all_until(Node::Pd(member), until);
     }
 
-    /// What clients did and saw. Clients of this simulation are recorded; an application may add
+    /// The operations of clients and their results. Clients of this simulation are recorded; an application may add
     /// calls of its own.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn history(&self) -> &Recorder {
         &self.recorder
     }
 
-    /// What was written to the cluster so far.
+    /// The writes that the cluster has applied so far.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn ground_truth(&self) -> GroundTruth {
         self.shared.lock().ground_truth()
     }
 
-    /// Compares what clients saw with what was written to the cluster.
+    /// Returns the checkers, which compare the clients' history with the cluster's writes.
     pub fn check(&self) -> Checker<'_> {
         Checker {
             sim: self,
@@ -443,7 +447,7 @@ impl Checker<'_> {
         check::isolation::first_committer_wins(&history, &self.truth)
     }
 
-    /// What must hold of every client: it reads consistent snapshots, no commit is lost, none is
+    /// Checks every client: it reads consistent snapshots, no commit is lost, none is
     /// reported as failed, and raw calls are linearizable.
     ///
     /// # Errors
@@ -469,7 +473,7 @@ impl Checker<'_> {
         check::clients(&self.sim.recorder.lock(), &self.truth)
     }
 
-    /// Checks raw calls.
+    /// Checks that raw reads are current, no raw write is lost, and raw calls are linearizable.
     ///
     /// # Errors
     ///
@@ -478,12 +482,13 @@ impl Checker<'_> {
         check::raw_calls(&self.sim.recorder.lock(), &self.truth)
     }
 
-    /// What was written to the cluster.
+    /// The writes that the cluster has applied.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn ground_truth(&self) -> &GroundTruth {
         &self.truth
     }
 
-    /// Checks how clients behave towards the cluster: they use newer region epochs that stores
+    /// Checks that clients follow the protocol: they use newer region epochs that stores
     /// return, and no call sends requests without end.
     ///
     /// # Errors

@@ -78,7 +78,9 @@ pub use self::rng::SimRng;
 pub use self::runtime::driver::SimDriver;
 pub use self::seeded_run::SeededRun;
 pub(crate) use self::shrink::shrink_fault_events;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub use self::shrink::{MinimalFailure, RunLimits, shrink};
 pub use self::simulation::Simulation;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub use self::trace::coverage::{Coverage, CoveragePoint};
 pub use self::trace::recorder::Stats;

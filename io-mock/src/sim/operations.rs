@@ -35,7 +35,7 @@ struct Call {
     second: u64,
 }
 
-/// How many requests a call has sent so far.
+/// The number of requests that a call has sent so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RequestCount {
     pub(crate) total: u32,
@@ -49,11 +49,11 @@ struct Pending {
     client: ClientId,
     kind: Kind,
     reason: WaitReason,
-    /// Its place on a stream, which is released when the action is cancelled.
+    /// Its slot on a stream, which is released when the action is cancelled.
     seat: Option<StreamSlot>,
 }
 
-/// A place on a stream.
+/// A slot on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamSlot {
     /// On a `BatchCommands` stream.
@@ -72,7 +72,7 @@ pub(crate) enum Kind {
     Background,
 }
 
-/// What an action waits for.
+/// The event that an action waits for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WaitReason {
     Answer { label: &'static str, from: Node },
@@ -150,7 +150,7 @@ impl RunningOperations {
         Some(self.pending.get(&waiter.action)?.client)
     }
 
-    /// Notes the place on a stream that an action has taken.
+    /// Notes the slot on a stream that an action has taken.
     pub(crate) fn reserve_slot(&mut self, waiter: Waiter, seat: StreamSlot) {
         if let Some(pending) = self.pending.get_mut(&waiter.action) {
             pending.seat = Some(seat);
@@ -162,12 +162,12 @@ impl RunningOperations {
         Some(self.pending.remove(&waiter.action)?.reply)
     }
 
-    /// The place of a pending action on a stream.
+    /// The slot of a pending action on a stream.
     pub(crate) fn seat_of(&self, action: u64) -> Option<StreamSlot> {
         self.pending.get(&action)?.seat
     }
 
-    /// Removes a cancelled action. Returns its responder and its place on a stream.
+    /// Removes a cancelled action. Returns its responder and its slot on a stream.
     pub(crate) fn cancel(&mut self, action: u64) -> Option<(Responder, Option<StreamSlot>)> {
         let pending = self.pending.remove(&action)?;
         Some((pending.reply, pending.seat))

@@ -3,7 +3,7 @@
 //! A client that ignores a newer region epoch does not damage data, but it would retry for ever. A
 //! call that sends requests without pause overloads the cluster. Both are found by counting.
 //!
-//! Requests that were on their way when the newer epoch arrived do not count. Neither does an old
+//! Requests that were in flight when the newer epoch arrived do not count. Neither does an old
 //! epoch that the client has got from PD since: PD may lag behind the stores.
 
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ impl RegionVersion {
     }
 }
 
-/// What is remembered of a request until its response arrives.
+/// The record of a request, kept until its response arrives.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SentRequest {
     /// The number of the call that sent it.

@@ -15,7 +15,7 @@ use crate::sim::state::SimState;
 use crate::sim::trace::coverage::Coverage;
 use crate::sim::trace::recorder::Stats;
 
-/// A run that succeeded.
+/// The summary of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
@@ -23,13 +23,14 @@ pub struct Report {
     pub config: SimConfig,
     /// The hash of all events.
     pub digest: Digest,
-    /// Counts.
+    /// The numbers of requests and polls.
     pub stats: Stats,
     /// The number of transactions that committed a write.
     pub commits: u64,
     /// The length of the run in virtual time.
     pub virtual_ms: u64,
     /// The states that the run has reached.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub coverage: Coverage,
     /// The methods of the client that a built-in workload has called, such as `RawClient::get`. Calls that failed
     /// do not count.
@@ -66,15 +67,15 @@ impl fmt::Display for Report {
     }
 }
 
-/// A run that failed.
+/// The report of a failed run.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Failure {
-    /// What went wrong.
+    /// The kind of the failure.
     pub kind: FailureKind,
     /// The run up to the failure.
     pub report: Report,
-    /// When it failed, in virtual time.
+    /// The virtual time of the failure.
     pub at: Instant,
     /// Calls that had not ended, and what each was waiting for.
     pub pending: Vec<String>,
@@ -89,7 +90,7 @@ pub struct Failure {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FailureKind {
-    /// A rule was broken.
+    /// A checker has found a violation.
     Violation(Violation),
     /// The application or the client panicked.
     Panic(String),

@@ -35,7 +35,7 @@ impl SimRng {
         }
     }
 
-    /// Any number.
+    /// A uniformly distributed number.
     pub fn next_u64(&mut self) -> u64 {
         self.rand.rand_u64()
     }
@@ -80,12 +80,12 @@ impl SimRng {
         probability > 0 && self.below(u64::from(ALWAYS)) < u64::from(probability)
     }
 
-    /// `true` or `false`.
+    /// `true` or `false`, with equal probability.
     pub fn bool(&mut self) -> bool {
         self.next_u64() & 1 == 1
     }
 
-    /// An element of a slice; `None` if it is empty.
+    /// A random element of a slice; `None` if it is empty.
     pub fn choose<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         (!from.is_empty()).then(|| &from[self.index(from.len())])
     }

@@ -22,7 +22,7 @@ use crate::cluster::commands::coprocessor_plugin::PluginHandle;
 use crate::cluster::{self, ClusterState};
 use crate::start_versions::{StartVersions, version_setters};
 
-/// A single run that is being configured.
+/// A builder of a single simulation run.
 #[must_use = "nothing happens before `run`"]
 pub struct SeededRun {
     config: SimConfig,
@@ -59,7 +59,7 @@ impl SeededRun {
         }
     }
 
-    /// Allows faults. What an earlier call excludes stays excluded.
+    /// Sets the allowed faults. Faults that an earlier call has excluded stay excluded.
     pub fn faults(self, faults: Faults) -> Self {
         self.allow(faults)
     }
@@ -72,6 +72,7 @@ impl SeededRun {
     }
 
     /// Restricts the run. A limit that is `None` changes nothing.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn limits(mut self, limits: &RunLimits) -> Self {
         let RunLimits {
             faults,
@@ -92,7 +93,7 @@ impl SeededRun {
         self
     }
 
-    /// Encoded keys at which regions may start. As many are used as the seed drew regions.
+    /// Sets the encoded keys at which regions may start. As many are used as the seed drew regions.
     pub fn split_keys(mut self, keys: impl IntoIterator<Item = Bytes>) -> Self {
         self.split_keys = keys.into_iter().collect();
         self
@@ -108,7 +109,7 @@ impl SeededRun {
     version_setters!("It is ignored if the seed draws fewer.");
 
     /// Lets the seed draw the versions of stores and PD members, and a rolling upgrade that runs
-    /// while faults happen. The seed draws everything else as before. This has no effect together
+    /// while faults happen. The seed's other choices do not change. This has no effect together
     /// with [`server_version`](Self::server_version).
     pub fn draw_versions(mut self) -> Self {
         self.draws_versions = true;
@@ -174,7 +175,7 @@ impl SeededRun {
         self
     }
 
-    /// Sets the coprocessor that executes requests that stores do not know themselves.
+    /// Sets the handler of coprocessor requests, whose plans stores do not execute.
     pub fn coprocessor_plugin(mut self, extension: impl Into<PluginHandle>) -> Self {
         self.extension = Some(extension.into());
         self

@@ -72,7 +72,7 @@ pub struct MinimalFailure {
     pub limits: RunLimits,
     /// Its failure.
     pub failure: Box<Failure>,
-    /// How many runs the search took.
+    /// The number of runs of the search.
     pub runs: u32,
 }
 

@@ -15,11 +15,11 @@ pub struct Simulation {
     pub(crate) versions: StartVersions,
 }
 
-/// The seeds of a test, if nothing else is asked for.
+/// The default number of seeds of a test.
 const RUNS: u64 = 200;
 
 impl Simulation {
-    /// A test of this name: 200 seeds, every fault.
+    /// Creates a test with this name, 200 seeds and all faults.
     pub fn new(name: &str) -> Self {
         Simulation {
             name: name.to_owned(),
@@ -30,12 +30,12 @@ impl Simulation {
         }
     }
 
-    /// One run of this seed, without faults and without checks.
+    /// Creates a single run of this seed, without faults and without checks.
     pub fn seed(seed: u64) -> SeededRun {
         SeededRun::new(seed)
     }
 
-    /// How many seeds to run. `TIKV_SIM_RUNS` has precedence.
+    /// Sets the number of seeds. `TIKV_SIM_RUNS` has precedence.
     pub fn runs(mut self, seeds: u64) -> Self {
         self.runs = seeds;
         self
@@ -50,7 +50,7 @@ impl Simulation {
 
     version_setters!("It is ignored if the seed draws fewer.");
 
-    /// Which faults may happen.
+    /// Sets the allowed faults.
     pub fn faults(mut self, faults: Faults) -> Self {
         self.faults = faults;
         self

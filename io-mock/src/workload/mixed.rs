@@ -96,7 +96,7 @@ async fn write_some(client: &mut RecordedClient) -> Result<()> {
     txn.commit().await
 }
 
-/// Writes a key while nobody can change some others.
+/// Writes a key while it holds locks on some others.
 async fn write_beside_shared(client: &mut RecordedClient, size: Size) -> Result<()> {
     let among = size.hot.max(SHARED_AMONG);
     let (own, others) = (client.rng.below(among), client.rng.range(1..=4));

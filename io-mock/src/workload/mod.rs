@@ -1,19 +1,19 @@
-//! The project's own workloads: easy to check, hard to survive.
+//! The workloads that test the client in the simulator, and a client that records its history.
 //!
 //! | workload | what clients do | what must hold |
 //! |---|---|---|
-//! | [`admin`] | all other calls: TTLs, range deletions, splits, lock inspection, calls to PD | results agree with the cluster; other data is untouched |
-//! | [`append`] | append to lists and read them | no forbidden cycle of dependencies |
-//! | [`bank`] | move money and count it | the total; all rules for transactions |
-//! | [`combined`] | combine all calls of transactions, also at once, dropped and with short timeouts | each result agrees with a model; calls end in time |
-//! | [`gc`] | collect garbage beside writers, old snapshots and long transactions | a barrier holds; all rules for transactions |
-//! | [`mixed`] | all kinds of reads and writes on few keys | all rules for transactions |
-//! | [`pipelined_load`] | large pipelined transactions beside small ones | all rules for transactions |
-//! | [`queues`] | put items in and take them out under pessimistic locks | each item is taken once, in its order; all rules for transactions |
-//! | [`raw_register`] | raw reads, writes and deletions | all rules for raw calls |
-//! | [`replica_reads`] | reads of all replicas, now and in the past, beside writers | all rules for transactions; reads end in time |
-//! | [`scans`] | scans of all kinds beside writers | all rules for transactions |
-//! | [`write_skew`] | switch one of two lamps | never both off if the other one is locked |
+//! | `admin` | all other calls: TTLs, range deletions, splits, lock inspection, calls to PD | results agree with the cluster; other data is untouched |
+//! | `append` | append to lists and read them | no forbidden cycle of dependencies |
+//! | `bank` | move money and count it | the total; all rules for transactions |
+//! | `combined` | combine all calls of transactions, also at once, dropped and with short timeouts | each result agrees with a model; calls end in time |
+//! | `gc` | collect garbage beside writers, old snapshots and long transactions | a barrier holds; all rules for transactions |
+//! | `mixed` | all kinds of reads and writes on few keys | all rules for transactions |
+//! | `pipelined_load` | large pipelined transactions beside small ones | all rules for transactions |
+//! | `queues` | put items in and take them out under pessimistic locks | each item is taken once, in its order; all rules for transactions |
+//! | `raw_register` | raw reads, writes and deletions | all rules for raw calls |
+//! | `replica_reads` | reads of all replicas, now and in the past, beside writers | all rules for transactions; reads end in time |
+//! | `scans` | scans of all kinds beside writers | all rules for transactions |
+//! | `write_skew` | switch one of two lamps | never both off if the other one is locked |
 //!
 //! Each client is a task that makes one call after the other. As the seed draws, calls are dropped
 //! and clients crash.
@@ -23,20 +23,32 @@
 //!
 //! Seeds whose last digit is 2 run without faults and upgrades. No lock may then be left or expire.
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod admin;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod append;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod bank;
 mod calls;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod combined;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod gc;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod mixed;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod pipelined_load;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod queues;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod raw_register;
 mod recorded_client;
 mod refusals;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod replica_reads;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod scans;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod write_skew;
 
 use std::fmt;
@@ -59,6 +71,7 @@ macro_rules! workloads {
         /// A workload by name.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
+        #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
         pub enum Workload {
             $(
                 #[doc = concat!("See [`", stringify!($module), "`].")]

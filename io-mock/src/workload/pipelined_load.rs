@@ -15,7 +15,7 @@ use crate::check::CheckResult;
 use crate::sim::Sim;
 
 const KEYS_MAX: u64 = 120;
-/// The longest pause during a load, in which its locks may expire if nobody keeps them alive.
+/// The longest pause during a load, in which its locks may expire without heartbeats.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
 fn key(number: u64) -> Key {

@@ -84,7 +84,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     in_order(&queue_txns, &left, check.ground_truth())
 }
 
-/// What the queues hold at the end.
+/// The contents of the queues at the end.
 async fn what_is_left(sim: &Sim, queues: usize) -> Result<Vec<Vec<Value>>, Violation> {
     let mut client = RecordedClient::without_timeout(sim, 0);
     let mut left = Vec::new();
@@ -146,7 +146,7 @@ async fn look(client: &mut RecordedClient) -> Result<()> {
         .map_or(Ok(()), |rows| rows.map(drop))
 }
 
-/// What a transaction does.
+/// The operation of a transaction.
 #[derive(Clone, Copy, Debug)]
 enum Job {
     Put { into: usize },

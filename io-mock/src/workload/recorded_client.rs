@@ -18,7 +18,7 @@ use crate::cluster::version::Feature;
 use crate::history::{Outcome, Query, TxnId};
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver, SimRng};
 
-/// A client of a workload. After a crash it goes on as a new client.
+/// A client that records its operations for the checkers. After a crash it reconnects as a new client.
 pub struct RecordedClient {
     sim: Sim,
     number: u32,
@@ -59,7 +59,7 @@ const READY_MAX: Duration = Duration::from_secs(3);
 const RECONNECT: Duration = Duration::from_millis(200);
 
 impl RecordedClient {
-    /// The client with this number.
+    /// Creates the client with this number.
     pub fn new(sim: &Sim, number: u32) -> Self {
         let mut rng = sim.rng(&format!("client {number}"));
         let millis = rng.log_uniform(TIMEOUT_MS);
@@ -74,7 +74,7 @@ impl RecordedClient {
         }
     }
 
-    /// The client with this number, without a timeout.
+    /// Creates the client with this number, without a timeout.
     pub fn without_timeout(sim: &Sim, number: u32) -> Self {
         RecordedClient {
             timeout: None,
@@ -126,7 +126,7 @@ impl RecordedClient {
         self.begin_with(TransactionOptions::optimistic()).await
     }
 
-    /// Starts a transaction of either kind.
+    /// Starts an optimistic or a pessimistic transaction, chosen at random.
     ///
     /// # Errors
     ///
@@ -236,7 +236,7 @@ impl RecordedClient {
         sim.log(|| format!("{} crashes ({ended:?})", driver.client_id()));
     }
 
-    /// Waits until faults have ended. Then `work` must succeed, if need be after some conflicts.
+    /// Waits until faults have ended. Then `work` must succeed, possibly after some conflicts.
     ///
     /// # Errors
     ///
@@ -313,7 +313,7 @@ impl RecordedClient {
         txn.rollback().await
     }
 
-    /// Sleeps for a short time.
+    /// Sleeps for a short think time between operations.
     pub async fn think(&mut self) {
         let time = self
             .rng
@@ -445,7 +445,7 @@ impl RecordedTransaction {
         Ok(values)
     }
 
-    /// Reads keys that it will write.
+    /// Reads keys and locks them exclusively.
     ///
     /// # Errors
     ///
@@ -466,7 +466,7 @@ impl RecordedTransaction {
         Ok(values)
     }
 
-    /// Reads keys that nobody can write before it ends, itself included.
+    /// Reads keys with shared locks, which block all writes, its own too, until it ends.
     ///
     /// # Errors
     ///

@@ -9,6 +9,7 @@ use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::types::StoreId;
 use crate::cluster::write_options::cleanup_context;
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Commits the keys of one region.
     pub fn kv_commit(

@@ -19,6 +19,7 @@ use crate::cluster::region::errors::bucket_version_not_match;
 use crate::cluster::types::Access;
 use crate::cluster::types::StoreId;
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Executes a plan over ranges of a region, and over the ranges of other regions on the same
     /// store that the request contains.

@@ -1,4 +1,4 @@
-//! Answers requests that stores do not implement. A coprocessor request contains a plan in the
+//! Plugins that handle the requests that stores do not implement. A coprocessor request contains a plan in the
 //! language of the database on top of TiKV. A store here checks everything around the plan, and
 //! passes the plan to a [`CoprocessorPlugin`].
 //!
@@ -57,10 +57,10 @@ use crate::cluster::mvcc::read::{ReadOptions, ScanRange, scan};
 use crate::cluster::mvcc::reader::Reader;
 use crate::cluster::types::StoreId;
 
-/// Answers requests in place of a database's extensions of TiKV. A method that returns `None` does
+/// A handler of coprocessor requests, which stands for a database's extensions of TiKV. A method that returns `None` does
 /// not support the request, and the store returns the error of a TiKV without the plugin.
 pub trait CoprocessorPlugin: Send + Sync {
-    /// Answers a coprocessor request. The region has been checked, and no lock blocks a read of the
+    /// Handles a coprocessor request. The region has been checked, and no lock blocks a read of the
     /// ranges.
     fn coprocessor(
         &self,
@@ -71,7 +71,7 @@ pub trait CoprocessorPlugin: Send + Sync {
         None
     }
 
-    /// Answers a coprocessor request in several parts. By default there is one part.
+    /// Handles a streaming coprocessor request. By default the stream has one response.
     fn coprocessor_stream(
         &self,
         context: &PluginRequest<'_>,
@@ -80,7 +80,7 @@ pub trait CoprocessorPlugin: Send + Sync {
         Some(vec![self.coprocessor(context, request)?])
     }
 
-    /// Answers a raw coprocessor request with data or with an error text. The region has been
+    /// Handles a raw coprocessor request, and returns data or an error text. The region has been
     /// checked.
     fn raw_coprocessor(
         &self,
@@ -91,7 +91,7 @@ pub trait CoprocessorPlugin: Send + Sync {
         None
     }
 
-    /// Answers any other call of `tikvpb.Tikv` that stores do not implement, such as MPP, by its
+    /// Handles any other call of `tikvpb.Tikv` that stores do not implement, such as MPP, by its
     /// path. A unary call returns the first message, a streaming call returns all. Nothing has been
     /// checked. The client sends MPP and `BatchCoprocessor` requests only to stores with the label `engine=tiflash`.
     fn call(
@@ -105,7 +105,7 @@ pub trait CoprocessorPlugin: Send + Sync {
     }
 }
 
-/// A plugin as the configuration holds it.
+/// A shared handle of a [`CoprocessorPlugin`].
 #[derive(Clone)]
 pub struct PluginHandle(Arc<dyn CoprocessorPlugin>);
 
@@ -197,11 +197,12 @@ impl ClusterState {
         ask(plugin.as_ref(), &context)
     }
 
-    /// Answers a call that stores do not implement.
+    /// Handles a call that stores do not implement.
     ///
     /// # Errors
     ///
     /// No plugin supports the call, the store is down, or the plugin returned an error.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn call_plugin(
         &self,
         now_ms: u64,

@@ -13,6 +13,7 @@ use tikv_proto::kvrpcpb::{
     DeleteRangeRequest, DeleteRangeResponse, UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse,
 };
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Deletes all versions and locks in a range of the region.
     pub fn kv_delete_range(

@@ -1,16 +1,27 @@
-//! The transactional requests and the coprocessor. Each file has one kind of request.
+//! The handlers of transactional and coprocessor requests, one kind of request in each file.
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod commit;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod coprocessor;
 pub mod coprocessor_plugin;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod delete_range;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod mvcc_info;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod pessimistic_lock;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod prewrite;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod read;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod resolve_lock;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod rollback;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod scan_lock;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_status;
 
 use tikv_proto::errorpb;

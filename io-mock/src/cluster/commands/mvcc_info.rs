@@ -9,6 +9,7 @@ use tikv_proto::kvrpcpb::{
     MvccGetByKeyRequest, MvccGetByKeyResponse, MvccGetByStartTsRequest, MvccGetByStartTsResponse,
 };
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Returns the lock and all versions of a key.
     pub fn mvcc_get_by_key(

@@ -50,6 +50,7 @@ pub(in crate::cluster) struct LockConflict {
     pub(in crate::cluster) shared: bool,
 }
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Locks keys of one region. Never waits: another transaction's lock is an error.
     pub fn kv_pessimistic_lock(

@@ -39,6 +39,7 @@ struct PrewriteOutcome {
     one_pc_commit_ts: u64,
 }
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Prewrites the keys of one region.
     pub fn kv_prewrite(

@@ -22,6 +22,7 @@ use crate::cluster::read_request::ReadRequest;
 use crate::cluster::types::Access;
 use crate::cluster::types::StoreId;
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Reads one key.
     pub fn kv_get(&mut self, now_ms: u64, store: StoreId, request: GetRequest) -> GetResponse {

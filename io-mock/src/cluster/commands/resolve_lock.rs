@@ -17,6 +17,7 @@ use tikv_proto::kvrpcpb::{ResolveLockRequest, ResolveLockResponse};
 /// Number of locks that one log entry resolves.
 pub(in crate::cluster) const RESOLVED_AT_ONCE: usize = 256;
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Commits or rolls back transactions, on the given keys or on all stored locks of the region.
     pub fn kv_resolve_lock(

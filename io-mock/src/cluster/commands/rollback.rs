@@ -15,6 +15,7 @@ use tikv_proto::kvrpcpb::{
     PessimisticRollbackRequest, PessimisticRollbackResponse,
 };
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Rolls back one key if its lock has expired or does not exist.
     pub fn kv_cleanup(

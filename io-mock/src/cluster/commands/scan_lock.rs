@@ -11,6 +11,7 @@ use crate::cluster::types::Access;
 use crate::cluster::types::StoreId;
 use crate::cluster::version::Feature;
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Lists the locks of a range with a start version up to `max_version`.
     pub fn kv_scan_lock(

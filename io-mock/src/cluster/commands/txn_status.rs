@@ -18,6 +18,7 @@ use crate::cluster::types::StoreId;
 use crate::cluster::write_options::cleanup_context;
 use tikv_proto::kvrpcpb::{BroadcastTxnStatusRequest, BroadcastTxnStatusResponse};
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Returns the status of a transaction from its primary key. Rolls the transaction back if its
     /// lock has expired.

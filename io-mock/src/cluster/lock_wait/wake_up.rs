@@ -34,6 +34,7 @@ enum HiddenLock {
     Stored(Lock),
 }
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Locks keys of one region. If another transaction holds a lock and the request allows
     /// waiting, [`take_finished_waits`](ClusterState::take_finished_waits) returns the response later.

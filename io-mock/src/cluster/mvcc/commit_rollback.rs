@@ -8,7 +8,7 @@ use super::write_batch::TxnContext;
 use super::write_record::{WriteKind, WriteRecord};
 use crate::cluster::key::Key;
 
-/// Why a lock is missing.
+/// The status of a transaction whose lock is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingLockStatus {
     /// The transaction is committed.
@@ -21,7 +21,7 @@ pub enum MissingLockStatus {
     NothingDone,
 }
 
-/// What to do if a transaction has neither a lock nor a record.
+/// The action if a transaction has neither a lock nor a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnMissingLock {
     /// Write a rollback record that a later rollback may remove.

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::{self, KeyError, LockInfo};
 
-/// Why a required pessimistic lock does not exist.
+/// The reason why a required pessimistic lock does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PessimisticLockNotFoundReason {
     /// Another transaction has locked the key.

@@ -6,7 +6,7 @@
 
 use super::error::MvccError;
 
-/// What to do with a timestamp that is ahead of PD. TiKV's `storage.action-on-invalid-max-ts`.
+/// The action for a timestamp that is ahead of PD. TiKV's `storage.action-on-invalid-max-ts`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InvalidMaxTsAction {
     /// Fail the request with a region error that has only a message. A real TiKV panics by default.
@@ -24,7 +24,7 @@ pub struct MaxTs {
     pub limit: u64,
     /// The highest timestamp that PD has allocated.
     pub tso: u64,
-    /// What to do with a higher timestamp.
+    /// The action for a higher timestamp.
     pub action: InvalidMaxTsAction,
 }
 

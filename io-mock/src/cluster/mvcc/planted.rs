@@ -1,6 +1,6 @@
 //! The [planted bugs](crate::planted_bug) of commits, rollbacks and locks.
 //!
-//! Without the feature `mutations`, these functions have no effect.
+//! In a build without planted bugs, these functions have no effect.
 
 use super::lock::KeyLock;
 use super::write_batch::TxnContext;

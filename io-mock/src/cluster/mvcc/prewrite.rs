@@ -70,7 +70,7 @@ pub struct Mutation {
     pub value: Bytes,
     /// The client's assertion about the existing version.
     pub assertion: Assertion,
-    /// How this key of a pessimistic transaction is checked.
+    /// The check for this key of a pessimistic transaction.
     pub action: PessimisticAction,
     /// The `for_update_ts` that the pessimistic lock must have.
     pub expected_for_update_ts: Option<u64>,

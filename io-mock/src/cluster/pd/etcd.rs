@@ -1,8 +1,7 @@
-//! What clients of TiKV use of the etcd inside PD: they read, write and watch the transaction safe
+//! The part of PD's embedded etcd that clients of TiKV use: they read, write and watch the transaction safe
 //! point, and list PD's members.
 //!
-//! Keys and revisions are those of the [metadata storage](super::meta_storage). Every member
-//! answers, also one that does not lead. Deliberately absent: transactions, leases, compaction and
+//! Keys and revisions are those of the [metadata storage](super::meta_storage). Every member responds, also one that does not lead. Deliberately absent: transactions, leases, compaction and
 //! reads of old revisions.
 
 use bytes::Bytes;

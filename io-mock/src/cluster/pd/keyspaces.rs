@@ -56,7 +56,7 @@ impl Default for Keyspaces {
     }
 }
 
-/// Why a keyspace cannot change its state.
+/// The reason why a keyspace cannot change its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateError {
     /// PD's error type.

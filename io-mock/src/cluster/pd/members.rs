@@ -46,7 +46,7 @@ impl Pd {
         self.watched += 1;
     }
 
-    /// Sets whether followers answer region look-ups.
+    /// Sets whether followers serve region look-ups.
     pub fn set_follower_handles(&mut self, ready: bool) {
         self.follower_handles = ready;
     }
@@ -65,7 +65,7 @@ impl Pd {
         index
     }
 
-    /// Returns the members. Every member answers.
+    /// Returns the members. Every member responds.
     pub fn get_members(
         &self,
         _member: usize,
@@ -84,7 +84,7 @@ impl Pd {
         })
     }
 
-    /// Returns the service mode of PD. Every member answers.
+    /// Returns the service mode of PD. Every member responds.
     pub fn get_cluster_info(
         &self,
         _member: usize,

@@ -2,7 +2,7 @@
 //!
 //! PD only learns about regions from heartbeats. Its information may be old, and a key may have no
 //! region for a while. Every request has the member that receives it, counted from 0. Only some
-//! requests can be answered by a follower.
+//! requests can be served by a follower.
 //!
 //! Deliberately absent: scheduling. PD only moves leaders when it is asked to scatter regions.
 
@@ -43,7 +43,7 @@ pub struct Pd {
     members: Vec<pdpb::Member>,
     versions: versions::MemberVersions,
     leader: Option<usize>,
-    /// Followers answer region look-ups if the client allows it.
+    /// Followers serve region look-ups if the client allows it.
     follower_handles: bool,
     last_id: u64,
     tso: Tso,
@@ -159,7 +159,7 @@ impl Pd {
         ))
     }
 
-    /// The check before look-ups that a follower may answer.
+    /// The check before look-ups that a follower may serve.
     fn check_lookup(
         &self,
         member: usize,

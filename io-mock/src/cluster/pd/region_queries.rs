@@ -243,7 +243,7 @@ impl Pd {
         member: usize,
         request: QueryRegionRequest,
     ) -> Result<QueryRegionResponse, GrpcError> {
-        // Clients cannot choose here whether a follower may answer.
+        // Clients cannot choose here whether a follower may respond.
         self.check_cluster(request.header.as_ref())?;
         let mut response = QueryRegionResponse {
             header: self.header(),
@@ -285,6 +285,7 @@ impl Pd {
     }
 }
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Splits regions at encoded keys.
     pub fn pd_split_regions(

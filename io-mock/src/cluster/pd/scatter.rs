@@ -62,6 +62,7 @@ impl Pd {
 
 impl ClusterState {
     /// Scatters one or several regions.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn pd_scatter_region(
         &mut self,
         now_ms: u64,
@@ -100,6 +101,7 @@ impl ClusterState {
     }
 
     /// Splits regions at encoded keys and scatters the new regions.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn pd_split_and_scatter_regions(
         &mut self,
         now_ms: u64,

@@ -18,6 +18,7 @@ const STORE_IDS: RangeInclusive<StoreId> = 1..=StoreId::MAX / 2;
 impl ClusterState {
     /// Registers a store, or updates its metadata. A store that is new to the cluster has no
     /// simulated server.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn pd_put_store(
         &mut self,
         now_ms: u64,
@@ -92,13 +93,13 @@ impl ClusterState {
         true
     }
 
-    /// Sets a store offline. It still answers requests, but its regions should move to other
+    /// Sets a store offline. It still serves requests, but its regions should move to other
     /// stores.
     pub fn set_store_offline(&mut self, id: StoreId) -> bool {
         self.change_state(id, StoreState::Up, StoreState::Offline, NodeState::Removing)
     }
 
-    /// Sets an offline store up again.
+    /// Returns an offline store to the state `Up`.
     pub fn set_store_up(&mut self, id: StoreId) -> bool {
         self.change_state(id, StoreState::Offline, StoreState::Up, NodeState::Serving)
     }

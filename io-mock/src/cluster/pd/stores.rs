@@ -25,6 +25,7 @@ fn described(now_ms: u64, store: &Store) -> metapb::Store {
     meta
 }
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Records the time of the last heartbeat for stores that have stopped since the last call.
     pub(crate) fn note_last_heartbeats(&mut self, now_ms: u64) {
@@ -83,7 +84,8 @@ impl ClusterState {
     }
 }
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(feature = "sim")]
+#[cfg(test)]
 mod tests {
     use std::time::Duration;
 

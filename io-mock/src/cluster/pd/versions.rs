@@ -1,7 +1,7 @@
 //! The version that each member of PD runs, and upgrades.
 //!
 //! All members share their state, as they do through etcd. The version of the member that receives
-//! a request decides how it is answered.
+//! a request decides its response.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +33,7 @@ impl Pd {
         exists
     }
 
-    /// Restarts a member with another version, which may be an older one. If it led, the next
-    /// member leads. Returns `false` if there is no such member.
+    /// Restarts a member with another version, which may be an older one. If it was the leader, the next member becomes the leader. Returns `false` if there is no such member.
     pub fn upgrade_member(&mut self, now_ms: u64, member: usize, version: ServerVersion) -> bool {
         let exists = self.set_member_version(member, version);
         if exists && self.leader == Some(member) {

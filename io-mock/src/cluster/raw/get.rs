@@ -11,6 +11,7 @@ use crate::cluster::error::CommandError;
 use crate::cluster::mvcc::error::MvccError;
 use crate::cluster::types::StoreId;
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Reads one key.
     pub fn raw_get(

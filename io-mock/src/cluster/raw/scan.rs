@@ -24,6 +24,7 @@ struct RawRange {
     key_only: bool,
 }
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Scans a range of the region.
     pub fn raw_scan(

@@ -21,7 +21,7 @@ use crate::cluster::types::StoreId;
 use crate::cluster::types::{Access, RegionError};
 use crate::cluster::write_options::cleanup_context;
 
-/// What all raw writes need. They are allowed on an almost full disk.
+/// The parameters of a raw write. Raw writes are allowed on an almost full disk.
 struct RawWrite<'a> {
     command: &'static str,
     context: Option<Box<Context>>,
@@ -33,6 +33,7 @@ struct RawWrite<'a> {
 /// A value with its TTL; 0 means no TTL.
 type NewValue = (Bytes, u64);
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// The region for a raw write of this size. Raw writes are allowed on an almost full disk.
     fn raw_written_region(

@@ -53,7 +53,7 @@ pub(crate) struct PendingReplicaRead {
     pub(crate) id: WaiterId,
     pub(crate) store: StoreId,
     region: RegionId,
-    /// When the request arrived.
+    /// The arrival time of the request.
     pub(crate) since_ms: u64,
     pub(crate) command: Command,
 }
@@ -78,7 +78,7 @@ impl ClusterState {
 
     /// Pauses replication, also for reads that need the missing entries. Such a read waits until
     /// replication is resumed, the peer leads, or its store stops;
-    /// [`take_finished_waits`](crate::request::take_finished_waits) returns its response. A caller
+    /// `request::take_finished_waits` returns its response. A caller
     /// that cannot wait gets the error "deadline exceeded".
     pub fn block_replica_reads(&mut self, id: RegionId, store: StoreId) -> bool {
         let paused = self.pause_replication(id, store);

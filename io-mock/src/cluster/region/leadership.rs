@@ -69,7 +69,7 @@ impl ClusterState {
         elected.count()
     }
 
-    /// Stops a store, has other stores take over what it led, and starts it again.
+    /// Stops a store, elects new leaders for its regions, and starts it again.
     pub fn restart_store(&mut self, now_ms: u64, store: StoreId) {
         self.stop_store(store);
         self.fail_over(now_ms, store);

@@ -1,19 +1,30 @@
 //! Regions: their ranges, epochs, peers and leaders.
 //!
-//! All peers of a region know its changes at once, except [lagging ones](self::lagging_peers). PD
+//! All peers of a region know its changes at once, except lagging ones. PD
 //! has its own information about regions.
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod checks;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod errors;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod in_memory_pessimistic_locks;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod joint_consensus;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod lagging_peers;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod leadership;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod membership;
 mod planted;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod replica_read;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod resolved_ts;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod split_merge;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod state;
 
 use super::mvcc::engine::RawChange;
@@ -27,7 +38,7 @@ pub use super::types::{PeerId, RegionId, StoreId};
 
 use self::in_memory_pessimistic_locks::MemoryLocks;
 
-/// One region.
+/// The state of a region.
 #[derive(Clone, Debug, Default)]
 pub struct Region {
     /// Id, encoded range, epoch and peers.
@@ -46,7 +57,7 @@ pub struct Region {
     pub transferring: bool,
     /// The region is in unsafe recovery: nothing is served.
     pub recovering: bool,
-    /// Followers answer stale reads up to this timestamp.
+    /// Followers serve stale reads up to this timestamp.
     pub safe_ts: u64,
     /// By store: the highest version for which the leader has confirmed that the follower has all
     /// data.
@@ -55,17 +66,19 @@ pub struct Region {
     pub buckets: Option<Buckets>,
     /// The last version of the buckets.
     pub buckets_version: u64,
-    /// Unusual states of peers, by store.
+    /// Abnormal states of peers, by store.
     pub peer_states: BTreeMap<StoreId, PeerState>,
-    /// Proposed writes are not applied.
+    /// The apply of proposed writes is paused.
     pub holds_writes: bool,
     /// Writes that have been proposed, but not applied, in order.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub unapplied_writes: Vec<UnappliedWrite>,
     /// In-memory pessimistic locks of the leader.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub memory_locks: MemoryLocks,
 }
 
-/// An unusual state of a peer.
+/// The abnormal conditions of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerState {
     /// Its safe timestamp does not advance beyond this one.
@@ -89,10 +102,10 @@ impl PeerState {
     }
 }
 
-/// Smaller parts of a region, for coprocessor requests.
+/// The buckets of a region: its subranges, for coprocessor requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Buckets {
-    /// Rises with the leader's term and with every change.
+    /// The version, which rises with the leader's term and with every change.
     pub version: u64,
     /// Encoded bounds of the buckets, including those of the region.
     pub keys: Vec<Bytes>,
@@ -146,7 +159,7 @@ impl Region {
         }
     }
 
-    /// The safe timestamp of the peer on a store: it answers stale reads up to there. 0 while it
+    /// The safe timestamp of the peer on a store: it serves stale reads up to this timestamp. 0 while it
     /// applies a snapshot.
     pub fn safe_ts_on(&self, store: StoreId) -> u64 {
         let state = self.peer_states.get(&store);
@@ -276,6 +289,7 @@ impl RegionMap {
 
 /// A write that has been proposed, but not applied.
 #[derive(Clone, Debug)]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub struct UnappliedWrite {
     pub(in crate::cluster) store: StoreId,
     pub(in crate::cluster) changes: WriteBatch,

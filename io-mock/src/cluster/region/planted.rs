@@ -1,6 +1,6 @@
 //! The [planted bugs](crate::planted_bug) of replica reads.
 //!
-//! Without the feature `mutations`, these functions have no effect.
+//! In a build without planted bugs, these functions have no effect.
 
 use crate::cluster::types::RegionError;
 use crate::planted_bug::{Bug, planted};

@@ -1,4 +1,4 @@
-//! The safe timestamp of regions: followers answer stale reads up to there. The leader computes it
+//! The safe timestamp of regions: followers serve stale reads up to it. The leader computes it
 //! from PD's timestamps and the oldest lock.
 
 use tikv_proto::kvrpcpb::{CheckLeaderRequest, CheckLeaderResponse, LeaderInfo};
@@ -43,6 +43,7 @@ impl ClusterState {
 
     /// Returns for which regions this store agrees that the sender is the leader. A leader asks
     /// before it advances the safe timestamp.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn check_leader(
         &mut self,
         _now_ms: u64,

@@ -151,6 +151,7 @@ impl ClusterState {
 
     /// The request SplitRegion. Its keys are user keys, unless they are raw.
     #[allow(deprecated)] // Older clients read the two parts from fields of their own.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn split_region(
         &mut self,
         now_ms: u64,

@@ -60,7 +60,7 @@ impl ClusterState {
         }
     }
 
-    /// Starts a stopped store. Everything it held in memory is lost. The regions it leads get a new
+    /// Starts a stopped store. Its in-memory state is lost. The regions it leads get a new
     /// term.
     pub fn start_store(&mut self, now_ms: u64, store: StoreId) {
         let Some(stopped) = self.stores.get_mut(&store) else {
@@ -107,6 +107,7 @@ impl ClusterState {
     }
 
     /// The checks of TiKV's gRPC service, before the request is handled.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn check_reachable(
         &self,
         store: StoreId,
@@ -126,6 +127,7 @@ impl ClusterState {
     }
 
     /// Returns health feedback. Each response has a higher sequence number.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn get_health_feedback(
         &mut self,
         _now_ms: u64,
@@ -139,6 +141,7 @@ impl ClusterState {
     }
 
     /// The next health feedback of a store.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn next_health_feedback(&mut self, store: StoreId) -> Option<HealthFeedback> {
         let served = self.stores.get_mut(&store)?;
         served.feedback_seq_no += 1;
@@ -150,6 +153,7 @@ impl ClusterState {
     }
 
     /// The lowest safe timestamp of a store's peers in a range; 0 if there is none.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn get_store_safe_ts(
         &mut self,
         _now_ms: u64,

@@ -1,8 +1,11 @@
 //! The state of one store. A restart only keeps its metadata, the disk usage and lagging peers.
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod busy;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod lifecycle;
 mod old_protocol;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_status_cache;
 pub(super) mod versions;
 
@@ -14,44 +17,52 @@ use self::txn_status_cache::TxnStatusCache;
 use super::key::Key;
 use super::mvcc::lock::Lock;
 use super::mvcc::max_ts::MaxTs;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub use super::region::lagging_peers::LaggingPeer;
 pub use super::types::DiskUsage;
 use super::types::RegionId;
 
-/// One store.
+/// The state of a store.
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     /// The metadata, as PD returns it.
     pub meta: metapb::Store,
-    /// It is running.
+    /// Whether the store is running.
     pub up: bool,
     /// Its `max_ts`.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub max_ts: MaxTs,
     /// TiKV's in-memory lock table: locks of async-commit and 1PC prewrites that have not been
     /// applied.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub memory_locks: BTreeMap<Key, Lock>,
     /// Transactions that have finished recently.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub committed: TxnStatusCache,
     /// The status of large transactions that are still running.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub large_txns: BTreeMap<u64, LargeTxn>,
-    /// From 1 (healthy) to 100.
+    /// The slow score, from 1 (healthy) to 100.
     pub slow_score: i32,
     /// The sequence number of the last health feedback.
     pub feedback_seq_no: u64,
-    /// Its load.
+    /// The simulated load.
     pub load: StoreLoad,
-    /// How and where the next write is interrupted.
+    /// The fault that interrupts the next write, and its crash point.
     pub crash_next_write: Option<(CrashKind, CrashPoint)>,
     /// The write that is being ended.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub ending: Option<CrashInProgress>,
-    /// How full its disk is.
+    /// The disk usage.
     pub disk: DiskUsage,
     /// Peers that do not apply new log entries, by region.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub lagging_peers: BTreeMap<RegionId, LaggingPeer>,
 }
 
 /// The status of a large transaction, from BroadcastTxnStatus.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub struct LargeTxn {
     /// Its commit version will not be lower.
     pub min_commit_ts: u64,
@@ -65,7 +76,7 @@ pub struct LargeTxn {
 const LARGE_KEPT_MS: u64 = 30_000;
 
 impl Store {
-    /// Resets what a restart loses. Sequence numbers of health feedback continue with the present
+    /// Resets the in-memory state, as a restart does. Sequence numbers of health feedback continue with the present
     /// time, so they still rise.
     pub fn restart(&mut self, now_ms: u64) {
         self.up = true;
@@ -121,7 +132,7 @@ pub struct StoreLoad {
     pub closing: bool,
 }
 
-/// Where a write is interrupted.
+/// The point at which a write is interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serve", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serve", serde(rename_all = "snake_case"))]
@@ -139,7 +150,7 @@ pub enum CrashPoint {
     Answered,
 }
 
-/// What interrupts a write.
+/// The kind of fault that interrupts a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serve", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serve", serde(rename_all = "snake_case"))]
@@ -153,6 +164,7 @@ pub enum CrashKind {
 
 /// A write that is being interrupted.
 #[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub struct CrashInProgress {
     /// Its proposals are dropped.
     pub(in crate::cluster) loses: bool,

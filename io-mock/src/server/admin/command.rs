@@ -9,7 +9,7 @@ use crate::cluster::store::{CrashKind, CrashPoint, DiskUsage, StoreLoad};
 use crate::cluster::types::{RegionId, StoreId};
 use crate::cluster::version::ParseVersionError;
 
-/// A change of a cluster. In JSON, the name in snake case with the arguments:
+/// A command that changes a cluster. In JSON, the name in snake case with the arguments:
 /// `{"transfer_leader": {"region": 4, "store": 2}}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -63,7 +63,7 @@ pub enum AdminCommand {
     },
     /// Adds an empty store.
     AddStore {},
-    /// Stops a store: its port closes, and what it held in memory is lost.
+    /// Stops a store: its port closes, and its in-memory state is lost.
     Stop {
         /// The store.
         store: StoreId,
@@ -104,21 +104,21 @@ pub enum AdminCommand {
     DropReplies {
         /// The store.
         store: StoreId,
-        /// How many responses; 0 ends it.
+        /// The number of responses; 0 ends it.
         count: u64,
     },
-    /// Makes a store respond to the requests of a batch in a random order, or in theirs.
+    /// Makes a store respond to the requests of a batch in random order, or in request order.
     ReorderReplies {
         /// The store.
         store: StoreId,
         /// Whether the order is random.
         on: bool,
     },
-    /// Sets how full the disk of a store is.
+    /// Sets the disk usage level of a store.
     SetDiskUsage {
         /// The store.
         store: StoreId,
-        /// How full it is.
+        /// The disk usage level.
         usage: DiskUsage,
     },
     /// Sets the load of a store, which makes it reject requests.
@@ -133,9 +133,9 @@ pub enum AdminCommand {
     CrashNextWrite {
         /// The store.
         store: StoreId,
-        /// What interrupts it.
+        /// The kind of fault.
         kind: CrashKind,
-        /// How far the write gets.
+        /// The point at which the write is interrupted.
         point: CrashPoint,
     },
     /// Returns a region error for the next requests.
@@ -181,7 +181,7 @@ pub enum AdminCommand {
         #[serde(default)]
         safe_point: Option<u64>,
     },
-    /// Deletes the versions that the safe points allow to delete.
+    /// Runs GC: deletes the versions that are obsolete at the safe points.
     RunGc {},
     /// Moves PD's timestamps forwards.
     JumpTso {
@@ -205,10 +205,10 @@ pub enum AdminCommand {
     },
     /// Makes PD reject requests because of its rate limit.
     RateLimitPd {
-        /// How many requests; 0 ends it.
+        /// The number of requests; 0 ends it.
         count: u32,
     },
-    /// Stops a member of PD. If it led, another member leads.
+    /// Stops a member of PD. If it was the leader, another member becomes the leader.
     StopPd {
         /// The member, counted from 0.
         member: usize,
@@ -218,14 +218,14 @@ pub enum AdminCommand {
         /// The member, counted from 0.
         member: usize,
     },
-    /// Restarts a store with another version. Other stores take over what it led.
+    /// Restarts a store with another version. Its regions elect leaders on other stores.
     UpgradeStore {
         /// The store.
         store: StoreId,
         /// A release such as `8.5.7`, or `master`.
         version: String,
     },
-    /// Restarts a member of PD with another version. If it led, another member leads.
+    /// Restarts a member of PD with another version. If it was the leader, another member becomes the leader.
     UpgradePd {
         /// The member, counted from 0.
         member: usize,
@@ -241,7 +241,7 @@ pub enum AdminCommand {
     },
 }
 
-/// The response to a command. In JSON `"done"`, or what is new: `{"regions": [4, 8]}`.
+/// The response to a command. In JSON `"done"`, or its result: `{"regions": [4, 8]}`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -258,7 +258,7 @@ pub enum AdminResponse {
     Status(Box<ClusterStatus>),
 }
 
-/// Why a command had no effect.
+/// The error of an admin command, which then has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {

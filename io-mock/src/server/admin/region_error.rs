@@ -25,7 +25,7 @@ pub enum RegionError {
     MaxTimestampNotSynced,
     /// The region is about to be merged.
     ProposalInMergingMode,
-    /// The replica has not all data of the version that a stale read asks for.
+    /// The timestamp of a stale read is above the replica's safe timestamp.
     DataIsNotReady,
     /// The replica cannot get a read index from the leader.
     ReadIndexNotReady,

@@ -14,7 +14,7 @@ use crate::server::GrpcCluster;
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterStatus {
-    /// PD.
+    /// The status of PD.
     pub pd: PdStatus,
     /// The stores.
     pub stores: Vec<StoreStatus>,
@@ -40,7 +40,7 @@ pub struct PdStatus {
     pub gc_safe_point: u64,
 }
 
-/// A member of PD.
+/// The status of a PD member.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MemberStatus {
@@ -52,7 +52,7 @@ pub struct MemberStatus {
     pub version: String,
 }
 
-/// A store.
+/// The status of a store.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct StoreStatus {
@@ -60,7 +60,7 @@ pub struct StoreStatus {
     pub id: StoreId,
     /// Its address.
     pub address: String,
-    /// It is running.
+    /// Whether it is running.
     pub up: bool,
     /// `Up`, `Offline` or `Tombstone`.
     pub state: &'static str,
@@ -68,9 +68,9 @@ pub struct StoreStatus {
     pub labels: BTreeMap<String, String>,
     /// Number of regions it leads.
     pub leads: usize,
-    /// It does not handle requests.
+    /// Whether it is paused, and handles no requests.
     pub paused: bool,
-    /// Every request is delayed by this time.
+    /// The delay of every request.
     pub delay_ms: u64,
     /// Number of responses that will be dropped.
     pub replies_to_drop: u64,
@@ -78,7 +78,7 @@ pub struct StoreStatus {
     pub version: String,
 }
 
-/// A region.
+/// The status of a region.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RegionStatus {
@@ -86,7 +86,7 @@ pub struct RegionStatus {
     pub id: RegionId,
     /// Its first key: the key of a transaction if it is encoded like one, otherwise a raw key.
     pub start: JsonKey,
-    /// The key before which it ends; empty if there is no upper bound.
+    /// Its exclusive end key; empty if there is no upper bound.
     pub end: JsonKey,
     /// The store of the leader.
     pub leader: Option<StoreId>,
@@ -101,7 +101,7 @@ pub struct RegionStatus {
     pub conf_ver: u64,
 }
 
-/// A keyspace.
+/// The status of a keyspace.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct KeyspaceStatus {

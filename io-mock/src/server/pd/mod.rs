@@ -28,11 +28,11 @@ use crate::cluster::error::GrpcError;
 use crate::cluster::version::Feature;
 use crate::request;
 
-/// If this header is `true`, a follower may answer region look-ups.
+/// If this header is `true`, a follower may serve region look-ups.
 const ALLOW_FOLLOWER: &str = "pd-allow-follower-handle";
 /// Part of the names of all calls that move safe points.
 const SAFE_POINT: &str = "SafePoint";
-/// The URL of the member that must answer the request, if it is not this one.
+/// The URL of the member that must serve the request, if it is not this one.
 const FORWARDED_HOST: &str = "pd-forwarded-host";
 
 /// The service of one member of PD.

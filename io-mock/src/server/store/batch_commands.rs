@@ -29,13 +29,13 @@ use crate::server::state::PendingReply;
 
 /// Maximum number of responses in a batch.
 const ANSWERS_MAX: usize = 128;
-/// How often a stream sends the store's health feedback.
+/// The interval of a stream's health feedback.
 const FEEDBACK_EVERY_MS: u64 = 1_000;
 /// The field number of an empty request.
 const EMPTY: u32 = 255;
 /// The field number of GetHealthFeedback.
 const HEALTH: u32 = 39;
-/// An empty request with a shorter delay is answered at once.
+/// An empty request with a shorter delay gets its response at once.
 const EMPTY_DELAY_MIN: Duration = Duration::from_millis(10);
 
 type Answer = (u64, u32, Bytes);
@@ -61,7 +61,7 @@ pub(in crate::server) fn answer(
     })
 }
 
-/// When a stream sends health feedback.
+/// The schedule of a stream's health feedback.
 #[derive(Debug, Default)]
 struct Feedback {
     next_ms: u64,

@@ -24,7 +24,7 @@ use crate::cluster::error::GrpcError;
 use crate::cluster::types::StoreId;
 
 const BATCH_COMMANDS: &str = "/tikvpb.Tikv/BatchCommands";
-/// The address of the store that must answer the request, if it is not this one.
+/// The address of the store that must serve the request, if it is not this one.
 const FORWARDED_HOST: &str = "tikv-forwarded-host";
 
 /// The service of one store.

@@ -1,4 +1,4 @@
-//! When faults happen, and with which details.
+//! The times and parameters of fault events.
 //!
 //! Each fault draws from a random stream of its own, named after it: one that is added or forbidden
 //! leaves the others as they are. The events of each fault are numbered, so a failing run can be
@@ -18,16 +18,16 @@ use crate::sim::rng::{Ppm, SimRng};
 pub struct FaultEvent {
     /// The fault.
     pub fault: Fault,
-    /// How many events of this fault came before.
+    /// The number of earlier events of this fault.
     pub number: u64,
 }
 
 impl FaultEvent {
-    /// Reads `FAULT:NUMBER,..`, or `none`.
+    /// Parses `FAULT:NUMBER,..`, or `none`.
     ///
     /// # Errors
     ///
-    /// What is wrong with the text.
+    /// A description of the syntax error.
     pub fn parse_list(text: &str) -> Result<BTreeSet<Self>, String> {
         match text {
             "none" => Ok(BTreeSet::new()),
@@ -35,7 +35,7 @@ impl FaultEvent {
         }
     }
 
-    /// Writes what [`parse_list`](Self::parse_list) reads.
+    /// Formats events for [`parse_list`](Self::parse_list).
     pub fn format_list(events: &BTreeSet<Self>) -> String {
         let names: Vec<String> = events.iter().map(Self::to_string).collect();
         match names.as_slice() {

@@ -12,7 +12,7 @@ use crate::sim::rng::{Ppm, SimRng};
 
 macro_rules! faults {
     ($( $(#[$doc:meta])* $fault:ident = $name:literal, )*) => {
-        /// Something that can go wrong.
+        /// A kind of fault that the simulator can inject.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum Fault {
@@ -34,7 +34,7 @@ macro_rules! faults {
 }
 
 faults! {
-    /// A request is lost on its way.
+    /// A request is lost in the network.
     DropRequest = "drop request",
     /// A response is lost after its request was applied.
     DropResponse = "drop response",
@@ -42,7 +42,7 @@ faults! {
     Delay = "delay",
     /// A request arrives twice, the second time perhaps much later.
     Duplicate = "duplicate",
-    /// A connection breaks with requests on it.
+    /// A connection is reset with requests in flight.
     ConnectionReset = "connection reset",
     /// A client and a node cannot reach each other for a while, and neither notices.
     LinkPartition = "link partition",
@@ -228,12 +228,12 @@ pub(crate) fn kebab_case(fault: Fault) -> String {
     fault.name().replace(' ', "-")
 }
 
-/// How often a fault happens in a run.
+/// The frequency of a fault in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intensity {
     /// With this probability for each message or call, in parts per million.
     Probability(u32),
-    /// Again and again, with this mean interval.
+    /// Repeatedly, with this mean interval.
     MeanInterval(Duration),
 }
 

@@ -78,7 +78,7 @@ impl SimDriver {
         self.client.id
     }
 
-    /// Crashes the client: its background work stops, and it sends nothing any more.
+    /// Crashes the client: its background work stops, and it sends no more requests.
     pub fn crash(&self) {
         self.client.shared.lock().close_client(self.client.id);
         self.client.real.iter().for_each(|real| real.close());

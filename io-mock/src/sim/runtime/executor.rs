@@ -15,7 +15,7 @@ use crate::sim::rng::SimRng;
 use crate::sim::state::Shared;
 use crate::sim::state::Spawned;
 
-/// Why a run was stopped.
+/// The reason for which a run was stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HaltReason {
     /// No task can run and no event is scheduled.

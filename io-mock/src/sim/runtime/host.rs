@@ -26,7 +26,7 @@ impl Host for Shared {
         state.deliver_lock_results();
     }
 
-    /// What the client does is recorded.
+    /// The client's operations are recorded.
     fn new_driver(self: Arc<Self>) -> Arc<dyn Driver> {
         let driver = SimDriver::new(self.clone());
         self.lock().client_history.add(driver.client_id());

@@ -1,5 +1,4 @@
-//! The state of a run: the clock, scheduled events, clients, the cluster, and all messages on their
-//! way.
+//! The state of a run: the clock, scheduled events, clients, the cluster, and all messages in flight.
 //!
 //! It is plain data behind one lock. Nothing here polls a future or wakes a task; replies are
 //! collected for the executor.
@@ -130,7 +129,7 @@ pub(crate) enum Event {
     Wake(Waiter),
     /// A recurring fault happens.
     Fault(Fault),
-    /// What follows a fault.
+    /// A scheduled consequence of a fault.
     FaultEffect(FaultEffect),
     /// Faults end.
     EndFaults,
@@ -206,7 +205,7 @@ impl SimState {
         self.epoch_ms + self.now.as_millis()
     }
 
-    /// What was written to the cluster so far.
+    /// The writes that the cluster has applied so far.
     pub(crate) fn ground_truth(&self) -> GroundTruth {
         let mut truth = GroundTruth::of(&self.cluster);
         for (key, write) in &self.raw_writes {

@@ -1,6 +1,6 @@
 //! The [planted bugs](crate::planted_bug) of the cluster that change a request or a response.
 //!
-//! Without the feature `mutations`, these functions have no effect.
+//! In a build without planted bugs, these functions have no effect.
 
 use tikv_core::Timestamp;
 use tikv_core::driver::TransportError;

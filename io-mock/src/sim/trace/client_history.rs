@@ -195,7 +195,7 @@ fn is_refused_raw_write(response: &Response) -> bool {
     }
 }
 
-/// The raw writes that a request asks for, `None` as the value of a deletion.
+/// The raw writes of a request, `None` as the value of a deletion.
 fn raw_writes(command: &Command) -> Vec<(Key, Option<Value>)> {
     let put = |key: &Bytes, value: &Bytes| (key.clone().into(), Some(value.clone().into()));
     match command {
@@ -213,7 +213,7 @@ fn raw_writes(command: &Command) -> Vec<(Key, Option<Value>)> {
     }
 }
 
-/// What a successful read asked for and got, with its version. Reads of the latest version have
+/// The query and the result of a successful read, with its version. Reads of the latest version have
 /// none.
 fn read(command: &Command, response: &Response) -> Option<(u64, Query, Vec<Row>)> {
     let (version, query, rows) = match (command, response) {

@@ -1,4 +1,4 @@
-//! What is recorded of a run: a digest, coverage, a log of events, and an HTML page.
+//! The records of a run: coverage, the clients' history, a log of events, and an HTML page.
 
 pub(crate) mod client_history;
 pub(crate) mod coverage;

@@ -16,7 +16,7 @@ use crate::sim::trace::coverage::{Coverage, CoveragePoint};
 use crate::sim::trace::describe::{self, RequestRef};
 use crate::sim::trace::html_timeline::HtmlTimeline;
 
-/// Counts of a run.
+/// The counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Requests that clients have sent.

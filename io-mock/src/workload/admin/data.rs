@@ -88,7 +88,7 @@ impl Table {
     }
 }
 
-/// What the clients of a run share.
+/// The shared state of the clients of a run.
 pub(super) struct Data {
     pub(super) sim: Sim,
     pub(super) layout: Layout,

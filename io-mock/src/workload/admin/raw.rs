@@ -106,7 +106,7 @@ fn value_of(write: &Option<(Bytes, u64)>) -> Option<Value> {
     write.as_ref().map(|(value, _)| value.clone().into())
 }
 
-/// Notes the writes that a call is about to ask for.
+/// Notes the writes that a call is about to send.
 fn request(admin: &Admin, writes: &Writes) {
     for (key, write) in writes {
         let stored = admin.data.stored(KeyMode::Raw, key);

@@ -105,7 +105,7 @@ impl<T: Copy> Weights<T> {
     }
 }
 
-/// What a run draws before it begins.
+/// The parameters that a run draws before it begins.
 #[derive(Debug)]
 pub(super) struct Mix {
     pub(super) clients: u32,

@@ -50,7 +50,7 @@ const CLEANUP: Duration = Duration::from_secs(3);
 /// A commit or a flush that waits for a lock goes on after its timeout, for up to so many times [`CLEANUP`].
 const CLEANUPS_MAX: u32 = 10;
 
-/// What the clients of a run share.
+/// The shared state of the clients of a run.
 struct Run {
     sim: Sim,
     mix: Mix,
@@ -163,7 +163,7 @@ impl Run {
     }
 
     /// Whether clients have to remove all their locks now. They give up a late request after the lock TTL, since its
-    /// lock is expired by then and blocks nobody.
+    /// lock is expired by then and blocks no request.
     fn must_remove_locks(&self) -> bool {
         let latest = DELAY_MAX + WAIT_IN_TIKV + self.mix.latency.max * 2;
         self.disturbances.is_calm() && self.mix.lock_ttl > latest

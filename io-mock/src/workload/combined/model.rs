@@ -19,7 +19,7 @@ pub(super) struct Model {
     /// Its writes after each change. A call that runs beside others may see any state between its beginning and
     /// its end.
     states: Vec<Writes>,
-    /// What it has seen of stored data.
+    /// Its observations of stored data.
     pub(super) reads: Vec<Read>,
     /// Keys that no other transaction may write between this timestamp and the commit.
     pub(super) locks: Vec<(Key, Timestamp)>,
@@ -43,7 +43,7 @@ pub(super) struct Writes {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mark(usize);
 
-/// What a call has reported of one key.
+/// The result of a call for one key.
 #[derive(Clone, Debug)]
 pub(super) struct Read {
     pub(super) call: &'static str,
@@ -62,17 +62,17 @@ pub(super) enum Seen {
 /// The version of a key that a read has to return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Version {
-    /// That of this timestamp.
+    /// The version at this timestamp.
     At(Timestamp),
-    /// That of the start, or an older one.
+    /// The version at the start timestamp, or an older one.
     Older,
-    /// That of the start, or a newer one.
+    /// The version at the start timestamp, or a newer one.
     Newer,
     /// The newest, under a pessimistic lock: if the transaction commits, the last one before that.
     Locked,
 }
 
-/// What the application knows of the end of a transaction.
+/// The outcome of a transaction, as the application knows it.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     /// It was not asked to commit, `transact` has begun another attempt, or the commit has failed.

@@ -82,7 +82,7 @@ impl Txn {
         cursor.ahead.drain(..=index).take(index).collect()
     }
 
-    /// What a scan says of each key by these rows.
+    /// The value of each key, according to these rows of a scan.
     fn reads_of(&self, cursor: &mut Cursor, rows: Vec<KvPair>, is_end: bool) -> Vec<(Key, Seen)> {
         let absent = |key| (key, Seen::Value(None));
         let mut reads = Vec::new();

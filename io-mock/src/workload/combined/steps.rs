@@ -24,7 +24,7 @@ const REPLICAS: [ReplicaRead; 4] = [
     ReplicaRead::PreferLeader,
 ];
 
-/// How a snapshot of a transaction reads.
+/// The read options of a transaction's snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reads {
     Exact,
@@ -80,7 +80,7 @@ impl Txn {
 
     pub(super) async fn pause(&self) -> StepResult {
         let run = &self.caller.run;
-        // A long wait for a lock tells something only while nothing else goes wrong.
+        // A long wait for a lock shows a bug only while there are no faults.
         if self.is_pessimistic() && run.disturbances.is_calm() && self.caller.one_in(10) {
             let time = |rng: &mut _, _: &_| mix::time(rng, LONG_PAUSE / 16, LONG_PAUSE);
             run.sim.sleep(self.caller.draw(time)).await;

@@ -68,7 +68,7 @@ impl Check<'_> {
         reads.filter(|read| read.version == Version::Locked)
     }
 
-    /// What holds of a read however the transaction ends.
+    /// Checks the properties of a read that hold for every outcome of the transaction.
     fn read(&self, read: &Read) -> CheckResult {
         let start_ts = self.model.start_ts;
         let (first, last) = match read.version {

@@ -253,7 +253,7 @@ impl Pd {
     }
 }
 
-/// PD answers these requests with no other error status.
+/// PD returns no other error status for these requests.
 fn unknown(message: String) -> GrpcError {
     GrpcError::new(GrpcCode::Unknown, message)
 }

@@ -1,6 +1,6 @@
 //! The GC state of keyspaces: the transaction safe point, the GC safe point, and the barriers that
 //! hold them back. [`requests`](self::requests) and [`legacy_requests`](self::legacy_requests)
-//! answer the requests.
+//! handle the requests.
 //!
 //! Neither safe point ever falls. The GC safe point is never above the transaction safe point,
 //! which is never above a valid barrier when it advances. Keyspaces without their own GC share the

@@ -78,7 +78,7 @@ impl Pd {
                 header.keyspace_group_id
             )));
         }
-        // The group of the keyspace answers, also if the request names another one.
+        // The group of the keyspace responds, also if the request names another one.
         let group = self.keyspace_groups.of(keyspace(&header));
         if group == DEFAULT_GROUP && header.keyspace_group_id != DEFAULT_GROUP {
             return Err(unknown(format!(
@@ -181,7 +181,7 @@ impl Pd {
         })
     }
 
-    /// Whether a member of PD can answer a timestamp request, depending on the mode.
+    /// Whether a member of PD can serve a timestamp request, depending on the mode.
     ///
     /// # Errors
     ///
@@ -230,7 +230,7 @@ impl Pd {
     }
 }
 
-/// Why there is no minimum timestamp.
+/// The reason why there is no minimum timestamp.
 pub(in crate::cluster::pd) const NO_PRIMARY: &str =
     "[PD:tso:ErrGetMinTS]get min ts failed, keyspace group 0's primary is not elected";
 

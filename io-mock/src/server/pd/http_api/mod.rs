@@ -1,6 +1,6 @@
 //! PD's HTTP API, at the same port as gRPC: stores, regions, members, keyspaces and safe points.
 //!
-//! Every member answers, because PD forwards requests to the leader. Other paths return 404.
+//! Every member responds, because PD forwards requests to the leader. Other paths return 404.
 //! Deliberately absent: schedulers, placement rules and hot regions.
 
 mod keyspaces;

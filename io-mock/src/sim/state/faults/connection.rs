@@ -1,4 +1,4 @@
-//! What goes wrong between a client and a node besides lost and late messages: connections that
+//! The faults between a client and a node besides lost and late messages: connections that
 //! break, stall or return nothing, streams that a server closes, and paused clients.
 //!
 //! A paused client gets neither replies nor timers, and all of them at once when it resumes: its

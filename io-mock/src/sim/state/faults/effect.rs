@@ -1,4 +1,4 @@
-//! What follows a fault after a while: most often its end.
+//! The delayed consequences of a fault: most often its end.
 
 use crate::cluster::region::{RegionId, StoreId};
 use crate::sim::client_id::ClientId;
@@ -8,7 +8,7 @@ use crate::sim::client_id::ClientId;
 pub(crate) enum FaultEffect {
     /// A store starts again.
     StartStore(StoreId),
-    /// A store stops, after it has answered a write.
+    /// A store stops, after it has acknowledged a write.
     StopStore(StoreId),
     /// A store that is shutting down stops.
     CloseStore(StoreId),

@@ -1,6 +1,6 @@
 //! Leaders that step down in the middle of a request.
 //!
-//! A write that was proposed and not answered when its leader steps down may be kept or lost,
+//! A write that was proposed and not acknowledged when its leader steps down may be kept or lost,
 //! depending on which store is elected next. The client gets a stale command or a missing region, which
 //! says nothing about the write. If the store crashes, the client gets no response at all. A read
 //! that meets a new term is stale as well.
@@ -19,12 +19,12 @@ use crate::sim::state::SimState;
 use crate::sim::trace::coverage::CoveragePoint;
 use crate::sim::trace::describe::{self, RequestRef};
 
-/// How a leader steps down during a request.
+/// The parameters of a leader's step-down during a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StepDown {
     store: StoreId,
     region: RegionId,
-    /// What it has proposed is applied by the next leader.
+    /// Its proposals are applied by the next leader.
     survives: bool,
     /// The cluster ends the write itself.
     by_cluster: bool,

@@ -2,7 +2,7 @@
 //!
 //! | module | faults |
 //! |---|---|
-//! | [`connection`] | connections that break, stall or answer nothing; paused clients |
+//! | [`connection`] | connections that break, stall or lose responses; paused clients |
 //! | [`store`] | stores that stop, are slow, overloaded or full, or crash during a write |
 //! | [`topology`] | stores that join, leave or move; peers and regions that move between stores |
 //! | [`region`] | splits, merges, leader changes, also at the very request that is served |

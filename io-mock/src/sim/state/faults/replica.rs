@@ -3,7 +3,7 @@
 //!
 //! A region has one leader at any time. An isolated leader serves reads until its lease expires,
 //! and no other leader is elected before that. Its writes reach no majority, so they are neither
-//! applied nor answered.
+//! applied nor acknowledged.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

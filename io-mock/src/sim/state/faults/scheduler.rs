@@ -1,4 +1,4 @@
-//! When faults happen and what follows them.
+//! Schedules faults and applies their consequences.
 //!
 //! Every fault ends by itself or is repaired when faults end. More than half of the stores are
 //! running at any time, unless there is only one.

@@ -108,7 +108,7 @@ pub(crate) struct CompetingTxn {
     pub(crate) is_over: bool,
 }
 
-/// How a competing transaction commits.
+/// The commit protocol of a competing transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CommitProtocol {
     TwoPhase,

@@ -150,7 +150,7 @@ impl Streams {
         self.counted
     }
 
-    /// Removes the streams of a closed client. Frames on their way still arrive.
+    /// Removes the streams of a closed client. Frames in flight still arrive.
     pub(crate) fn forget(&mut self, client: ClientId) {
         let gone: Vec<usize> = self
             .by_link
@@ -165,7 +165,7 @@ impl Streams {
         }
     }
 
-    /// Loses all frames that are on their way to or from a node.
+    /// Loses all frames that are in flight to or from a node.
     pub(crate) fn lose(&mut self, node: Node) {
         let frames = self.frames.values_mut();
         frames
@@ -462,7 +462,7 @@ impl SimState {
                 }
                 // A gRPC error has no response in a batch.
                 ServeResult::Reply(Err(_)) | ServeResult::Dropped => {}
-                // The other requests of the frame are answered without it.
+                // The other requests of the frame get their responses without it.
                 ServeResult::Waiting(ticket) => {
                     let (id, arm) = (item.id, item.arm);
                     let frame = frame.to_answer(Bytes::new());
@@ -560,7 +560,7 @@ impl SimState {
         self.drain_stream(frame.stream, done);
     }
 
-    /// Breaks a connection. Requests on it fail, but frames on their way may still arrive.
+    /// Breaks a connection. Requests on it fail, but frames in flight may still arrive.
     fn break_stream(&mut self, stream: usize, link: Link) {
         let now = self.now;
         let Some(open) = self.streams.stream(stream) else {
@@ -630,7 +630,7 @@ impl SimState {
         self.deliver(taken.waiter, reply);
     }
 
-    /// Does what [`Mux`] asks for after every call.
+    /// Executes the output of [`Mux`] after every call.
     fn drain_stream(&mut self, stream: usize, done: Vec<Done<u64>>) {
         let now = self.now;
         for Done { completion, result } in done {
@@ -641,7 +641,7 @@ impl SimState {
                 continue;
             };
             let (client, address) = (open.client, open.address.clone());
-            // The checks get a decoded copy. The client decodes the answer itself, as with a real driver.
+            // The checks get a decoded copy. The client decodes the response itself, as with a real driver.
             if let Ok(answer) = &result
                 && let Ok(response) = &answer.clone().decode(&taken.command, &address)
             {

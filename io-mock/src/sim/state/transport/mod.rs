@@ -1,4 +1,4 @@
-//! How requests and replies travel between clients and nodes.
+//! The transport of requests and replies between clients and nodes.
 
 pub(crate) mod batch_stream;
 pub(crate) mod lock_waits;

@@ -16,7 +16,7 @@ use crate::sim::fault_plan::list::Fault;
 use crate::sim::real_driver::NewRealDriver;
 use crate::sim::rng::SimRng;
 
-/// Why a node is unreachable.
+/// The kind of a node's outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outage {
     /// Its host rejects connections.
@@ -25,7 +25,7 @@ pub(crate) enum Outage {
     Blackhole,
 }
 
-/// What happens to a request on its way.
+/// The outcome of sending a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
     /// The connection is refused, which the client learns at this time.
@@ -42,7 +42,7 @@ pub(crate) enum Delivery {
     },
 }
 
-/// What happens to a frame on its way.
+/// The outcome of sending a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamDelivery {
     /// It arrives at this time.
@@ -94,7 +94,7 @@ struct Link {
     has_lost: bool,
     /// When the last delayed message arrives.
     delayed_until: Instant,
-    /// How often its connection was broken.
+    /// The number of resets of its connection.
     resets: u32,
 }
 
@@ -159,7 +159,7 @@ impl Network {
         self.late.insert(node, more);
     }
 
-    /// How late a reply of a node is.
+    /// The additional delay of a node's reply.
     fn lateness(&self, node: Node) -> Duration {
         self.late.get(&node).copied().unwrap_or_default()
     }

@@ -10,7 +10,7 @@ use tikv_core::wire::Response;
 use crate::address_book::Node;
 use crate::sim::client_id::ClientId;
 
-/// How a response returns.
+/// The route of a response.
 pub(crate) enum ReplyRoute {
     /// As the reply to a unary call.
     UnaryCall(CallId),
@@ -25,7 +25,7 @@ pub(crate) enum ReplyRoute {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallId(pub(crate) u32);
 
-/// A frame on its way.
+/// A frame in flight.
 pub(crate) struct Frame {
     pub(crate) stream: usize,
     pub(crate) client: ClientId,
@@ -46,7 +46,7 @@ pub(crate) enum DeliveryCount {
     SecondOfTwo,
 }
 
-/// A request of a frame that is answered later than the others.
+/// A request of a frame that gets its response later than the others.
 pub(crate) struct PendingResponse {
     /// The frame for its response.
     pub(crate) frame: Frame,

@@ -1,5 +1,5 @@
 //! TSO streams between clients and PD members, with the batching of real ones. Requests that come
-//! while a batch is on its way share the next one. A broken stream fails all requests on it.
+//! while a batch is in flight share the next one. A broken stream fails all requests on it.
 //!
 //! [`TsoBatcher`] forms the batches and rejects timestamps that go back. This module does what it
 //! leaves to a driver. Without `batch_commands`, each batch holds one request.
@@ -424,7 +424,7 @@ impl SimState {
         self.deliver(taken.waiter, Reply::Timestamp(result));
     }
 
-    /// Does what [`TsoBatcher`] asks for after every call.
+    /// Executes the output of [`TsoBatcher`] after every call.
     fn drain_tso_stream(&mut self, stream: usize, done: Vec<TsoDone<u64>>) {
         let now = self.now;
         for TsoDone { completion, result } in done {

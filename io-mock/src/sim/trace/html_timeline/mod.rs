@@ -189,7 +189,7 @@ impl HtmlTimeline {
     }
 }
 
-/// What a timeline is written as.
+/// The output format of a timeline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Form {
     /// An HTML page with controls.
