@@ -20,12 +20,12 @@ use crate::base::planted_bug::{Bug, planted};
 use crate::base::sync::Mutex;
 use crate::base::time::Timestamp;
 use crate::call::Call;
-use crate::cluster::{Cluster, Counted, Place};
+use crate::cluster::{Cluster, Counted, LookupKey};
 use crate::dispatch::{
-    Failed, KeyWork, Kind, Need, Options, Page, Policy, Probe, ScanCursor, Work, fan_out, index_of,
-    key_of, require, response_to, send_to, to_bytes,
+    BatchWork, CheckedStore, Failed, KeyWork, Kind, Need, Page, Policy, ScanCursor, SendOptions,
+    fan_out, index_of, key_of, require, response_to, send_to, to_bytes,
 };
-use crate::routing::Region;
+use crate::routing::CachedRegion;
 use crate::txn::key_error::KeyFailure;
 use crate::wire::command::{Command, Response};
 
@@ -150,13 +150,13 @@ impl Raw<'_> {
     }
 
     pub(crate) async fn get(&self, call: &mut Call<'_>, key: &Key) -> Result<Option<Bytes>> {
-        let request = |_: &Region| kvrpcpb::RawGetRequest {
+        let request = |_: &CachedRegion| kvrpcpb::RawGetRequest {
             key: key.as_bytes().clone(),
             cf: self.cf(),
             ..Default::default()
         };
-        let options = Options::new(Kind::Get);
-        let (_, reply) = send_to(self.cluster, call, Place::At(key), &options, request).await?;
+        let options = SendOptions::new(Kind::Get);
+        let (_, reply) = send_to(self.cluster, call, LookupKey::At(key), &options, request).await?;
         refused(&reply.error)?;
         Ok((!reply.not_found).then_some(reply.value))
     }
@@ -170,7 +170,7 @@ impl Raw<'_> {
     ) -> Result<()> {
         check_key(call.config(), key)?;
         let _queued = self.admit(key.len() + value.len())?;
-        let request = |_: &Region| kvrpcpb::RawPutRequest {
+        let request = |_: &CachedRegion| kvrpcpb::RawPutRequest {
             key: key.as_bytes().clone(),
             value: value.as_bytes().clone(),
             cf: self.cf(),
@@ -179,7 +179,7 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = self.write_options();
-        let sent = send_to(self.cluster, call, Place::At(key), &options, request).await;
+        let sent = send_to(self.cluster, call, LookupKey::At(key), &options, request).await;
         if planted(Bug::RawWriteAlwaysDone) {
             return Ok(());
         }
@@ -190,14 +190,14 @@ impl Raw<'_> {
     pub(crate) async fn delete(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
         check_key(call.config(), key)?;
         let _queued = self.admit(key.len())?;
-        let request = |_: &Region| kvrpcpb::RawDeleteRequest {
+        let request = |_: &CachedRegion| kvrpcpb::RawDeleteRequest {
             key: key.as_bytes().clone(),
             cf: self.cf(),
             for_cas: self.options.atomic,
             ..Default::default()
         };
         let options = self.write_options();
-        let sent = send_to(self.cluster, call, Place::At(key), &options, request).await;
+        let sent = send_to(self.cluster, call, LookupKey::At(key), &options, request).await;
         let (_, reply) = sent.map_err(|failed| self.write_failed(failed))?;
         refused(&reply.error)
     }
@@ -209,8 +209,8 @@ impl Raw<'_> {
 
     /// Atomic writes are sent once: repeated after a lost response, they could overwrite what a
     /// compare-and-swap has written since.
-    fn write_options(&self) -> Options {
-        Options::new(match self.options.atomic {
+    fn write_options(&self) -> SendOptions {
+        SendOptions::new(match self.options.atomic {
             true => Kind::WriteOnce,
             false => Kind::Write,
         })
@@ -225,7 +225,7 @@ impl Raw<'_> {
 
     /// How long a key will live, `None` if it is not there.
     pub(crate) async fn ttl(&self, call: &mut Call<'_>, key: &Key) -> Result<Option<Ttl>> {
-        require(self.cluster, call, Need::Ttl, Probe::LeaderOf(key)).await?;
+        require(self.cluster, call, Need::Ttl, CheckedStore::LeaderOf(key)).await?;
         let ttl = self.reported_ttl(call, key).await?;
         // API v2 keeps a tombstone for a deleted key, which TiKV reports as a value that never expires.
         let has_tombstones = self.cluster.pd.codec().keyspace().is_some();
@@ -240,13 +240,13 @@ impl Raw<'_> {
     }
 
     async fn reported_ttl(&self, call: &mut Call<'_>, key: &Key) -> Result<Option<Ttl>> {
-        let request = |_: &Region| kvrpcpb::RawGetKeyTtlRequest {
+        let request = |_: &CachedRegion| kvrpcpb::RawGetKeyTtlRequest {
             key: key.as_bytes().clone(),
             cf: self.cf(),
             ..Default::default()
         };
-        let options = Options::new(Kind::Get);
-        let (_, reply) = send_to(self.cluster, call, Place::At(key), &options, request).await?;
+        let options = SendOptions::new(Kind::Get);
+        let (_, reply) = send_to(self.cluster, call, LookupKey::At(key), &options, request).await?;
         refused(&reply.error)?;
         let ttl = match reply.ttl {
             0 => Ttl::Never,
@@ -275,7 +275,7 @@ impl Raw<'_> {
         let previous_value = previous.clone().map(Value::into_bytes).unwrap_or_default();
         let new_len = new.as_ref().map_or(0, |new| new.len());
         let _queued = self.admit(key.len() + previous_value.len() + new_len)?;
-        let request = |_: &Region| kvrpcpb::RawCasRequest {
+        let request = |_: &CachedRegion| kvrpcpb::RawCasRequest {
             key: key.as_bytes().clone(),
             // Development builds that predate `delete` write the value instead: let it be what is there.
             value: new
@@ -290,7 +290,7 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = self.write_options();
-        let sent = send_to(self.cluster, call, Place::At(key), &options, request).await;
+        let sent = send_to(self.cluster, call, LookupKey::At(key), &options, request).await;
         let (_, reply) = sent.map_err(|failed| self.write_failed(failed))?;
         refused(&reply.error)?;
         Ok(Swap {
@@ -310,7 +310,7 @@ impl Raw<'_> {
             items: keys,
             key: key_of,
             weight: |_: &Key| 1,
-            options: Options::new(Kind::Scan),
+            options: SendOptions::new(Kind::Scan),
             request: |keys: Vec<&Key>| kvrpcpb::RawBatchGetRequest {
                 keys: to_bytes(keys),
                 cf: self.cf(),
@@ -388,7 +388,7 @@ impl Raw<'_> {
     async fn in_batches(
         &self,
         call: &mut Call<'_>,
-        work: &impl Work,
+        work: &impl BatchWork,
         items: usize,
         batch_limit: usize,
     ) -> Result<(), Failed> {
@@ -417,7 +417,7 @@ impl Raw<'_> {
         };
         let limit = limit.min(PAGE_MAX);
         call.keep_rows_encoded();
-        let request = |region: &Region| {
+        let request = |region: &CachedRegion| {
             let part = cursor.part(region.range());
             let (start_key, end_key) = part.wire_bounds(cursor.reverse);
             Command::RawScan(kvrpcpb::RawScanRequest {
@@ -430,7 +430,7 @@ impl Raw<'_> {
                 ..Default::default()
             })
         };
-        let options = Options::new(Kind::Scan);
+        let options = SendOptions::new(Kind::Scan);
         let (region, reply) = send_to(self.cluster, call, place, &options, request).await?;
         let page = match reply {
             Response::RawScanPage(rows) => Page::encoded(rows),

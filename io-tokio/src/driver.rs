@@ -37,7 +37,7 @@ use crate::batch::shards::Shards;
 use crate::config::Config;
 use crate::grpc::connect::Dialer;
 use crate::grpc::tso::TsoStream;
-use crate::grpc::unary::{Request, UnaryChannel};
+use crate::grpc::unary::{UnaryChannel, UnaryRequest};
 use crate::net::status;
 use crate::runtime::clock::Clock;
 use crate::runtime::tasks::Tasks;
@@ -95,12 +95,12 @@ type OracleKey = (Arc<str>, Arc<str>, u64, Option<TsoGroup>);
 /// What clones share. Nothing but clones holds one, so that the last one can tell.
 #[derive(Debug)]
 struct DriverHandle {
-    inner: Arc<Inner>,
+    inner: Arc<DriverInner>,
 }
 
 /// What everything that runs shares.
 #[derive(Debug)]
-pub(crate) struct Inner {
+pub(crate) struct DriverInner {
     pd_timeout: Duration,
     dialer: Arc<Dialer>,
     pub(crate) runtime: Handle,
@@ -180,7 +180,7 @@ impl TokioDriver {
         config.validate()?;
         let io = Tasks::new(runtime.clone());
         let (clock, workers) = (Clock::start(), runtime.metrics().num_workers());
-        let inner = Inner {
+        let inner = DriverInner {
             dialer: Arc::new(Dialer::new(config)?),
             pd_timeout: config.pd.timeout,
             background: (0..workers).map(|_| io.child().counted_apart()).collect(),
@@ -305,7 +305,7 @@ impl Drop for DriverHandle {
     }
 }
 
-impl Inner {
+impl DriverInner {
     /// Sends a request in a frame if it can, else by itself.
     fn send(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
         let is_batched = rpc.to.accepts_batches();
@@ -574,7 +574,7 @@ impl Inner {
     /// Runs the timers, and closes the driver when its runtime ends, which drops this task: without one,
     /// no call would ever be answered.
     fn start_timers(self: &Arc<Self>) {
-        struct Close(Weak<Inner>);
+        struct Close(Weak<DriverInner>);
         impl Drop for Close {
             fn drop(&mut self) {
                 if let Some(inner) = self.0.upgrade() {
@@ -624,7 +624,7 @@ impl Inner {
 
 /// Records what the driver holds, for as long as it is there.
 #[cfg(feature = "metrics")]
-async fn report(driver: Weak<Inner>) {
+async fn report(driver: Weak<DriverInner>) {
     let mut before = IoStats::default();
     let mut interval = tokio::time::interval(METRICS_INTERVAL);
     loop {
@@ -639,8 +639,8 @@ async fn report(driver: Weak<Inner>) {
 }
 
 /// A request as it goes by itself.
-fn request(rpc: Rpc<'_>) -> Request {
-    Request {
+fn request(rpc: Rpc<'_>) -> UnaryRequest {
+    UnaryRequest {
         path: rpc.command.path(),
         body: encode_request(rpc.context, rpc.command),
         to_store: rpc.to.store_id().is_some(),

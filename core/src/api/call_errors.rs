@@ -7,7 +7,7 @@ use crate::base::error::{Error, Result};
 
 /// What the calls of a transaction have returned, its scans included.
 #[derive(Clone, Default)]
-pub(crate) struct Conflict(Arc<Noted>);
+pub(crate) struct CallErrors(Arc<Noted>);
 
 #[derive(Default)]
 struct Noted {
@@ -16,7 +16,7 @@ struct Noted {
     has_failed_temporarily: AtomicBool,
 }
 
-impl Conflict {
+impl CallErrors {
     pub(super) fn note<T>(&self, result: Result<T>) -> Result<T> {
         let error = result.as_ref().err();
         if let Some(error) = error.filter(|error| error.is_retryable()) {

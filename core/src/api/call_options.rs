@@ -9,13 +9,13 @@ macro_rules! call_options {
             /// a priority for its requests, by which they queue in this process and in TiKV
             /// (client-go: `SetPriority`).
             with_priority set_priority priority
-            (to: crate::base::config::Priority) profile => profile.set_priority(to);
+            (to: crate::base::config::Priority) call_options => call_options.set_priority(to);
 
             /// a source for its requests: a name, such as `"ddl"`, by which TiKV's metrics tell them
             /// apart. For reads the metrics also say which replica was asked, and whether for the first
             /// time (client-go: `SetRequestSourceType`).
             with_request_source set_request_source request_source
-            (source: impl Into<crate::call::RequestSource>) profile => profile.set_source(&source.into());
+            (source: impl Into<crate::call::RequestSource>) call_options => call_options.set_source(&source.into());
 
             /// the resource group whose request units its requests use (client-go: `SetResourceGroupName`).
             ///
@@ -23,19 +23,19 @@ macro_rules! call_options {
             /// [`Error::Throttled`](crate::Error::Throttled) if that would take too long. A group that PD does not
             /// have is an error of the first call. An empty name ends it.
             with_resource_group set_resource_group resource_group
-            (name: impl Into<String>) profile => profile.set_resource_group(name.into());
+            (name: impl Into<String>) call_options => call_options.set_resource_group(name.into());
 
             /// a tag for its requests, by which TiKV sums up in its top statements what they cost: any
             /// bytes, such as the digest of a statement (client-go: `SetResourceGroupTag`).
             with_resource_tag set_resource_tag resource_tag
-            (tag: impl Into<bytes::Bytes>) profile => {
+            (tag: impl Into<bytes::Bytes>) call_options => {
                 let tag = tag.into();
-                profile.set_context(|context| context.resource_group_tag = tag);
+                call_options.set_context(|context| context.resource_group_tag = tag);
             };
 
             /// the trace that its requests belong to (client-go: `ContextWithTraceID`).
             with_trace set_trace trace
-            (trace: crate::call::TraceContext) profile => profile.set_context(|context| {
+            (trace: crate::call::TraceContext) call_options => call_options.set_context(|context| {
                 context.trace_id = trace.id;
                 context.trace_control_flags = trace.flags;
             });
@@ -43,29 +43,29 @@ macro_rules! call_options {
             /// another factor for the time that its calls may spend on retries than the client's
             /// [`backoff_weight`](crate::ProtocolConfig::backoff_weight) (client-go: `Variables.BackOffWeight`).
             with_backoff_weight set_backoff_weight backoff_weight
-            (weight: std::num::NonZeroU32) profile => {
-                std::sync::Arc::make_mut(&mut profile.config).backoff_weight = weight;
+            (weight: std::num::NonZeroU32) call_options => {
+                std::sync::Arc::make_mut(&mut call_options.config).backoff_weight = weight;
             };
 
             /// one more [`Interceptor`](crate::interceptor::Interceptor) of its requests. It is the
             /// innermost: it sees requests after those that are there already, and responses before them
             /// (client-go: `AddRPCInterceptor`).
             with_interceptor set_interceptor interceptor
-            (interceptor: impl crate::interceptor::Interceptor) profile => {
-                profile.set_observers(|observers| observers.add_interceptor(interceptor));
+            (interceptor: impl crate::interceptor::Interceptor) call_options => {
+                call_options.set_observers(|observers| observers.add_interceptor(interceptor));
             };
 
             /// [`Stats`](crate::stats::Stats) that sum up what its calls cost, instead of those that it may
             /// have already (client-go: `SetRuntimeStats`).
             with_stats set_stats stats
-            (stats: &crate::telemetry::stats::Stats) profile => {
-                profile.set_observers(|observers| observers.set_stats(stats));
+            (stats: &crate::telemetry::stats::Stats) call_options => {
+                call_options.set_observers(|observers| observers.set_stats(stats));
             };
         }
     };
     (@clone $Handle:ident $(
         #[doc = $first:literal] $(#[$rest:meta])*
-        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $profile:ident => $change:expr;
+        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $call_options:ident => $change:expr;
     )*) => {
         /// Options of the requests that calls send.
         impl $Handle {$(
@@ -73,7 +73,7 @@ macro_rules! call_options {
             $(#[$rest])*
             pub fn $with(&self, $arg: $type) -> Self {
                 let mut changed = self.clone();
-                let $profile = std::sync::Arc::make_mut(&mut changed.profile);
+                let $call_options = std::sync::Arc::make_mut(&mut changed.call_options);
                 $change;
                 changed
             }
@@ -81,29 +81,29 @@ macro_rules! call_options {
     };
     (@transaction $Handle:ident $(
         #[doc = $first:literal] $(#[$rest:meta])*
-        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $profile:ident => $change:expr;
+        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $call_options:ident => $change:expr;
     )*) => {
         /// Options of the requests that calls send from now on, the commit included.
         impl $Handle {$(
             #[doc = concat!(" Sets", $first)]
             $(#[$rest])*
             pub fn $set(&self, $arg: $type) {
-                let mut shared = self.inner.profile.lock();
-                let $profile = std::sync::Arc::make_mut(&mut shared);
+                let mut shared = self.inner.call_options.lock();
+                let $call_options = std::sync::Arc::make_mut(&mut shared);
                 $change;
             }
         )*}
     };
     (@request $Handle:ident $(
         #[doc = $first:literal] $(#[$rest:meta])*
-        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $profile:ident => $change:expr;
+        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $call_options:ident => $change:expr;
     )*) => {
         /// Options. Fields set in the message's context take precedence, except for `max_execution_duration_ms`.
         impl<M: TikvRequest> $Handle<M> {$(
             #[doc = concat!(" Sets", $first)]
             $(#[$rest])*
             pub fn $bare(mut self, $arg: $type) -> Self {
-                let $profile = std::sync::Arc::make_mut(&mut self.sender.regions.profile);
+                let $call_options = std::sync::Arc::make_mut(&mut self.sender.regions.call_options);
                 $change;
                 self
             }

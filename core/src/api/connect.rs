@@ -16,11 +16,11 @@ use crate::base::error::{Error, Feature, Result, TransportError};
 use crate::base::keyspace::{KeyCodec, KeyMode};
 use crate::base::time::Instant;
 use crate::base::wait_reason::{BackoffKind, Why};
-use crate::call::{Call, Observers, Profile};
+use crate::call::{Call, CallOptions, Observers};
 use crate::cluster::Cluster;
 use crate::driver::Driver;
 use crate::driver::io::Io;
-use crate::pd::{KeyspaceFound, Pd, is_not_pd};
+use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
 use crate::routing::store::{Engine, Liveness};
 use crate::task::singleflight::until;
 
@@ -36,22 +36,22 @@ pub(super) fn connect(
         let (urls, keyspace) = pd.parse()?;
         config.keyspace = one_of(config.keyspace, keyspace)?;
         config.validate()?;
-        let mut profile = Profile::new(config, driver.seed());
+        let mut call_options = CallOptions::new(config, driver.seed());
         if driver.measures() {
-            profile.set_observers(Observers::measure);
+            call_options.set_observers(Observers::measure);
         }
-        let mut profile = Arc::new(profile);
-        let pd = Arc::new(Pd::new(urls, tls, mode, profile.clone())?);
+        let mut call_options = Arc::new(call_options);
+        let pd = Arc::new(PdClient::new(urls, tls, mode, call_options.clone())?);
         let io = Io::new(driver, "connect");
-        let until = io.now() + profile.config.connect_timeout;
-        let found = boxed(find_leader(&io, &pd, &profile, until)).await;
+        let until = io.now() + call_options.config.connect_timeout;
+        let found = boxed(find_leader(&io, &pd, &call_options, until)).await;
         found.map_err(|error| with_tls_hint(error, tls))?;
-        if let Some(keyspace) = &profile.config.keyspace {
-            let mut call = Call::new(&io, &profile, 0).with_deadline(Some(until));
+        if let Some(keyspace) = &call_options.config.keyspace {
+            let mut call = Call::new(&io, &call_options, 0).with_deadline(Some(until));
             let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
-            profile = Arc::new(in_keyspace(&profile, pd.codec(), entered?));
+            call_options = Arc::new(in_keyspace(&call_options, pd.codec(), entered?));
         }
-        let cluster = Arc::new(Cluster::new(pd, profile));
+        let cluster = Arc::new(Cluster::new(pd, call_options));
         boxed(check_versions(&io, &cluster, until)).await?;
         let regions = Arc::downgrade(&cluster.regions);
         let sweep = move |now| {
@@ -74,24 +74,35 @@ async fn check_versions(io: &Io<'_>, cluster: &Cluster, deadline: Instant) -> Re
 }
 
 /// The options of a client in a keyspace.
-fn in_keyspace(profile: &Profile, codec: KeyCodec, keyspace: KeyspaceFound) -> Profile {
-    let mut profile = profile.clone();
+fn in_keyspace(
+    call_options: &CallOptions,
+    codec: KeyCodec,
+    keyspace: KeyspaceFound,
+) -> CallOptions {
+    let mut call_options = call_options.clone();
     if codec.mode() == KeyMode::Raw {
         // Raw calls check the caller's keys.
-        let limit = &mut Arc::make_mut(&mut profile.config).requests.max_key_bytes;
+        let limit = &mut Arc::make_mut(&mut call_options.config)
+            .requests
+            .max_key_bytes;
         *limit = codec.key_len_max(*limit);
     }
-    profile.set_context(|context| {
+    call_options.set_context(|context| {
         context.api_version = kvrpcpb::ApiVersion::V2.into();
         context.keyspace = Some(kvrpcpb::context::Keyspace::KeyspaceId(keyspace.id));
         context.keyspace_name = keyspace.name;
     });
-    profile
+    call_options
 }
 
 /// Asks PD's members for their leader until one is known.
-async fn find_leader(io: &Io<'_>, pd: &Arc<Pd>, profile: &Profile, until: Instant) -> Result<()> {
-    let mut call = Call::new(io, profile, 0).with_deadline(Some(until));
+async fn find_leader(
+    io: &Io<'_>,
+    pd: &Arc<PdClient>,
+    call_options: &CallOptions,
+    until: Instant,
+) -> Result<()> {
+    let mut call = Call::new(io, call_options, 0).with_deadline(Some(until));
     let mut last = None;
     loop {
         call.count_attempt();
@@ -146,7 +157,7 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
 
 /// Waits until PD gives timestamps and every store that sends PD heartbeats answers.
 pub(super) async fn ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant) -> Result<()> {
-    let mut call = Call::new(io, &cluster.profile, 0).with_deadline(Some(deadline));
+    let mut call = Call::new(io, &cluster.call_options, 0).with_deadline(Some(deadline));
     loop {
         if cluster.background.is_closed() {
             return Err(Error::Closed);

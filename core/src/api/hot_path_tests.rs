@@ -16,7 +16,7 @@ use crate::base::sync::counted::locks_taken;
 use crate::base::time::Timestamp;
 use crate::driver::test_driver::TestDriver;
 use crate::driver::{Action, Driver, Instant, Responder, Task, Ticket};
-use crate::txn::snapshot::Wanted;
+use crate::txn::snapshot::ValueRequest;
 
 /// One of them is the decoded response of this driver, which has no network.
 const ALLOCATIONS_MAX: u64 = 5;
@@ -50,7 +50,7 @@ fn a_cached_point_get_stays_below_its_ceilings() {
         assert!(allocations <= ALLOCATIONS_MAX, "{version}: {allocations}");
         assert!(locks <= LOCKS_MAX, "{version}: {locks}");
     }
-    let bytes = size_of_val(&snapshot.get_key("k".into(), Wanted::Value));
+    let bytes = size_of_val(&snapshot.get_key("k".into(), ValueRequest::Value));
     assert!(bytes <= FUTURE_BYTES_MAX, "{bytes}");
 }
 
@@ -131,8 +131,8 @@ impl Sampler {
             shared.resolver.clone(),
             shared.safe_point.clone(),
             cluster.clone(),
-            cluster.profile.clone(),
-            cluster.profile.config.clone(),
+            cluster.call_options.clone(),
+            cluster.call_options.config.clone(),
             cluster.pd.clone(),
             cluster.oracle.clone(),
             cluster.regions.clone(),

@@ -12,7 +12,7 @@ use super::admin::pd::Pd;
 use super::admin::regions::Regions;
 use super::connect::{close, connect, ready};
 use super::read::key_list::{KeyList, in_caller_order};
-use super::read::scan::{Scan, Source};
+use super::read::scan::{Scan, ScanSource};
 use super::runtime::Runtime;
 use super::send::{Replies, Request};
 use super::{Closed, Endpoints};
@@ -23,7 +23,7 @@ use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange, Value};
 use crate::base::keyspace::KeyMode;
 use crate::base::per_thread::LocalArc;
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::driver::Driver;
 use crate::driver::io::Io;
@@ -62,7 +62,7 @@ pub struct RawClient {
     driver: Arc<dyn Driver>,
     cluster: Arc<Cluster>,
     options: RawOptions,
-    profile: Arc<Profile>,
+    call_options: Arc<CallOptions>,
 }
 
 impl RawClient {
@@ -95,7 +95,7 @@ impl RawClient {
         let cluster = connect(&driver, pd.into(), KeyMode::Raw, config).await?;
         Ok(RawClient {
             driver,
-            profile: cluster.profile.clone(),
+            call_options: cluster.call_options.clone(),
             cluster,
             options: RawOptions::default(),
         })
@@ -125,7 +125,7 @@ impl RawClient {
     /// Returns a client whose calls fail if they take longer than `timeout`.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let mut client = self.clone();
-        Arc::make_mut(&mut client.profile).timeout = Some(timeout);
+        Arc::make_mut(&mut client.call_options).timeout = Some(timeout);
         client
     }
 
@@ -499,7 +499,7 @@ impl RawClient {
     ///
     /// Harmless, as for every read.
     pub async fn checksum(&self, range: impl Into<KeyRange>) -> Result<Checksum> {
-        self.sum_up(range.into()).await
+        self.checksum_range(range.into()).await
     }
 
     /// The rows of a range, in order: a stream that fetches page by page.
@@ -511,23 +511,23 @@ impl RawClient {
     /// # }
     /// ```
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
-        let source = Source::Raw {
+        let source = ScanSource::Raw {
             cluster: self.cluster.clone(),
             options: self.options,
         };
-        let profile = self.profile.clone();
+        let call_options = self.call_options.clone();
         Scan::new(
             LocalArc::new(self.driver.clone()),
             source,
             range.into(),
-            profile,
+            call_options,
         )
     }
 
     /// The regions of the cluster.
     pub fn regions(&self) -> Regions {
         let (driver, cluster) = (self.driver.clone(), self.cluster.clone());
-        Regions::new(driver, cluster, self.profile.clone())
+        Regions::new(driver, cluster, self.call_options.clone())
     }
 
     /// PD, which manages the cluster.
@@ -595,7 +595,7 @@ impl RawClient {
     }
 
     fn call<'a>(&'a self, io: &'a Io<'a>) -> Call<'a> {
-        Call::new(io, &self.profile, budget::RAW_MS)
+        Call::new(io, &self.call_options, budget::RAW_MS)
     }
 
     fn get_key(&self, key: Key) -> BoxFuture<'_, Result<Option<Bytes>>> {
@@ -666,7 +666,7 @@ impl RawClient {
 
     fn delete_all(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
-            let (range, last) = split_delete_range(&self.profile.config, range)?;
+            let (range, last) = split_delete_range(&self.call_options.config, range)?;
             let mut client = self.with_one_deadline();
             client.options.atomic = false;
             let request = kvrpcpb::RawDeleteRangeRequest {
@@ -684,7 +684,7 @@ impl RawClient {
         })
     }
 
-    fn sum_up(&self, range: KeyRange) -> BoxFuture<'_, Result<Checksum>> {
+    fn checksum_range(&self, range: KeyRange) -> BoxFuture<'_, Result<Checksum>> {
         boxed(async move {
             if self.options.column_family != ColumnFamily::Default {
                 let message = "TiKV calculates checksums of the column family `default` only";
@@ -708,7 +708,8 @@ impl RawClient {
     /// A client whose calls share one timeout, which begins now.
     fn with_one_deadline(&self) -> Self {
         let mut client = self.clone();
-        Arc::make_mut(&mut client.profile).until = self.profile.deadline(self.driver.now());
+        Arc::make_mut(&mut client.call_options).until =
+            self.call_options.deadline(self.driver.now());
         client
     }
 
@@ -720,7 +721,7 @@ impl RawClient {
         range: KeyRange,
     ) -> Replies<M::Response> {
         let request = self.send(message).of_call(call).over([range]);
-        let concurrency = self.profile.config.requests.raw_concurrency;
+        let concurrency = self.call_options.config.requests.raw_concurrency;
         request.concurrency(concurrency).stream()
     }
 

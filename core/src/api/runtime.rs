@@ -67,16 +67,16 @@ impl Runtime {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        let place = Arc::new(Mutex::new(Slot::Running(None)));
+        let place = Arc::new(Mutex::new(JoinSlot::Running(None)));
         let end = End {
             place: place.clone(),
             _driver: self.driver.clone(),
         };
         self.driver.spawn(Box::pin(async move {
             match AssertUnwindSafe(task).catch_unwind().await {
-                Ok(result) => end.set(Slot::Ended(result)),
+                Ok(result) => end.set(JoinSlot::Ended(result)),
                 Err(payload) => {
-                    end.set(Slot::Panicked(Error::panicked(&*payload)));
+                    end.set(JoinSlot::Panicked(Error::panicked(&*payload)));
                     resume_unwind(payload);
                 }
             }
@@ -105,7 +105,7 @@ impl fmt::Debug for Runtime {
     }
 }
 
-enum Slot<T> {
+enum JoinSlot<T> {
     /// With the task that waits.
     Running(Option<Waker>),
     Ended(T),
@@ -116,15 +116,15 @@ enum Slot<T> {
 
 /// Held by a task until it ends, however that happens.
 struct End<T> {
-    place: Arc<Mutex<Slot<T>>>,
+    place: Arc<Mutex<JoinSlot<T>>>,
     /// Background work ends with the last client of a driver; a task of the application goes on.
     _driver: Arc<dyn Driver>,
 }
 
 impl<T> End<T> {
-    fn set(&self, end: Slot<T>) {
+    fn set(&self, end: JoinSlot<T>) {
         let mut place = self.place.lock();
-        if let Slot::Running(waker) = &mut *place {
+        if let JoinSlot::Running(waker) = &mut *place {
             let waker = waker.take();
             *place = end;
             drop(place);
@@ -135,7 +135,7 @@ impl<T> End<T> {
 
 impl<T> Drop for End<T> {
     fn drop(&mut self) {
-        self.set(Slot::Gone);
+        self.set(JoinSlot::Gone);
     }
 }
 
@@ -155,7 +155,7 @@ impl<T> Drop for End<T> {
 ///
 /// [`Error::Panicked`], or [`Error::Closed`] if the driver was closed before the task ended.
 pub struct JoinHandle<T> {
-    place: Arc<Mutex<Slot<T>>>,
+    place: Arc<Mutex<JoinSlot<T>>>,
 }
 
 impl<T> Future for JoinHandle<T> {
@@ -163,14 +163,14 @@ impl<T> Future for JoinHandle<T> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<T>> {
         let mut place = self.place.lock();
-        if let Slot::Running(waker) = &mut *place {
+        if let JoinSlot::Running(waker) = &mut *place {
             *waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        match std::mem::replace(&mut *place, Slot::Gone) {
-            Slot::Ended(result) => Poll::Ready(Ok(result)),
-            Slot::Panicked(error) => Poll::Ready(Err(error)),
-            Slot::Running(_) | Slot::Gone => Poll::Ready(Err(Error::Closed)),
+        match std::mem::replace(&mut *place, JoinSlot::Gone) {
+            JoinSlot::Ended(result) => Poll::Ready(Ok(result)),
+            JoinSlot::Panicked(error) => Poll::Ready(Err(error)),
+            JoinSlot::Running(_) | JoinSlot::Gone => Poll::Ready(Err(Error::Closed)),
         }
     }
 }

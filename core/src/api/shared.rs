@@ -5,11 +5,11 @@ use std::sync::Arc;
 use super::gc::Barriers;
 use crate::base::per_thread::{LocalArc, PerThread};
 use crate::base::time::Timestamp;
-use crate::call::Profile;
+use crate::call::CallOptions;
 use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
 use crate::driver::Driver;
-use crate::task::key_queue::Turns;
+use crate::task::key_queue::KeyQueues;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
@@ -20,7 +20,7 @@ pub(super) struct Shared {
     pub(super) resolver: Arc<LockResolver>,
     pub(super) safe_point: Arc<SafePoint>,
     read_services: PerThread<Arc<ReadServices>>,
-    pub(super) turns: Arc<Turns>,
+    pub(super) key_queues: Arc<KeyQueues>,
     /// Those of optimistic commits, if they are wanted.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Barriers,
@@ -28,12 +28,12 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
-        let latches = cluster.profile.config.txn.local_latches;
+        let latches = cluster.call_options.config.txn.local_latches;
         Shared {
             resolver: Arc::new(LockResolver::new(cluster.clone())),
             safe_point: Arc::default(),
             read_services: PerThread::default(),
-            turns: Arc::default(),
+            key_queues: Arc::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Barriers::default(),
             cluster,
@@ -57,8 +57,8 @@ impl Shared {
 pub(super) struct Handles {
     pub(super) driver: LocalArc<dyn Driver>,
     pub(super) shared: LocalArc<Shared>,
-    /// A copy of the profile with which the client connected.
-    profile: Arc<Profile>,
+    /// A copy of the call options with which the client connected.
+    call_options: Arc<CallOptions>,
 }
 
 impl Handles {
@@ -66,15 +66,15 @@ impl Handles {
         Handles {
             driver: LocalArc::new(driver.clone()),
             shared: LocalArc::new(shared.clone()),
-            profile: Arc::new(shared.cluster.profile.unshared()),
+            call_options: Arc::new(shared.cluster.call_options.unshared()),
         }
     }
 
-    /// A clone of `profile`: of this thread's copy, unless the options have been changed.
-    pub(super) fn profile(&self, profile: &Arc<Profile>) -> Arc<Profile> {
-        match Arc::ptr_eq(profile, &self.shared.cluster.profile) {
-            true => self.profile.clone(),
-            false => profile.clone(),
+    /// A clone of `call_options`: of this thread's copy, unless the options have been changed.
+    pub(super) fn call_options(&self, call_options: &Arc<CallOptions>) -> Arc<CallOptions> {
+        match Arc::ptr_eq(call_options, &self.shared.cluster.call_options) {
+            true => self.call_options.clone(),
+            false => call_options.clone(),
         }
     }
 }

@@ -227,14 +227,19 @@ impl TransactionClient {
                     return Err(conflicts.with_conflict(late).into());
                 }
                 Ok(Ok(output)) => {
-                    let busy = || client.shared().turns.first_busy(|key| txn.touches(key));
+                    let busy = || {
+                        client
+                            .shared()
+                            .key_queues
+                            .first_busy(|key| txn.touches(key))
+                    };
                     // Transactions of other modes have locks already, and others wait for them.
                     if turn.is_none()
                         && txn.mode() == Mode::Optimistic
                         && let Some(key) = busy()
                     {
                         // Others have failed on this key and are being repeated.
-                        let place = client.shared().turns.enter(key);
+                        let place = client.shared().key_queues.enter(key);
                         let first = take_turn(&io, place, client.deadline()).await;
                         turn = Some(first.map_err(|error| conflicts.with_conflict(error))?);
                         continue;
@@ -267,7 +272,7 @@ impl TransactionClient {
                 Some(key) => {
                     let is_same = |turn: &Turn| *turn.key() == key && turn.is_queued();
                     let own = turn.take().filter(is_same);
-                    Some(own.unwrap_or_else(|| client.shared().turns.enter(key)))
+                    Some(own.unwrap_or_else(|| client.shared().key_queues.enter(key)))
                 }
                 None => turn.take().filter(Turn::is_queued),
             };
@@ -288,9 +293,9 @@ impl TransactionClient {
     /// The same client, all of whose calls end at `until` at the latest, and are counted while they are pending.
     fn until(&self, until: Option<Instant>) -> Cow<'_, Self> {
         let mut client = Cow::Borrowed(self);
-        if until != self.profile.until {
-            let profile = Arc::make_mut(&mut client.to_mut().profile);
-            (profile.until, profile.pending) = (until, Some(PendingCalls::default()));
+        if until != self.call_options.until {
+            let call_options = Arc::make_mut(&mut client.to_mut().call_options);
+            (call_options.until, call_options.pending) = (until, Some(PendingCalls::default()));
         }
         client
     }
@@ -303,7 +308,7 @@ impl TransactionClient {
             ended => return ended,
         };
         // The error of a pending call says which server it was waiting for.
-        let pending = self.profile.pending.as_ref();
+        let pending = self.call_options.pending.as_ref();
         let returned = poll_fn(|cx| match body.as_mut().poll(cx) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending if pending.is_some_and(|calls| calls.count() > 0) => Poll::Pending,

@@ -29,7 +29,7 @@ use crate::base::per_thread::PerThread;
 use crate::base::planted_bug::{Bug, planted};
 use crate::base::random::Random;
 use crate::base::time::{Instant, Timestamp};
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::commit::hooks::Hooks;
 use crate::commit::pipelined::PipelineOptions;
 use crate::driver::Driver;
@@ -63,7 +63,7 @@ pub struct TransactionClient {
     driver: Arc<dyn Driver>,
     shared: Arc<Shared>,
     handles: Arc<PerThread<Handles>>,
-    pub(super) profile: Arc<Profile>,
+    pub(super) call_options: Arc<CallOptions>,
 }
 
 /// How a transaction is begun and committed.
@@ -346,7 +346,7 @@ impl TransactionOptions {
     }
 
     /// What all requests of the transaction say of it.
-    fn set_context(&self, profile: &mut Arc<Profile>) {
+    fn set_context(&self, call_options: &mut Arc<CallOptions>) {
         let disk_full = match self.disk_full {
             DiskFullPolicy::NotAllowedOnFull => kvrpcpb::DiskFullOpt::NotAllowedOnFull,
             DiskFullPolicy::AllowedOnAlmostFull => kvrpcpb::DiskFullOpt::AllowedOnAlmostFull,
@@ -354,7 +354,7 @@ impl TransactionOptions {
         if self.txn_source == 0 && disk_full == kvrpcpb::DiskFullOpt::default() {
             return;
         }
-        Arc::make_mut(profile).set_context(|context| {
+        Arc::make_mut(call_options).set_context(|context| {
             context.txn_source = self.txn_source;
             context.disk_full_opt = disk_full.into();
         });
@@ -391,7 +391,7 @@ impl TransactionClient {
         let cluster = connect(&driver, pd.into(), KeyMode::Txn, config).await?;
         Ok(TransactionClient {
             driver,
-            profile: cluster.profile.clone(),
+            call_options: cluster.call_options.clone(),
             shared: Arc::new(Shared::new(cluster)),
             handles: Arc::default(),
         })
@@ -403,7 +403,7 @@ impl TransactionClient {
     /// continues in the background.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let mut client = self.clone();
-        Arc::make_mut(&mut client.profile).timeout = Some(timeout);
+        Arc::make_mut(&mut client.call_options).timeout = Some(timeout);
         client
     }
 
@@ -422,11 +422,11 @@ impl TransactionClient {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.profile.deadline(self.driver.now())
+        self.call_options.deadline(self.driver.now())
     }
 
     pub(super) fn random(&self) -> &Random {
-        self.profile.random()
+        self.call_options.random()
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -520,18 +520,18 @@ impl TransactionClient {
         let only_reads = options.mode == Mode::Optimistic && start_ts == Timestamp::MAX;
         if !only_reads && !oracle.has_reached(start_ts) {
             let io = self.io("begin");
-            let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
+            let mut call = Call::new(&io, &self.call_options, budget::TSO_MS);
             boxed(oracle.check_reached(&mut call, start_ts)).await?;
         }
         let handles = self.handles();
-        let mut profile = handles.profile(&self.profile);
-        options.set_context(&mut profile);
+        let mut call_options = handles.call_options(&self.call_options);
+        options.set_context(&mut call_options);
         Ok(Transaction::new(
             handles.driver.clone(),
             Begin {
                 shared: handles.shared.clone(),
                 start_ts,
-                profile,
+                call_options,
                 options,
             },
         ))
@@ -541,7 +541,7 @@ impl TransactionClient {
     fn start_of_pipelined(&self, given: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
             let (io, cluster) = (self.io("begin"), &self.shared.cluster);
-            let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
+            let mut call = Call::new(&io, &self.call_options, budget::TSO_MS);
             cluster
                 .stores
                 .require(&call, Feature::PipelinedTransactions)
@@ -587,7 +587,7 @@ impl TransactionClient {
         Snapshot::new(
             handles.driver.clone(),
             reads,
-            handles.profile(&self.profile),
+            handles.call_options(&self.call_options),
         )
     }
 
@@ -639,7 +639,7 @@ impl TransactionClient {
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
         self.check_open()?;
         let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
-        let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
+        let mut call = Call::new(&io, &self.call_options, budget::TSO_MS);
         match planted(Bug::BeginInThePast) {
             true => boxed(oracle.low_resolution(&mut call)).await,
             false => oracle.timestamp(&mut call).await,
@@ -649,7 +649,7 @@ impl TransactionClient {
     /// The regions of the cluster.
     pub fn regions(&self) -> Regions {
         let cluster = self.shared.cluster.clone();
-        Regions::new(self.driver.clone(), cluster, self.profile.clone())
+        Regions::new(self.driver.clone(), cluster, self.call_options.clone())
     }
 
     /// The timestamp oracle: low-resolution, safe and external timestamps.
@@ -736,7 +736,7 @@ impl TransactionClient {
     fn timestamp_of_past(&self, age: Duration) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
             let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
-            let mut call = Call::new(&io, &self.profile, budget::TSO_MS);
+            let mut call = Call::new(&io, &self.call_options, budget::TSO_MS);
             let known = oracle.low_resolution(&mut call).await?;
             let since = oracle.age_of(known, call.now()).as_millis();
             let since = u64::try_from(since).unwrap_or(u64::MAX);

@@ -53,7 +53,7 @@ pub(crate) struct Backoffer {
     /// How many requests were sent.
     attempts: u32,
     /// Nothing is allocated before the first failure.
-    history: Option<Box<History>>,
+    history: Option<Box<BackoffHistory>>,
 }
 
 impl Backoffer {
@@ -266,7 +266,7 @@ impl Backoffer {
             self.attempts(),
             self.waited(),
             last,
-            history.map(History::recent).unwrap_or_default(),
+            history.map(BackoffHistory::recent).unwrap_or_default(),
         )))
     }
 
@@ -302,7 +302,7 @@ fn was_cut_short(last: &Error, earlier: &Error) -> bool {
 
 /// What has happened to an operation so far. A part has a copy.
 #[derive(Clone, Debug, Default)]
-struct History {
+struct BackoffHistory {
     total: Duration,
     excluded: Duration,
     failures: u32,
@@ -319,7 +319,7 @@ struct Cause {
     error: Error,
 }
 
-impl History {
+impl BackoffHistory {
     fn remember(&mut self, error: Error, at: Instant) {
         if let Error::Locked(lock) = &error {
             self.lock = Some(lock.clone());

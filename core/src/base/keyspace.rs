@@ -26,7 +26,11 @@ use super::key::{Key, KeyRange};
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-#[cfg_attr(feature = "serde", derive(serde::Deserialize), serde(from = "Written"))]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Deserialize),
+    serde(from = "KeyspaceSetting")
+)]
 pub enum Keyspace {
     /// By its name.
     Name(Arc<str>),
@@ -38,17 +42,17 @@ pub enum Keyspace {
 #[cfg(feature = "serde")]
 #[derive(serde::Deserialize)]
 #[serde(untagged)]
-enum Written {
+enum KeyspaceSetting {
     Name(String),
     Id(u32),
 }
 
 #[cfg(feature = "serde")]
-impl From<Written> for Keyspace {
-    fn from(written: Written) -> Self {
+impl From<KeyspaceSetting> for Keyspace {
+    fn from(written: KeyspaceSetting) -> Self {
         match written {
-            Written::Name(name) => Keyspace::Name(name.into()),
-            Written::Id(id) => Keyspace::Id(id),
+            KeyspaceSetting::Name(name) => Keyspace::Name(name.into()),
+            KeyspaceSetting::Id(id) => Keyspace::Id(id),
         }
     }
 }

@@ -12,13 +12,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::PessimisticLockRequest;
 
-use super::pending::{Pending, PendingCalls};
+use super::pending::{PendingCall, PendingCalls};
 use crate::base::error::{Error, TransportError};
 use crate::base::sync::Mutex;
 use crate::base::wait_reason::Why;
 use crate::driver::action::{Action, Reply, Rpc};
 use crate::driver::io::{Io, Perform};
-use crate::driver::responder::Wait;
+use crate::driver::responder::ReplySlot;
 use crate::task::singleflight::until;
 
 /// How many late requests a client keeps open. The locks of further ones expire by their TTL.
@@ -34,9 +34,9 @@ pub(crate) struct LateRequests {
 }
 
 struct LateRequest {
-    reply: Arc<Wait>,
+    reply: Arc<ReplySlot>,
     keys: Vec<Bytes>,
-    _counted: Pending,
+    _counted: PendingCall,
 }
 
 /// Keeps a request open that is still in flight when its attempt times out, or when its task is stopped.

@@ -32,7 +32,7 @@ use crate::wire::command::{Command, Decoding, Response};
 pub(crate) use self::late::LateRequests;
 pub use self::observe::Interceptor;
 pub(crate) use self::observe::Observers;
-pub(crate) use self::pending::{Pending, PendingCalls};
+pub(crate) use self::pending::{PendingCall, PendingCalls};
 pub use self::source::RequestSource;
 pub(crate) use self::source::{ReadTarget, label_of_read};
 pub use self::trace::TraceContext;
@@ -41,7 +41,7 @@ pub use self::trace::TraceContext;
 ///
 /// A new option is a field here, or one of the request context, and its setter.
 #[derive(Clone, Debug)]
-pub(crate) struct Profile {
+pub(crate) struct CallOptions {
     pub(crate) config: Arc<ProtocolConfig>,
     random: Arc<Random>,
     /// How long each call may take.
@@ -64,9 +64,9 @@ pub(crate) struct Profile {
     context: Bytes,
 }
 
-impl Profile {
+impl CallOptions {
     pub(crate) fn new(config: ProtocolConfig, seed: u64) -> Self {
-        Profile {
+        CallOptions {
             config: Arc::new(config),
             random: Arc::new(Random::new(seed)),
             timeout: None,
@@ -83,7 +83,7 @@ impl Profile {
 
     /// A clone with its own copy of `context`, so that its requests do not contend on that reference count.
     pub(crate) fn unshared(&self) -> Self {
-        Profile {
+        CallOptions {
             context: Bytes::copy_from_slice(&self.context),
             ..self.clone()
         }
@@ -96,7 +96,7 @@ impl Profile {
     }
 
     /// Counts a call of the application as pending until the result is dropped.
-    pub(crate) fn enter(&self) -> Option<Pending> {
+    pub(crate) fn enter(&self) -> Option<PendingCall> {
         self.pending.as_ref().map(PendingCalls::enter)
     }
 
@@ -156,10 +156,10 @@ impl Profile {
 /// A call of a user, or a part of one that runs beside others, or a piece of background work.
 pub(crate) struct Call<'a> {
     io: &'a Io<'a>,
-    profile: &'a Profile,
+    call_options: &'a CallOptions,
     backoff: Backoffer,
     /// Whether reads no longer go to another replica when one takes long.
-    is_patient: bool,
+    attempt_timeout_disabled: bool,
     /// Whether nobody waits for it.
     is_background: bool,
     /// Whether a request that takes locks may have left the process.
@@ -177,18 +177,18 @@ pub(crate) struct Call<'a> {
 
 impl<'a> Call<'a> {
     /// Begins a call that may pause for `budget_ms` in all (see `backoff::budget`) and has the timeout
-    /// of its profile.
-    pub(crate) fn new(io: &'a Io<'a>, profile: &'a Profile, budget_ms: u32) -> Self {
-        let backoff = Backoffer::new(budget_ms, profile.config.backoff_weight);
+    /// of its call options.
+    pub(crate) fn new(io: &'a Io<'a>, call_options: &'a CallOptions, budget_ms: u32) -> Self {
+        let backoff = Backoffer::new(budget_ms, call_options.config.backoff_weight);
         Call {
             io,
-            profile,
-            backoff: backoff.with_deadline(profile.deadline(io.began())),
-            is_patient: false,
+            call_options,
+            backoff: backoff.with_deadline(call_options.deadline(io.began())),
+            attempt_timeout_disabled: false,
             is_background: false,
             has_sent_locks: false,
             decoding: Decoding {
-                details: profile.observers.is_some() || profile.resource_group.is_some(),
+                details: call_options.observers.is_some() || call_options.resource_group.is_some(),
                 pages: false,
             },
             ended_at: io.began(),
@@ -222,7 +222,7 @@ impl<'a> Call<'a> {
 
     /// The next step of the same call, with a budget of its own.
     pub(crate) fn step(&self, budget_ms: u32) -> Self {
-        let step = Call::new(self.io, self.profile, budget_ms).with_deadline(self.deadline());
+        let step = Call::new(self.io, self.call_options, budget_ms).with_deadline(self.deadline());
         Call {
             is_background: self.is_background,
             ..step
@@ -252,12 +252,12 @@ impl<'a> Call<'a> {
         self.io
     }
 
-    pub(crate) fn profile(&self) -> &'a Profile {
-        self.profile
+    pub(crate) fn options(&self) -> &'a CallOptions {
+        self.call_options
     }
 
     pub(crate) fn config(&self) -> &'a ProtocolConfig {
-        &self.profile.config
+        &self.call_options.config
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -271,14 +271,14 @@ impl<'a> Call<'a> {
     /// How long a replica may take to answer a read before another one is asked; `None` for as long as
     /// the client's options say.
     pub(crate) fn attempt_timeout(&self) -> Option<Duration> {
-        let own = self.profile.reads.attempt_timeout;
-        own.filter(|_| !self.is_patient)
+        let own = self.call_options.reads.attempt_timeout;
+        own.filter(|_| !self.attempt_timeout_disabled)
     }
 
     /// No replica has answered within the [`attempt_timeout`](Self::attempt_timeout): the next attempts
     /// may take as long as others.
     pub(crate) fn end_attempt_timeout(&mut self) {
-        self.is_patient = true;
+        self.attempt_timeout_disabled = true;
     }
 
     /// When the last request of this very call ended, not of its parts. Right after it, cheaper than
@@ -419,7 +419,7 @@ impl<'a> Call<'a> {
     fn count<'r>(&mut self, mut rpc: Rpc<'r>) -> Rpc<'r> {
         self.backoff.count_attempt();
         self.last_store = rpc.to.store_id().unwrap_or_default();
-        rpc.priority = self.profile.priority.in_queue().max(rpc.priority);
+        rpc.priority = self.call_options.priority.in_queue().max(rpc.priority);
         if rpc.command.ignores_limit() {
             rpc.priority = rpc.priority.max(PRIORITY_HIGH);
         }
@@ -497,7 +497,7 @@ impl<'a> Call<'a> {
         boxed(async move {
             let (io, now) = (self.io, self.now());
             let place = cause.place();
-            let random = self.profile.random();
+            let random = self.call_options.random();
             let pause = self.backoff.next(kind, cause, cap, now, random)?;
             if let Some(cause) = self.backoff.last_cause() {
                 io.report_retry(kind, pause, cause);
@@ -559,10 +559,10 @@ mod tests {
         let driver = TestDriver::idle();
         let on: Arc<dyn Driver> = driver.clone();
         let io = Io::new(&on, "test");
-        let mut profile = Profile::new(ProtocolConfig::default(), 7);
-        profile.timeout = Some(Duration::from_millis(3));
+        let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
+        call_options.timeout = Some(Duration::from_millis(3));
         let cause = || Error::protocol("test");
-        let mut call = Call::new(&io, &profile, 0);
+        let mut call = Call::new(&io, &call_options, 0);
         let none = Some(Duration::ZERO);
         let late = driver.block_on(async {
             call.back_off_at_most(none, BackoffKind::TxnLock, cause())
@@ -577,21 +577,21 @@ mod tests {
 
     #[test]
     fn the_earlier_of_two_limits_is_the_deadline() {
-        let mut profile = Profile::new(ProtocolConfig::default(), 7);
+        let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
         let now = Instant::from_millis(10);
-        assert_eq!(profile.deadline(now), None);
-        profile.timeout = Some(Duration::from_millis(5));
-        assert_eq!(profile.deadline(now), Some(Instant::from_millis(15)));
-        profile.until = Some(Instant::from_millis(12));
-        assert_eq!(profile.deadline(now), profile.until);
+        assert_eq!(call_options.deadline(now), None);
+        call_options.timeout = Some(Duration::from_millis(5));
+        assert_eq!(call_options.deadline(now), Some(Instant::from_millis(15)));
+        call_options.until = Some(Instant::from_millis(12));
+        assert_eq!(call_options.deadline(now), call_options.until);
     }
 
     #[test]
     fn a_setting_of_the_context_keeps_the_others() {
-        let mut profile = Profile::new(ProtocolConfig::default(), 7);
-        profile.set_context(|context| context.not_fill_cache = true);
-        profile.set_context(|context| context.request_source = "test".into());
-        let context = kvrpcpb::Context::decode(profile.context().clone()).unwrap();
+        let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
+        call_options.set_context(|context| context.not_fill_cache = true);
+        call_options.set_context(|context| context.request_source = "test".into());
+        let context = kvrpcpb::Context::decode(call_options.context().clone()).unwrap();
         assert!(context.not_fill_cache && context.request_source == "test");
     }
 }

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(crate) struct PendingCalls(Arc<AtomicUsize>);
 
 /// Counts as a pending call until it is dropped.
-pub(crate) struct Pending(PendingCalls);
+pub(crate) struct PendingCall(PendingCalls);
 
 impl PendingCalls {
-    pub(super) fn enter(&self) -> Pending {
+    pub(super) fn enter(&self) -> PendingCall {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Pending(self.clone())
+        PendingCall(self.clone())
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -21,7 +21,7 @@ impl PendingCalls {
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingCall {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::Stores;
+use super::StoreMonitor;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Feature, Result};
@@ -19,7 +19,7 @@ use crate::driver::io::Io;
 use crate::pd::is_final;
 use crate::wire::command::Command;
 
-impl Stores {
+impl StoreMonitor {
     /// Checks that all stores have a feature.
     ///
     /// # Errors
@@ -83,7 +83,7 @@ impl Stores {
     pub(crate) async fn list_once(self: &Arc<Self>, io: &Io<'_>) -> Result<Instant> {
         let stores = self.clone();
         let list = self.lists.join(io, "list_stores", (), async move |io| {
-            let (mut call, requested_at) = (Call::new(&io, &stores.profile, 0), io.now());
+            let (mut call, requested_at) = (Call::new(&io, &stores.call_options, 0), io.now());
             let listed = stores.pd.stores_once(&mut call).await?;
             stores.resolve(&io, stores.table.update(&listed)).await;
             Ok(requested_at)

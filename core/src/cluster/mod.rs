@@ -27,25 +27,25 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::call::{PendingCalls, Profile};
-use crate::pd::Pd;
+use crate::call::{CallOptions, PendingCalls};
+use crate::pd::PdClient;
 
-pub(crate) use background::{Background, Counted, Running};
-pub(crate) use oracle::Oracle;
-pub(crate) use region_loader::{Part, Place, Regions};
+pub(crate) use background::{Background, BackgroundTask, Counted};
+pub(crate) use oracle::TimestampSource;
+pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
 pub(crate) use resource_control::controller::ResourceGroups;
 pub(crate) use safe_timestamps::SafeTimestamps;
-pub(crate) use store_monitor::Stores;
+pub(crate) use store_monitor::StoreMonitor;
 
 /// The parts of a client that all its transactions, snapshots and calls share.
 pub(crate) struct Cluster {
     /// The client's options. Background work uses them.
-    pub(crate) profile: Arc<Profile>,
-    pub(crate) pd: Arc<Pd>,
-    pub(crate) oracle: Arc<Oracle>,
+    pub(crate) call_options: Arc<CallOptions>,
+    pub(crate) pd: Arc<PdClient>,
+    pub(crate) oracle: Arc<TimestampSource>,
     pub(crate) safe_timestamps: Arc<SafeTimestamps>,
-    pub(crate) stores: Arc<Stores>,
-    pub(crate) regions: Arc<Regions>,
+    pub(crate) stores: Arc<StoreMonitor>,
+    pub(crate) regions: Arc<RegionLoader>,
     pub(crate) resource_groups: Arc<ResourceGroups>,
     pub(crate) background: Arc<Background>,
     /// The lock requests that are kept open after they have timed out.
@@ -56,20 +56,24 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// The cluster of this PD, which knows the client's keyspace already.
-    pub(crate) fn new(pd: Arc<Pd>, profile: Arc<Profile>) -> Self {
-        let stores = Arc::new(Stores::new(pd.clone(), profile.clone()));
-        let safe_timestamps = SafeTimestamps::new(stores.clone(), profile.clone());
+    pub(crate) fn new(pd: Arc<PdClient>, call_options: Arc<CallOptions>) -> Self {
+        let stores = Arc::new(StoreMonitor::new(pd.clone(), call_options.clone()));
+        let safe_timestamps = SafeTimestamps::new(stores.clone(), call_options.clone());
         Cluster {
             safe_timestamps: Arc::new(safe_timestamps),
-            oracle: Arc::new(Oracle::new(pd.clone())),
-            regions: Arc::new(Regions::new(pd.clone(), stores.clone(), profile.clone())),
-            resource_groups: Arc::new(ResourceGroups::new(pd.clone(), profile.clone())),
-            background: Arc::new(Background::new(&profile.config)),
+            oracle: Arc::new(TimestampSource::new(pd.clone())),
+            regions: Arc::new(RegionLoader::new(
+                pd.clone(),
+                stores.clone(),
+                call_options.clone(),
+            )),
+            resource_groups: Arc::new(ResourceGroups::new(pd.clone(), call_options.clone())),
+            background: Arc::new(Background::new(&call_options.config)),
             late_requests: PendingCalls::default(),
             keeps_ttls: AtomicBool::new(false),
             pd,
             stores,
-            profile,
+            call_options,
         }
     }
 }

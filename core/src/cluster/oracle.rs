@@ -8,11 +8,11 @@ use crate::base::error::{Error, Result};
 use crate::base::sync::{Mutex, MutexGuard};
 use crate::base::time::{Instant, Timestamp};
 use crate::call::Call;
-use crate::pd::Pd;
+use crate::pd::PdClient;
 
 /// PD's timestamps (client-go: `oracle.Oracle`).
-pub(crate) struct Oracle {
-    pd: Arc<Pd>,
+pub(crate) struct TimestampSource {
+    pd: Arc<PdClient>,
     /// The newest timestamp that PD granted, and when it came.
     granted: Mutex<(Timestamp, Instant)>,
     /// The same timestamp, to be read without the lock.
@@ -21,9 +21,9 @@ pub(crate) struct Oracle {
     clock_offset: AtomicU64,
 }
 
-impl Oracle {
-    pub(crate) fn new(pd: Arc<Pd>) -> Self {
-        Oracle {
+impl TimestampSource {
+    pub(crate) fn new(pd: Arc<PdClient>) -> Self {
+        TimestampSource {
             pd,
             newest: AtomicU64::new(0),
             clock_offset: AtomicU64::new(0),

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 use tikv_proto::metapb;
 
-use super::store_monitor::Stores;
+use super::store_monitor::StoreMonitor;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
@@ -19,12 +19,12 @@ use crate::base::keyspace::KeyCodec;
 use crate::base::sync::Mutex;
 use crate::base::time::Instant;
 use crate::base::wait_reason::{BackoffKind, Why};
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::driver::io::Io;
-use crate::pd::{Pd, PdRegion};
+use crate::pd::{PdClient, PdRegion};
 use crate::routing::{
-    Buckets, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup, Region, RegionCache,
-    RegionData, RegionVerId, Ttl, adjoin, covers, merge, remaining,
+    Buckets, CachedRegion, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup,
+    RegionCache, RegionData, RegionTtl, RegionVerId, adjoin, covers, merge, remaining,
 };
 use crate::task::shared_load::{Loads, grace_period};
 use crate::task::singleflight::Dropped;
@@ -44,13 +44,13 @@ const UNATTENDED_LOADS_MAX: usize = 32;
 const RELOADS_MAX: usize = 256;
 
 /// The regions of a cluster.
-pub(crate) struct Regions {
+pub(crate) struct RegionLoader {
     cache: RegionCache,
-    pd: Arc<Pd>,
-    stores: Arc<Stores>,
+    pd: Arc<PdClient>,
+    stores: Arc<StoreMonitor>,
     codec: KeyCodec,
-    profile: Arc<Profile>,
-    loads: Arc<Loads<LoadOf, Result<Arc<Region>>>>,
+    call_options: Arc<CallOptions>,
+    loads: Arc<Loads<LoadOf, Result<Arc<CachedRegion>>>>,
     /// Each reload in flight holds a clone.
     reloads: Arc<()>,
     /// Up to where the cache has been swept.
@@ -61,14 +61,14 @@ pub(crate) struct Regions {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LoadOf {
     /// A part of the keys about which nothing usable is known.
-    Part(Wanted),
+    Part(RegionQuery),
     /// The region that replaced one that must not be used any more.
     Successor(RegionVerId),
 }
 
 /// Which region.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Wanted {
+enum RegionQuery {
     /// The one that holds a key.
     Holding(Key),
     /// The same, with its buckets.
@@ -78,16 +78,16 @@ enum Wanted {
 }
 
 /// The first part of a range.
-pub(crate) struct Part {
+pub(crate) struct RangePart {
     pub(crate) range: KeyRange,
     /// In how many regions it lies.
     pub(crate) regions: usize,
 }
 
 /// Regions that PD named.
-struct Page {
+struct RegionPage {
     /// Those that can be used.
-    regions: Vec<Arc<Region>>,
+    regions: Vec<Arc<CachedRegion>>,
     /// How many there are.
     count: usize,
     /// Where the last one ends, `None` being the end of all keys.
@@ -96,29 +96,33 @@ struct Page {
 
 /// One end of a range: the region there is asked first.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Place<'a> {
+pub(crate) enum LookupKey<'a> {
     /// The region that holds this key.
     At(&'a Key),
     /// The region in which a range ends that ends before this key; the last region for `None`.
     Before(Option<&'a Key>),
 }
 
-impl Regions {
-    pub(crate) fn new(pd: Arc<Pd>, stores: Arc<Stores>, profile: Arc<Profile>) -> Self {
+impl RegionLoader {
+    pub(crate) fn new(
+        pd: Arc<PdClient>,
+        stores: Arc<StoreMonitor>,
+        call_options: Arc<CallOptions>,
+    ) -> Self {
         let to_ms = |time: std::time::Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
-        let ttl = Ttl {
-            base_ms: to_ms(profile.config.regions.ttl),
-            jitter_ms: to_ms(profile.config.regions.ttl_jitter),
-            seed: profile.random().draw() as u32,
+        let ttl = RegionTtl {
+            base_ms: to_ms(call_options.config.regions.ttl),
+            jitter_ms: to_ms(call_options.config.regions.ttl_jitter),
+            seed: call_options.random().draw() as u32,
         };
-        Regions {
+        RegionLoader {
             cache: RegionCache::new(ttl),
             codec: pd.codec(),
-            loads: Loads::new(&profile.config, UNATTENDED_LOADS_MAX),
+            loads: Loads::new(&call_options.config, UNATTENDED_LOADS_MAX),
             reloads: Arc::default(),
             pd,
             stores,
-            profile,
+            call_options,
             swept: Mutex::new(Key::EMPTY),
         }
     }
@@ -132,8 +136,8 @@ impl Regions {
     pub(crate) async fn locate(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        place: Place<'_>,
-    ) -> Result<Arc<Region>> {
+        place: LookupKey<'_>,
+    ) -> Result<Arc<CachedRegion>> {
         // How old a region may be is no matter of how long the call has waited.
         match self.lookup(place, call.ended_at()) {
             Lookup::Hit(region) => Ok(region),
@@ -142,22 +146,22 @@ impl Regions {
         }
     }
 
-    fn lookup(&self, place: Place<'_>, now: Instant) -> Lookup {
+    fn lookup(&self, place: LookupKey<'_>, now: Instant) -> Lookup {
         match place {
-            Place::At(key) => self.cache.lookup(key, now),
-            Place::Before(end) => self.cache.lookup_end(end.map(|end| &**end), now),
+            LookupKey::At(key) => self.cache.lookup(key, now),
+            LookupKey::Before(end) => self.cache.lookup_end(end.map(|end| &**end), now),
         }
     }
 
     async fn locate_anew(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        place: Place<'_>,
+        place: LookupKey<'_>,
         mut found: Lookup,
-    ) -> Result<Arc<Region>> {
+    ) -> Result<Arc<CachedRegion>> {
         let wanted = match place {
-            Place::At(key) => Wanted::Holding(key.clone()),
-            Place::Before(end) => Wanted::Ending(end.cloned()),
+            LookupKey::At(key) => RegionQuery::Holding(key.clone()),
+            LookupKey::Before(end) => RegionQuery::Ending(end.cloned()),
         };
         loop {
             let region = match found {
@@ -168,8 +172,8 @@ impl Regions {
                 }
                 Lookup::Miss(reason) => {
                     let dead = match place {
-                        Place::At(key) => self.cache.covering(key),
-                        Place::Before(_) => None,
+                        LookupKey::At(key) => self.cache.covering(key),
+                        LookupKey::Before(_) => None,
                     };
                     let of = match dead {
                         Some(dead) => LoadOf::Successor(dead.ver_id()),
@@ -185,8 +189,8 @@ impl Regions {
             // After a split, a shared load may return the region beside the one that is wanted. And PD
             // is asked twice for the end of a range: a split or a merge may come in between.
             let is_there = match place {
-                Place::At(key) => region.contains(key),
-                Place::Before(end) => region.contains_by_end(end.map(|end| &**end)),
+                LookupKey::At(key) => region.contains(key),
+                LookupKey::Before(end) => region.contains_by_end(end.map(|end| &**end)),
             };
             // A region that is older than the cached one was not put in. A store refuses it, and may name
             // the current one. It is asked, but not without a pause.
@@ -209,7 +213,12 @@ impl Regions {
     }
 
     /// Loads a region again that may be used until then, so that nobody waits for PD.
-    fn reload_later(self: &Arc<Self>, io: &Io<'_>, wanted: Wanted, region: &Arc<Region>) {
+    fn reload_later(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        wanted: RegionQuery,
+        region: &Arc<CachedRegion>,
+    ) {
         let counted = self.reloads.clone();
         if Arc::strong_count(&counted) - 1 > RELOADS_MAX {
             // A later look-up tries again.
@@ -218,8 +227,8 @@ impl Regions {
         let (regions, old) = (self.clone(), region.clone());
         io.spawn("reload_region", move |io| async move {
             let _counted = counted;
-            let deadline = io.now() + grace_period(&regions.profile.config);
-            let call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
+            let deadline = io.now() + grace_period(&regions.call_options.config);
+            let call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
             let mut call = call.with_deadline(Some(deadline));
             if regions.load_now(&mut call, &wanted, false).await.is_err() {
                 old.set_flag(Flag::DelayedPending);
@@ -233,8 +242,8 @@ impl Regions {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         of: LoadOf,
-        wanted: Wanted,
-    ) -> Result<Arc<Region>> {
+        wanted: RegionQuery,
+    ) -> Result<Arc<CachedRegion>> {
         loop {
             let began = call.now();
             match self.join_load(call, of.clone(), wanted.clone()).await {
@@ -248,8 +257,8 @@ impl Regions {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         of: LoadOf,
-        wanted: Wanted,
-    ) -> Result<Arc<Region>> {
+        wanted: RegionQuery,
+    ) -> Result<Arc<CachedRegion>> {
         let load = self.start_load(call.io(), of, wanted);
         let why = Why::Backoff(BackoffKind::RegionMiss);
         let loaded = call.wait(why, load).await;
@@ -262,17 +271,18 @@ impl Regions {
         self: &Arc<Self>,
         io: &Io<'_>,
         of: LoadOf,
-        wanted: Wanted,
-    ) -> impl Future<Output = Result<Result<Arc<Region>>, Dropped>> + use<> {
+        wanted: RegionQuery,
+    ) -> impl Future<Output = Result<Result<Arc<CachedRegion>>, Dropped>> + use<> {
         let regions = self.clone();
         // A follower could return the very region that a store has just refused.
-        let asks_follower = self.profile.config.pd.follower_reads && matches!(of, LoadOf::Part(_));
+        let asks_follower =
+            self.call_options.config.pd.follower_reads && matches!(of, LoadOf::Part(_));
         // Several callers wait for the load, so it has a budget of its own; the caller's deadline
         // bounds only the caller's wait.
         self.loads.join(io, "load_region", of, async move |io| {
-            let mut call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
             if asks_follower
-                && let Wanted::Holding(key) = &wanted
+                && let RegionQuery::Holding(key) = &wanted
                 && let Some(region) = regions.load_from_follower(&call, key).await
             {
                 return Ok(region);
@@ -284,23 +294,23 @@ impl Regions {
     async fn load_now(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        wanted: &Wanted,
+        wanted: &RegionQuery,
         replace: bool,
-    ) -> Result<Arc<Region>> {
+    ) -> Result<Arc<CachedRegion>> {
         let mode = InsertMode {
             invalidate_old: replace,
             from_pd_leader: true,
         };
         loop {
             let found = match wanted {
-                Wanted::Holding(key) => self.pd.region_by_key(call, key, false).await?,
-                Wanted::WithBuckets(key) => {
+                RegionQuery::Holding(key) => self.pd.region_by_key(call, key, false).await?,
+                RegionQuery::WithBuckets(key) => {
                     let mut found = self.pd.region_by_key(call, key, true).await?;
                     // PD knows of none: that is remembered, too.
                     found.buckets.get_or_insert_default();
                     found
                 }
-                Wanted::Ending(end) => self.pd.region_by_end(call, end.as_ref()).await?,
+                RegionQuery::Ending(end) => self.pd.region_by_end(call, end.as_ref()).await?,
             };
             let Some(found) = self.decode(found) else {
                 let cause = Error::Pd {
@@ -321,7 +331,7 @@ impl Regions {
     }
 
     /// Loads a region from one of PD's followers. `None`: the leader has to be asked.
-    async fn load_from_follower(&self, call: &Call<'_>, key: &Key) -> Option<Arc<Region>> {
+    async fn load_from_follower(&self, call: &Call<'_>, key: &Key) -> Option<Arc<CachedRegion>> {
         let found = self.decode(self.pd.region_from_follower(call, key).await?)?;
         let mode = InsertMode {
             invalidate_old: true,
@@ -393,7 +403,7 @@ impl Regions {
     /// (client-go: `OnBucketVersionNotMatch`)
     pub(crate) fn on_bucket_version_not_match(
         &self,
-        region: &Region,
+        region: &CachedRegion,
         version: u64,
         keys: &[Bytes],
     ) {
@@ -404,12 +414,17 @@ impl Regions {
     /// A store answered that a region has buckets of this version. If they are newer than those that are
     /// cached, they are loaded in the background, once for all who noticed.
     /// (client-go: `UpdateBucketsIfNeeded`)
-    pub(crate) fn refresh_buckets(self: &Arc<Self>, io: &Io<'_>, region: &Region, latest: u64) {
+    pub(crate) fn refresh_buckets(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        region: &CachedRegion,
+        latest: u64,
+    ) {
         let known = region.buckets().map_or(0, |buckets| buckets.version());
         if latest <= known || self.cache.get(region.ver_id()).is_none() {
             return;
         }
-        let wanted = Wanted::WithBuckets(region.start().clone());
+        let wanted = RegionQuery::WithBuckets(region.start().clone());
         // Without them the region is used as a whole.
         drop(self.start_load(io, LoadOf::Part(wanted.clone()), wanted));
     }
@@ -420,14 +435,14 @@ impl Regions {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         key: &Key,
-    ) -> Result<Arc<Region>> {
+    ) -> Result<Arc<CachedRegion>> {
         let cached = self.cache.peek(key, call.now());
         if cached.is_none_or(|region| region.buckets().is_none()) {
-            let wanted = Wanted::WithBuckets(key.clone());
+            let wanted = RegionQuery::WithBuckets(key.clone());
             self.load(call, LoadOf::Part(wanted.clone()), wanted)
                 .await?;
         }
-        self.locate(call, Place::At(key)).await
+        self.locate(call, LookupKey::At(key)).await
     }
 
     /// The region with this id, if there is one. (client-go: `LocateRegionByID`)
@@ -435,11 +450,15 @@ impl Regions {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         id: u64,
-    ) -> Result<Option<Arc<Region>>> {
+    ) -> Result<Option<Arc<CachedRegion>>> {
         match self.cache.lookup_id(id, call.now()) {
             Lookup::Hit(region) => return Ok(Some(region)),
             Lookup::Reload(region) => {
-                self.reload_later(call.io(), Wanted::Holding(region.start().clone()), &region);
+                self.reload_later(
+                    call.io(),
+                    RegionQuery::Holding(region.start().clone()),
+                    &region,
+                );
                 return Ok(Some(region));
             }
             Lookup::Miss(_) => {}
@@ -459,7 +478,7 @@ impl Regions {
     }
 
     /// The region of `key` if it is cached, usable or not.
-    pub(crate) fn cached(&self, key: &Key) -> Option<Arc<Region>> {
+    pub(crate) fn cached(&self, key: &Key) -> Option<Arc<CachedRegion>> {
         self.cache.covering(key)
     }
 
@@ -485,7 +504,7 @@ impl Regions {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         keys: &[K],
-    ) -> Result<SmallVec<[(Arc<Region>, Range<usize>); 1]>> {
+    ) -> Result<SmallVec<[(Arc<CachedRegion>, Range<usize>); 1]>> {
         let mut groups = SmallVec::new();
         // Before the second place, no region was missing.
         let (mut done, mut looked) = (0, 0);
@@ -501,7 +520,7 @@ impl Regions {
             // The first one is loaded together with other callers; if more are missing, those of all
             // other keys at once.
             let key = Key::from(keys[done].as_ref());
-            let region = self.locate(call, Place::At(&key)).await?;
+            let region = self.locate(call, LookupKey::At(&key)).await?;
             let held = keys[done..].iter();
             let end = done + held.take_while(|key| region.contains(key.as_ref())).count();
             groups.push((region, done..end));
@@ -540,7 +559,7 @@ impl Regions {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         ranges: &[KeyRange],
-    ) -> Result<Vec<Arc<Region>>> {
+    ) -> Result<Vec<Arc<CachedRegion>>> {
         let cover = self.cache.cover(ranges, call.now());
         let loaded = self.load_ranges(call, cover.holes).await?;
         Ok(merge(cover.regions, loaded))
@@ -551,7 +570,7 @@ impl Regions {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         ranges: &[KeyRange],
-    ) -> Result<Vec<Arc<Region>>> {
+    ) -> Result<Vec<Arc<CachedRegion>>> {
         loop {
             let regions = self.cover(call, ranges).await?;
             let is_whole = |range: &KeyRange| {
@@ -581,7 +600,7 @@ impl Regions {
         call: &mut Call<'_>,
         range: KeyRange,
         limit: usize,
-    ) -> Result<(Part, Option<KeyRange>)> {
+    ) -> Result<(RangePart, Option<KeyRange>)> {
         let page = self
             .load_page(call, std::slice::from_ref(&range), limit)
             .await?;
@@ -591,7 +610,7 @@ impl Regions {
             None => range,
         };
         let regions = page.count;
-        Ok((Part { range, regions }, rest))
+        Ok((RangePart { range, regions }, rest))
     }
 
     /// The region that was found as `ver_id` must not be used any more.
@@ -618,7 +637,7 @@ impl Regions {
         self: &'a Arc<Self>,
         call: &'a mut Call<'_>,
         ranges: Vec<KeyRange>,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Region>>>> {
+    ) -> BoxFuture<'a, Result<Vec<Arc<CachedRegion>>>> {
         boxed(async move {
             let (mut loaded, mut reached) = (Vec::new(), Key::EMPTY);
             for ranges in ranges.chunks(RANGES_PER_SCAN) {
@@ -644,7 +663,7 @@ impl Regions {
         call: &mut Call<'_>,
         ranges: &[KeyRange],
         limit: usize,
-    ) -> Result<Page> {
+    ) -> Result<RegionPage> {
         let mode = InsertMode {
             invalidate_old: false,
             from_pd_leader: true,
@@ -677,7 +696,7 @@ impl Regions {
                 regions.extend(inserted.map(|inserted| inserted.region().clone()));
             }
             self.sweep_next(GC_REGIONS.max(2 * count), call.now());
-            return Ok(Page {
+            return Ok(RegionPage {
                 regions,
                 count,
                 end,
@@ -690,7 +709,7 @@ impl Regions {
     pub(crate) fn on_epoch_not_match(
         &self,
         io: &Io<'_>,
-        old: &Arc<Region>,
+        old: &Arc<CachedRegion>,
         current: &[metapb::Region],
         answered_by: u64,
     ) -> bool {
@@ -710,7 +729,8 @@ impl Regions {
         let cached = self
             .cache
             .on_epoch_not_match(old, current, answered_by, table, io.now());
-        let overlaps = |region: &Arc<Region>| !region.range().intersect(old.range()).is_empty();
+        let overlaps =
+            |region: &Arc<CachedRegion>| !region.range().intersect(old.range()).is_empty();
         cached.iter().any(overlaps)
     }
 }

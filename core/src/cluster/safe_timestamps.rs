@@ -10,16 +10,16 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tikv_proto::{kvrpcpb, metapb};
 
-use super::Stores;
+use super::StoreMonitor;
 use crate::backoff::budget;
 use crate::base::error::{Advertiser, Error, Result};
 use crate::base::sync::Mutex;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::Why;
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::driver::action::Endpoint;
 use crate::driver::io::Io;
-use crate::routing::store::{Engine, Store};
+use crate::routing::store::{Engine, StoreEntry};
 use crate::task::shared_load::Loads;
 use crate::wire::command::{Command, Response};
 
@@ -32,36 +32,36 @@ const ZONE: &str = "zone";
 
 /// The safe timestamps of all stores, as they were said not long ago.
 pub(crate) struct SafeTimestamps {
-    stores: Arc<Stores>,
-    profile: Arc<Profile>,
-    known: Mutex<Known>,
+    stores: Arc<StoreMonitor>,
+    call_options: Arc<CallOptions>,
+    known: Mutex<KnownSafeTimestamps>,
     refreshes: Arc<Loads<(), Result<()>>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct KnownSafeTimestamps {
     /// When the stores were asked last.
     at: Option<Instant>,
-    stores: BTreeMap<u64, Progress>,
+    stores: BTreeMap<u64, StoreSafeTs>,
     /// The stores to ask while PD is down.
     listed: Vec<metapb::Store>,
 }
 
 /// How far the replicas on one store are complete.
 #[derive(Clone, Debug, PartialEq)]
-struct Progress {
+struct StoreSafeTs {
     zone: Option<String>,
     /// Zero if the store has no replica that is. An error if the store has never answered.
     safe_ts: Result<Timestamp>,
 }
 
 impl SafeTimestamps {
-    pub(crate) fn new(stores: Arc<Stores>, profile: Arc<Profile>) -> Self {
+    pub(crate) fn new(stores: Arc<StoreMonitor>, call_options: Arc<CallOptions>) -> Self {
         SafeTimestamps {
             known: Mutex::default(),
-            refreshes: Loads::new(&profile.config, 1),
+            refreshes: Loads::new(&call_options.config, 1),
             stores,
-            profile,
+            call_options,
         }
     }
 
@@ -92,7 +92,7 @@ impl SafeTimestamps {
     /// Asks all stores.
     async fn refresh(&self, io: &Io<'_>) -> Result<()> {
         let is_first = self.known.lock().at.is_none();
-        let mut call = Call::new(io, &self.profile, budget::LOCATE_MS);
+        let mut call = Call::new(io, &self.call_options, budget::LOCATE_MS);
         if !is_first {
             call = call.with_deadline(Some(io.now() + TIMEOUT));
         }
@@ -109,7 +109,7 @@ impl SafeTimestamps {
         for (store, answer) in listed.iter().zip(answers) {
             let zone = store.labels.iter().find(|label| label.key == ZONE);
             let known_ts = before.remove(&store.id).map(|known| known.safe_ts);
-            let progress = Progress {
+            let progress = StoreSafeTs {
                 zone: zone.map(|label| label.value.clone()),
                 safe_ts: newest(known_ts, answer),
             };
@@ -119,7 +119,7 @@ impl SafeTimestamps {
         Ok(())
     }
 
-    fn store(&self, listed: &metapb::Store) -> Arc<Store> {
+    fn store(&self, listed: &metapb::Store) -> Arc<StoreEntry> {
         self.stores.table.get_or_add(listed.id)
     }
 
@@ -134,7 +134,7 @@ impl SafeTimestamps {
         let command = Command::GetStoreSafeTs(kvrpcpb::StoreSafeTsRequest {
             key_range: Some(kvrpcpb::KeyRange::default()),
         });
-        let mut call = Call::new(io, &self.profile, 0);
+        let mut call = Call::new(io, &self.call_options, 0);
         let deadline = io.now() + TIMEOUT;
         let answer = self.stores.send(&mut call, &endpoint, command, deadline);
         match answer.await {
@@ -165,7 +165,10 @@ fn newest(known: Option<Result<Timestamp>>, answer: Result<Timestamp>) -> Result
 
 /// The least of the stores in a zone, or of all. Those that say zero have no replica that counts; if all do,
 /// the result is zero.
-fn least<'a>(stores: impl Iterator<Item = &'a Progress>, zone: Option<&str>) -> Result<Timestamp> {
+fn least<'a>(
+    stores: impl Iterator<Item = &'a StoreSafeTs>,
+    zone: Option<&str>,
+) -> Result<Timestamp> {
     let mut stores = stores
         .filter(|store| zone.is_none() || store.zone.as_deref() == zone)
         .peekable();
@@ -189,8 +192,8 @@ fn least<'a>(stores: impl Iterator<Item = &'a Progress>, zone: Option<&str>) -> 
 mod tests {
     use super::*;
 
-    fn progress(zone: &str, safe_ts: Result<Timestamp>) -> Progress {
-        Progress {
+    fn progress(zone: &str, safe_ts: Result<Timestamp>) -> StoreSafeTs {
+        StoreSafeTs {
             zone: Some(zone.to_owned()),
             safe_ts,
         }

@@ -14,11 +14,11 @@ use crate::backoff::budget;
 use crate::base::error::{Error, Result, TransportError};
 use crate::base::time::Instant;
 use crate::base::wait_reason::Why;
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::driver::action::{Endpoint, ResponseStream, Rpc};
 use crate::driver::io::Io;
-use crate::pd::Pd;
-use crate::routing::store::{Liveness, Probed, ResolveState, Store, StoreTable};
+use crate::pd::PdClient;
+use crate::routing::store::{Liveness, Probed, ResolveState, StoreEntry, StoreTable};
 use crate::task::shared_load::Loads;
 use crate::task::singleflight::{Dropped, Flights};
 use crate::telemetry::event::Event;
@@ -37,24 +37,24 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBES_PER_RECHECK: u32 = 5;
 
 /// The stores of a cluster.
-pub(crate) struct Stores {
+pub(crate) struct StoreMonitor {
     pub(crate) table: StoreTable,
-    pub(super) pd: Arc<Pd>,
-    pub(super) profile: Arc<Profile>,
+    pub(super) pd: Arc<PdClient>,
+    pub(super) call_options: Arc<CallOptions>,
     pub(super) lists: Arc<Loads<(), Result<Instant>>>,
     loads: Arc<Loads<u64, Result<()>>>,
     probes: Arc<Flights<u64, Liveness>>,
 }
 
-impl Stores {
-    pub(crate) fn new(pd: Arc<Pd>, profile: Arc<Profile>) -> Self {
-        Stores {
+impl StoreMonitor {
+    pub(crate) fn new(pd: Arc<PdClient>, call_options: Arc<CallOptions>) -> Self {
+        StoreMonitor {
             table: StoreTable::new(),
-            lists: Loads::new(&profile.config, 1),
+            lists: Loads::new(&call_options.config, 1),
             // There is at most one for each store.
-            loads: Loads::new(&profile.config, usize::MAX),
+            loads: Loads::new(&call_options.config, usize::MAX),
             pd,
-            profile,
+            call_options,
             probes: Arc::default(),
         }
     }
@@ -72,7 +72,7 @@ impl Stores {
     ) -> impl Future<Output = Result<Result<()>, Dropped>> + use<> {
         let stores = self.clone();
         self.loads.join(io, "load_store", id, async move |io| {
-            let mut call = Call::new(&io, &stores.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &stores.call_options, budget::LOCATE_MS);
             let found = stores.pd.store(&mut call, id).await?;
             stores.table.resolve(id, found.as_ref());
             Ok(())
@@ -98,7 +98,7 @@ impl Stores {
         each_round: impl Fn(Instant) + Send + Sync + 'static,
     ) {
         let (stores, background) = (Arc::downgrade(self), Arc::downgrade(background));
-        let interval = self.profile.config.stores.refresh_interval;
+        let interval = self.call_options.config.stores.refresh_interval;
         io.spawn("list_stores", move |io| async move {
             loop {
                 io.sleep_until(io.now() + interval, Why::StoreList).await;
@@ -110,7 +110,7 @@ impl Stores {
                     stores.ask_for_health(&io, store);
                 }
                 each_round(io.now());
-                let mut call = Call::new(&io, &stores.profile, 0);
+                let mut call = Call::new(&io, &stores.call_options, 0);
                 call = call.with_deadline(Some(io.now() + interval));
                 // Without an answer the next round asks again.
                 let _ = stores.list(&mut call).await;
@@ -120,14 +120,14 @@ impl Stores {
 
     /// Asks a slow store for its health, without waiting for the answer. That comes with a slow score, and
     /// tells by itself whether the store still takes long.
-    fn ask_for_health(self: &Arc<Self>, io: &Io<'_>, store: Arc<Store>) {
+    fn ask_for_health(self: &Arc<Self>, io: &Io<'_>, store: Arc<StoreEntry>) {
         let stores = self.clone();
         io.spawn("ask_for_health", move |io| async move {
             let Some(endpoint) = store.endpoint() else {
                 return;
             };
             let command = GetHealthFeedbackRequest::default().into();
-            let mut call = Call::new(&io, &stores.profile, 0);
+            let mut call = Call::new(&io, &stores.call_options, 0);
             let deadline = io.now() + HEALTH_TIMEOUT;
             let _ = stores.send(&mut call, &endpoint, command, deadline).await;
             let now = call.ended_at();
@@ -215,7 +215,7 @@ impl Stores {
         };
         let context = command.has_context().then(|| RequestContext {
             attempt,
-            shared: call.profile().context().clone(),
+            shared: call.options().context().clone(),
         });
         (command, context)
     }
@@ -235,7 +235,7 @@ impl Stores {
 
     /// Probes a store, and has it watched if it does not answer. Requests that fail at the same time
     /// share one probe.
-    pub(crate) async fn probe(self: &Arc<Self>, io: &Io<'_>, store: &Arc<Store>) -> Liveness {
+    pub(crate) async fn probe(self: &Arc<Self>, io: &Io<'_>, store: &Arc<StoreEntry>) -> Liveness {
         let (stores, of) = (self.clone(), store.clone());
         let probe = move |io: Io<'static>| async move {
             let (found, cause) = stores.ask(&io, &of).await;
@@ -259,7 +259,7 @@ impl Stores {
     }
 
     /// How the store is and, if it does not answer, why not.
-    async fn ask(&self, io: &Io<'_>, store: &Store) -> (Liveness, Option<Error>) {
+    async fn ask(&self, io: &Io<'_>, store: &StoreEntry) -> (Liveness, Option<Error>) {
         let failed = |error: TransportError| Some(store.failure(error));
         let Some(endpoint) = store.endpoint() else {
             return (Liveness::Unreachable, None);
@@ -271,7 +271,7 @@ impl Stores {
             })
         };
         let command = Command::HealthCheck(HealthCheckRequest::default());
-        let mut call = Call::new(io, &self.profile, 0);
+        let mut call = Call::new(io, &self.call_options, 0);
         let deadline = call.now() + call.config().stores.liveness_timeout;
         match call.send(Rpc::new(&endpoint, &command, deadline)).await {
             Ok(Response::HealthCheck(reply)) => match reply.status() {
@@ -290,7 +290,7 @@ impl Stores {
 }
 
 /// Probes a store again and again until it answers, is gone for good, or the client is dropped.
-fn watch(stores: Weak<Stores>, io: &Io<'_>, store: Arc<Store>) {
+fn watch(stores: Weak<StoreMonitor>, io: &Io<'_>, store: Arc<StoreEntry>) {
     io.spawn("watch_store", move |io| async move {
         let mut probes: u32 = 0;
         let mut pause = WATCH_PAUSE_MIN;

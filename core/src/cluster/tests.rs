@@ -17,7 +17,7 @@ use crate::call::Call;
 use crate::driver::Driver;
 use crate::driver::io::Io;
 use crate::driver::test_driver::{TestDriver, region_per_letter, regions_found};
-use crate::routing::{Flag, InvalidReason, Region};
+use crate::routing::{CachedRegion, Flag, InvalidReason};
 use crate::wire::command::{Command, Response};
 
 fn cluster() -> (Arc<TestDriver>, Cluster) {
@@ -42,12 +42,12 @@ fn count(log: &Log, label: &str) -> usize {
 }
 
 fn cluster_on(driver: Arc<TestDriver>) -> (Arc<TestDriver>, Cluster) {
-    let mut profile = Profile::new(ProtocolConfig::default(), 7);
-    profile.timeout = Some(Duration::from_secs(1));
-    let profile = Arc::new(profile);
+    let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
+    call_options.timeout = Some(Duration::from_secs(1));
+    let call_options = Arc::new(call_options);
     let endpoints = vec!["pd:1".to_owned()];
-    let pd = Pd::new(endpoints, false, KeyMode::Raw, profile.clone()).unwrap();
-    (driver, Cluster::new(Arc::new(pd), profile))
+    let pd = PdClient::new(endpoints, false, KeyMode::Raw, call_options.clone()).unwrap();
+    (driver, Cluster::new(Arc::new(pd), call_options))
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn regions_that_are_due_for_a_reload_are_used_while_pd_is_away() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
-    let mut call = Call::new(&io, &cluster.profile, 1_000);
+    let mut call = Call::new(&io, &cluster.call_options, 1_000);
     let keys = ["a", "b", "c"].map(Key::from);
     let groups = driver.block_on(cluster.regions.group(&mut call, &keys));
     for (region, _) in groups.unwrap() {
@@ -72,10 +72,10 @@ fn a_look_up_by_id_reloads_a_due_region_in_the_background() {
     let (driver, cluster, log) = cluster_with_log();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
-    let mut call = Call::new(&io, &cluster.profile, 1_000);
+    let mut call = Call::new(&io, &cluster.call_options, 1_000);
     let (key, regions) = (Key::from("a"), &cluster.regions);
     let region = driver
-        .block_on(regions.locate(&mut call, Place::At(&key)))
+        .block_on(regions.locate(&mut call, LookupKey::At(&key)))
         .unwrap();
     region.set_flag(Flag::DelayedReady);
     let found = regions.locate_id(&mut call, region.id()).now_or_never();
@@ -91,7 +91,7 @@ fn looking_up_stores_ends_with_the_callers_deadline() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
-    let mut call = Call::new(&io, &cluster.profile, 1_000);
+    let mut call = Call::new(&io, &cluster.call_options, 1_000);
     driver.leave_unanswered("GetStore");
     // Loaded in bulk: a region that is loaded by itself is waited for elsewhere.
     let ranges = [KeyRange::from("a".."b")];
@@ -120,10 +120,10 @@ fn update_buckets_concurrently() {
     let (driver, cluster, log) = cluster_with_log();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
-    let mut call = Call::new(&io, &cluster.profile, 1_000);
+    let mut call = Call::new(&io, &cluster.call_options, 1_000);
     let key = Key::from("a");
     let region = driver
-        .block_on(cluster.regions.locate(&mut call, Place::At(&key)))
+        .block_on(cluster.regions.locate(&mut call, LookupKey::At(&key)))
         .unwrap();
     let background = || driver.block_on(settle());
     for (latest, loads) in [(0, 1), (1, 2), (1, 3)] {
@@ -173,7 +173,7 @@ fn batch_load_limit_ranges() {
     }));
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
-    let mut call = Call::new(&io, &cluster.profile, 1_000);
+    let mut call = Call::new(&io, &cluster.call_options, 1_000);
     let key = |n: u32| Key::from(n.to_be_bytes());
     let ranges: Vec<KeyRange> = (0..10_000)
         .map(|n| (key(2 * n)..key(2 * n + 1)).into())
@@ -192,13 +192,16 @@ fn region_cache_valid_after_loading() {
     let io = Io::new(&on, "test");
     let (b, range) = (Key::from("b"), KeyRange::from("a".."e"));
     let look_up = |way: usize| {
-        let mut call = Call::new(&io, &cluster.profile, 1_000);
+        let mut call = Call::new(&io, &cluster.call_options, 1_000);
         let regions = &cluster.regions;
         driver.block_on(async {
             let done = match way {
-                0 => regions.locate(&mut call, Place::At(&b)).await.map(|_| ()),
+                0 => regions
+                    .locate(&mut call, LookupKey::At(&b))
+                    .await
+                    .map(|_| ()),
                 1 => regions
-                    .locate(&mut call, Place::Before(Some(&"b5".into())))
+                    .locate(&mut call, LookupKey::Before(Some(&"b5".into())))
                     .await
                     .map(|_| ()),
                 2 => regions
@@ -214,10 +217,10 @@ fn region_cache_valid_after_loading() {
             done.unwrap();
         });
     };
-    let cached = || -> Arc<Region> {
-        let mut call = Call::new(&io, &cluster.profile, 1_000);
+    let cached = || -> Arc<CachedRegion> {
+        let mut call = Call::new(&io, &cluster.call_options, 1_000);
         driver
-            .block_on(cluster.regions.locate(&mut call, Place::At(&b)))
+            .block_on(cluster.regions.locate(&mut call, LookupKey::At(&b)))
             .unwrap()
     };
     for way in 0..5 {
@@ -274,7 +277,7 @@ fn splitting_cluster() -> (Arc<TestDriver>, Cluster, Arc<AtomicBool>) {
 
 #[test]
 fn split_then_locate_key() {
-    let marks: [fn(&Region); 2] = [
+    let marks: [fn(&CachedRegion); 2] = [
         |region| region.invalidate(InvalidReason::Other, crate::base::time::Instant::ZERO),
         |region| region.set_flag(Flag::DelayedReady),
     ];
@@ -283,10 +286,10 @@ fn split_then_locate_key() {
         let on: Arc<dyn Driver> = driver.clone();
         let io = Io::new(&on, "test");
         let locate = |key: &'static str| {
-            let mut call = Call::new(&io, &cluster.profile, 1_000);
+            let mut call = Call::new(&io, &cluster.call_options, 1_000);
             let (key, regions) = (Key::from(key), &cluster.regions);
             driver.block_on(async {
-                let found = regions.locate(&mut call, Place::At(&key)).await;
+                let found = regions.locate(&mut call, LookupKey::At(&key)).await;
                 settle().await;
                 found.unwrap()
             })
@@ -323,7 +326,7 @@ fn set_last_ts_always_push_ts() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
-    let mut call = Call::new(&io, &cluster.profile, 1_000);
+    let mut call = Call::new(&io, &cluster.call_options, 1_000);
     driver.block_on(async {
         for _ in 0..3 {
             let ts = cluster.oracle.timestamp(&mut call).await.unwrap();
@@ -395,7 +398,7 @@ fn a_store_without_an_endpoint_is_not_blamed_on_a_timeout_of_pd() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
-    let call = Call::new(&io, &cluster.profile, 1_000);
+    let call = Call::new(&io, &cluster.call_options, 1_000);
     driver.leave_unimplemented("GetStore");
     let error = driver.block_on(cluster.stores.endpoint(&call, 1));
     let error = error.unwrap_err().to_string();

@@ -12,8 +12,8 @@ use crate::backoff::budget;
 use crate::base::error::Result;
 use crate::base::key::Key;
 use crate::base::time::Timestamp;
-use crate::call::{Call, Profile};
-use crate::dispatch::{KeyWork, Kind, Options, Policy, fan_out, key_of, to_bytes};
+use crate::call::{Call, CallOptions};
+use crate::dispatch::{KeyWork, Kind, Policy, SendOptions, fan_out, key_of, to_bytes};
 use crate::driver::io::Io;
 use crate::task::key_queue::Turn;
 use crate::txn::key_error::KeyFailure;
@@ -22,9 +22,9 @@ use crate::txn::snapshot::ReadServices;
 use crate::txn::unattended;
 
 /// The locks that are left of a transaction.
-pub(super) struct Cleanup {
+pub(super) struct RemainingLocks {
     pub(super) services: Arc<ReadServices>,
-    pub(super) profile: Arc<Profile>,
+    pub(super) call_options: Arc<CallOptions>,
     pub(super) start_ts: Timestamp,
     pub(super) primary: Key,
     /// Sorted.
@@ -36,7 +36,7 @@ pub(super) struct Cleanup {
     pub(super) _commit_guard: Option<Turn>,
 }
 
-impl Cleanup {
+impl RemainingLocks {
     pub(super) fn spawn(self, io: &Io<'_>) {
         let label = match self.outcome {
             TxnOutcome::Committed(_) => "commit_secondaries",
@@ -54,9 +54,11 @@ impl Cleanup {
     /// Sends all batches at once; but a rollback begins with the primary's batch, whose error stops the others. Any
     /// other error stops only its own batch.
     async fn run(&self, io: &Io<'_>) -> Result<()> {
-        let (cluster, config) = (&self.services.cluster, &self.profile.config.txn);
+        let (cluster, config) = (&self.services.cluster, &self.call_options.config.txn);
         if let Some(locks) = &self.flushed {
-            return locks.end(io, cluster, &self.profile, self.outcome).await;
+            return locks
+                .end(io, cluster, &self.call_options, self.outcome)
+                .await;
         }
         let mut policy = Policy {
             batch_limit: config.commit_batch_bytes,
@@ -64,7 +66,7 @@ impl Cleanup {
             first: None,
             continue_on_error: true,
         };
-        let call = |budget| Call::new(io, &self.profile, budget).in_background();
+        let call = |budget| Call::new(io, &self.call_options, budget).in_background();
         let all = (0..self.keys.len()).collect();
         let removed = match self.outcome {
             TxnOutcome::Committed(commit_ts) => {
@@ -72,7 +74,7 @@ impl Cleanup {
                     items: &self.keys,
                     key: key_of,
                     weight: |key| key.len(),
-                    options: Options::new(Kind::Write),
+                    options: SendOptions::new(Kind::Write),
                     request: |keys: Vec<&Key>| {
                         commit_request(
                             to_bytes(keys),
@@ -93,7 +95,7 @@ impl Cleanup {
                     items: &self.keys,
                     key: key_of,
                     weight: |key| key.len(),
-                    options: Options::new(Kind::Write),
+                    options: SendOptions::new(Kind::Write),
                     request: |keys: Vec<&Key>| kvrpcpb::BatchRollbackRequest {
                         start_version: self.start_ts.as_u64(),
                         keys: to_bytes(keys),

@@ -13,11 +13,11 @@ use crate::base::error::Result;
 use crate::base::key::KeyRange;
 use crate::base::sync::Mutex;
 use crate::base::time::Timestamp;
-use crate::call::{Call, Profile};
-use crate::cluster::{Cluster, Place};
-use crate::dispatch::{Kind, Options, concurrency, send_to};
+use crate::call::{Call, CallOptions};
+use crate::cluster::{Cluster, LookupKey};
+use crate::dispatch::{Kind, SendOptions, concurrency, send_to};
 use crate::driver::io::Io;
-use crate::routing::Region;
+use crate::routing::CachedRegion;
 use crate::txn::lock::broadcast::broadcast;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::{resolve_request, resolved};
@@ -46,7 +46,7 @@ impl FlushedLocks {
         &self,
         io: &Io<'_>,
         cluster: &Arc<Cluster>,
-        profile: &Profile,
+        call_options: &CallOptions,
         ending: TxnOutcome,
     ) -> Result<()> {
         let status = |is_completed| kvrpcpb::TxnStatus {
@@ -57,7 +57,7 @@ impl FlushedLocks {
             is_completed,
         };
         broadcast(io, cluster, Duration::ZERO, status(false));
-        self.end_all(io, cluster, profile, ending).await?;
+        self.end_all(io, cluster, call_options, ending).await?;
         broadcast(io, cluster, GRACE, status(true));
         Ok(())
     }
@@ -66,21 +66,21 @@ impl FlushedLocks {
         &self,
         io: &Io<'_>,
         cluster: &Arc<Cluster>,
-        profile: &Profile,
+        call_options: &CallOptions,
         ending: TxnOutcome,
     ) -> Result<()> {
         if let Some(progress) = io.task_progress() {
             progress.expect_slow_requests();
         }
-        let mut call = Call::new(io, profile, budget::LOCATE_MS).in_background();
+        let mut call = Call::new(io, call_options, budget::LOCATE_MS).in_background();
         let ranges = std::slice::from_ref(&self.range);
         let regions = cluster.regions.locate_ranges(&mut call, ranges).await?;
         let parts = regions
             .iter()
             .map(|region| region.range().intersect(&self.range));
         let parts = Mutex::new(parts.collect());
-        let worker = |_| self.end_parts(io, cluster, profile, ending, &parts);
-        let workers = concurrency(&profile.config, self.concurrency);
+        let worker = |_| self.end_parts(io, cluster, call_options, ending, &parts);
+        let workers = concurrency(&call_options.config, self.concurrency);
         try_join_all((0..workers.min(regions.len())).map(worker)).await?;
         Ok(())
     }
@@ -89,7 +89,7 @@ impl FlushedLocks {
         &self,
         io: &Io<'_>,
         cluster: &Arc<Cluster>,
-        profile: &Profile,
+        call_options: &CallOptions,
         ending: TxnOutcome,
         parts: &Mutex<VecDeque<KeyRange>>,
     ) -> Result<()> {
@@ -98,7 +98,8 @@ impl FlushedLocks {
             let Some(part) = part else {
                 return Ok(());
             };
-            self.end_part(io, cluster, profile, ending, part).await?;
+            self.end_part(io, cluster, call_options, ending, part)
+                .await?;
         }
     }
 
@@ -107,15 +108,15 @@ impl FlushedLocks {
         &self,
         io: &Io<'_>,
         cluster: &Arc<Cluster>,
-        profile: &Profile,
+        call_options: &CallOptions,
         ending: TxnOutcome,
         part: KeyRange,
     ) -> Result<()> {
-        let mut call = Call::new(io, profile, budget::COMMIT_SECONDARIES_MS).in_background();
-        let (mut at, options) = (part.start().clone(), Options::new(Kind::Write));
+        let mut call = Call::new(io, call_options, budget::COMMIT_SECONDARIES_MS).in_background();
+        let (mut at, options) = (part.start().clone(), SendOptions::new(Kind::Write));
         loop {
-            let request = |_: &Region| resolve_request(self.start_ts, ending, Vec::new());
-            let sent = send_to(cluster, &mut call, Place::At(&at), &options, request);
+            let request = |_: &CachedRegion| resolve_request(self.start_ts, ending, Vec::new());
+            let sent = send_to(cluster, &mut call, LookupKey::At(&at), &options, request);
             let (region, reply) = sent.await?;
             resolved(reply)?;
             io.advance();

@@ -16,11 +16,11 @@ use crate::base::error::{ConflictReason, Error, Result, WriteConflict};
 use crate::base::key::Key;
 use crate::base::sync::Mutex;
 use crate::base::time::Timestamp;
-use crate::task::key_queue::{Turn, Turns};
+use crate::task::key_queue::{KeyQueues, Turn};
 
 /// The latches of one client.
 pub(crate) struct Latches {
-    turns: Arc<Turns>,
+    key_queues: Arc<KeyQueues>,
     /// The last commits of keys.
     newest: Mutex<HashMap<Key, Version, FixedState>>,
     /// Of how many keys.
@@ -31,7 +31,7 @@ pub(crate) struct Latches {
 pub(crate) struct Latched {
     latches: Arc<Latches>,
     start_ts: Timestamp,
-    turns: Vec<Turn>,
+    key_queues: Vec<Turn>,
 }
 
 /// A version of a key, by its transaction.
@@ -45,7 +45,7 @@ impl Latches {
     /// Latches that remember the last commits of so many keys.
     pub(crate) fn new(keys: NonZeroUsize) -> Self {
         Latches {
-            turns: Arc::default(),
+            key_queues: Arc::default(),
             newest: Mutex::default(),
             newest_max: keys.get(),
         }
@@ -71,17 +71,17 @@ impl Latches {
             keys.clear();
         }
         self.check(&keys, start_ts)?;
-        let mut turns = Vec::with_capacity(keys.len());
+        let mut key_queues = Vec::with_capacity(keys.len());
         for key in &keys {
-            let turn = self.turns.enter(copied(key));
+            let turn = self.key_queues.enter(copied(key));
             turn.wait().await;
             self.check(std::slice::from_ref(key), start_ts)?;
-            turns.push(turn);
+            key_queues.push(turn);
         }
         Ok(Latched {
             latches: self.clone(),
             start_ts,
-            turns,
+            key_queues,
         })
     }
 
@@ -107,11 +107,11 @@ impl Latched {
     /// Releases the latches after a commit. Transactions that began before it fail.
     pub(crate) fn release_committed(self, commit_ts: Timestamp) {
         let mut newest = self.latches.newest.lock();
-        if newest.len() + self.turns.len() > self.latches.newest_max {
+        if newest.len() + self.key_queues.len() > self.latches.newest_max {
             // TiKV finds the conflicts with those that are forgotten.
             newest.clear();
         }
-        for turn in &self.turns {
+        for turn in &self.key_queues {
             let version = Version {
                 start_ts: self.start_ts,
                 commit_ts,
@@ -209,7 +209,7 @@ mod tests {
         // TiKV knows.
         latches.hold(1, &["a", "b"]);
         assert!(latches.newest.lock().len() <= 2);
-        assert_eq!(latches.turns.first_busy(|_| true), None);
+        assert_eq!(latches.key_queues.first_busy(|_| true), None);
     }
 
     #[test]
@@ -245,7 +245,7 @@ mod tests {
             }
         };
         TestDriver::idle().block_on(join_all((0..10).map(worker)));
-        assert_eq!(latches.turns.first_busy(|_| true), None);
+        assert_eq!(latches.key_queues.first_busy(|_| true), None);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::txn::lock::Lock;
+use crate::txn::lock::TxnLock;
 use crate::txn::lock::ttl::has_long_ttl;
 
 /// Larger commits keep their heartbeats: too much work would be lost (client-go: `TTLRefreshedTxnSize`).
@@ -17,7 +17,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 /// The properties of a commit that decide its [`Rule`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Waiter {
+pub(super) struct WaitingCommit {
     pub(super) is_pessimistic: bool,
     pub(super) is_async: bool,
     pub(super) bytes: usize,
@@ -35,7 +35,7 @@ pub(super) enum Rule {
     KeepAlive,
 }
 
-impl Waiter {
+impl WaitingCommit {
     /// Whether the primary is locked before the other keys. Readers can't pass a lock whose primary is missing, and would
     /// wait for its whole TTL.
     pub(super) fn locks_primary_first(self) -> bool {
@@ -66,7 +66,7 @@ pub(super) struct LockWaits {
     /// Whether a prewrite has locked its keys.
     pub(super) has_locks: bool,
     /// The lock for which the commit has followed [`Rule::GiveUp`].
-    pub(super) given_up_for: Option<Lock>,
+    pub(super) given_up_for: Option<TxnLock>,
 }
 
 impl LockWaits {
@@ -102,7 +102,7 @@ mod tests {
             ("has locks", LARGE_BYTES + 1, 60, KeepAlive),
             ("has locks, pessimistic", 1, 60, KeepAlive),
         ] {
-            let waiter = Waiter {
+            let waiter = WaitingCommit {
                 is_pessimistic: kind.contains("pessimistic"),
                 is_async: kind.contains("async"),
                 bytes,

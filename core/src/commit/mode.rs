@@ -69,7 +69,7 @@ impl AllowedModes {
 
 /// How far the prewrites of a transaction have got.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct PrewriteProgress {
     pub(super) modes: AllowedModes,
     /// The highest commit timestamp that a lock demands.
     min_commit_ts: Timestamp,
@@ -91,10 +91,10 @@ pub(super) enum Achieved {
     LockedOrCommitted,
 }
 
-impl Progress {
+impl PrewriteProgress {
     /// Of prewrites in these modes; `is_again` if they were sent before, in the same modes.
     pub(super) fn new(modes: AllowedModes, is_again: bool) -> Self {
-        Progress {
+        PrewriteProgress {
             modes,
             min_commit_ts: Timestamp::ZERO,
             committed_at: None,
@@ -174,7 +174,7 @@ mod tests {
     /// Answers as (one-phase commit timestamp, least commit timestamp, whether it was a retry), each to a
     /// request with all mutations or with a part.
     fn achieved(modes: AllowedModes, answers: &[(bool, u64, u64, bool)]) -> Result<Achieved> {
-        let mut progress = Progress::new(modes, false);
+        let mut progress = PrewriteProgress::new(modes, false);
         for (is_whole, one_phase, least, is_retry) in answers {
             progress.on_request(*is_whole);
             progress.on_locked((*one_phase).into(), (*least).into(), *is_retry)?;
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn a_lost_one_phase_commit_may_have_been_executed() {
-        let mut progress = Progress::new(
+        let mut progress = PrewriteProgress::new(
             AllowedModes {
                 async_commit: false,
                 one_phase: true,
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn a_fallback_needs_the_primary_unless_one_phase_may_have_committed() {
         for is_retry in [false, true] {
-            let mut progress = Progress::new(BOTH, false);
+            let mut progress = PrewriteProgress::new(BOTH, false);
             progress.on_request(true);
             assert!(!progress.needs_primary());
             progress

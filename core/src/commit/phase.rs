@@ -45,7 +45,7 @@ pub(crate) enum Phase {
 
 /// What can happen to a commit.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Event {
+pub(crate) enum CommitEvent {
     /// All locks are written.
     Prewritten,
     /// The prewrites have committed the transaction.
@@ -91,31 +91,33 @@ pub(crate) enum Step {
 
 /// An event that can't happen in a phase.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Refused;
+pub(crate) struct InvalidTransition;
 
 impl Phase {
     /// Goes on by one event. `primary` and `start_ts` are those of the transaction.
     pub(crate) fn on(
         &mut self,
-        event: Event,
+        event: CommitEvent,
         primary: &Key,
         start_ts: Timestamp,
-    ) -> Result<Step, Refused> {
+    ) -> Result<Step, InvalidTransition> {
         let (next, step) = match (&*self, event) {
-            (Phase::Prewriting, Event::Prewritten) if planted(Bug::CommitWithoutTimestamp) => {
+            (Phase::Prewriting, CommitEvent::Prewritten)
+                if planted(Bug::CommitWithoutTimestamp) =>
+            {
                 let commit_ts = start_ts.next();
                 let next = Phase::CommittingPrimary { commit_ts };
                 (next, Step::CommitPrimary(commit_ts))
             }
-            (Phase::Prewriting, Event::Prewritten) => {
+            (Phase::Prewriting, CommitEvent::Prewritten) => {
                 (Phase::FetchingCommitTs, Step::FetchTimestamp(start_ts))
             }
-            (Phase::Prewriting, Event::CommittedByPrewrites(commit_ts)) => {
+            (Phase::Prewriting, CommitEvent::CommittedByPrewrites(commit_ts)) => {
                 (Phase::Ended, Step::Finish(commit_ts))
             }
             (
                 Phase::Prewriting,
-                Event::PrewriteFailed {
+                CommitEvent::PrewriteFailed {
                     error,
                     may_be_committed,
                 },
@@ -124,30 +126,30 @@ impl Phase {
                 let step = unanswered(start_ts, commit_ts, error, may_be_committed);
                 (Phase::Ended, step)
             }
-            (Phase::FetchingCommitTs, Event::NoCommitTs(error)) => {
+            (Phase::FetchingCommitTs, CommitEvent::NoCommitTs(error)) => {
                 (Phase::Ended, Step::RollBack(error))
             }
-            (_, Event::CommitTs(commit_ts)) if planted(Bug::AcknowledgeBeforeCommit) => {
+            (_, CommitEvent::CommitTs(commit_ts)) if planted(Bug::AcknowledgeBeforeCommit) => {
                 (Phase::Ended, Step::Finish(commit_ts))
             }
-            (Phase::FetchingCommitTs, Event::CommitTs(commit_ts)) => (
+            (Phase::FetchingCommitTs, CommitEvent::CommitTs(commit_ts)) => (
                 Phase::CommittingPrimary { commit_ts },
                 Step::CommitPrimary(commit_ts),
             ),
-            (Phase::CommittingPrimary { commit_ts }, Event::PrimaryCommitted)
+            (Phase::CommittingPrimary { commit_ts }, CommitEvent::PrimaryCommitted)
                 if planted(Bug::SecondariesAtAnotherTime) =>
             {
                 (Phase::Ended, Step::Finish(commit_ts.next()))
             }
-            (Phase::CommittingPrimary { commit_ts }, Event::PrimaryCommitted) => {
+            (Phase::CommittingPrimary { commit_ts }, CommitEvent::PrimaryCommitted) => {
                 (Phase::Ended, Step::Finish(*commit_ts))
             }
-            (Phase::CommittingPrimary { .. }, Event::PrimaryRefused(failure)) => {
+            (Phase::CommittingPrimary { .. }, CommitEvent::PrimaryRefused(failure)) => {
                 refused(failure, primary)
             }
             (
                 Phase::CommittingPrimary { commit_ts },
-                Event::PrimaryUnanswered {
+                CommitEvent::PrimaryUnanswered {
                     error,
                     may_be_applied,
                 },
@@ -155,7 +157,7 @@ impl Phase {
                 Phase::Ended,
                 unanswered(start_ts, *commit_ts, error, may_be_applied),
             ),
-            _ => return Err(Refused),
+            _ => return Err(InvalidTransition),
         };
         *self = next;
         Ok(step)
@@ -228,8 +230,8 @@ mod tests {
         Phase::CommittingPrimary { commit_ts: TS }
     }
 
-    fn expired(key: &str, min_commit_ts: u64) -> Event {
-        Event::PrimaryRefused(KeyFailure::CommitTsExpired {
+    fn expired(key: &str, min_commit_ts: u64) -> CommitEvent {
+        CommitEvent::PrimaryRefused(KeyFailure::CommitTsExpired {
             key: key.into(),
             attempted: TS,
             min_commit_ts: min_commit_ts.into(),
@@ -242,11 +244,11 @@ mod tests {
 
     #[test]
     fn the_table_of_transitions() {
-        let lost = |may_be_applied| Event::PrimaryUnanswered {
+        let lost = |may_be_applied| CommitEvent::PrimaryUnanswered {
             error: Error::Closed,
             may_be_applied,
         };
-        let not_prewritten = |may_be_committed| Event::PrewriteFailed {
+        let not_prewritten = |may_be_committed| CommitEvent::PrewriteFailed {
             error: Error::Closed,
             may_be_committed,
         };
@@ -256,7 +258,7 @@ mod tests {
         for (phase, event, next, step) in [
             (
                 Phase::Prewriting,
-                Event::Prewritten,
+                CommitEvent::Prewritten,
                 Phase::FetchingCommitTs,
                 Step::FetchTimestamp(START),
             ),
@@ -274,25 +276,25 @@ mod tests {
             ),
             (
                 Phase::Prewriting,
-                Event::CommittedByPrewrites(TS),
+                CommitEvent::CommittedByPrewrites(TS),
                 Phase::Ended,
                 Step::Finish(TS),
             ),
             (
                 Phase::FetchingCommitTs,
-                Event::CommitTs(TS),
+                CommitEvent::CommitTs(TS),
                 committing(),
                 Step::CommitPrimary(TS),
             ),
             (
                 Phase::FetchingCommitTs,
-                Event::NoCommitTs(Error::Closed),
+                CommitEvent::NoCommitTs(Error::Closed),
                 Phase::Ended,
                 Step::RollBack(Error::Closed),
             ),
             (
                 committing(),
-                Event::PrimaryCommitted,
+                CommitEvent::PrimaryCommitted,
                 Phase::Ended,
                 Step::Finish(TS),
             ),
@@ -311,7 +313,7 @@ mod tests {
             ),
             (
                 committing(),
-                Event::PrimaryRefused(KeyFailure::Fatal(restart())),
+                CommitEvent::PrimaryRefused(KeyFailure::Fatal(restart())),
                 Phase::Ended,
                 Step::RollBack(restart()),
             ),
@@ -351,13 +353,13 @@ mod tests {
     #[test]
     fn what_cannot_happen_is_refused_and_changes_nothing() {
         for (phase, event) in [
-            (Phase::Prewriting, Event::PrimaryCommitted),
-            (Phase::FetchingCommitTs, Event::Prewritten),
-            (committing(), Event::CommitTs(TS)),
-            (Phase::Ended, Event::PrimaryCommitted),
+            (Phase::Prewriting, CommitEvent::PrimaryCommitted),
+            (Phase::FetchingCommitTs, CommitEvent::Prewritten),
+            (committing(), CommitEvent::CommitTs(TS)),
+            (Phase::Ended, CommitEvent::PrimaryCommitted),
         ] {
             let mut at = phase.clone();
-            assert_eq!(at.on(event, &"p".into(), START), Err(Refused));
+            assert_eq!(at.on(event, &"p".into(), START), Err(InvalidTransition));
             assert_eq!(at, phase);
         }
     }

@@ -19,7 +19,7 @@ use crate::routing::store::StoreTable;
 /// Shared by the commit and by its caller, who may stop waiting at any moment: either every part may have
 /// been executed, or the caller forbids the missing ones and knows that nothing is committed.
 pub(crate) struct CommitPoint {
-    state: Mutex<State>,
+    state: Mutex<PointState>,
     prewrite_check: Option<Arc<dyn PrewriteCheck>>,
 }
 
@@ -38,9 +38,9 @@ impl fmt::Debug for CommitPoint {
 }
 
 #[derive(Debug)]
-struct State {
+struct PointState {
     /// First the commit of the primary, then the prewrite of each mutation, if that counts.
-    parts: SmallVec<[Part; 16]>,
+    parts: SmallVec<[PartState; 16]>,
     forbidden: bool,
     /// The commit timestamp that was tried last.
     commit_ts: Timestamp,
@@ -49,7 +49,7 @@ struct State {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum PartState {
     /// The transaction is committed without it.
     NotNeeded,
     /// It is certainly not executed.
@@ -67,8 +67,8 @@ impl Default for CommitPoint {
     /// That of a two-phase commit.
     fn default() -> Self {
         CommitPoint {
-            state: Mutex::new(State {
-                parts: smallvec![Part::Missing],
+            state: Mutex::new(PointState {
+                parts: smallvec![PartState::Missing],
                 forbidden: false,
                 commit_ts: Timestamp::ZERO,
                 asked: None,
@@ -88,24 +88,24 @@ impl CommitPoint {
 
     /// The prewrites of all mutations commit the transaction.
     pub(crate) fn decide_by_prewrites(&self, mutations: usize) {
-        let mut parts = smallvec![Part::Missing; mutations + 1];
-        parts[PRIMARY] = Part::NotNeeded;
+        let mut parts = smallvec![PartState::Missing; mutations + 1];
+        parts[PRIMARY] = PartState::NotNeeded;
         self.state.lock().parts = parts;
     }
 
     /// After all, the commit of the primary is needed, too.
     pub(crate) fn decide_by_primary(&self) {
         let primary = &mut self.state.lock().parts[PRIMARY];
-        if *primary == Part::NotNeeded {
-            *primary = Part::Missing;
+        if *primary == PartState::NotNeeded {
+            *primary = PartState::Missing;
         }
     }
 
     /// All prewrites are about to be sent again. A refusal of these says nothing of those that were sent before.
     pub(crate) fn repeat_prewrites(&self) {
         for part in &mut self.state.lock().parts[PRIMARY + 1..] {
-            if *part == Part::Sent {
-                *part = Part::Lost;
+            if *part == PartState::Sent {
+                *part = PartState::Lost;
             }
         }
     }
@@ -130,7 +130,7 @@ impl CommitPoint {
 
     /// Whether a prewrite without an answer may have been executed, if prewrites commit the transaction.
     pub(crate) fn has_lost_prewrites(&self) -> bool {
-        self.state.lock().parts[PRIMARY + 1..].contains(&Part::Lost)
+        self.state.lock().parts[PRIMARY + 1..].contains(&PartState::Lost)
     }
 
     /// The failure of a caller who stopped waiting, with the store that has not answered.
@@ -149,7 +149,7 @@ impl CommitPoint {
     /// It is too late: the transaction may be committed, at this timestamp if it is not zero.
     pub(crate) fn forbid(&self) -> Result<(), Timestamp> {
         let mut state = self.state.lock();
-        if state.parts.contains(&Part::Missing) || planted(Bug::UnansweredIsFailed) {
+        if state.parts.contains(&PartState::Missing) || planted(Bug::UnansweredIsFailed) {
             state.forbidden = true;
         }
         match state.forbidden {
@@ -183,7 +183,7 @@ impl CommitParts {
         state.commit_ts = self.commit_ts;
         state.asked = Some(store);
         self.change(&mut state, |part| match part {
-            Part::Missing => Part::Sent,
+            PartState::Missing => PartState::Sent,
             other => other,
         });
         true
@@ -192,8 +192,8 @@ impl CommitParts {
     /// The last attempt has failed, or was refused.
     pub(crate) fn on_failure(&self, may_be_applied: bool) {
         self.change(&mut self.point.state.lock(), |part| match part {
-            Part::Sent if may_be_applied => Part::Lost,
-            Part::Sent => Part::Missing,
+            PartState::Sent if may_be_applied => PartState::Lost,
+            PartState::Sent => PartState::Missing,
             other => other,
         });
     }
@@ -203,15 +203,15 @@ impl CommitParts {
         let state = self.point.state.lock();
         self.parts
             .iter()
-            .any(|part| state.parts[*part] == Part::Lost)
+            .any(|part| state.parts[*part] == PartState::Lost)
     }
 
     /// What was sent has certainly not been executed, and never will.
     pub(crate) fn prove_missing(&self) {
-        self.change(&mut self.point.state.lock(), |_| Part::Missing);
+        self.change(&mut self.point.state.lock(), |_| PartState::Missing);
     }
 
-    fn change(&self, state: &mut State, change: impl Fn(Part) -> Part) {
+    fn change(&self, state: &mut PointState, change: impl Fn(PartState) -> PartState) {
         for part in &self.parts {
             let part = &mut state.parts[*part];
             *part = change(*part);

@@ -11,29 +11,29 @@ use crate::base::error::{Error, Result, WriteConflict};
 use crate::base::key::Key;
 use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Timestamp;
-use crate::dispatch::Answer;
+use crate::dispatch::BatchOutcome;
 use crate::txn::key_error::KeyFailure;
-use crate::txn::lock::Lock;
+use crate::txn::lock::TxnLock;
 use crate::txn::lock::ttl::millis;
 
 /// What follows from the errors of one prewrite.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Verdict {
+pub(crate) enum PrewriteVerdict {
     /// The keys are locked.
     Locked,
     /// Others hold locks: resolve them, then send again.
-    Resolve(Vec<Lock>),
+    Resolve(Vec<TxnLock>),
     /// The transaction can't go on.
     Fail(Error),
 }
 
-impl Verdict {
+impl PrewriteVerdict {
     /// What follows for the batch that was sent.
-    pub(crate) fn answer(self) -> Result<Answer<Vec<Lock>>> {
+    pub(crate) fn answer(self) -> Result<BatchOutcome<Vec<TxnLock>>> {
         match self {
-            Verdict::Locked => Ok(Answer::Done),
-            Verdict::Resolve(locks) => Ok(Answer::Blocked(locks)),
-            Verdict::Fail(error) => Err(error),
+            PrewriteVerdict::Locked => Ok(BatchOutcome::Done),
+            PrewriteVerdict::Resolve(locks) => Ok(BatchOutcome::Blocked(locks)),
+            PrewriteVerdict::Fail(error) => Err(error),
         }
     }
 }
@@ -55,8 +55,8 @@ pub(crate) fn judge(
     errors: Vec<kvrpcpb::KeyError>,
     start_ts: Timestamp,
     conflicts: LockConflicts,
-) -> Verdict {
-    let is_conflict = |lock: &&Lock| match conflicts {
+) -> PrewriteVerdict {
+    let is_conflict = |lock: &&TxnLock| match conflicts {
         LockConflicts::None => false,
         // A later transaction got there first. Waiting for it would only end in the conflict that is certain already.
         LockConflicts::Newer => lock.txn > start_ts,
@@ -68,7 +68,7 @@ pub(crate) fn judge(
             KeyFailure::Locked(met) => {
                 if let Some(lock) = met.iter().find(is_conflict) {
                     let conflict = WriteConflict::new(lock.key.clone(), start_ts, lock.txn);
-                    return Verdict::Fail(Error::WriteConflict(Box::new(WriteConflict {
+                    return PrewriteVerdict::Fail(Error::WriteConflict(Box::new(WriteConflict {
                         reason: crate::base::error::ConflictReason::Optimistic,
                         ..conflict
                     })));
@@ -77,13 +77,13 @@ pub(crate) fn judge(
             }
             KeyFailure::Fatal(Error::WriteConflict(_)) if planted(Bug::IgnoreWriteConflict) => {}
             KeyFailure::AlreadyExists(_) if planted(Bug::IgnoreKeyExists) => {}
-            failure => return Verdict::Fail(failure.into_error()),
+            failure => return PrewriteVerdict::Fail(failure.into_error()),
         }
     }
     if locks.is_empty() {
-        Verdict::Locked
+        PrewriteVerdict::Locked
     } else {
-        Verdict::Resolve(locks)
+        PrewriteVerdict::Resolve(locks)
     }
 }
 
@@ -231,16 +231,16 @@ mod tests {
     fn the_first_final_error_decides_and_older_locks_are_resolved() {
         let start_ts = Timestamp::from(10);
         let judge = |errors| super::judge(errors, start_ts, LockConflicts::Newer);
-        assert_eq!(judge(vec![]), Verdict::Locked);
-        let Verdict::Resolve(locks) = judge(vec![locked("a", 8), locked("b", 9)]) else {
+        assert_eq!(judge(vec![]), PrewriteVerdict::Locked);
+        let PrewriteVerdict::Resolve(locks) = judge(vec![locked("a", 8), locked("b", 9)]) else {
             panic!("not resolved");
         };
         assert_eq!(locks.len(), 2);
         assert_eq!(
             judge(vec![locked("a", 8), exists("b")]),
-            Verdict::Fail(Error::KeyExists { key: "b".into() })
+            PrewriteVerdict::Fail(Error::KeyExists { key: "b".into() })
         );
-        let Verdict::Fail(Error::WriteConflict(conflict)) =
+        let PrewriteVerdict::Fail(Error::WriteConflict(conflict)) =
             judge(vec![locked("a", 8), locked("b", 11), exists("c")])
         else {
             panic!("no conflict");
@@ -251,14 +251,18 @@ mod tests {
         );
         // A pessimistic transaction has waited for its own locks, and waits for these too.
         let waits = super::judge(vec![locked("b", 11)], start_ts, LockConflicts::None);
-        assert!(matches!(waits, Verdict::Resolve(_)));
+        assert!(matches!(waits, PrewriteVerdict::Resolve(_)));
         let fails = super::judge(vec![locked("b", 9)], start_ts, LockConflicts::All);
-        assert!(matches!(fails, Verdict::Fail(Error::WriteConflict(_))));
+        assert!(matches!(
+            fails,
+            PrewriteVerdict::Fail(Error::WriteConflict(_))
+        ));
     }
 
     #[test]
     fn each_refusal_names_its_key() {
-        let Verdict::Fail(conflict) = judge(vec![locked("k", 9)], 5.into(), LockConflicts::Newer)
+        let PrewriteVerdict::Fail(conflict) =
+            judge(vec![locked("k", 9)], 5.into(), LockConflicts::Newer)
         else {
             panic!("a newer lock is a conflict")
         };

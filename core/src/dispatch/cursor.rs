@@ -4,7 +4,7 @@ use super::page::Page;
 use crate::base::error::Result;
 use crate::base::key::{Key, KeyRange};
 use crate::base::planted_bug::{Bug, planted};
-use crate::cluster::Place;
+use crate::cluster::LookupKey;
 
 /// Where a scan stands.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,11 +32,11 @@ impl ScanCursor {
     }
 
     /// Where to go on; `None` if everything has been read.
-    pub(crate) fn place(&self) -> Option<Place<'_>> {
+    pub(crate) fn place(&self) -> Option<LookupKey<'_>> {
         match self.reverse {
             _ if self.done => None,
-            true => Some(Place::Before(self.rest.end())),
-            false => Some(Place::At(self.rest.start())),
+            true => Some(LookupKey::Before(self.rest.end())),
+            false => Some(LookupKey::At(self.rest.start())),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Requests to all regions that hold some keys: grouped by region, cut into batches, sent side by side.
 //!
 //! This is the one place where a batch is sent again because its region has changed or because its keys
-//! were locked. What is sent, and what an answer means, is a [`Work`]. (client-go: `batchExecutor`)
+//! were locked. What is sent, and what an answer means, is a [`BatchWork`]. (client-go: `batchExecutor`)
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -16,7 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use super::batch::cut;
 use super::concurrency::concurrency;
 use super::to_key::Failed;
-use super::to_region::{Options, Outcome, send};
+use super::to_region::{SendOptions, SendOutcome, send};
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::Key;
@@ -24,12 +24,12 @@ use crate::base::planted_bug::{Bug, planted};
 use crate::base::wait_reason::Why;
 use crate::call::Call;
 use crate::cluster::Cluster;
-use crate::routing::Region;
+use crate::routing::CachedRegion;
 use crate::task::singleflight::until;
 use crate::wire::command::{RegionResponse, TikvRequest};
 
 /// What is to be done to many keys, the items, which are named by their places in a sorted list.
-pub(crate) trait Work: Sync {
+pub(crate) trait BatchWork: Sync {
     type Request: TikvRequest<Response: RegionResponse + Send>;
     /// What keeps the request from being executed: the locks of others, or `Infallible`.
     type Blocker: Send;
@@ -42,14 +42,14 @@ pub(crate) trait Work: Sync {
     fn weight(&self, item: usize) -> usize;
 
     /// Whether nothing has to be done to the item, seeing in which region it is.
-    fn is_done(&self, item: usize, region: &Region) -> bool {
+    fn is_done(&self, item: usize, region: &CachedRegion) -> bool {
         let (_, _) = (item, region);
         false
     }
 
     fn request(&self, batch: &Batch<Self::State>) -> Self::Request;
 
-    fn options(&self, batch: &mut Batch<Self::State>) -> Options;
+    fn options(&self, batch: &mut Batch<Self::State>) -> SendOptions;
 
     /// Called when a request that locks these items has ended or was dropped, if it may have left the process.
     fn on_locks_sent(&self, items: &[usize]) {
@@ -65,7 +65,7 @@ pub(crate) trait Work: Sync {
         &self,
         batch: &mut Batch<Self::State>,
         answer: <Self::Request as TikvRequest>::Response,
-    ) -> Result<Answer<Self::Blocker>>;
+    ) -> Result<BatchOutcome<Self::Blocker>>;
 
     /// Called at the failure that ends the work while other batches are in flight. Returns how long to wait for them;
     /// by default they are dropped.
@@ -85,7 +85,7 @@ pub(crate) trait Work: Sync {
 
 /// What an answer means.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Answer<O> {
+pub(crate) enum BatchOutcome<O> {
     /// The whole batch is done.
     Done,
     /// The items that the batch has now must be sent again, once this is out of the way.
@@ -95,7 +95,7 @@ pub(crate) enum Answer<O> {
 /// The items that travel in one request.
 #[derive(Debug)]
 pub(crate) struct Batch<S> {
-    pub(crate) region: Arc<Region>,
+    pub(crate) region: Arc<CachedRegion>,
     /// In order, at least one.
     pub(crate) items: Vec<usize>,
     /// How many items its region got when all were grouped. `None` if they were grouped again since.
@@ -126,7 +126,7 @@ pub(crate) struct Policy {
 ///
 /// The first failure of a batch, at once unless the others go on. Batches that are under way then may be
 /// executed all the same.
-pub(crate) async fn fan_out<W: Work>(
+pub(crate) async fn fan_out<W: BatchWork>(
     cluster: &Arc<Cluster>,
     call: &mut Call<'_>,
     work: &W,
@@ -148,13 +148,13 @@ struct FanOut<'a, W> {
 }
 
 /// Batches that wait to be sent, each with its part of the call.
-type Queue<'c, S> = VecDeque<(Call<'c>, Batch<S>)>;
+type BatchQueue<'c, S> = VecDeque<(Call<'c>, Batch<S>)>;
 
-impl<W: Work> FanOut<'_, W> {
+impl<W: BatchWork> FanOut<'_, W> {
     async fn run(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<(), Failed> {
         let batches = self.group(call, items).await.map_err(Failed::unsent)?;
         let queued = batches.into_iter().map(|batch| (call.split(), batch));
-        let mut queue: Queue<'_, W::State> = queued.collect();
+        let mut queue: BatchQueue<'_, W::State> = queued.collect();
         // Most calls have one batch. It needs no `FuturesUnordered`, which makes two large allocations.
         while queue.len() <= 1 {
             let Some((part, batch)) = queue.pop_front() else {
@@ -257,19 +257,19 @@ impl<W: Work> FanOut<'_, W> {
             batch.is_retry |= sent.sends > 1 || sent.may_be_applied;
             batch.may_be_applied |= sent.may_be_applied;
             match sent.outcome? {
-                Outcome::Answer(answer) => match self.work.on_answer(batch, answer)? {
-                    Answer::Done => {
+                SendOutcome::Answer(answer) => match self.work.on_answer(batch, answer)? {
+                    BatchOutcome::Done => {
                         call.io().advance();
                         return Ok(Vec::new());
                     }
-                    Answer::Blocked(blocker) => {
+                    BatchOutcome::Blocked(blocker) => {
                         self.work
                             .wait_for_blocker(call, &mut batch.state, blocker)
                             .await?;
                     }
                 },
-                Outcome::Relocate(_) if planted(Bug::OmitMovedKeys) => return Ok(Vec::new()),
-                Outcome::Relocate(relocate) => {
+                SendOutcome::Relocate(_) if planted(Bug::OmitMovedKeys) => return Ok(Vec::new()),
+                SendOutcome::Relocate(relocate) => {
                     relocate.back_off(call).await?;
                     let items = std::mem::take(&mut batch.items);
                     let mut moved = boxed(self.group(call, items)).await?;
@@ -288,14 +288,14 @@ impl<W: Work> FanOut<'_, W> {
     }
 }
 
-/// Calls [`Work::on_locks_sent`] when it is dropped: the failure of one batch drops the others.
-struct Sending<'a, 'c, W: Work> {
+/// Calls [`BatchWork::on_locks_sent`] when it is dropped: the failure of one batch drops the others.
+struct Sending<'a, 'c, W: BatchWork> {
     call: &'a mut Call<'c>,
     work: &'a W,
     items: &'a [usize],
 }
 
-impl<W: Work> Drop for Sending<'_, '_, W> {
+impl<W: BatchWork> Drop for Sending<'_, '_, W> {
     fn drop(&mut self) {
         if self.call.take_sent_locks() {
             self.work.on_locks_sent(self.items);
@@ -304,7 +304,7 @@ impl<W: Work> Drop for Sending<'_, '_, W> {
 }
 
 /// Moves the batch that holds an item to the front; whether there is one.
-fn to_front<S>(queue: &mut Queue<'_, S>, item: usize) -> bool {
+fn to_front<S>(queue: &mut BatchQueue<'_, S>, item: usize) -> bool {
     let holds = |(_, batch): &(_, Batch<S>)| batch.items.binary_search(&item).is_ok();
     match queue.iter().position(holds) {
         Some(place) => {
@@ -321,14 +321,14 @@ pub(crate) struct KeyWork<'a, K, R, A> {
     pub(crate) items: &'a [K],
     pub(crate) key: fn(&K) -> &[u8],
     pub(crate) weight: fn(&K) -> usize,
-    pub(crate) options: Options,
+    pub(crate) options: SendOptions,
     /// Makes the request for some of the items.
     pub(crate) request: R,
     /// Takes in the answer for so many items.
     pub(crate) on_answer: A,
 }
 
-impl<K, C, R, A> Work for KeyWork<'_, K, R, A>
+impl<K, C, R, A> BatchWork for KeyWork<'_, K, R, A>
 where
     K: Sync,
     C: TikvRequest<Response: RegionResponse + Send>,
@@ -351,13 +351,17 @@ where
         (self.request)(batch.items.iter().map(|item| &self.items[*item]).collect())
     }
 
-    fn options(&self, _: &mut Batch<()>) -> Options {
+    fn options(&self, _: &mut Batch<()>) -> SendOptions {
         self.options.clone()
     }
 
-    fn on_answer(&self, batch: &mut Batch<()>, answer: C::Response) -> Result<Answer<Infallible>> {
+    fn on_answer(
+        &self,
+        batch: &mut Batch<()>,
+        answer: C::Response,
+    ) -> Result<BatchOutcome<Infallible>> {
         (self.on_answer)(batch.items.len(), answer)?;
-        Ok(Answer::Done)
+        Ok(BatchOutcome::Done)
     }
 
     fn wait_for_blocker<'a>(
@@ -396,12 +400,12 @@ mod tests {
     use crate::base::config::ProtocolConfig;
     use crate::base::keyspace::KeyMode;
     use crate::base::sync::Mutex;
-    use crate::call::Profile;
+    use crate::call::CallOptions;
     use crate::dispatch::Kind;
     use crate::driver::Driver;
     use crate::driver::io::Io;
     use crate::driver::test_driver::{TestDriver, region_per_letter};
-    use crate::pd::Pd;
+    use crate::pd::PdClient;
     use crate::wire::command::{Command, Response};
 
     /// Deletes keys, a region for each letter. The first request with a key named here gets this error
@@ -427,16 +431,16 @@ mod tests {
                 false => Default::default(),
             })
         });
-        let profile = Arc::new(Profile::new(ProtocolConfig::default(), 7));
+        let call_options = Arc::new(CallOptions::new(ProtocolConfig::default(), 7));
         let endpoints = vec!["pd:1".to_owned()];
-        let pd = Pd::new(endpoints, false, KeyMode::Raw, profile.clone()).unwrap();
-        let cluster = Cluster::new(Arc::new(pd), profile.clone());
+        let pd = PdClient::new(endpoints, false, KeyMode::Raw, call_options.clone()).unwrap();
+        let cluster = Cluster::new(Arc::new(pd), call_options.clone());
         let keys: Vec<Key> = keys.iter().map(|key| Key::from(*key)).collect();
         let work = KeyWork {
             items: &keys,
             key: key_of,
             weight: |_: &Key| 1,
-            options: Options::new(Kind::Write),
+            options: SendOptions::new(Kind::Write),
             request: |keys: Vec<&Key>| kvrpcpb::RawBatchDeleteRequest {
                 keys: to_bytes(keys),
                 ..Default::default()
@@ -448,7 +452,7 @@ mod tests {
         };
         let on: Arc<dyn Driver> = driver.clone();
         let io = Io::new(&on, "test");
-        let mut call = Call::new(&io, &profile, 1_000);
+        let mut call = Call::new(&io, &call_options, 1_000);
         let (cluster, items) = (Arc::new(cluster), (0..keys.len()).collect());
         let ended = driver.block_on(fan_out(&cluster, &mut call, &work, items, policy));
         let requests = requests.lock().clone();

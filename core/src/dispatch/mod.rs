@@ -29,11 +29,11 @@ pub(crate) use batch::cut;
 pub(crate) use concurrency::concurrency;
 pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{
-    Answer, Batch, KeyWork, Policy, Work, fan_out, index_of, key_of, to_bytes,
+    Batch, BatchOutcome, BatchWork, KeyWork, Policy, fan_out, index_of, key_of, to_bytes,
 };
 pub use page::{Page, PageIter};
 pub(crate) use sent_items::SentItems;
 pub(crate) use split::{presplit, split, until_scattered};
-pub(crate) use storage_check::{Need, Probe, require};
+pub(crate) use storage_check::{CheckedStore, Need, require};
 pub(crate) use to_key::{Failed, send_to};
-pub(crate) use to_region::{Kind, Options, Outcome, response_to, send};
+pub(crate) use to_region::{Kind, SendOptions, SendOutcome, response_to, send};

@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::batch::cut;
-use super::fan_out::{Answer, Batch, Policy, Work, fan_out};
-use super::to_region::{Kind, Options};
+use super::fan_out::{Batch, BatchOutcome, BatchWork, Policy, fan_out};
+use super::to_region::{Kind, SendOptions};
 use crate::base::boxed::boxed;
 use crate::base::error::refusal::summary;
 use crate::base::error::{Error, Result};
@@ -19,7 +19,7 @@ use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::io::Io;
-use crate::routing::{InvalidReason, Region};
+use crate::routing::{CachedRegion, InvalidReason};
 
 /// How many keys one request splits at (client-go: `splitBatchRegionLimit`).
 const KEYS_PER_REQUEST: usize = 2048;
@@ -136,7 +136,7 @@ struct SplitWork<'a> {
     new: Mutex<Vec<u64>>,
 }
 
-impl Work for SplitWork<'_> {
+impl BatchWork for SplitWork<'_> {
     type Request = kvrpcpb::SplitRegionRequest;
     type Blocker = Infallible;
     type State = ();
@@ -150,7 +150,7 @@ impl Work for SplitWork<'_> {
     }
 
     /// TiKV refuses to split a region where it begins.
-    fn is_done(&self, item: usize, region: &Region) -> bool {
+    fn is_done(&self, item: usize, region: &CachedRegion) -> bool {
         self.keys[item] == *region.start()
     }
 
@@ -163,15 +163,15 @@ impl Work for SplitWork<'_> {
         }
     }
 
-    fn options(&self, _: &mut Batch<()>) -> Options {
-        Options::new(Kind::Write)
+    fn options(&self, _: &mut Batch<()>) -> SendOptions {
+        SendOptions::new(Kind::Write)
     }
 
     fn on_answer(
         &self,
         batch: &mut Batch<()>,
         answer: kvrpcpb::SplitRegionResponse,
-    ) -> Result<Answer<Infallible>> {
+    ) -> Result<BatchOutcome<Infallible>> {
         if let Some(error) = answer.errors.first() {
             let reason = summary(match error.abort.is_empty() {
                 true => &error.retryable,
@@ -190,7 +190,7 @@ impl Work for SplitWork<'_> {
         batch
             .region
             .invalidate(InvalidReason::EpochNotMatch, self.io.now());
-        Ok(Answer::Done)
+        Ok(BatchOutcome::Done)
     }
 
     fn wait_for_blocker<'a>(

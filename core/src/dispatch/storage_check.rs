@@ -10,13 +10,13 @@ use std::sync::atomic::Ordering;
 use tikv_proto::kvrpcpb;
 
 use super::to_key::send_to;
-use super::to_region::{Kind, Options, response_to};
+use super::to_region::{Kind, SendOptions, response_to};
 use crate::base::error::refusal::{Refusal, refused};
 use crate::base::error::{Error, Result};
 use crate::base::key::Key;
 use crate::call::Call;
-use crate::cluster::{Cluster, Place};
-use crate::routing::Region;
+use crate::cluster::{Cluster, LookupKey};
+use crate::routing::CachedRegion;
 
 /// The property of a store that a request depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) enum Need {
 
 /// The store that is checked.
 #[derive(Clone, Copy)]
-pub(crate) enum Probe<'a> {
+pub(crate) enum CheckedStore<'a> {
     /// The leader of the region that holds this key.
     LeaderOf(&'a Key),
     Store(u64),
@@ -44,7 +44,7 @@ pub(crate) async fn require(
     cluster: &Arc<Cluster>,
     call: &mut Call<'_>,
     need: Need,
-    probe: Probe<'_>,
+    probe: CheckedStore<'_>,
 ) -> Result<()> {
     // API v2 always keeps TTLs, and TiKV checks the API version of a request for one.
     let has_keyspace = cluster.pd.codec().keyspace().is_some();
@@ -56,12 +56,12 @@ pub(crate) async fn require(
         ..Default::default()
     };
     let response = match probe {
-        Probe::LeaderOf(key) => {
-            let (options, request) = (Options::new(Kind::Write), |_: &Region| request());
-            let sent = send_to(cluster, call, Place::At(key), &options, request);
+        CheckedStore::LeaderOf(key) => {
+            let (options, request) = (SendOptions::new(Kind::Write), |_: &CachedRegion| request());
+            let sent = send_to(cluster, call, LookupKey::At(key), &options, request);
             sent.await?.1
         }
-        Probe::Store(id) => {
+        CheckedStore::Store(id) => {
             let to = cluster.stores.endpoint(call, id).await?;
             let deadline = call.request_deadline(call.now(), call.config().requests.timeout)?;
             let sent = cluster.stores.send(call, &to, request().into(), deadline);

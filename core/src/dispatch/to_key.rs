@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::to_region::{Options, Outcome, send};
+use super::to_region::{SendOptions, SendOutcome, send};
 use crate::base::error::{Error, Result};
 use crate::call::Call;
-use crate::cluster::{Cluster, Place};
-use crate::routing::Region;
+use crate::cluster::{Cluster, LookupKey};
+use crate::routing::CachedRegion;
 use crate::wire::command::{RegionResponse, TikvRequest};
 
 /// Why there is no answer.
@@ -39,10 +39,10 @@ impl From<Failed> for Error {
 pub(crate) fn send_to<'a, C>(
     cluster: &'a Arc<Cluster>,
     call: &'a mut Call<'_>,
-    place: Place<'a>,
-    options: &'a Options,
-    request: impl Fn(&Region) -> C + Send,
-) -> impl Future<Output = Result<(Arc<Region>, C::Response), Failed>> + Send
+    place: LookupKey<'a>,
+    options: &'a SendOptions,
+    request: impl Fn(&CachedRegion) -> C + Send,
+) -> impl Future<Output = Result<(Arc<CachedRegion>, C::Response), Failed>> + Send
 where
     C: TikvRequest,
     C::Response: RegionResponse,
@@ -56,7 +56,7 @@ where
             };
             let region = cluster.regions.locate(call, place).await.map_err(failed)?;
             let repeated = may_be_applied.then(|| {
-                Box::new(Options {
+                Box::new(SendOptions {
                     is_retry: true,
                     ..options.clone()
                 })
@@ -69,9 +69,9 @@ where
                 may_be_applied,
             };
             match sent.outcome.map_err(failed)? {
-                Outcome::Answer(response) => return Ok((region, response)),
+                SendOutcome::Answer(response) => return Ok((region, response)),
 
-                Outcome::Relocate(relocate) => relocate.back_off(call).await.map_err(failed)?,
+                SendOutcome::Relocate(relocate) => relocate.back_off(call).await.map_err(failed)?,
             }
         }
     }

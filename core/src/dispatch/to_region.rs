@@ -18,9 +18,9 @@ use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
 use crate::commit::point::CommitParts;
 use crate::driver::action::Rpc;
-use crate::replica::{self, Selector, Target};
+use crate::replica::{self, SelectedReplica, Selector};
 use crate::routing::store::Liveness;
-use crate::routing::{Effect, Region, RegionError, Then, Verdict};
+use crate::routing::{CachedRegion, Effect, RegionError, RegionVerdict, RetryDecision};
 use crate::wire::command::{Command, RegionResponse, Response, TikvRequest};
 use crate::wire::context::{AttemptContext, RequestContext};
 
@@ -57,9 +57,9 @@ impl Kind {
     }
 }
 
-/// How one request is sent. What it shares with others of its caller is in the caller's profile.
+/// How one request is sent. What it shares with others of its caller is in the caller's call options.
 #[derive(Clone, Debug)]
-pub(crate) struct Options {
+pub(crate) struct SendOptions {
     pub(crate) kind: Kind,
     /// Whether an earlier request with the same effect may have been executed.
     pub(crate) is_retry: bool,
@@ -77,9 +77,9 @@ pub(crate) struct Options {
     pub(crate) commits: Option<CommitParts>,
 }
 
-impl Options {
+impl SendOptions {
     pub(crate) fn new(kind: Kind) -> Self {
-        Options {
+        SendOptions {
             kind,
             is_retry: false,
             keys: 1,
@@ -101,7 +101,7 @@ impl Options {
 #[derive(Debug)]
 pub(crate) struct Sent<R> {
     /// The answer, or why there is none.
-    pub(crate) outcome: Result<Outcome<R>>,
+    pub(crate) outcome: Result<SendOutcome<R>>,
     /// Whether an attempt without an answer may have been executed. Whether that matters is for
     /// the caller to say: an answer to a later attempt often settles it.
     pub(crate) may_be_applied: bool,
@@ -111,19 +111,19 @@ pub(crate) struct Sent<R> {
 
 /// What a request ended in, if not in an error.
 #[derive(Debug)]
-pub(crate) enum Outcome<R> {
+pub(crate) enum SendOutcome<R> {
     /// The region's answer, free of region errors.
     Answer(R),
     /// The region must be located again: it moved, split, merged, or can't be reached.
     Relocate(Relocate),
 }
 
-impl Outcome<Response> {
+impl SendOutcome<Response> {
     /// The same outcome, with the type of the response to `C`.
-    fn of<C: TikvRequest>(self) -> Result<Outcome<C::Response>> {
+    fn of<C: TikvRequest>(self) -> Result<SendOutcome<C::Response>> {
         match self {
-            Outcome::Answer(response) => response_to::<C>(response).map(Outcome::Answer),
-            Outcome::Relocate(relocate) => Ok(Outcome::Relocate(relocate)),
+            SendOutcome::Answer(response) => response_to::<C>(response).map(SendOutcome::Answer),
+            SendOutcome::Relocate(relocate) => Ok(SendOutcome::Relocate(relocate)),
         }
     }
 }
@@ -163,9 +163,9 @@ impl Relocate {
 pub(crate) fn send<'a, C>(
     cluster: &'a Arc<Cluster>,
     call: &'a mut Call<'_>,
-    region: &'a Arc<Region>,
+    region: &'a Arc<CachedRegion>,
     request: C,
-    options: &'a Options,
+    options: &'a SendOptions,
 ) -> impl Future<Output = Sent<C::Response>> + Send
 where
     C: TikvRequest,
@@ -179,7 +179,7 @@ where
             outcome: attempts
                 .run(call, &command)
                 .await
-                .and_then(Outcome::of::<C>),
+                .and_then(SendOutcome::of::<C>),
             may_be_applied: attempts.may_be_applied,
             sends: attempts.sends,
         }
@@ -190,7 +190,7 @@ where
 struct Attempts<'a> {
     cluster: &'a Arc<Cluster>,
     selector: Selector<'a>,
-    options: &'a Options,
+    options: &'a SendOptions,
     may_be_applied: bool,
     sends: u32,
     /// The replica that a read was sent to first.
@@ -200,7 +200,7 @@ struct Attempts<'a> {
 }
 
 /// Why an attempt brought no answer.
-enum Failure {
+enum AttemptFailure {
     Region(Box<errorpb::Error>),
     Transport(TransportError),
 }
@@ -223,31 +223,33 @@ impl<'a> Attempts<'a> {
     fn new(
         cluster: &'a Arc<Cluster>,
         call: &Call<'a>,
-        region: &'a Arc<Region>,
-        options: &'a Options,
+        region: &'a Arc<CachedRegion>,
+        options: &'a SendOptions,
     ) -> Self {
-        let profile = call.profile();
+        let call_options = call.options();
         let replicas = match options.kind {
-            Kind::Get | Kind::Scan if call.config().next_gen => replica::Options {
+            Kind::Get | Kind::Scan if call.config().next_gen => replica::SelectorOptions {
                 is_read: true,
                 leader_only: true,
-                is_impatient: call.attempt_timeout().is_some(),
-                ..replica::Options::default()
+                has_attempt_timeout: call.attempt_timeout().is_some(),
+                ..replica::SelectorOptions::default()
             },
-            Kind::Get | Kind::Scan => replica::Options {
+            Kind::Get | Kind::Scan => replica::SelectorOptions {
                 is_batched: options.is_batched,
-                is_impatient: call.attempt_timeout().is_some(),
-                ..profile.reads.of_request(options.keys, options.met_lock)
+                has_attempt_timeout: call.attempt_timeout().is_some(),
+                ..call_options
+                    .reads
+                    .of_request(options.keys, options.met_lock)
             },
-            Kind::Write | Kind::WriteOnce => replica::Options::default(),
+            Kind::Write | Kind::WriteOnce => replica::SelectorOptions::default(),
         };
-        let replicas = replica::Options {
+        let replicas = replica::SelectorOptions {
             forwarding: call.config().forwarding,
             ..replicas
         };
         Attempts {
             cluster,
-            selector: Selector::new(region, replicas, profile.random()),
+            selector: Selector::new(region, replicas, call_options.random()),
             options,
             may_be_applied: false,
             sends: 0,
@@ -256,7 +258,11 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    async fn run(&mut self, call: &mut Call<'_>, command: &Command) -> Result<Outcome<Response>> {
+    async fn run(
+        &mut self,
+        call: &mut Call<'_>,
+        command: &Command,
+    ) -> Result<SendOutcome<Response>> {
         loop {
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
@@ -266,7 +272,7 @@ impl<'a> Attempts<'a> {
                 if let Some(pause) = self.selector.last_pause() {
                     call.back_off(pause.kind, pause.cause).await?;
                 }
-                return Ok(Outcome::Relocate(self.out_of_replicas()));
+                return Ok(SendOutcome::Relocate(self.out_of_replicas()));
             };
             if let Some(pause) = &target.pause {
                 call.back_off(pause.kind, pause.cause.clone()).await?;
@@ -277,7 +283,7 @@ impl<'a> Attempts<'a> {
                 now = call.now();
             }
             let mut units = None;
-            if call.profile().resource_group.is_some() {
+            if call.options().resource_group.is_some() {
                 let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
                 let replicas = region.peers().len() + region.other_peers().len();
                 units = boxed(groups.acquire(call, command, replicas)).await?;
@@ -305,7 +311,7 @@ impl<'a> Attempts<'a> {
             let sent = {
                 let mut context = self.context(call, &target, deadline.since(now));
                 let mut rpc = Rpc::new(&target.endpoint, command, deadline);
-                if let (Some(units), Some(of)) = (&mut units, &call.profile().resource_group) {
+                if let (Some(units), Some(of)) = (&mut units, &call.options().resource_group) {
                     let (of, used) = units.send(target.store.id(), of);
                     call.record(&used.into());
                     rpc.priority = of.override_priority.try_into().unwrap_or_default();
@@ -338,14 +344,14 @@ impl<'a> Attempts<'a> {
                                 .health()
                                 .on_unattended_response(call.ended_at());
                         }
-                        return Ok(Outcome::Answer(response));
+                        return Ok(SendOutcome::Answer(response));
                     }
                     Err(failure) => failure,
                 },
-                Err(error) => Failure::Transport(error),
+                Err(error) => AttemptFailure::Transport(error),
             };
             if let Some(relocate) = boxed(self.on_failure(call, target, failure)).await? {
-                return Ok(Outcome::Relocate(relocate));
+                return Ok(SendOutcome::Relocate(relocate));
             }
         }
     }
@@ -353,27 +359,27 @@ impl<'a> Attempts<'a> {
     /// Checks that a response is the region's answer to `command`, and makes its keys the caller's.
     fn accept(
         &mut self,
-        target: &Target<'_>,
+        target: &SelectedReplica<'_>,
         command: &Command,
         response: &mut Response,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AttemptFailure> {
         let (codec, address) = (self.cluster.regions.codec(), target.endpoint.address());
         if response.label() != command.label() {
-            return Err(Failure::Transport(TransportError::Decode {
+            return Err(AttemptFailure::Transport(TransportError::Decode {
                 address: address.clone(),
                 message: format!("no answer to {}", command.label()).into(),
             }));
         }
         response
             .remove_prefixes(codec, address)
-            .map_err(Failure::Transport)?;
+            .map_err(AttemptFailure::Transport)?;
         match response.take_region_error() {
             None if response.is_snapshot_timeout() => {
-                return Err(Failure::Region(Box::new(deadline_exceeded())));
+                return Err(AttemptFailure::Region(Box::new(deadline_exceeded())));
             }
             None => self.selector.on_success(),
             Some(error) if error.data_is_not_ready.is_some() && planted(Bug::NotReadyIsEmpty) => {}
-            Some(error) => return Err(Failure::Region(Box::new(error))),
+            Some(error) => return Err(AttemptFailure::Region(Box::new(error))),
         }
         Ok(())
     }
@@ -392,12 +398,12 @@ impl<'a> Attempts<'a> {
     async fn on_failure(
         &mut self,
         call: &mut Call<'_>,
-        target: Target<'_>,
-        failure: Failure,
+        target: SelectedReplica<'_>,
+        failure: AttemptFailure,
     ) -> Result<Option<Relocate>> {
         match failure {
-            Failure::Region(error) => self.on_region_error(call, &target, *error).await,
-            Failure::Transport(error) => {
+            AttemptFailure::Region(error) => self.on_region_error(call, &target, *error).await,
+            AttemptFailure::Transport(error) => {
                 self.on_transport_error(call, &target, error).await?;
                 Ok(None)
             }
@@ -405,7 +411,12 @@ impl<'a> Attempts<'a> {
     }
 
     /// The context of one attempt, which may take `time`: the caller's, and where this one goes.
-    fn context(&mut self, call: &Call<'_>, target: &Target<'_>, time: Duration) -> RequestContext {
+    fn context(
+        &mut self,
+        call: &Call<'_>,
+        target: &SelectedReplica<'_>,
+        time: Duration,
+    ) -> RequestContext {
         let request_source = self.source_of_read(call, target);
         let options = self.options;
         let limit = options.kind.execution_limit(&call.config().requests);
@@ -413,7 +424,7 @@ impl<'a> Attempts<'a> {
         let limit = limit.min(time).max(Duration::from_millis(1));
         // The leader may have changed during a pause since the replica was chosen.
         let region = self.selector.region();
-        let is_leader = region.peers()[region.leader_place()].peer.id == target.peer.id;
+        let is_leader = region.peers()[region.leader_index()].peer.id == target.peer.id;
         let region = region.ver_id();
         let attempt = AttemptContext {
             region_id: region.id,
@@ -434,7 +445,7 @@ impl<'a> Attempts<'a> {
         };
         RequestContext {
             attempt,
-            shared: call.profile().context().clone(),
+            shared: call.options().context().clone(),
         }
     }
 
@@ -447,8 +458,8 @@ impl<'a> Attempts<'a> {
     }
 
     /// The source of a read, if its caller has named one. Writes are sent with the caller's own.
-    fn source_of_read(&mut self, call: &Call<'_>, target: &Target<'_>) -> String {
-        let Some(source) = &call.profile().source else {
+    fn source_of_read(&mut self, call: &Call<'_>, target: &SelectedReplica<'_>) -> String {
+        let Some(source) = &call.options().source else {
             return String::new();
         };
         match self.options.kind {
@@ -466,7 +477,7 @@ impl<'a> Attempts<'a> {
     async fn on_region_error(
         &mut self,
         call: &mut Call<'_>,
-        target: &Target<'_>,
+        target: &SelectedReplica<'_>,
         error: errorpb::Error,
     ) -> Result<Option<Relocate>> {
         let error = RegionError::classify(error);
@@ -479,24 +490,24 @@ impl<'a> Attempts<'a> {
             return Err(cause);
         }
         match verdict.then {
-            Then::Retry | Then::Postpone(_) | Then::Probe => Ok(None),
-            Then::Backoff(kind) => {
+            RetryDecision::Retry | RetryDecision::Postpone(_) | RetryDecision::Probe => Ok(None),
+            RetryDecision::Backoff(kind) => {
                 call.back_off(kind, cause).await?;
                 Ok(None)
             }
-            Then::Relocate => {
+            RetryDecision::Relocate => {
                 let backoff = error.relocation_backoff(has_new_regions);
                 Ok(Some(Relocate { backoff, cause }))
             }
-            Then::Fail => Err(cause),
-            Then::Close => Err(Error::Closed),
+            RetryDecision::Fail => Err(cause),
+            RetryDecision::Close => Err(Error::Closed),
         }
     }
 
     async fn on_transport_error(
         &mut self,
         call: &mut Call<'_>,
-        target: &Target<'_>,
+        target: &SelectedReplica<'_>,
         error: TransportError,
     ) -> Result<()> {
         self.failed(error.may_have_been_sent());
@@ -509,12 +520,12 @@ impl<'a> Attempts<'a> {
         self.last = Some(error.clone());
         match verdict.then {
             // The store is probed all the same, or the next request would go there, too.
-            then if is_last && then != Then::Probe => return Err(error),
-            Then::Close => return Err(Error::Closed),
-            Then::Fail => return Err(error),
+            then if is_last && then != RetryDecision::Probe => return Err(error),
+            RetryDecision::Close => return Err(Error::Closed),
+            RetryDecision::Fail => return Err(error),
             // Begun even without time left: calls with short timeouts would otherwise never learn that
             // a store does not answer.
-            Then::Probe => {
+            RetryDecision::Probe => {
                 let probe = self.cluster.stores.probe(call.io(), target.contacted());
                 let found = call.wait(Why::StoreProbe, probe).await;
                 let found = match found {
@@ -531,8 +542,8 @@ impl<'a> Attempts<'a> {
                     call.back_off(BackoffKind::TikvRpc, error).await?;
                 }
             }
-            Then::Backoff(kind) => call.back_off(kind, error).await?,
-            Then::Retry | Then::Postpone(_) | Then::Relocate => {
+            RetryDecision::Backoff(kind) => call.back_off(kind, error).await?,
+            RetryDecision::Retry | RetryDecision::Postpone(_) | RetryDecision::Relocate => {
                 call.check(&error)?;
             }
         }
@@ -543,8 +554,8 @@ impl<'a> Attempts<'a> {
     fn carry_out(
         &self,
         call: &Call<'_>,
-        target: &Target<'_>,
-        verdict: &Verdict,
+        target: &SelectedReplica<'_>,
+        verdict: &RegionVerdict,
         error: &RegionError,
     ) -> bool {
         let mut has_new_regions = false;

@@ -26,7 +26,7 @@ pub(crate) struct StoreHealth {
     reads_us: AtomicU64,
     /// Milliseconds on the driver's clock at which it last responded to unattended work.
     cleanup_ms: AtomicU64,
-    signs: Mutex<Signs>,
+    signs: Mutex<SlownessSignals>,
 }
 
 impl StoreHealth {
@@ -84,7 +84,7 @@ impl StoreHealth {
         (reads >= READS_MIN).then(|| Duration::from_micros(us / reads))
     }
 
-    fn update(&self, change: impl FnOnce(&mut Signs)) {
+    fn update(&self, change: impl FnOnce(&mut SlownessSignals)) {
         let mut signs = self.signs.lock();
         change(&mut signs);
         let until = signs.slow_until().as_nanos();
@@ -111,7 +111,7 @@ fn median(mut means: Vec<Duration>) -> Option<Duration> {
 
 /// What says that a store is slow.
 #[derive(Debug, Default)]
-struct Signs {
+struct SlownessSignals {
     marked_until: Instant,
     /// Its reads take too long.
     late_until: Instant,
@@ -123,7 +123,7 @@ struct Signs {
     score: Option<(u8, Instant)>,
 }
 
-impl Signs {
+impl SlownessSignals {
     fn slow_until(&self) -> Instant {
         self.marked_until
             .max(self.late_until)

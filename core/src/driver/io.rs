@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRequest};
 use super::contract::{Driver, Span, Ticket};
-use super::responder::Wait;
-use super::task_progress::Progress;
+use super::responder::ReplySlot;
+use super::task_progress::TaskProgress;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, TransportError};
 use crate::base::sync::RwLock;
@@ -70,7 +70,7 @@ struct TaskDriver {
     /// Set while the task is polled. The driver's reference count is contended, so it is incremented once per poll, not
     /// per use.
     polled: RwLock<Option<Arc<dyn Driver>>>,
-    progress: Progress,
+    progress: TaskProgress,
 }
 
 impl TaskDriver {
@@ -144,7 +144,7 @@ impl<'d> Io<'d> {
     }
 
     /// The progress of this background task, also before it is recorded. `None` for a call of the application.
-    pub(crate) fn task_progress(&self) -> Option<&Progress> {
+    pub(crate) fn task_progress(&self) -> Option<&TaskProgress> {
         match &self.driver {
             DriverRef::Task(task) => Some(&task.progress),
             _ => None,
@@ -152,7 +152,7 @@ impl<'d> Io<'d> {
     }
 
     /// The progress of this background task, if it is recorded.
-    pub(crate) fn progress(&self) -> Option<&Progress> {
+    pub(crate) fn progress(&self) -> Option<&TaskProgress> {
         self.task_progress()
             .filter(|progress| progress.is_started())
     }
@@ -383,7 +383,7 @@ where
     let task = Arc::new(TaskDriver {
         weak: Arc::downgrade(driver),
         polled: RwLock::default(),
-        progress: Progress::default(),
+        progress: TaskProgress::default(),
     });
     let io = Io::begin(DriverRef::Task(task.clone()), label, driver.now(), false);
     // Periodic work runs as long as its client, and is not slow for that.
@@ -413,7 +413,7 @@ pub(crate) struct Perform<'a, 'd> {
 
 enum Stage<'a> {
     New(Action<'a>),
-    Started(Arc<Wait>, Ticket),
+    Started(Arc<ReplySlot>, Ticket),
     Ended,
 }
 
@@ -447,7 +447,7 @@ impl<'a> Perform<'a, '_> {
     }
 
     /// Stops waiting without cancelling the action. Returns its reply, if it has started and not ended.
-    pub(crate) fn detach(&mut self) -> Option<Arc<Wait>> {
+    pub(crate) fn detach(&mut self) -> Option<Arc<ReplySlot>> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Started(wait, _) => {
                 self.note_sent();
@@ -464,7 +464,7 @@ impl Future for Perform<'_, '_> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
         match &self.stage {
             Stage::New(action) => {
-                let (wait, responder) = Wait::new(self.io.label, self.io.began, cx);
+                let (wait, responder) = ReplySlot::new(self.io.label, self.io.began, cx);
                 // A reply that comes before this returns has woken the task.
                 let started = self
                     .io

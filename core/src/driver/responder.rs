@@ -12,7 +12,7 @@ use crate::base::time::Instant;
 ///
 /// Dropped without an answer, it fails the action: nobody waits for ever. Either wakes the task that
 /// waits, so do neither under a lock that this task may need.
-pub struct Responder(Option<Arc<Wait>>);
+pub struct Responder(Option<Arc<ReplySlot>>);
 
 impl Responder {
     /// Hands in the result of the action.
@@ -48,20 +48,20 @@ impl fmt::Debug for Responder {
 }
 
 /// What a task that waits shares with the responder.
-pub(crate) struct Wait {
+pub(crate) struct ReplySlot {
     label: &'static str,
     began: Instant,
-    state: Mutex<State>,
+    state: Mutex<ResponderState>,
 }
 
-struct State {
+struct ResponderState {
     /// Whom to wake; `None` once the action has ended.
     waker: Option<Waker>,
     /// What the driver answered, until the task takes it.
     reply: Option<Reply>,
 }
 
-impl Wait {
+impl ReplySlot {
     /// What the call named `label`, which began at `began`, waits with, and what the driver answers
     /// with.
     pub(crate) fn new(
@@ -69,10 +69,10 @@ impl Wait {
         began: Instant,
         cx: &Context<'_>,
     ) -> (Arc<Self>, Responder) {
-        let wait = Arc::new(Wait {
+        let wait = Arc::new(ReplySlot {
             label,
             began,
-            state: Mutex::new(State {
+            state: Mutex::new(ResponderState {
                 waker: Some(cx.waker().clone()),
                 reply: None,
             }),

@@ -12,13 +12,13 @@ use crate::base::time::Instant;
 
 /// The progress of a task. Nothing is recorded before [`start`](Self::start).
 #[derive(Default)]
-pub(crate) struct Progress {
+pub(crate) struct TaskProgress {
     is_started: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<ProgressState>,
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct State {
+pub(crate) struct ProgressState {
     /// When the last batch was completed, or the limit began to apply.
     pub(crate) advanced_at: Instant,
     /// The store of each request in flight, and when it was sent.
@@ -29,7 +29,7 @@ pub(crate) struct State {
     pub(crate) has_slow_requests: bool,
 }
 
-impl Progress {
+impl TaskProgress {
     pub(crate) fn start(&self) {
         self.is_started.store(true, Ordering::Relaxed);
         self.state.lock().requests.clear();
@@ -63,7 +63,7 @@ impl Progress {
         }
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> ProgressState {
         self.state.lock().clone()
     }
 }

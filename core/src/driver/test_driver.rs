@@ -16,17 +16,17 @@ use crate::driver::{Driver, Responder, Task, Ticket};
 use crate::wire::command::{Command, Response};
 use crate::wire::context::RequestContext;
 
-type Answer = Box<dyn FnMut(&Command) -> Response + Send>;
+type ScriptedResponse = Box<dyn FnMut(&Command) -> Response + Send>;
 type OnSpawn = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct TestDriver {
-    state: Mutex<State>,
+    state: Mutex<TestDriverState>,
 }
 
-struct State {
+struct TestDriverState {
     now: Instant,
     sleeps: Vec<(u64, Why)>,
-    answer: Answer,
+    answer: ScriptedResponse,
     tasks: Vec<Task>,
     /// Sleeps until the deadlines of callers.
     deadlines: Vec<(Instant, Responder)>,
@@ -43,13 +43,13 @@ struct State {
 }
 
 impl TestDriver {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, TestDriverState> {
         self.state.lock().unwrap()
     }
 
     /// A driver whose servers answer by a function.
     pub(crate) fn new(answer: impl FnMut(&Command) -> Response + Send + 'static) -> Arc<Self> {
-        let state = State {
+        let state = TestDriverState {
             now: Instant::ZERO,
             sleeps: Vec::new(),
             answer: Box::new(answer),

@@ -17,7 +17,7 @@ use crate::base::time::Instant;
 /// The state, and what became of the requests in it.
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
-    phase: Phase,
+    phase: BreakerState,
     since: Instant,
     /// The number of states before this one. Results of requests that were sent in another one don't count.
     number: u64,
@@ -27,7 +27,7 @@ pub(super) struct Breaker {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
+enum BreakerState {
     #[default]
     Closed,
     Open,
@@ -46,20 +46,20 @@ impl Breaker {
             };
         }
         let may_send = match self.phase {
-            Phase::Closed => true,
-            Phase::Open => false,
-            Phase::HalfOpen => self.admitted < config.probes,
+            BreakerState::Closed => true,
+            BreakerState::Open => false,
+            BreakerState::HalfOpen => self.admitted < config.probes,
         };
         self.admitted += u32::from(may_send);
         may_send.then_some(self.number)
     }
 
     /// The state that begins now.
-    fn next(&self, config: &CircuitBreaker, now: Instant) -> Option<Phase> {
+    fn next(&self, config: &CircuitBreaker, now: Instant) -> Option<BreakerState> {
         let has_lasted = |time| now.since(self.since) >= time;
         match self.phase {
-            Phase::Closed if !has_lasted(config.window) => None,
-            Phase::Closed => {
+            BreakerState::Closed if !has_lasted(config.window) => None,
+            BreakerState::Closed => {
                 let ended = u64::from(self.succeeded) + u64::from(self.failed);
                 let enough = config
                     .window
@@ -67,13 +67,19 @@ impl Breaker {
                     .as_secs();
                 let percent = u64::from(self.failed) * 100 / ended.max(1);
                 let trips = ended >= enough && percent >= u64::from(config.error_percent);
-                Some(if trips { Phase::Open } else { Phase::Closed })
+                Some(if trips {
+                    BreakerState::Open
+                } else {
+                    BreakerState::Closed
+                })
             }
-            Phase::Open => has_lasted(config.cool_down).then_some(Phase::HalfOpen),
-            Phase::HalfOpen if self.failed > 0 => Some(Phase::Open),
-            Phase::HalfOpen if self.succeeded >= config.probes => Some(Phase::Closed),
+            BreakerState::Open => has_lasted(config.cool_down).then_some(BreakerState::HalfOpen),
+            BreakerState::HalfOpen if self.failed > 0 => Some(BreakerState::Open),
+            BreakerState::HalfOpen if self.succeeded >= config.probes => Some(BreakerState::Closed),
             // A request that was dropped has no result: others are sent instead.
-            Phase::HalfOpen => has_lasted(config.cool_down).then_some(Phase::HalfOpen),
+            BreakerState::HalfOpen => {
+                has_lasted(config.cool_down).then_some(BreakerState::HalfOpen)
+            }
         }
     }
 
@@ -159,11 +165,11 @@ mod tests {
     #[test]
     fn some_requests_find_out_whether_pd_has_recovered() {
         for (results, phase) in [
-            (vec![false, false], Phase::Closed),
-            (vec![false, true], Phase::Open),
-            (vec![true], Phase::Open),
-            (vec![false], Phase::HalfOpen),
-            (vec![], Phase::HalfOpen),
+            (vec![false, false], BreakerState::Closed),
+            (vec![false, true], BreakerState::Open),
+            (vec![true], BreakerState::Open),
+            (vec![false], BreakerState::HalfOpen),
+            (vec![], BreakerState::HalfOpen),
         ] {
             let mut breaker = after_window(0, 10);
             assert!(breaker.admit(&config(), at(2)).is_none());
@@ -178,7 +184,7 @@ mod tests {
             }
             let admitted = breaker.admit(&config(), at(13)).is_some();
             assert_eq!(breaker.phase, phase, "{results:?}");
-            assert_eq!(admitted, phase == Phase::Closed, "{results:?}");
+            assert_eq!(admitted, phase == BreakerState::Closed, "{results:?}");
             // Whatever became of them, others follow.
             assert!(breaker.admit(&config(), at(23)).is_some(), "{results:?}");
         }

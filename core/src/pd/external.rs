@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use tikv_proto::pdpb;
 
-use super::Pd;
+use super::PdClient;
 use crate::base::error::{Error, Result};
 use crate::base::time::Timestamp;
 use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
 
-impl Pd {
+impl PdClient {
     /// The timestamp that was last [set](Self::set_external_timestamp), zero if none was.
     pub(crate) async fn external_timestamp(
         self: &Arc<Self>,

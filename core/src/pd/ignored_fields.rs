@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use tikv_proto::resource_manager::{KeyspaceIdValue, ListResourceGroupsRequest};
 
-use super::Pd;
+use super::PdClient;
 use crate::base::error::{Feature, Result};
 use crate::call::Call;
 use crate::wire::command::{Command, Response};
 use crate::wire::support::unsupported_by_pd;
 
-impl Pd {
+impl PdClient {
     /// Sends any request to the leader, until it responds or the budget is used up.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use tikv_proto::keyspacepb::{
     get_all_keyspaces_request, keyspace_meta,
 };
 
-use super::{Pd, is_final, says};
+use super::{PdClient, is_final, says};
 use crate::base::error::{Error, Result};
 use crate::base::keyspace::{ID_MAX, Keyspace};
 use crate::base::wait_reason::BackoffKind;
@@ -29,7 +29,7 @@ pub(crate) struct KeyspaceFound {
     pub(super) has_own_gc: bool,
 }
 
-impl Pd {
+impl PdClient {
     /// Looks up the keyspace of the client, and names regions by its keys from then on. If PD has not enabled a new
     /// keyspace yet, this waits for it. By name, PD finds a keyspace only once its regions have been split.
     ///

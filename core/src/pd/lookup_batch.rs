@@ -28,23 +28,23 @@ pub(super) enum Query {
 /// The look-ups of one client.
 #[derive(Default)]
 pub(super) struct Queries {
-    last: Mutex<Weak<Batch>>,
+    last: Mutex<Weak<LookupBatch>>,
 }
 
 /// Look-ups that share a request.
-pub(super) struct Batch {
+pub(super) struct LookupBatch {
     /// The response to the request before, which is to be waited for.
-    pub(super) before: Option<Answer>,
+    pub(super) before: Option<BatchResponse>,
     /// `None` once it is sent.
     request: Mutex<Option<QueryRegionRequest>>,
-    pub(super) answer: Answer,
+    pub(super) answer: BatchResponse,
 }
 
-type Answer = Arc<Flight<Result<Arc<QueryRegionResponse>>>>;
+type BatchResponse = Arc<Flight<Result<Arc<QueryRegionResponse>>>>;
 
 /// Where a response says which region was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ResponseIndex {
     Key(usize),
     PrevKey(usize),
     Id(u64),
@@ -53,7 +53,7 @@ pub(super) enum Place {
 impl Queries {
     /// Adds a look-up to the request that is not sent yet, or to a new one. The caller has to send a new one,
     /// for which the last value is `true`.
-    pub(super) fn add(&self, query: Query) -> (Arc<Batch>, Place, bool) {
+    pub(super) fn add(&self, query: Query) -> (Arc<LookupBatch>, ResponseIndex, bool) {
         let mut last = self.last.lock();
         let before = last.upgrade();
         if let Some(batch) = &before
@@ -64,7 +64,7 @@ impl Queries {
         }
         let mut request = QueryRegionRequest::default();
         let place = put(&mut request, query);
-        let batch = Arc::new(Batch {
+        let batch = Arc::new(LookupBatch {
             before: before.map(|before| before.answer.clone()),
             request: Mutex::new(Some(request)),
             answer: Arc::default(),
@@ -74,32 +74,32 @@ impl Queries {
     }
 }
 
-impl Batch {
+impl LookupBatch {
     /// The request, which takes no more look-ups.
     pub(super) fn take(&self) -> QueryRegionRequest {
         self.request.lock().take().unwrap_or_default()
     }
 }
 
-fn put(request: &mut QueryRegionRequest, query: Query) -> Place {
+fn put(request: &mut QueryRegionRequest, query: Query) -> ResponseIndex {
     match query {
         Query::Holding { key, with_buckets } => {
             request.need_buckets |= with_buckets;
             request.keys.push(key);
-            Place::Key(request.keys.len() - 1)
+            ResponseIndex::Key(request.keys.len() - 1)
         }
         Query::Before(key) => {
             request.prev_keys.push(key);
-            Place::PrevKey(request.prev_keys.len() - 1)
+            ResponseIndex::PrevKey(request.prev_keys.len() - 1)
         }
         Query::Id(id) => {
             request.ids.push(id);
-            Place::Id(id)
+            ResponseIndex::Id(id)
         }
     }
 }
 
-impl Place {
+impl ResponseIndex {
     /// The region that was found, if there was one.
     ///
     /// # Errors
@@ -107,9 +107,9 @@ impl Place {
     /// The response leaves the look-up out.
     pub(super) fn region(self, response: &QueryRegionResponse) -> Result<Option<PdRegion>> {
         let id = match self {
-            Place::Key(index) => response.key_id_map.get(index),
-            Place::PrevKey(index) => response.prev_key_id_map.get(index),
-            Place::Id(id) => return Ok(region_in(response, id)),
+            ResponseIndex::Key(index) => response.key_id_map.get(index),
+            ResponseIndex::PrevKey(index) => response.prev_key_id_map.get(index),
+            ResponseIndex::Id(id) => return Ok(region_in(response, id)),
         };
         let id = id.ok_or_else(|| Error::protocol("PD left out a region that was asked for"))?;
         Ok(region_in(response, *id))
@@ -143,16 +143,16 @@ mod tests {
     fn look_ups_share_the_request_that_is_not_sent_yet() {
         let queries = Queries::default();
         let (first, place, is_new) = queries.add(holding("a"));
-        assert!(is_new && first.before.is_none() && place == Place::Key(0));
+        assert!(is_new && first.before.is_none() && place == ResponseIndex::Key(0));
         assert_eq!(first.take().keys, ["a"]);
         // The first one is under way.
         let (second, place, is_new) = queries.add(holding("b"));
-        assert!(is_new && place == Place::Key(0));
+        assert!(is_new && place == ResponseIndex::Key(0));
         assert!(Arc::ptr_eq(second.before.as_ref().unwrap(), &first.answer));
         for (query, expected) in [
-            (Query::Before("c".into()), Place::PrevKey(0)),
-            (holding("d"), Place::Key(1)),
-            (Query::Before("e".into()), Place::PrevKey(1)),
+            (Query::Before("c".into()), ResponseIndex::PrevKey(0)),
+            (holding("d"), ResponseIndex::Key(1)),
+            (Query::Before("e".into()), ResponseIndex::PrevKey(1)),
         ] {
             let (batch, place, is_new) = queries.add(query);
             assert!(Arc::ptr_eq(&batch, &second) && !is_new && place == expected);
@@ -211,15 +211,15 @@ mod tests {
             ..Default::default()
         };
         for (place, id) in [
-            (Place::Key(0), Some(7)),
-            (Place::Key(1), None),
-            (Place::Key(2), Some(7)),
-            (Place::Key(3), None),
-            (Place::PrevKey(0), Some(8)),
+            (ResponseIndex::Key(0), Some(7)),
+            (ResponseIndex::Key(1), None),
+            (ResponseIndex::Key(2), Some(7)),
+            (ResponseIndex::Key(3), None),
+            (ResponseIndex::PrevKey(0), Some(8)),
         ] {
             let found = place.region(&response).unwrap();
             assert_eq!(found.map(|found| found.region.id), id, "{place:?}");
         }
-        assert!(Place::PrevKey(1).region(&response).is_err());
+        assert!(ResponseIndex::PrevKey(1).region(&response).is_err());
     }
 }

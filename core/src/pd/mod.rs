@@ -55,7 +55,7 @@ use crate::base::per_thread::ReadMostly;
 use crate::base::sync::Mutex;
 use crate::base::time::Instant;
 use crate::base::wait_reason::{BackoffKind, Why};
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::driver::action::{Endpoint, Rpc};
 use crate::driver::io::Io;
 use crate::task::singleflight::Flights;
@@ -111,7 +111,7 @@ impl PdRegion {
 }
 
 /// The way to PD.
-pub(crate) struct Pd {
+pub(crate) struct PdClient {
     members: ReadMostly<Members>,
     cluster_id: AtomicU64,
     /// Since when no leader has been found, in nanoseconds on the driver's clock.
@@ -129,21 +129,21 @@ pub(crate) struct Pd {
     overwritten_safe_point: AtomicU64,
     timestamps: Timestamps,
     breaker: Mutex<Breaker>,
-    profile: Arc<Profile>,
+    call_options: Arc<CallOptions>,
     mode: KeyMode,
     /// The client's keyspace, as loaded from PD.
     keyspace: OnceLock<KeyspaceFound>,
 }
 
-impl Pd {
+impl PdClient {
     pub(crate) fn new(
         endpoints: impl IntoIterator<Item = String>,
         tls: bool,
         mode: KeyMode,
-        profile: Arc<Profile>,
+        call_options: Arc<CallOptions>,
     ) -> Result<Self> {
         let members = Members::new(endpoints, tls)?;
-        Ok(Pd {
+        Ok(PdClient {
             members: ReadMostly::new(members),
             cluster_id: AtomicU64::new(0),
             lost_since: AtomicU64::new(NOT_LOST),
@@ -157,7 +157,7 @@ impl Pd {
             overwritten_safe_point: AtomicU64::new(0),
             timestamps: Timestamps::default(),
             breaker: Mutex::default(),
-            profile,
+            call_options,
             mode,
             keyspace: OnceLock::new(),
         })
@@ -168,7 +168,7 @@ impl Pd {
         KeyCodec::new(self.mode, self.keyspace.get().map(|found| found.id))
     }
 
-    /// Zero until [`Pd::refresh`] succeeded once.
+    /// Zero until [`PdClient::refresh`] succeeded once.
     pub(crate) fn cluster_id(&self) -> u64 {
         self.cluster_id.load(Ordering::Relaxed)
     }
@@ -178,7 +178,7 @@ impl Pd {
         let pd = self.clone();
         self.refreshes
             .join(io, "pd_member_refresh", (), move |io| async move {
-                let mut call = Call::new(&io, &pd.profile, 0);
+                let mut call = Call::new(&io, &pd.call_options, 0);
                 let found = pd.ask_members(&mut call).await;
                 if let Err(cause) = &found {
                     pd.on_lost(&io, cause);
@@ -188,7 +188,7 @@ impl Pd {
             .await?
     }
 
-    /// As [`Pd::refresh`], but no longer than the caller waits.
+    /// As [`PdClient::refresh`], but no longer than the caller waits.
     fn refresh_for<'a>(self: &'a Arc<Self>, call: &'a Call<'_>) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let refresh = self.refresh(call.io());
@@ -335,7 +335,7 @@ impl Pd {
 
     /// The server that forwards requests to the leader, if this client can't reach that.
     fn forwarder(&self) -> Option<Arc<str>> {
-        let is_on = self.profile.config.forwarding;
+        let is_on = self.call_options.config.forwarding;
         is_on.then(|| self.members.read(|members| members.forwarder().cloned()))?
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::pdpb;
 
-use super::lookup_batch::{Batch, Query};
-use super::{Pd, PdRegion, is_final, read};
+use super::lookup_batch::{LookupBatch, Query};
+use super::{PdClient, PdRegion, is_final, read};
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
@@ -23,7 +23,7 @@ enum Member {
     Follower,
 }
 
-impl Pd {
+impl PdClient {
     /// The region that holds a key. An answer without a region counts as a failure and is asked
     /// for again: every key belongs to a region.
     pub(crate) async fn region_by_key(
@@ -183,7 +183,7 @@ impl Pd {
         self: &Arc<Self>,
         io: &Io<'_>,
         to: Member,
-        batch: &Batch,
+        batch: &LookupBatch,
     ) -> Result<Arc<pdpb::QueryRegionResponse>> {
         if let Some(before) = &batch.before {
             // Its result is for others. One that is lost must not hold up these.
@@ -191,7 +191,7 @@ impl Pd {
             let _ = until(io, Some(patience), Why::Response, before.wait()).await;
         }
         // Each caller has a deadline of its own.
-        let mut call = Call::new(io, &self.profile, 0).with_deadline(None);
+        let mut call = Call::new(io, &self.call_options, 0).with_deadline(None);
         let response = match to {
             Member::Leader => self.call_once(&mut call, batch.take()).await,
             Member::Follower => self.ask_follower(&mut call, batch.take()).await,
@@ -206,7 +206,7 @@ impl Pd {
     ) -> Result<pdpb::QueryRegionResponse> {
         let url = self
             .members
-            .read(|members| members.follower(self.profile.random().draw()));
+            .read(|members| members.follower(self.call_options.random().draw()));
         let url = url.ok_or_else(no_region)?;
         request.header = Some(self.header(self.cluster_id()));
         let sent = self.send_to_member(call, &url, request.into()).await;

@@ -10,7 +10,7 @@ use tikv_proto::resource_manager::{
     keyspace_id_value,
 };
 
-use super::{Pd, says};
+use super::{PdClient, says};
 use crate::base::error::{Error, Result};
 use crate::call::Call;
 use crate::wire::command::Command;
@@ -18,7 +18,7 @@ use crate::wire::command::Command;
 /// The group that always exists.
 pub(crate) const DEFAULT_GROUP: &str = "default";
 
-impl Pd {
+impl PdClient {
     /// Says which groups are meant: each keyspace has its own, and so has the cluster without one.
     fn groups_of(&self) -> Option<KeyspaceIdValue> {
         self.keyspace.get().map(|found| KeyspaceIdValue {

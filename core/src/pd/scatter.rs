@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tikv_proto::pdpb;
 
-use super::{Pd, is_final};
+use super::{PdClient, is_final};
 use crate::base::error::{Error, Result};
 use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
@@ -15,7 +15,7 @@ const SCATTER: &[u8] = b"scatter-region";
 /// PD's answer for a region with which it is not doing anything.
 const NO_OPERATOR: &str = "Not Found";
 
-impl Pd {
+impl PdClient {
     /// Has a region scattered, among the regions of `group` if that is not empty. PD leaves a region where
     /// it is if it can't move it now.
     pub(crate) async fn scatter(

@@ -10,13 +10,13 @@ use futures_util::future::{AbortHandle, AbortRegistration, Abortable, Aborted};
 use tikv_proto::pdpb;
 
 use super::lookup_batch::Query;
-use super::{Pd, PdRegion};
+use super::{PdClient, PdRegion};
 use crate::base::error::{Error, Result};
 use crate::base::sync::Mutex;
 use crate::base::wait_reason::Why;
 use crate::call::Call;
 use crate::driver::io::Io;
-use crate::task::key_queue::{Turn, Turns};
+use crate::task::key_queue::{KeyQueues, Turn};
 use crate::task::shared_load::AbortOnDrop;
 use crate::task::singleflight::{detached, until};
 use crate::wire::command::{Command, Response};
@@ -29,7 +29,7 @@ const RECENT_MAX: usize = 10_000;
 /// Queues that the look-ups enter in rotation. The first look-up of each is in flight.
 #[derive(Default)]
 pub(super) struct Lanes {
-    turns: Arc<Turns>,
+    key_queues: Arc<KeyQueues>,
     /// How many look-ups have entered.
     entered: AtomicU64,
     /// Freed when the last look-up ends.
@@ -40,7 +40,7 @@ impl Lanes {
     /// Returns the number of the look-up, too.
     fn enter(&self) -> (u64, Turn, Arc<Recent>) {
         let number = self.entered.fetch_add(1, Ordering::Relaxed);
-        let turn = self.turns.enter(vec![(number % LANES) as u8].into());
+        let turn = self.key_queues.enter(vec![(number % LANES) as u8].into());
         let mut shared = self.recent.lock();
         let recent = shared.upgrade().unwrap_or_default();
         *shared = Arc::downgrade(&recent);
@@ -80,7 +80,7 @@ impl Recent {
     }
 }
 
-impl Pd {
+impl PdClient {
     /// Sends one look-up to the leader, once. Followers reject these requests.
     pub(super) async fn look_up_unbatched(
         self: &Arc<Self>,
@@ -105,7 +105,7 @@ impl Pd {
     ) -> Result<Option<PdRegion>> {
         let (number, turn, recent) = self.lanes.enter();
         // If PD hangs, a long queue must not multiply the time to an error.
-        let queue_deadline = io.now() + self.profile.config.pd.timeout;
+        let queue_deadline = io.now() + self.call_options.config.pd.timeout;
         // A look-up leaves the queue with its caller. Once sent, it runs to its end, which shows how PD is.
         let queued = Abortable::new(turn.wait(), caller);
         match until(io, Some(queue_deadline), Why::Response, queued).await {
@@ -128,7 +128,7 @@ impl Pd {
             ),
         };
         // The caller has a deadline of its own.
-        let mut call = Call::new(io, &self.profile, 0).with_deadline(None);
+        let mut call = Call::new(io, &self.call_options, 0).with_deadline(None);
         let found = region_in(self.call_once(&mut call, Command::from(query)).await?)?;
         Ok(found.inspect(|found| recent.add(requested, found)))
     }

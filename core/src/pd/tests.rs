@@ -10,10 +10,10 @@ use crate::base::keyspace::Keyspace;
 use crate::driver::Driver;
 use crate::driver::test_driver::TestDriver;
 
-fn pd() -> Arc<Pd> {
+fn pd() -> Arc<PdClient> {
     let endpoints = ["http://pd:1".to_owned()];
-    let profile = Arc::new(Profile::new(ProtocolConfig::default(), 7));
-    let pd = Pd::new(endpoints, false, KeyMode::Raw, profile).unwrap();
+    let call_options = Arc::new(CallOptions::new(ProtocolConfig::default(), 7));
+    let pd = PdClient::new(endpoints, false, KeyMode::Raw, call_options).unwrap();
     let leader = pdpb::Member {
         client_urls: vec!["http://pd:1".into()],
         ..Default::default()
@@ -66,7 +66,7 @@ fn before_b(answers: &[Option<(&'static str, &'static str)>]) -> (Vec<&'static s
     });
     let on: Arc<dyn Driver> = driver.clone();
     let (pd, io) = (pd(), Io::new(&on, "test"));
-    let mut call = Call::new(&io, &pd.profile, 40_000);
+    let mut call = Call::new(&io, &pd.call_options, 40_000);
     let found = driver.block_on(pd.region_by_end(&mut call, Some(&"b".into())));
     let start = found.unwrap().region.start_key;
     let asked = asked.lock().unwrap().clone();
@@ -93,7 +93,7 @@ fn a_keyspace_is_not_mistaken_for_the_next_one() {
     });
     let on: Arc<dyn Driver> = driver.clone();
     let (pd, io) = (pd(), Io::new(&on, "test"));
-    let mut call = Call::new(&io, &pd.profile, 40_000);
+    let mut call = Call::new(&io, &pd.call_options, 40_000);
     let found = driver.block_on(pd.enter_keyspace(&mut call, &Keyspace::Id(7)));
     assert_eq!(found, Err(Error::KeyspaceNotFound { name: "7".into() }));
     let found = driver.block_on(pd.enter_keyspace(&mut call, &Keyspace::Id(8)));
@@ -114,7 +114,7 @@ fn the_highest_keyspace_id_does_not_overflow() {
     });
     let on: Arc<dyn Driver> = driver.clone();
     let (pd, io) = (pd(), Io::new(&on, "test"));
-    let mut call = Call::new(&io, &pd.profile, 40_000);
+    let mut call = Call::new(&io, &pd.call_options, 40_000);
     let found = driver.block_on(pd.enter_keyspace(&mut call, &Keyspace::Id(7)));
     assert_eq!(found, Err(Error::KeyspaceNotFound { name: "7".into() }));
 }
@@ -139,7 +139,7 @@ fn units_are_those_of_the_keyspace() {
             has_own_gc: false,
         })
         .unwrap();
-    let mut call = Call::new(&io, &pd.profile, 40_000);
+    let mut call = Call::new(&io, &pd.call_options, 40_000);
     let request = resource_manager::TokenBucketsRequest {
         requests: vec![resource_manager::TokenBucketRequest::default()],
         ..Default::default()
@@ -192,7 +192,7 @@ fn zero_is_no_minimal_timestamp() {
     let driver = TestDriver::new(|_| Response::GetMinTs(Default::default()));
     let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
     let io = Io::new(&on, "test");
-    let found = driver.block_on(pd.min_timestamp(&mut Call::new(&io, &pd.profile, 1)));
+    let found = driver.block_on(pd.min_timestamp(&mut Call::new(&io, &pd.call_options, 1)));
     let Err(Error::Unavailable(gave_up)) = found else {
         panic!("{found:?}");
     };
@@ -207,7 +207,7 @@ fn a_method_that_pd_does_not_have_is_no_temporary_failure() {
     }
     let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
     let io = Io::new(&on, "test");
-    let found = driver.block_on(pd.gc_state(&mut Call::new(&io, &pd.profile, 40_000)));
+    let found = driver.block_on(pd.gc_state(&mut Call::new(&io, &pd.call_options, 40_000)));
     assert!(!found.unwrap_err().is_temporary());
     assert!(driver.sleeps().is_empty());
 }

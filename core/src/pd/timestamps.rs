@@ -16,7 +16,7 @@ use tikv_proto::tsopb::{
 use tikv_proto::{pdpb, tsopb};
 
 use super::gc::NULL_KEYSPACE;
-use super::{Pd, is_final, is_unimplemented};
+use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Advertiser, Error, Result};
@@ -69,7 +69,7 @@ impl Timestamps {
     }
 }
 
-impl Pd {
+impl PdClient {
     /// A new timestamp.
     pub(crate) async fn timestamp(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
         loop {
@@ -214,7 +214,7 @@ impl Pd {
         let look_ups = &self.timestamps.look_ups;
         let found = look_ups.join(io, "timestamp_allocator", (), async move |io| {
             let found = pd
-                .find_allocator(&mut Call::new(&io, &pd.profile, 0))
+                .find_allocator(&mut Call::new(&io, &pd.call_options, 0))
                 .await?;
             pd.timestamps
                 .allocator

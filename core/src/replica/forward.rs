@@ -26,14 +26,14 @@ impl Selector<'_> {
         let mut places = known.into_iter().chain(0..self.replicas.len());
         let proxy = places.find(|place| self.is_proxy(*place));
         if proxy.is_none() {
-            self.fail_store(self.region.leader_place(), now);
+            self.fail_store(self.region.leader_index(), now);
             self.region.invalidate(InvalidReason::Other, now);
         }
         proxy
     }
 
     fn is_proxy(&self, place: usize) -> bool {
-        place != self.region.leader_place()
+        place != self.region.leader_index()
             && self.replicas[place].attempts == 0
             && self.region.peers()[place].store.liveness() == Liveness::Reachable
             && !self.is_stale(place)
@@ -42,7 +42,7 @@ impl Selector<'_> {
     /// Whether the next attempt can go through another store, after one failed that went straight to the
     /// leader.
     pub(super) fn can_forward(&self) -> bool {
-        let leader = self.region.leader_place();
+        let leader = self.region.leader_index();
         self.options.forwarding
             && self.options.read_type == ReplicaRead::Leader
             && self.replicas.len() > 1

@@ -1,7 +1,7 @@
 //! Which replica of a region a request goes to, attempt after attempt.
 //!
 //! A [`Selector`] lives as long as one request stays with one region. It is asked for the next
-//! [`Target`] and given the result; it answers with a [`Verdict`] and carries out what the
+//! [`SelectedReplica`] and given the result; it answers with a [`RegionVerdict`] and carries out what the
 //! verdict says of the request, the region and the store. It sends nothing, waits for nothing and
 //! reads no clock. (client-go: `replicaSelector`)
 
@@ -26,15 +26,15 @@ use crate::base::time::Instant;
 use crate::base::wait_reason::BackoffKind;
 use crate::driver::action::Endpoint;
 use crate::replica::score::{Candidate, Criteria};
-use crate::routing::store::{Label, Liveness, ResolveState, Store};
+use crate::routing::store::{Label, Liveness, ResolveState, StoreEntry};
 use crate::routing::{
-    Effect, Flag, Hint, InvalidReason, Region, RegionError, ReplicaFlag, Route, Then, Verdict,
-    has_store_failed, judge, transport_verdict,
+    CachedRegion, Effect, Flag, Hint, InvalidReason, RegionError, RegionVerdict, ReplicaFlag,
+    RetryDecision, Route, has_store_failed, judge, transport_verdict,
 };
 
 /// What a request wants of its replicas. The default is a write: only the leader can take it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Options<'a> {
+pub(crate) struct SelectorOptions<'a> {
     pub(crate) read_type: ReplicaRead,
     /// Whether it is a read command. Only such go to a replica as replica reads.
     pub(crate) is_read: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Options<'a> {
     pub(crate) stale_read: bool,
     /// Whether the caller limited the time of a read so that another replica is asked instead
     /// of a slow one waited for.
-    pub(crate) is_impatient: bool,
+    pub(crate) has_attempt_timeout: bool,
     /// Whether it carries the coprocessor tasks of several regions.
     pub(crate) is_batched: bool,
     /// Whether only a leader may serve it. Followers are still asked who leads.
@@ -58,9 +58,9 @@ pub(crate) struct Options<'a> {
 
 /// One attempt: to whom, and how.
 #[derive(Clone, Debug)]
-pub(crate) struct Target<'a> {
+pub(crate) struct SelectedReplica<'a> {
     pub(crate) peer: metapb::Peer,
-    pub(crate) store: &'a Arc<Store>,
+    pub(crate) store: &'a Arc<StoreEntry>,
     pub(crate) endpoint: Cow<'a, Arc<Endpoint>>,
     /// The store that forwards the request, if the peer's can't be reached.
     pub(crate) via: Option<Via>,
@@ -79,13 +79,13 @@ pub(crate) struct Target<'a> {
 /// A store that forwards requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Via {
-    pub(crate) store: Arc<Store>,
+    pub(crate) store: Arc<StoreEntry>,
     pub(crate) endpoint: Arc<Endpoint>,
 }
 
-impl Target<'_> {
+impl SelectedReplica<'_> {
     /// The store that the request is sent to, by whichever way it gets to its replica.
-    pub(crate) fn contacted(&self) -> &Arc<Store> {
+    pub(crate) fn contacted(&self) -> &Arc<StoreEntry> {
         self.via.as_ref().map_or(self.store, |via| &via.store)
     }
 }
@@ -100,9 +100,9 @@ pub(crate) struct Pause {
 /// Chooses the replica of each attempt of one request. (client-go: `replicaSelector`)
 #[derive(Debug)]
 pub(crate) struct Selector<'a> {
-    region: &'a Arc<Region>,
+    region: &'a Arc<CachedRegion>,
     /// As the request began, until only the leader can be asked, or busy replicas no longer be avoided.
-    options: Options<'a>,
+    options: SelectorOptions<'a>,
     /// In the order of the region's peers.
     replicas: SmallVec<[Replica; 5]>,
     /// Whether a leader is asked for a stale version: not once a plain read was fallen back to.
@@ -184,7 +184,11 @@ enum Ties<'a> {
 
 impl<'a> Selector<'a> {
     /// Begins with a region that was looked up for the request. `random` decides between equals.
-    pub(crate) fn new(region: &'a Arc<Region>, options: Options<'a>, random: &'a Random) -> Self {
+    pub(crate) fn new(
+        region: &'a Arc<CachedRegion>,
+        options: SelectorOptions<'a>,
+        random: &'a Random,
+    ) -> Self {
         let replicas = region
             .peers()
             .iter()
@@ -212,13 +216,13 @@ impl<'a> Selector<'a> {
     }
 
     /// The region of the request.
-    pub(crate) fn region(&self) -> &'a Arc<Region> {
+    pub(crate) fn region(&self) -> &'a Arc<CachedRegion> {
         self.region
     }
 
     /// The next attempt. `None`: there is nobody left to ask, or the region is not what it was;
     /// first wait for [`last_pause`](Selector::last_pause), then locate the region again.
-    pub(crate) fn next(&mut self, now: Instant) -> Option<Target<'a>> {
+    pub(crate) fn next(&mut self, now: Instant) -> Option<SelectedReplica<'a>> {
         self.target = None;
         if !std::mem::take(&mut self.once_more) && !self.region.is_valid(now) {
             // The region may have expired during backoff. The cache uses the time of the last request, and would
@@ -257,12 +261,12 @@ impl<'a> Selector<'a> {
         self.stays_stale = choice.stale_read;
         self.target = Some(choice);
         let pause = self.take_pause(peer.store.id()).map(Box::new);
-        Some(Target {
+        Some(SelectedReplica {
             peer: peer.peer,
             store: &peer.store,
             endpoint,
             via,
-            is_leader: choice.place == self.region.leader_place(),
+            is_leader: choice.place == self.region.leader_index(),
             replica_read: choice.replica_read,
             stale_read: choice.stale_read,
             busy_threshold_ms: self.options.busy_threshold_ms,
@@ -319,23 +323,27 @@ impl<'a> Selector<'a> {
 
     /// The attempt was answered by a region error. What the verdict's effects say of the request,
     /// its replica, its store and the validity and leader of its region is done already.
-    pub(crate) fn on_region_error(&mut self, error: &RegionError, now: Instant) -> Verdict {
+    pub(crate) fn on_region_error(&mut self, error: &RegionError, now: Instant) -> RegionVerdict {
         let hint = match error {
             RegionError::NotLeader { leader: Some(peer) } => self.hint(peer),
             _ => Hint::Foreign,
         };
         let verdict = judge(error, &self.route(hint));
         self.carry_out(&verdict, now);
-        if let (Then::Postpone(kind), Some(store)) = (verdict.then, self.target_store()) {
+        if let (RetryDecision::Postpone(kind), Some(store)) = (verdict.then, self.target_store()) {
             let cause = error.to_error(self.region.id(), store.id());
             self.defer_pause(Pause { kind, cause });
         }
         verdict
     }
 
-    /// The attempt failed on its way. After [`Then::Probe`], call
+    /// The attempt failed on its way. After [`RetryDecision::Probe`], call
     /// [`on_probed`](Selector::on_probed).
-    pub(crate) fn on_transport_error(&mut self, error: &TransportError, now: Instant) -> Verdict {
+    pub(crate) fn on_transport_error(
+        &mut self,
+        error: &TransportError,
+        now: Instant,
+    ) -> RegionVerdict {
         let verdict = transport_verdict(error, &self.route(Hint::Foreign));
         self.carry_out(&verdict, now);
         verdict
@@ -351,7 +359,7 @@ impl<'a> Selector<'a> {
     }
 
     fn leader_path(&mut self, now: Instant) -> Option<Choice> {
-        let leader = self.region.leader_place();
+        let leader = self.region.leader_index();
         let plain = |place, stays_stale| Choice {
             place,
             proxy: None,
@@ -391,7 +399,7 @@ impl<'a> Selector<'a> {
     }
 
     fn mixed_path(&mut self, now: Instant) -> Option<Choice> {
-        let leader = self.region.leader_place();
+        let leader = self.region.leader_index();
         if self.options.stale_read
             && self.attempts == 2
             && self.replicas[leader].attempts == 0
@@ -423,7 +431,7 @@ impl<'a> Selector<'a> {
             }
             None => self.best_or_give_up(&criteria, now)?,
         };
-        let leader = self.region.leader_place();
+        let leader = self.region.leader_index();
         let (replica_read, stale_read) = if !self.options.stale_read {
             (self.options.is_read && place != leader, false)
         } else {
@@ -448,7 +456,7 @@ impl<'a> Selector<'a> {
         if best.is_some() {
             return best;
         }
-        let leader = self.region.leader_place();
+        let leader = self.region.leader_index();
         if self.replicas[leader].has(ReplicaFlag::SuspectNotLeader) {
             self.replicas[leader].clear(ReplicaFlag::SuspectNotLeader);
             if self.is_usable(leader) {
@@ -493,7 +501,7 @@ impl<'a> Selector<'a> {
         let replica = &self.replicas[place];
         let peer = &self.region.peers()[place];
         Candidate {
-            is_leader: place == self.region.leader_place(),
+            is_leader: place == self.region.leader_index(),
             is_learner: peer.peer.role() == metapb::PeerRole::Learner,
             is_stale: self.is_stale(place),
             is_lost: peer.store.liveness() == Liveness::Unreachable,
@@ -512,7 +520,7 @@ impl<'a> Selector<'a> {
         let store = &self.region.peers()[place].store;
         let is_back = store.liveness() == Liveness::Reachable
             && store.resolve_state() == ResolveState::Resolved;
-        is_back || place == self.region.leader_place()
+        is_back || place == self.region.leader_index()
     }
 
     fn matches_labels(&self, place: usize) -> bool {
@@ -550,7 +558,7 @@ impl<'a> Selector<'a> {
     }
 
     fn route(&self, hint: Hint) -> Route {
-        let leader = self.region.leader_place();
+        let leader = self.region.leader_index();
         let target = self.target;
         let leader_holds = self.options.read_type == ReplicaRead::Leader
             && self.is_usable(leader)
@@ -561,7 +569,7 @@ impl<'a> Selector<'a> {
             leader_tried: self.replicas[leader].attempts > 0,
             leader_holds,
             reads_replica: target.is_some_and(|t| t.replica_read || t.stale_read),
-            is_impatient: self.options.is_read && self.options.is_impatient,
+            has_attempt_timeout: self.options.is_read && self.options.has_attempt_timeout,
             has_busy_threshold: self.avoids_busy(),
             is_batched: self.options.is_batched,
             is_repeated: target.is_some_and(|t| self.replicas[t.place].idle_replies > 0),
@@ -582,7 +590,7 @@ impl<'a> Selector<'a> {
         }
     }
 
-    fn carry_out(&mut self, verdict: &Verdict, now: Instant) {
+    fn carry_out(&mut self, verdict: &RegionVerdict, now: Instant) {
         for effect in &verdict.effects {
             match *effect {
                 Effect::Invalidate(reason) => self.region.invalidate(reason, now),
@@ -609,7 +617,7 @@ impl<'a> Selector<'a> {
         }
     }
 
-    fn with_target(&mut self, act: impl FnOnce(&mut Replica, &Store)) {
+    fn with_target(&mut self, act: impl FnOnce(&mut Replica, &StoreEntry)) {
         if let Some(target) = self.target {
             let store = &self.region.peers()[target.place].store;
             act(&mut self.replicas[target.place], store);
@@ -622,7 +630,7 @@ impl<'a> Selector<'a> {
         store.fail(self.replicas[place].epoch, now);
     }
 
-    fn target_store(&self) -> Option<&Arc<Store>> {
+    fn target_store(&self) -> Option<&Arc<StoreEntry>> {
         let target = self.target?;
         Some(&self.region.peers()[target.place].store)
     }
@@ -643,7 +651,7 @@ impl<'a> Selector<'a> {
     }
 
     fn count_busy(&mut self) {
-        let leader = self.region.leader_place();
+        let leader = self.region.leader_index();
         let on_leader = self.target.is_some_and(|target| target.place == leader);
         let probes = self.options.read_type == ReplicaRead::Leader
             && !self.options.stale_read

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tikv_proto::kvrpcpb::IsolationLevel;
 
-use super::Options;
+use super::SelectorOptions;
 use crate::base::error::{Error, Result};
 use crate::base::time::Timestamp;
 use crate::routing::store::Label;
@@ -145,10 +145,10 @@ impl ReadOptions {
 
     /// What one request wants that reads so many keys. A stale read that has `met_lock` goes on at the
     /// leader, where the lock is resolved first.
-    pub(crate) fn of_request(&self, keys: u32, met_lock: bool) -> Options<'_> {
-        let leader = Options {
+    pub(crate) fn of_request(&self, keys: u32, met_lock: bool) -> SelectorOptions<'_> {
+        let leader = SelectorOptions {
             is_read: true,
-            ..Options::default()
+            ..SelectorOptions::default()
         };
         if self.stale_read && met_lock {
             return leader;
@@ -158,7 +158,7 @@ impl ReadOptions {
             ReplicaChoice::Fixed(read_type) => *read_type,
             ReplicaChoice::ByKeys(choose) => choose(keys as usize),
         };
-        Options {
+        SelectorOptions {
             read_type,
             stale_read: self.stale_read,
             labels: &self.labels,

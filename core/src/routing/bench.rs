@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tikv_proto::metapb;
 
 use super::store::StoreTable;
-use super::{InsertMode, Lookup, Region, RegionCache, RegionData, Ttl};
+use super::{CachedRegion, InsertMode, Lookup, RegionCache, RegionData, RegionTtl};
 use crate::base::key::{Key, KeyRange};
 use crate::base::time::Instant;
 
@@ -30,7 +30,7 @@ impl RegionTable {
             .collect();
         stores.update(&listed);
         let mut table = RegionTable {
-            cache: RegionCache::new(Ttl::new(7)),
+            cache: RegionCache::new(RegionTtl::new(7)),
             stores,
             regions: 0,
         };
@@ -95,8 +95,8 @@ impl RegionTable {
             invalidate_old: false,
             from_pd_leader: true,
         };
-        let built: Result<Arc<Region>, _> =
-            Region::build(data, &self.stores, self.cache.ttl(), NOW);
+        let built: Result<Arc<CachedRegion>, _> =
+            CachedRegion::build(data, &self.stores, self.cache.ttl(), NOW);
         if let Ok(region) = built {
             self.cache.insert(region, mode, NOW);
         }

@@ -13,7 +13,8 @@ use tikv_proto::metapb;
 use super::index::RegionIndex;
 use super::store::{Liveness, StoreTable};
 use super::{
-    BuildError, Flag, InsertMode, Inserted, InvalidReason, Region, RegionData, RegionVerId, Ttl,
+    BuildError, CachedRegion, Flag, InsertMode, Inserted, InvalidReason, RegionData, RegionTtl,
+    RegionVerId,
 };
 use crate::base::key::{Key, KeyRange};
 use crate::base::per_thread::ReadMostly;
@@ -23,17 +24,17 @@ use crate::base::time::Instant;
 #[derive(Debug)]
 pub(crate) struct RegionCache {
     index: ReadMostly<RegionIndex>,
-    ttl: Ttl,
+    ttl: RegionTtl,
 }
 
 /// What the cache knows of a key.
 #[derive(Clone, Debug)]
 pub(crate) enum Lookup {
     /// This region holds it.
-    Hit(Arc<Region>),
+    Hit(Arc<CachedRegion>),
     /// This region holds it and may be used. The caller must also reload it: only one caller gets
     /// this result.
-    Reload(Arc<Region>),
+    Reload(Arc<CachedRegion>),
     /// It must be loaded.
     Miss(MissReason),
 }
@@ -67,9 +68,9 @@ impl MissReason {
 
 /// Keys of one region.
 #[derive(Clone, Debug)]
-pub(crate) struct Group {
+pub(crate) struct RegionKeys {
     /// The region.
-    pub(crate) region: Arc<Region>,
+    pub(crate) region: Arc<CachedRegion>,
     /// Which of the keys.
     pub(crate) keys: Range<usize>,
 }
@@ -78,7 +79,7 @@ pub(crate) struct Group {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Grouped {
     /// In the order of the keys.
-    pub(crate) groups: SmallVec<[Group; 1]>,
+    pub(crate) groups: SmallVec<[RegionKeys; 1]>,
     /// The first key whose region must be loaded; nothing from it on is grouped.
     pub(crate) missing: Option<usize>,
 }
@@ -87,14 +88,14 @@ pub(crate) struct Grouped {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cover {
     /// Cached, in order.
-    pub(crate) regions: Vec<Arc<Region>>,
+    pub(crate) regions: Vec<Arc<CachedRegion>>,
     /// To be loaded, in order.
     pub(crate) holes: Vec<KeyRange>,
 }
 
 impl RegionCache {
     /// An empty cache whose regions live for `ttl`.
-    pub(crate) fn new(ttl: Ttl) -> Self {
+    pub(crate) fn new(ttl: RegionTtl) -> Self {
         RegionCache {
             index: ReadMostly::default(),
             ttl,
@@ -102,7 +103,7 @@ impl RegionCache {
     }
 
     /// How long regions live.
-    pub(crate) fn ttl(&self) -> Ttl {
+    pub(crate) fn ttl(&self) -> RegionTtl {
         self.ttl
     }
 
@@ -117,7 +118,7 @@ impl RegionCache {
     }
 
     /// Whatever is cached of the region of `key`, usable or not.
-    pub(crate) fn covering(&self, key: &[u8]) -> Option<Arc<Region>> {
+    pub(crate) fn covering(&self, key: &[u8]) -> Option<Arc<CachedRegion>> {
         self.index.read(|index| index.at(key).cloned())
     }
 
@@ -134,13 +135,13 @@ impl RegionCache {
 
     /// The region of `key` if it is usable as it is.
     /// (client-go: `TryLocateKey`)
-    pub(crate) fn peek(&self, key: &[u8], now: Instant) -> Option<Arc<Region>> {
+    pub(crate) fn peek(&self, key: &[u8], now: Instant) -> Option<Arc<CachedRegion>> {
         let region = self.covering(key)?;
         is_usable(&region, now).then_some(region)
     }
 
     /// The region of this id and epoch, whatever its state.
-    pub(crate) fn get(&self, ver_id: RegionVerId) -> Option<Arc<Region>> {
+    pub(crate) fn get(&self, ver_id: RegionVerId) -> Option<Arc<CachedRegion>> {
         self.index.read(|index| index.by_ver_id(ver_id).cloned())
     }
 
@@ -148,7 +149,7 @@ impl RegionCache {
     ///
     /// # Errors
     ///
-    /// See [`Region::build`].
+    /// See [`CachedRegion::build`].
     pub(crate) fn load(
         &self,
         data: RegionData,
@@ -156,12 +157,17 @@ impl RegionCache {
         mode: InsertMode,
         now: Instant,
     ) -> Result<Inserted, BuildError> {
-        let region = Region::build(data, stores, self.ttl, now)?;
+        let region = CachedRegion::build(data, stores, self.ttl, now)?;
         Ok(self.insert(region, mode, now))
     }
 
     /// Puts a region in, unless something newer is there.
-    pub(crate) fn insert(&self, region: Arc<Region>, mode: InsertMode, now: Instant) -> Inserted {
+    pub(crate) fn insert(
+        &self,
+        region: Arc<CachedRegion>,
+        mode: InsertMode,
+        now: Instant,
+    ) -> Inserted {
         self.index.write(|index| index.insert(region, mode, now))
     }
 
@@ -170,17 +176,17 @@ impl RegionCache {
     /// (client-go: `OnRegionEpochNotMatch`)
     pub(crate) fn on_epoch_not_match(
         &self,
-        old: &Arc<Region>,
+        old: &Arc<CachedRegion>,
         current: Vec<RegionData>,
         answered_by: u64,
         stores: &StoreTable,
         now: Instant,
-    ) -> Vec<Arc<Region>> {
+    ) -> Vec<Arc<CachedRegion>> {
         let same_epoch = |data: &RegionData| RegionVerId::of(&data.meta) == old.ver_id();
         if !current.iter().any(same_epoch) {
             old.invalidate(InvalidReason::EpochNotMatch, now);
         }
-        let old_leader = old.peers()[old.leader_place()].peer;
+        let old_leader = old.peers()[old.leader_index()].peer;
         let mode = InsertMode {
             invalidate_old: true,
             from_pd_leader: false,
@@ -214,7 +220,7 @@ impl RegionCache {
                 break;
             };
             let keys = place..place + 1;
-            grouped.groups.push(Group { region, keys });
+            grouped.groups.push(RegionKeys { region, keys });
         }
         grouped
     }
@@ -267,7 +273,7 @@ impl RegionCache {
     }
 
     /// The regions from a range's start on, a page of them. The lock is held for no longer.
-    fn page(&self, range: &KeyRange) -> Vec<Arc<Region>> {
+    fn page(&self, range: &KeyRange) -> Vec<Arc<CachedRegion>> {
         self.index
             .read(|index| index.overlapping(range).take(PAGE).cloned().collect())
     }
@@ -276,7 +282,7 @@ impl RegionCache {
     /// ready what should be loaded again; returns where to go on next time. Called after loads, and periodically
     /// with [`GC_REGIONS`]. (client-go: `gcRoundFunc`)
     pub(crate) fn collect(&self, cursor: &Key, limit: usize, now: Instant) -> Key {
-        let scanned: Vec<Arc<Region>> = self
+        let scanned: Vec<Arc<CachedRegion>> = self
             .index
             .read(|index| index.from(cursor).take(limit).cloned().collect());
         let mut dead = Vec::new();
@@ -303,7 +309,7 @@ impl RegionCache {
 
 /// Reads all it needs of the region before it counts a reference: counting first would make memory
 /// deliver the region's lines one after the other.
-fn judge_found(found: Option<&Arc<Region>>, now: Instant) -> Lookup {
+fn judge_found(found: Option<&Arc<CachedRegion>>, now: Instant) -> Lookup {
     let Some(region) = found else {
         return Lookup::Miss(MissReason::Missing);
     };
@@ -320,13 +326,13 @@ fn judge_found(found: Option<&Arc<Region>>, now: Instant) -> Lookup {
     }
 }
 
-fn is_usable(region: &Region, now: Instant) -> bool {
+fn is_usable(region: &CachedRegion, now: Instant) -> bool {
     !region.has_flag(Flag::DelayedReady) && region.is_valid(now)
 }
 
 /// Step by step a region that should be loaded again comes to be, so that a store's failure does
 /// not make all its regions load at once.
-fn age(region: &Region) {
+fn age(region: &CachedRegion) {
     if region.has_flag(Flag::DelayedReady) {
         return;
     }

@@ -13,12 +13,12 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use super::tree::{KeyTree, Keyed};
-use super::{InvalidReason, Region, RegionVerId};
+use super::{CachedRegion, InvalidReason, RegionVerId};
 use crate::base::key::{Key, KeyRange};
 use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Instant;
 
-impl Keyed for Arc<Region> {
+impl Keyed for Arc<CachedRegion> {
     fn key(&self) -> &Key {
         self.start()
     }
@@ -27,8 +27,8 @@ impl Keyed for Arc<Region> {
 /// Regions by start key and by id.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RegionIndex {
-    sorted: KeyTree<Arc<Region>>,
-    by_id: HashMap<u64, Arc<Region>, FixedState>,
+    sorted: KeyTree<Arc<CachedRegion>>,
+    by_id: HashMap<u64, Arc<CachedRegion>, FixedState>,
 }
 
 /// How an insertion treats what it replaces.
@@ -46,17 +46,17 @@ pub(crate) struct InsertMode {
 #[derive(Clone, Debug)]
 pub(crate) enum Inserted {
     /// It is in the cache now.
-    Added(Arc<Region>),
+    Added(Arc<CachedRegion>),
     /// The same region was there already and goes on, with what is new about it.
-    Kept(Arc<Region>),
+    Kept(Arc<CachedRegion>),
     /// Something newer is there. The region is usable for the request that loaded it, at worst a
     /// server refuses it.
-    Stale(Arc<Region>),
+    Stale(Arc<CachedRegion>),
 }
 
 impl Inserted {
     /// The region to use.
-    pub(crate) fn region(&self) -> &Arc<Region> {
+    pub(crate) fn region(&self) -> &Arc<CachedRegion> {
         match self {
             Inserted::Added(region) | Inserted::Kept(region) | Inserted::Stale(region) => region,
         }
@@ -74,14 +74,14 @@ impl RegionIndex {
     }
 
     /// The region that holds `key`, whatever its state.
-    pub(crate) fn at(&self, key: &[u8]) -> Option<&Arc<Region>> {
+    pub(crate) fn at(&self, key: &[u8]) -> Option<&Arc<CachedRegion>> {
         let region = self.sorted.floor(key)?;
         region.ends_after(key).then_some(region)
     }
 
     /// The region whose keys end at or after `end` and begin before it; `None` is the end of all
     /// keys.
-    pub(crate) fn before(&self, end: Option<&[u8]>) -> Option<&Arc<Region>> {
+    pub(crate) fn before(&self, end: Option<&[u8]>) -> Option<&Arc<CachedRegion>> {
         let last = match end {
             None => self.sorted.last(),
             Some(end) => self.sorted.below(end),
@@ -90,12 +90,12 @@ impl RegionIndex {
     }
 
     /// The region of this id, whatever its state.
-    pub(crate) fn by_id(&self, id: u64) -> Option<&Arc<Region>> {
+    pub(crate) fn by_id(&self, id: u64) -> Option<&Arc<CachedRegion>> {
         self.by_id.get(&id)
     }
 
     /// The region of this id and epoch, whatever its state.
-    pub(crate) fn by_ver_id(&self, ver_id: RegionVerId) -> Option<&Arc<Region>> {
+    pub(crate) fn by_ver_id(&self, ver_id: RegionVerId) -> Option<&Arc<CachedRegion>> {
         self.by_id(ver_id.id).filter(|r| r.ver_id() == ver_id)
     }
 
@@ -103,7 +103,7 @@ impl RegionIndex {
     pub(crate) fn overlapping<'a>(
         &'a self,
         range: &'a KeyRange,
-    ) -> impl Iterator<Item = &'a Arc<Region>> {
+    ) -> impl Iterator<Item = &'a Arc<CachedRegion>> {
         let first = self
             .sorted
             .floor(range.start())
@@ -118,13 +118,18 @@ impl RegionIndex {
     pub(crate) fn from<'a>(
         &'a self,
         key: &[u8],
-    ) -> impl Iterator<Item = &'a Arc<Region>> + use<'a> {
+    ) -> impl Iterator<Item = &'a Arc<CachedRegion>> + use<'a> {
         self.sorted.from(key)
     }
 
     /// Puts a region in, unless something newer is there.
-    pub(crate) fn insert(&mut self, new: Arc<Region>, mode: InsertMode, now: Instant) -> Inserted {
-        let counts = |old: &Region| {
+    pub(crate) fn insert(
+        &mut self,
+        new: Arc<CachedRegion>,
+        mode: InsertMode,
+        now: Instant,
+    ) -> Inserted {
+        let counts = |old: &CachedRegion| {
             let doubted = old
                 .invalid_for(now)
                 .is_some_and(|age| age >= BELIEVE_PD_AFTER);
@@ -140,9 +145,9 @@ impl RegionIndex {
                 return Inserted::Kept(old.clone());
             }
         }
-        let mut replaced: SmallVec<[Arc<Region>; 4]> = SmallVec::new();
+        let mut replaced: SmallVec<[Arc<CachedRegion>; 4]> = SmallVec::new();
         replaced.extend(self.overlapping(new.range()).cloned());
-        let is_newer = |old: &Arc<Region>| old.ver_id().ver > new.ver_id().ver && counts(old);
+        let is_newer = |old: &Arc<CachedRegion>| old.ver_id().ver > new.ver_id().ver && counts(old);
         if replaced.iter().any(is_newer) {
             return Inserted::Stale(new);
         }
@@ -165,8 +170,8 @@ impl RegionIndex {
     }
 
     /// Takes a region out, unless another object has taken its place meanwhile.
-    pub(crate) fn remove(&mut self, region: &Arc<Region>) {
-        let same = |there: &Arc<Region>| Arc::ptr_eq(there, region);
+    pub(crate) fn remove(&mut self, region: &Arc<CachedRegion>) {
+        let same = |there: &Arc<CachedRegion>| Arc::ptr_eq(there, region);
         if self.sorted.get(region.start()).is_some_and(same) {
             self.sorted.remove(region.start());
         }
@@ -177,7 +182,7 @@ impl RegionIndex {
 }
 
 /// What a region keeps across its versions.
-fn inherit(new: &Region, old: &Region) {
+fn inherit(new: &CachedRegion, old: &CachedRegion) {
     if let Some(buckets) = old.buckets() {
         new.update_buckets(buckets);
     }

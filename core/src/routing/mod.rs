@@ -1,6 +1,6 @@
 //! Regions: what is known of who serves which keys, and what a region's refusal means.
 //!
-//! [`RegionCache`] holds [`Region`]s and is asked for every request. It is a hint: the server's
+//! [`RegionCache`] holds [`CachedRegion`]s and is asked for every request. It is a hint: the server's
 //! check of the epoch is the truth. Nothing here asks PD (the loader does, and inserts), sends, or
 //! waits; the time is passed in.
 //!
@@ -36,8 +36,8 @@ pub(crate) use index::{InsertMode, Inserted};
 pub(crate) use ranges::{adjoin, covers, in_order, merge, remaining};
 pub(crate) use region::Buckets;
 pub(crate) use region::{BuildError, RegionData};
-pub(crate) use region::{Flag, InvalidReason, Region, RegionPeer, RegionVerId, Ttl};
+pub(crate) use region::{CachedRegion, Flag, InvalidReason, RegionPeer, RegionTtl, RegionVerId};
 pub(crate) use region_error::{
-    Effect, Hint, RegionError, ReplicaFlag, Route, Then, Verdict, has_store_failed, judge,
-    transport_verdict,
+    Effect, Hint, RegionError, RegionVerdict, ReplicaFlag, RetryDecision, Route, has_store_failed,
+    judge, transport_verdict,
 };

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::Region;
+use super::CachedRegion;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
 
@@ -77,10 +77,13 @@ pub(crate) fn adjoin<'a>(
 /// Cached regions and loaded ones, in order. What was loaded is newer: cached regions that it
 /// covers are dropped, those that it overlaps only in part are kept beside it.
 /// (client-go: `batchLocateRangesMerger`)
-pub(crate) fn merge(cached: Vec<Arc<Region>>, loaded: Vec<Arc<Region>>) -> Vec<Arc<Region>> {
-    let mut merged: Vec<Arc<Region>> = Vec::with_capacity(cached.len() + loaded.len());
+pub(crate) fn merge(
+    cached: Vec<Arc<CachedRegion>>,
+    loaded: Vec<Arc<CachedRegion>>,
+) -> Vec<Arc<CachedRegion>> {
+    let mut merged: Vec<Arc<CachedRegion>> = Vec::with_capacity(cached.len() + loaded.len());
     let mut cached = cached.into_iter().peekable();
-    let mut reached: Option<Arc<Region>> = None;
+    let mut reached: Option<Arc<CachedRegion>> = None;
     for next in loaded {
         // Right behind the last loaded one there is no room for a cached one.
         let adjoins = reached
@@ -99,7 +102,7 @@ pub(crate) fn merge(cached: Vec<Arc<Region>>, loaded: Vec<Arc<Region>>) -> Vec<A
     merged
 }
 
-fn is_covered(region: &Region, reached: Option<&Region>) -> bool {
+fn is_covered(region: &CachedRegion, reached: Option<&CachedRegion>) -> bool {
     reached.is_some_and(|reached| match (region.end(), reached.end()) {
         (_, None) => true,
         (None, Some(_)) => false,

@@ -326,7 +326,7 @@ pub(crate) struct Route {
     pub(crate) reads_replica: bool,
     /// Whether it is a read whose time the caller limited: another replica is asked at once when
     /// one takes too long.
-    pub(crate) is_impatient: bool,
+    pub(crate) has_attempt_timeout: bool,
     /// Whether replicas that would take too long are to be avoided.
     pub(crate) has_busy_threshold: bool,
     /// Whether it carries the coprocessor tasks of several regions.
@@ -358,16 +358,16 @@ pub(crate) enum Hint {
 
 /// What to do about an error.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Verdict {
+pub(crate) struct RegionVerdict {
     /// What becomes of the request.
-    pub(crate) then: Then,
+    pub(crate) then: RetryDecision,
     /// What was learned, in the order to be carried out.
     pub(crate) effects: SmallVec<[Effect; 3]>,
 }
 
 /// What becomes of the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Then {
+pub(crate) enum RetryDecision {
     /// Ask the selector for the next replica, at once.
     Retry,
     /// Pause, then ask the selector for the next replica.
@@ -431,36 +431,38 @@ pub(crate) enum ReplicaFlag {
     SuspectNotLeader = 16,
 }
 
-impl Verdict {
-    fn new(then: Then, effects: impl Into<SmallVec<[Effect; 3]>>) -> Self {
-        Verdict {
+impl RegionVerdict {
+    fn new(then: RetryDecision, effects: impl Into<SmallVec<[Effect; 3]>>) -> Self {
+        RegionVerdict {
             then,
             effects: effects.into(),
         }
     }
 
-    fn plain(then: Then) -> Self {
-        Verdict::new(then, smallvec![])
+    fn plain(then: RetryDecision) -> Self {
+        RegionVerdict::new(then, smallvec![])
     }
 }
 
 /// What to do about a region error.
 #[deny(clippy::wildcard_enum_match_arm)] // a new error from TiKV must be judged here
-pub(crate) fn judge(error: &RegionError, route: &Route) -> Verdict {
+pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
     use Effect::{Flag, Invalidate};
     use RegionError as E;
-    let wrong = |reason| Verdict::new(Then::Relocate, smallvec![Invalidate(reason)]);
+    let wrong = |reason| RegionVerdict::new(RetryDecision::Relocate, smallvec![Invalidate(reason)]);
     match error {
-        E::UndeterminedResult { .. } => Verdict::plain(Then::Relocate),
-        E::NotLeader { leader: None } => Verdict::new(
-            Then::Backoff(BackoffKind::RegionScheduling),
+        E::UndeterminedResult { .. } => RegionVerdict::plain(RetryDecision::Relocate),
+        E::NotLeader { leader: None } => RegionVerdict::new(
+            RetryDecision::Backoff(BackoffKind::RegionScheduling),
             smallvec![Flag(ReplicaFlag::NotLeader)],
         ),
         E::NotLeader { leader: Some(_) } => follow(route.hint),
-        E::DiskFull { .. } => Verdict::plain(Then::Backoff(BackoffKind::TikvDiskFull)),
+        E::DiskFull { .. } => {
+            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::TikvDiskFull))
+        }
         // PD lists a former witness as an ordinary peer while it waits for its data, so it would be chosen again.
-        E::IsWitness if route.reads_replica && !route.on_leader => Verdict::new(
-            Then::Retry,
+        E::IsWitness if route.reads_replica && !route.on_leader => RegionVerdict::new(
+            RetryDecision::Retry,
             smallvec![
                 Invalidate(InvalidReason::Other),
                 Effect::DropBusyThreshold,
@@ -469,13 +471,17 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> Verdict {
             ],
         ),
         E::RecoveryInProgress | E::IsWitness => wrong(InvalidReason::Other),
-        E::FlashbackInProgress { .. } if route.reads_replica && !route.on_leader => Verdict::new(
-            Then::Retry,
-            smallvec![Effect::DropBusyThreshold, Effect::AskLeader],
-        ),
-        E::FlashbackInProgress { .. } | E::FlashbackNotPrepared => Verdict::plain(Then::Fail),
-        E::RegionNotFound if !route.leader_tried => Verdict::new(
-            Then::Retry,
+        E::FlashbackInProgress { .. } if route.reads_replica && !route.on_leader => {
+            RegionVerdict::new(
+                RetryDecision::Retry,
+                smallvec![Effect::DropBusyThreshold, Effect::AskLeader],
+            )
+        }
+        E::FlashbackInProgress { .. } | E::FlashbackNotPrepared => {
+            RegionVerdict::plain(RetryDecision::Fail)
+        }
+        E::RegionNotFound if !route.leader_tried => RegionVerdict::new(
+            RetryDecision::Retry,
             smallvec![
                 Invalidate(InvalidReason::Other),
                 Effect::AskLeader,
@@ -486,15 +492,17 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> Verdict {
             wrong(InvalidReason::Other)
         }
         E::EpochNotMatch { .. } if planted(Bug::IgnoreEpochChange) => {
-            Verdict::plain(Then::Backoff(BackoffKind::RegionMiss))
+            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::RegionMiss))
         }
         E::EpochNotMatch { current } if is_no_news(current, route.region) => {
-            Verdict::plain(Then::Backoff(BackoffKind::RegionMiss))
+            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::RegionMiss))
         }
         E::EpochNotMatch { current } if current.is_empty() => wrong(InvalidReason::EpochNotMatch),
-        E::EpochNotMatch { .. } => Verdict::new(Then::Relocate, smallvec![Effect::InsertRegions]),
+        E::EpochNotMatch { .. } => {
+            RegionVerdict::new(RetryDecision::Relocate, smallvec![Effect::InsertRegions])
+        }
         E::BucketVersionNotMatch { .. } => {
-            Verdict::new(Then::Relocate, smallvec![Effect::ReplaceBuckets])
+            RegionVerdict::new(RetryDecision::Relocate, smallvec![Effect::ReplaceBuckets])
         }
         E::ServerIsBusy {
             estimated_wait,
@@ -502,43 +510,49 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> Verdict {
             ..
         } => busy(*estimated_wait, *is_deadline, route),
         E::StaleCommand => idle(route, None),
-        E::StoreNotMatch { .. } => Verdict::new(
-            Then::Relocate,
+        E::StoreNotMatch { .. } => RegionVerdict::new(
+            RetryDecision::Relocate,
             smallvec![
                 Effect::NeedCheck,
                 Effect::Reconnect,
                 Invalidate(InvalidReason::Other)
             ],
         ),
-        E::RaftEntryTooLarge { .. } | E::InvalidMaxTsUpdate { .. } => Verdict::plain(Then::Fail),
-        E::MaxTimestampNotSynced => Verdict::plain(Then::Backoff(BackoffKind::MaxTsNotSynced)),
-        E::RegionNotInitialized => Verdict::plain(Then::Backoff(BackoffKind::RegionNotInitialized)),
+        E::RaftEntryTooLarge { .. } | E::InvalidMaxTsUpdate { .. } => {
+            RegionVerdict::plain(RetryDecision::Fail)
+        }
+        E::MaxTimestampNotSynced => {
+            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::MaxTsNotSynced))
+        }
+        E::RegionNotInitialized => {
+            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::RegionNotInitialized))
+        }
         E::ReadIndexNotReady | E::ProposalInMergingMode => {
-            Verdict::plain(Then::Backoff(BackoffKind::RegionScheduling))
+            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::RegionScheduling))
         }
         E::DataIsNotReady => idle(route, Some(ReplicaFlag::DataNotReady)),
-        E::DeadlineExceeded { .. } if route.is_impatient => too_slow(),
+        E::DeadlineExceeded { .. } if route.has_attempt_timeout => too_slow(),
         E::DeadlineExceeded { .. } | E::Unknown { .. } => idle(route, None),
     }
 }
 
-/// What to do about a request that failed on its way to TiKV. After [`Then::Probe`] comes
+/// What to do about a request that failed on its way to TiKV. After [`RetryDecision::Probe`] comes
 /// [`has_store_failed`].
-pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> Verdict {
+pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> RegionVerdict {
     match error {
-        TransportError::Closed { .. } => Verdict::plain(Then::Close),
-        TransportError::Refused(_) => Verdict::plain(Then::Fail),
+        TransportError::Closed { .. } => RegionVerdict::plain(RetryDecision::Close),
+        TransportError::Refused(_) => RegionVerdict::plain(RetryDecision::Fail),
         TransportError::Deadline { .. }
         | TransportError::Status {
             code: GRPC_DEADLINE_EXCEEDED,
             ..
-        } if route.is_impatient => too_slow(),
+        } if route.has_attempt_timeout => too_slow(),
         TransportError::Deadline { .. }
         | TransportError::Status { .. }
         | TransportError::Address { .. }
         | TransportError::Connect { .. }
         | TransportError::Broken { .. }
-        | TransportError::Decode { .. } => Verdict::plain(Then::Probe),
+        | TransportError::Decode { .. } => RegionVerdict::plain(RetryDecision::Probe),
     }
 }
 
@@ -552,24 +566,26 @@ pub(crate) fn has_store_failed(found: Liveness, can_forward: bool) -> bool {
     }
 }
 
-fn follow(hint: Hint) -> Verdict {
+fn follow(hint: Hint) -> RegionVerdict {
     let flag = Effect::Flag(ReplicaFlag::NotLeader);
     match hint {
-        Hint::Foreign => Verdict::new(
-            Then::Retry,
+        Hint::Foreign => RegionVerdict::new(
+            RetryDecision::Retry,
             smallvec![flag, Effect::Invalidate(InvalidReason::StoreNotFound)],
         ),
-        Hint::Unreachable => Verdict::new(Then::Retry, smallvec![flag]),
-        Hint::Good { place } => Verdict::new(Then::Retry, smallvec![flag, Effect::Follow(place)]),
-        Hint::Circular { place } => Verdict::new(
-            Then::Backoff(BackoffKind::RegionScheduling),
+        Hint::Unreachable => RegionVerdict::new(RetryDecision::Retry, smallvec![flag]),
+        Hint::Good { place } => {
+            RegionVerdict::new(RetryDecision::Retry, smallvec![flag, Effect::Follow(place)])
+        }
+        Hint::Circular { place } => RegionVerdict::new(
+            RetryDecision::Backoff(BackoffKind::RegionScheduling),
             smallvec![flag, Effect::SwitchLeader(place)],
         ),
     }
 }
 
-fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> Verdict {
-    if is_deadline && route.is_impatient {
+fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> RegionVerdict {
+    if is_deadline && route.has_attempt_timeout {
         return too_slow();
     }
     let mut effects = SmallVec::new();
@@ -579,7 +595,7 @@ fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> V
             effects.push(Effect::EstimatedWait(wait));
             avoids = route.has_busy_threshold;
             if avoids && route.is_batched {
-                return Verdict::new(Then::Relocate, effects);
+                return RegionVerdict::new(RetryDecision::Relocate, effects);
             }
         }
         None => effects.extend([Effect::MarkSlow, Effect::CountBusy]),
@@ -591,27 +607,27 @@ fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> V
     }
     let kind = BackoffKind::TikvServerBusy;
     let then = match waits_for_leader {
-        true => Then::Backoff(kind),
-        false => Then::Postpone(kind),
+        true => RetryDecision::Backoff(kind),
+        false => RetryDecision::Postpone(kind),
     };
-    Verdict::new(then, effects)
+    RegionVerdict::new(then, effects)
 }
 
 /// The caller set the time so that another replica is asked rather than this one waited for.
-fn too_slow() -> Verdict {
+fn too_slow() -> RegionVerdict {
     let flag = Effect::Flag(ReplicaFlag::DeadlineExceeded);
-    Verdict::new(Then::Retry, smallvec![flag])
+    RegionVerdict::new(RetryDecision::Retry, smallvec![flag])
 }
 
 /// Tried again at once, but not twice in a row at the same replica.
-fn idle(route: &Route, flag: Option<ReplicaFlag>) -> Verdict {
+fn idle(route: &Route, flag: Option<ReplicaFlag>) -> RegionVerdict {
     let mut effects: SmallVec<[Effect; 3]> = smallvec![Effect::CountIdle];
     effects.extend(flag.map(Effect::Flag));
     let then = match route.is_repeated {
-        true => Then::Backoff(BackoffKind::RegionMiss),
-        false => Then::Retry,
+        true => RetryDecision::Backoff(BackoffKind::RegionMiss),
+        false => RetryDecision::Retry,
     };
-    Verdict::new(then, effects)
+    RegionVerdict::new(then, effects)
 }
 
 /// Whether the store knows nothing newer of the region than the client, who may have it from PD:

@@ -17,28 +17,28 @@ use crate::base::sync::{Mutex, MutexGuard};
 
 /// The queues of one client, or of one transaction.
 #[derive(Default)]
-pub(crate) struct Turns {
+pub(crate) struct KeyQueues {
     /// How many queues there are: without any, no lock is taken.
     len: AtomicUsize,
     /// Numbers the tickets.
     next: AtomicU64,
-    queues: Mutex<BTreeMap<Key, VecDeque<Ticket>>>,
+    queues: Mutex<BTreeMap<Key, VecDeque<QueueEntry>>>,
 }
 
-struct Ticket {
+struct QueueEntry {
     number: u64,
     waker: Option<Waker>,
 }
 
 /// A place in a queue; left when this is dropped.
 pub(crate) struct Turn {
-    turns: Arc<Turns>,
+    key_queues: Arc<KeyQueues>,
     key: Key,
     number: u64,
 }
 
-impl Turns {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, VecDeque<Ticket>>> {
+impl KeyQueues {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, VecDeque<QueueEntry>>> {
         self.queues.lock()
     }
 
@@ -48,10 +48,10 @@ impl Turns {
         let queue = queues.entry(key.clone()).or_default();
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let waker = None;
-        queue.push_back(Ticket { number, waker });
+        queue.push_back(QueueEntry { number, waker });
         self.len.store(queues.len(), Ordering::Release);
         Turn {
-            turns: self.clone(),
+            key_queues: self.clone(),
             key,
             number,
         }
@@ -96,7 +96,7 @@ impl Turn {
 
     /// Whether it was not [passed over](Self::pass_over).
     pub(crate) fn is_queued(&self) -> bool {
-        let queues = self.turns.lock();
+        let queues = self.key_queues.lock();
         queues
             .get(&self.key)
             .is_some_and(|queue| find(queue, self.number).is_some())
@@ -104,7 +104,7 @@ impl Turn {
 
     /// The number at the head of the queue.
     pub(crate) fn head(&self) -> Option<u64> {
-        let queues = self.turns.lock();
+        let queues = self.key_queues.lock();
         let head = queues.get(&self.key).and_then(VecDeque::front);
         head.map(|head| head.number)
     }
@@ -112,14 +112,14 @@ impl Turn {
     /// Takes the head out of the queue, if it has this number still.
     pub(crate) fn pass_over(&self, head: u64) {
         if self.head() == Some(head) {
-            self.turns.leave(&self.key, head);
+            self.key_queues.leave(&self.key, head);
         }
     }
 
     /// Waits for the head of the queue.
     pub(crate) async fn wait(&self) {
         poll_fn(|cx| {
-            let mut queues = self.turns.lock();
+            let mut queues = self.key_queues.lock();
             let Some(queue) = queues.get_mut(&self.key) else {
                 return Poll::Ready(());
             };
@@ -137,7 +137,7 @@ impl Turn {
 }
 
 /// The place of a ticket. Numbers are given under the lock of the queues, so each queue is sorted.
-fn find(queue: &VecDeque<Ticket>, number: u64) -> Option<usize> {
+fn find(queue: &VecDeque<QueueEntry>, number: u64) -> Option<usize> {
     queue
         .binary_search_by_key(&number, |ticket| ticket.number)
         .ok()
@@ -145,7 +145,7 @@ fn find(queue: &VecDeque<Ticket>, number: u64) -> Option<usize> {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.turns.leave(&self.key, self.number);
+        self.key_queues.leave(&self.key, self.number);
     }
 }
 
@@ -157,10 +157,10 @@ mod tests {
 
     #[test]
     fn turns_come_in_the_order_of_arrival() {
-        let turns = Arc::<Turns>::default();
+        let key_queues = Arc::<KeyQueues>::default();
         let is_first = |turn: &Turn| turn.wait().now_or_never().is_some();
-        let [first, second, third] = ["k", "k", "k"].map(|key| turns.enter(key.into()));
-        let other = turns.enter("l".into());
+        let [first, second, third] = ["k", "k", "k"].map(|key| key_queues.enter(key.into()));
+        let other = key_queues.enter("l".into());
         assert!(is_first(&first) && is_first(&other));
         assert!(!is_first(&second) && !is_first(&third));
         assert_eq!(third.head(), Some(first.number));
@@ -170,16 +170,19 @@ mod tests {
         drop(first);
         assert!(is_first(&third));
 
-        assert_eq!(turns.first_busy(|key| *key >= "l".into()), Some("l".into()));
+        assert_eq!(
+            key_queues.first_busy(|key| *key >= "l".into()),
+            Some("l".into())
+        );
         drop((third, other));
-        assert_eq!(turns.first_busy(|_| true), None);
-        assert!(turns.lock().is_empty());
+        assert_eq!(key_queues.first_busy(|_| true), None);
+        assert!(key_queues.lock().is_empty());
     }
 
     #[test]
     fn a_turn_that_is_passed_over_harms_nobody() {
-        let turns = Arc::<Turns>::default();
-        let [slow, second, third] = ["k", "k", "k"].map(|key| turns.enter(key.into()));
+        let key_queues = Arc::<KeyQueues>::default();
+        let [slow, second, third] = ["k", "k", "k"].map(|key| key_queues.enter(key.into()));
         second.pass_over(slow.number);
         assert!(second.is_first() && !slow.is_queued() && !slow.is_first());
         assert!(slow.wait().now_or_never().is_some());

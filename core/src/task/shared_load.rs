@@ -34,22 +34,22 @@ impl Drop for AbortOnDrop {
 
 /// The loads in flight, by what they load.
 pub(crate) struct Loads<K, V> {
-    table: Mutex<Table<K, V>>,
+    table: Mutex<LoadTable<K, V>>,
     grace_period: Duration,
     unattended_max: usize,
 }
 
-struct Table<K, V> {
+struct LoadTable<K, V> {
     running: BTreeMap<K, Load<V>>,
     /// How many of them have no waiter.
     unattended: usize,
 }
 
 /// The result is `None` if the load was ended early.
-type Outcome<V> = Arc<Flight<Option<V>>>;
+type LoadResult<V> = Arc<Flight<Option<V>>>;
 
 struct Load<V> {
-    outcome: Outcome<V>,
+    outcome: LoadResult<V>,
     abort: AbortHandle,
     waiters: usize,
     is_past_grace: bool,
@@ -63,7 +63,7 @@ where
     /// Loads of which at most `unattended_max` go on without a waiter.
     pub(crate) fn new(config: &ProtocolConfig, unattended_max: usize) -> Arc<Self> {
         Arc::new(Loads {
-            table: Mutex::new(Table {
+            table: Mutex::new(LoadTable {
                 running: BTreeMap::new(),
                 unattended: 0,
             }),
@@ -106,13 +106,13 @@ where
             load.waiters += 1;
             load.outcome.clone()
         };
-        let handle = |key| Handle {
+        let handle = |key| LoadHandle {
             loads: self.clone(),
             key,
             outcome: outcome.clone(),
         };
         if let Some(registration) = registration {
-            let running = Running(handle(key.clone()));
+            let running = RunningLoad(handle(key.clone()));
             outcome.run(io, label, move |io| async move {
                 let result = Abortable::new(running.run(io, work), registration).await;
                 // Before the waiters wake: a caller that comes after this result must get a newer one.
@@ -120,7 +120,7 @@ where
                 result.ok()
             });
         }
-        let waiter = Waiter(handle(key));
+        let waiter = LoadWaiter(handle(key));
         async move {
             let waiter = waiter;
             waiter.0.outcome.wait().await?.ok_or(Dropped)
@@ -129,13 +129,13 @@ where
 }
 
 /// A reference to one load. A later load of the same key is another one.
-struct Handle<K: Ord, V> {
+struct LoadHandle<K: Ord, V> {
     loads: Arc<Loads<K, V>>,
     key: K,
-    outcome: Outcome<V>,
+    outcome: LoadResult<V>,
 }
 
-impl<K: Ord, V> Handle<K, V> {
+impl<K: Ord, V> LoadHandle<K, V> {
     /// Changes the load if it is in flight, and ends it if it must not go on. `change` returns whether it is done.
     fn update(&self, change: impl FnOnce(&mut Load<V>) -> bool) {
         let mut guard = self.loads.table.lock();
@@ -161,9 +161,9 @@ impl<K: Ord, V> Handle<K, V> {
 }
 
 /// The task of a load, which leaves the table when this is dropped.
-struct Running<K: Ord, V>(Handle<K, V>);
+struct RunningLoad<K: Ord, V>(LoadHandle<K, V>);
 
-impl<K: Ord, V> Running<K, V> {
+impl<K: Ord, V> RunningLoad<K, V> {
     async fn run<Fut: Future<Output = V>>(
         &self,
         io: Io<'static>,
@@ -185,15 +185,15 @@ impl<K: Ord, V> Running<K, V> {
     }
 }
 
-impl<K: Ord, V> Drop for Running<K, V> {
+impl<K: Ord, V> Drop for RunningLoad<K, V> {
     fn drop(&mut self) {
         self.0.update(|_| true);
     }
 }
 
-struct Waiter<K: Ord, V>(Handle<K, V>);
+struct LoadWaiter<K: Ord, V>(LoadHandle<K, V>);
 
-impl<K: Ord, V> Drop for Waiter<K, V> {
+impl<K: Ord, V> Drop for LoadWaiter<K, V> {
     fn drop(&mut self) {
         self.0.update(|load| {
             load.waiters -= 1;

@@ -66,7 +66,7 @@ where
     {
         let (flight, first) = self.enter(&key);
         if first {
-            let entry = Entry {
+            let entry = FlightEntry {
                 flights: self.clone(),
                 key,
             };
@@ -168,12 +168,12 @@ impl Wakers {
 }
 
 /// A waiter of a flight, with its slot while it has one.
-struct Waiter<'a, V> {
+struct FlightWaiter<'a, V> {
     flight: &'a Flight<V>,
     slot: Option<usize>,
 }
 
-impl<V: Clone> Waiter<'_, V> {
+impl<V: Clone> FlightWaiter<'_, V> {
     fn poll(&mut self, waker: &Waker) -> Poll<Result<V, Dropped>> {
         match &mut *lock(&self.flight.state) {
             FlightState::Ended(result) => {
@@ -192,7 +192,7 @@ impl<V: Clone> Waiter<'_, V> {
     }
 }
 
-impl<V> Drop for Waiter<'_, V> {
+impl<V> Drop for FlightWaiter<'_, V> {
     fn drop(&mut self) {
         let Some(slot) = self.slot else { return };
         // Dropped outside of the lock: the last waker may drop its task.
@@ -237,7 +237,7 @@ impl<V: Clone> Flight<V> {
     ///
     /// The work was dropped.
     pub(crate) async fn wait(&self) -> Result<V, Dropped> {
-        let mut waiter = Waiter {
+        let mut waiter = FlightWaiter {
             flight: self,
             slot: None,
         };
@@ -265,12 +265,12 @@ impl<V: Clone> Drop for CompletionGuard<V> {
 }
 
 /// The place of a flight in the table, which it leaves when this is dropped.
-struct Entry<K: Ord, V> {
+struct FlightEntry<K: Ord, V> {
     flights: Arc<Flights<K, V>>,
     key: K,
 }
 
-impl<K: Ord, V> Drop for Entry<K, V> {
+impl<K: Ord, V> Drop for FlightEntry<K, V> {
     fn drop(&mut self) {
         lock(&self.flights.running).remove(&self.key);
     }

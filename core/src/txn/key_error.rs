@@ -5,7 +5,7 @@
 
 use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 
-use super::lock::Lock;
+use super::lock::TxnLock;
 use crate::base::codec;
 use crate::base::error::refusal::{Refusal, locks_lost, rejection, summary};
 use crate::base::error::{
@@ -18,7 +18,7 @@ use crate::base::time::Timestamp;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum KeyFailure {
     /// Another transaction holds a lock, or several share one.
-    Locked(Vec<Lock>),
+    Locked(Vec<TxnLock>),
     /// A key that must not exist does.
     AlreadyExists(Key),
     /// A commit must take a higher timestamp.
@@ -41,7 +41,7 @@ pub(crate) enum KeyFailure {
 impl From<kvrpcpb::KeyError> for KeyFailure {
     fn from(error: kvrpcpb::KeyError) -> Self {
         if let Some(info) = error.locked {
-            return KeyFailure::Locked(Lock::expand(*info));
+            return KeyFailure::Locked(TxnLock::expand(*info));
         }
         if let Some(exists) = error.already_exist {
             return KeyFailure::AlreadyExists(exists.key.into());

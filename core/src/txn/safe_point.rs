@@ -32,7 +32,7 @@ const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
 /// The safe point of one client's cluster.
 #[derive(Default)]
 pub(crate) struct SafePoint {
-    known: Mutex<Known>,
+    known: Mutex<CachedSafePoint>,
     /// The known safe point, and until when it is fresh, in nanoseconds: reads look at these without the lock.
     last: AtomicU64,
     fresh_until: AtomicU64,
@@ -40,7 +40,7 @@ pub(crate) struct SafePoint {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Known {
+struct CachedSafePoint {
     safe_point: Timestamp,
     /// When PD was asked for it.
     at: Option<Instant>,
@@ -48,14 +48,14 @@ struct Known {
     failed: bool,
 }
 
-impl Known {
+impl CachedSafePoint {
     fn is_fresh(self, now: Instant, enough: Duration) -> bool {
         self.at.is_some_and(|at| now.since(at) <= enough)
     }
 }
 
 impl SafePoint {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, CachedSafePoint> {
         self.known.lock()
     }
 
@@ -134,7 +134,7 @@ impl SafePoint {
             .loads
             .join(io, "load_safe_point", (), move |io| async move {
                 let at = io.now();
-                let mut call = Call::new(&io, &cluster.profile, 0);
+                let mut call = Call::new(&io, &cluster.call_options, 0);
                 let loaded = cluster.pd.gc_state_once(&mut call).await;
                 let mut known = this.known();
                 known.failed = loaded.is_err();

@@ -21,7 +21,7 @@ use crate::base::time::Instant;
 use crate::base::wait_reason::Why;
 use crate::cluster::Cluster;
 use crate::driver::io::Io;
-use crate::driver::task_progress::Progress;
+use crate::driver::task_progress::TaskProgress;
 use crate::task::singleflight::until;
 
 /// Runs work for which no caller waits, in a background task, as long as it makes progress.
@@ -66,8 +66,8 @@ pub(crate) async fn limit_after<F: Future>(
 }
 
 /// Returns when the work has to stop.
-async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &Progress) -> Error {
-    let config = &cluster.profile.config;
+async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error {
+    let config = &cluster.call_options.config;
     progress.advance(io.now());
     let (mut next, mut stall) = (io.now() + STALL, None);
     loop {
@@ -96,15 +96,15 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &Progress) -> Error {
             state.caller.strong_count() > 0,
         );
         let goes_on = match judge(idle, silence, has_caller, progress_timeout) {
-            Verdict::Running => {
+            StallVerdict::Running => {
                 stall = None;
                 true
             }
-            Verdict::Stalled => {
+            StallVerdict::Stalled => {
                 stall = stall.or_else(|| cluster.background.stall());
                 stall.is_some()
             }
-            Verdict::Expired => false,
+            StallVerdict::Expired => false,
         };
         if !goes_on {
             cluster.background.on_stopped();
@@ -125,7 +125,7 @@ pub(crate) fn progress_timeout(config: &ProtocolConfig) -> Duration {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum StallVerdict {
     /// It makes progress, backs off, is queued at stores that respond, or has a caller.
     Running,
     /// It continues only within `txn.max_stalled_tasks`.
@@ -141,13 +141,13 @@ fn judge(
     silence: Option<Duration>,
     has_caller: bool,
     progress_timeout: Duration,
-) -> Verdict {
+) -> StallVerdict {
     if idle >= progress_timeout {
-        Verdict::Expired
+        StallVerdict::Expired
     } else if has_caller || idle < STALL || silence.is_none_or(|silence| silence < STALL) {
-        Verdict::Running
+        StallVerdict::Running
     } else {
-        Verdict::Stalled
+        StallVerdict::Stalled
     }
 }
 
@@ -196,15 +196,15 @@ mod tests {
     #[test]
     fn work_is_judged_by_its_progress_and_by_that_of_its_stores() {
         for (idle, silence, expected) in [
-            (0, None, Verdict::Running),
-            (1, Some(60), Verdict::Running),
-            (2, Some(1), Verdict::Running),
-            (19, Some(0), Verdict::Running),
-            (2, Some(2), Verdict::Stalled),
-            (19, None, Verdict::Running),
-            (19, Some(60), Verdict::Stalled),
-            (20, Some(0), Verdict::Expired),
-            (20, None, Verdict::Expired),
+            (0, None, StallVerdict::Running),
+            (1, Some(60), StallVerdict::Running),
+            (2, Some(1), StallVerdict::Running),
+            (19, Some(0), StallVerdict::Running),
+            (2, Some(2), StallVerdict::Stalled),
+            (19, None, StallVerdict::Running),
+            (19, Some(60), StallVerdict::Stalled),
+            (20, Some(0), StallVerdict::Expired),
+            (20, None, StallVerdict::Expired),
         ] {
             let secs = Duration::from_secs;
             let verdict = judge(secs(idle), silence.map(secs), false, secs(20));
@@ -213,9 +213,9 @@ mod tests {
             assert_eq!(
                 awaited,
                 if idle < 20 {
-                    Verdict::Running
+                    StallVerdict::Running
                 } else {
-                    Verdict::Expired
+                    StallVerdict::Expired
                 }
             );
         }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
 
-use super::connect_error::{Failure, Stage};
+use super::connect_error::{ConnectFailure, ConnectStage};
 use super::connection::Connection;
 use crate::config::{Config, GrpcConfig};
 use crate::net::address::{Address, AddressMap};
@@ -85,7 +85,7 @@ impl Dialer {
             TransportError::Address { address, message }
         })?;
         let mapped = self.address_map.get(&server);
-        let (mut stage, limit) = (Stage::Stream, self.config.connect_timeout);
+        let (mut stage, limit) = (ConnectStage::Stream, self.config.connect_timeout);
         let connecting = async {
             let target = mapped.as_ref().unwrap_or(&server).to_string();
             let stream = self
@@ -94,12 +94,12 @@ impl Dialer {
                 .await?;
             let stream = match &self.tls {
                 Some(tls) => {
-                    stage = Stage::Tls;
+                    stage = ConnectStage::Tls;
                     tls.connect(server.host(), stream).await?
                 }
                 None => stream,
             };
-            stage = Stage::Http2;
+            stage = ConnectStage::Http2;
             Connection::handshake(stream, origin, &self.config, tasks).await
         };
         let error = match timeout(limit, catch_panic(connecting)).await {
@@ -111,7 +111,7 @@ impl Dialer {
             Ok(Err(panic)) => io::Error::other(&*panic),
             Err(_) => stage.timed_out(limit),
         };
-        let failure = Failure {
+        let failure = ConnectFailure {
             error,
             stage,
             mapped,

@@ -12,18 +12,18 @@ use crate::net::tls::Rejection;
 
 /// The step at which connecting failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum ConnectStage {
     Stream,
     Tls,
     Http2,
 }
 
-impl Stage {
+impl ConnectStage {
     pub(crate) fn timed_out(self, limit: Duration) -> io::Error {
         let what = match self {
-            Stage::Stream => "no connection",
-            Stage::Tls => "the connection was accepted, but there was no TLS handshake",
-            Stage::Http2 => "the connection was accepted, but the server sent nothing",
+            ConnectStage::Stream => "no connection",
+            ConnectStage::Tls => "the connection was accepted, but there was no TLS handshake",
+            ConnectStage::Http2 => "the connection was accepted, but the server sent nothing",
         };
         let message = format!("{what} within {limit:?} (grpc.connect_timeout)");
         io::Error::new(ErrorKind::TimedOut, message)
@@ -32,9 +32,9 @@ impl Stage {
 
 /// A failed attempt to connect.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub(crate) struct ConnectFailure {
     pub(crate) error: io::Error,
-    pub(crate) stage: Stage,
+    pub(crate) stage: ConnectStage,
     /// The address that was used in place of the server's own.
     pub(crate) mapped: Option<Address>,
     /// Whether any connection of the driver has succeeded.
@@ -42,14 +42,14 @@ pub(crate) struct Failure {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum ConnectVerdict {
     Permanent,
     Temporary,
     /// The server closed the connection without a reason. The core adds what to check if this persists.
     Closed,
 }
 
-impl Failure {
+impl ConnectFailure {
     pub(crate) fn into_error(self, address: &Arc<str>) -> TransportError {
         let (verdict, hint) = self.classify();
         let mut message = match hint {
@@ -61,9 +61,9 @@ impl Failure {
         }
         let (address, message) = (address.clone(), message.into());
         match verdict {
-            Verdict::Permanent => TransportError::Address { address, message },
-            Verdict::Temporary => TransportError::Connect { address, message },
-            Verdict::Closed => TransportError::Broken {
+            ConnectVerdict::Permanent => TransportError::Address { address, message },
+            ConnectVerdict::Temporary => TransportError::Connect { address, message },
+            ConnectVerdict::Closed => TransportError::Broken {
                 address,
                 message,
                 sent: false,
@@ -71,11 +71,11 @@ impl Failure {
         }
     }
 
-    fn classify(&self) -> (Verdict, Option<&'static str>) {
+    fn classify(&self) -> (ConnectVerdict, Option<&'static str>) {
         // Once the certificates have worked, a rejection probably means that they are being renewed.
         let certificate = match self.has_connected {
-            true => Verdict::Temporary,
-            false => Verdict::Permanent,
+            true => ConnectVerdict::Temporary,
+            false => ConnectVerdict::Permanent,
         };
         let is_closed = matches!(
             self.error.kind(),
@@ -83,7 +83,9 @@ impl Failure {
         );
         let is_other_protocol = self.error.get_ref().is_some_and(|it| it.is::<NotHttp2>());
         let (verdict, hint) = match (Rejection::of(&self.error), self.stage) {
-            (Some(Rejection::NotTls), _) => (Verdict::Permanent, "the server does not speak TLS"),
+            (Some(Rejection::NotTls), _) => {
+                (ConnectVerdict::Permanent, "the server does not speak TLS")
+            }
             (Some(Rejection::ServerName), _) => (
                 certificate,
                 "the server's certificate needs its host as a subject alternative name, since the common name is \
@@ -98,17 +100,17 @@ impl Failure {
                 "the server requires a valid client certificate; check `Tls::identity_files`",
             ),
             _ if is_other_protocol => (
-                Verdict::Permanent,
+                ConnectVerdict::Permanent,
                 "the port does not speak plain gRPC: it may be a status port, or require TLS",
             ),
             // Or it is just stopping, so the attempt is worth repeating.
-            (None, Stage::Tls) if is_closed => (
-                Verdict::Temporary,
+            (None, ConnectStage::Tls) if is_closed => (
+                ConnectVerdict::Temporary,
                 "the server closed the connection during the TLS handshake; check that TLS is enabled on the server",
             ),
-            (None, Stage::Http2) if is_closed => return (Verdict::Closed, None),
+            (None, ConnectStage::Http2) if is_closed => return (ConnectVerdict::Closed, None),
             // Also if the host is unknown: names of servers may appear with the servers.
-            (None, _) => return (Verdict::Temporary, None),
+            (None, _) => return (ConnectVerdict::Temporary, None),
         };
         (verdict, Some(hint))
     }
@@ -118,8 +120,8 @@ impl Failure {
 mod tests {
     use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-    use super::Stage::{Http2, Stream, Tls};
-    use super::Verdict::{Closed, Permanent, Temporary};
+    use super::ConnectStage::{Http2, Stream, Tls};
+    use super::ConnectVerdict::{Closed, Permanent, Temporary};
     use super::*;
 
     #[test]
@@ -167,7 +169,7 @@ mod tests {
             (refused(), Http2, false, Permanent),
             (refused(), Http2, true, Temporary),
         ] {
-            let failure = Failure {
+            let failure = ConnectFailure {
                 error,
                 stage,
                 mapped: None,

@@ -45,14 +45,14 @@ pub(crate) struct TsoStream {
     idle_timeout: Duration,
     /// How long PD may take to answer before its stream is given up.
     batch_timeout: Duration,
-    state: Mutex<State>,
+    state: Mutex<TsoState>,
     /// Notified when a deadline is earlier than the task knows.
     earlier: Notify,
 }
 
 #[derive(Debug)]
-struct State {
-    batcher: TsoBatcher<Waiter>,
+struct TsoState {
+    batcher: TsoBatcher<TimestampWaiter>,
     deadlines: Deadlines<TsoTicket>,
     /// When the task wakes by itself.
     wake_at: Instant,
@@ -65,7 +65,7 @@ struct State {
 
 /// A call that waits for a timestamp.
 #[derive(Debug)]
-struct Waiter {
+struct TimestampWaiter {
     reply: Responder,
     slot: u32,
 }
@@ -86,7 +86,7 @@ impl TsoStream {
         };
         Arc::new(TsoStream {
             id,
-            state: Mutex::new(State {
+            state: Mutex::new(TsoState {
                 batcher: TsoBatcher::new(channel.address().clone(), config),
                 deadlines: Deadlines::new(),
                 wake_at: Instant::FAR_FUTURE,
@@ -127,7 +127,7 @@ impl TsoStream {
         let (ticket, writer, notify, start) = {
             let mut state = self.lock();
             let slot = state.deadlines.next_slot();
-            let waiter = Waiter { reply, slot };
+            let waiter = TimestampWaiter { reply, slot };
             match state.batcher.push(request.deadline, waiter) {
                 Ok(ticket) => {
                     state.deadlines.insert(request.deadline, ticket);
@@ -380,7 +380,7 @@ impl TsoStream {
 
     fn change<R>(
         &self,
-        change: impl FnOnce(&mut TsoBatcher<Waiter>, &mut Vec<TsoDone<Waiter>>) -> R,
+        change: impl FnOnce(&mut TsoBatcher<TimestampWaiter>, &mut Vec<TsoDone<TimestampWaiter>>) -> R,
     ) -> R {
         let mut done = Vec::new();
         let result = {
@@ -393,27 +393,27 @@ impl TsoStream {
         result
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, TsoState> {
         // The batcher has no panic in it.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn retire(&mut self, done: &[TsoDone<Waiter>]) {
+impl TsoState {
+    fn retire(&mut self, done: &[TsoDone<TimestampWaiter>]) {
         for done in done {
             self.deadlines.remove(done.completion.slot);
         }
     }
 }
 
-impl Waiter {
+impl TimestampWaiter {
     fn answer(self, result: Result<tikv_core::Timestamp, TransportError>) {
         self.reply.complete(Reply::Timestamp(result));
     }
 }
 
-fn deliver(done: Vec<TsoDone<Waiter>>) {
+fn deliver(done: Vec<TsoDone<TimestampWaiter>>) {
     for done in done {
         done.completion.answer(done.result);
     }

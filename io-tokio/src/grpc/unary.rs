@@ -37,11 +37,11 @@ pub(crate) struct UnaryChannel {
     /// Runs the attempts to connect, independently of the callers: a slow connection is established even if
     /// every caller has a short deadline.
     tasks: Tasks,
-    state: Mutex<State>,
+    state: Mutex<UnaryState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct UnaryState {
     connection: Option<Connection>,
     /// The attempt to connect.
     connecting: Option<Shared<Connecting>>,
@@ -54,7 +54,7 @@ struct State {
     failed_at: Option<Instant>,
 }
 
-impl State {
+impl UnaryState {
     fn uses(&self, connection: &Connection) -> bool {
         self.connection.as_ref().is_some_and(|it| it.is(connection))
     }
@@ -66,7 +66,7 @@ impl State {
 
 /// One encoded request.
 #[derive(Clone)]
-pub(crate) struct Request {
+pub(crate) struct UnaryRequest {
     pub(crate) path: &'static str,
     pub(crate) body: Bytes,
     /// Whether a store answers it. PD does not know compressed messages.
@@ -102,7 +102,7 @@ impl UnaryChannel {
     /// Sends a request; the encoded response, at the latest at the deadline.
     pub(crate) async fn call(
         self: &Arc<Self>,
-        request: Request,
+        request: UnaryRequest,
         deadline: Instant,
     ) -> Result<Bytes, TransportError> {
         let send = async |mut grpc: Grpc<Connection>, request, path| {
@@ -114,7 +114,7 @@ impl UnaryChannel {
     /// As [`call`](Self::call), on a stream that is kept for the next request.
     pub(crate) async fn exchange(
         self: &Arc<Self>,
-        request: Request,
+        request: UnaryRequest,
         deadline: Instant,
     ) -> Result<Bytes, TransportError> {
         let mut used_kept = false;
@@ -146,7 +146,7 @@ impl UnaryChannel {
     /// Sends a request that is answered by a stream, which must begin before the deadline.
     pub(crate) async fn open(
         self: &Arc<Self>,
-        request: Request,
+        request: UnaryRequest,
         deadline: Instant,
     ) -> Result<Streaming<Bytes>, TransportError> {
         let send = async |mut grpc: Grpc<Connection>, request, path| {
@@ -159,7 +159,7 @@ impl UnaryChannel {
     /// Returns the response, and the connection that has carried it.
     async fn send<T>(
         self: &Arc<Self>,
-        request: Request,
+        request: UnaryRequest,
         deadline: Instant,
         send: impl AsyncFnOnce(
             Grpc<Connection>,
@@ -292,7 +292,7 @@ impl UnaryChannel {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, UnaryState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -306,7 +306,7 @@ mod tests {
     use super::*;
     use crate::Config;
 
-    fn look_up() -> Request {
+    fn look_up() -> UnaryRequest {
         let query = pdpb::QueryRegionRequest {
             header: Some(pdpb::RequestHeader {
                 cluster_id: 1,
@@ -315,7 +315,7 @@ mod tests {
             keys: vec!["k".into()],
             ..Default::default()
         };
-        Request {
+        UnaryRequest {
             path: "/pdpb.PD/QueryRegion",
             body: query.encode_to_vec().into(),
             to_store: false,

@@ -64,14 +64,14 @@ impl Tcp {
     }
 }
 
-type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<str>>>>;
+type NameLookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<str>>>>;
 
 /// Runs one lookup per name at a time. A lookup can't be cancelled, and blocks a thread of the pool that the
 /// application's file I/O uses, too.
 #[derive(Clone, Debug)]
 struct Resolver {
     look_up: fn(&str) -> io::Result<Vec<SocketAddr>>,
-    pending: Arc<Mutex<BTreeMap<String, Lookup>>>,
+    pending: Arc<Mutex<BTreeMap<String, NameLookup>>>,
 }
 
 impl Resolver {
@@ -82,7 +82,7 @@ impl Resolver {
         }
     }
 
-    fn start(&self, name: &str) -> Lookup {
+    fn start(&self, name: &str) -> NameLookup {
         let (this, name) = (self.clone(), name.to_owned());
         let thread = tokio::task::spawn_blocking(move || {
             let found = (this.look_up)(&name);
@@ -94,7 +94,7 @@ impl Resolver {
         found.boxed().shared()
     }
 
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<String, Lookup>> {
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<String, NameLookup>> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -12,11 +12,13 @@ use super::thread;
 
 /// A queue for each worker thread, because every commit starts a sleep.
 #[derive(Debug)]
-pub(crate) struct Timers(Box<[Queue]>);
+pub(crate) struct Timers(Box<[TimerQueue]>);
 
 impl Timers {
     pub(crate) fn new(clock: Clock, workers: usize) -> Arc<Self> {
-        Arc::new(Timers((0..workers).map(|_| Queue::new(clock)).collect()))
+        Arc::new(Timers(
+            (0..workers).map(|_| TimerQueue::new(clock)).collect(),
+        ))
     }
 
     /// Answers at `until`; at once if the driver is closed. Returns the number of the sleep, which names its queue.
@@ -33,27 +35,27 @@ impl Timers {
 
     /// Ends every sleep now, and all later ones at once.
     pub(crate) fn close(&self) {
-        self.0.iter().for_each(Queue::close);
+        self.0.iter().for_each(TimerQueue::close);
     }
 
     /// Answers each sleep in time, for as long as it is polled.
     pub(crate) async fn run(&self) {
-        join_all(self.0.iter().map(Queue::run)).await;
+        join_all(self.0.iter().map(TimerQueue::run)).await;
     }
 }
 
 /// Sleeps by when they end.
 #[derive(Debug)]
 #[repr(align(128))] // Two queues share no cache line.
-struct Queue {
+struct TimerQueue {
     clock: Clock,
-    state: Mutex<State>,
+    state: Mutex<TimersState>,
     /// Called when a sleep ends before the task would look.
     earlier: Notify,
 }
 
 #[derive(Debug)]
-struct State {
+struct TimersState {
     sleeps: BTreeMap<(Instant, u64), Responder>,
     started: u64,
     /// When the task wakes by itself.
@@ -61,11 +63,11 @@ struct State {
     closed: bool,
 }
 
-impl Queue {
+impl TimerQueue {
     fn new(clock: Clock) -> Self {
-        Queue {
+        TimerQueue {
             clock,
-            state: Mutex::new(State {
+            state: Mutex::new(TimersState {
                 sleeps: BTreeMap::new(),
                 started: 0,
                 wake_at: Instant::FAR_FUTURE,
@@ -134,7 +136,7 @@ impl Queue {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, TimersState> {
         // Nothing under the lock can panic half way through a change.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

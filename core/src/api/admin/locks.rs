@@ -17,13 +17,13 @@ use crate::base::key::{Key, KeyRange};
 use crate::base::time::Timestamp;
 use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
-use crate::cluster::Place;
-use crate::dispatch::{Kind, Options, ScanCursor, send_to};
-use crate::routing::Region;
+use crate::cluster::LookupKey;
+use crate::dispatch::{Kind, ScanCursor, SendOptions, send_to};
+use crate::routing::CachedRegion;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::LockKind;
-use crate::txn::lock::status::TxnStatus as Status;
-use crate::txn::lock::verdict::Caller;
+use crate::txn::lock::status::LockHolderStatus;
+use crate::txn::lock::verdict::LockCaller;
 use crate::txn::resolver::LockResolver;
 use crate::txn::{lock, resolver};
 
@@ -58,7 +58,7 @@ pub struct Locks {
 
 /// A lock of a transaction on a key, as it was when it was read (client-go: `txnlock.Lock`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lock(lock::Lock);
+pub struct Lock(lock::TxnLock);
 
 /// The status of the transaction that holds a lock (client-go: `txnlock.TxnStatus`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -240,14 +240,14 @@ impl Locks {
 
 /// The calls themselves, without type parameters: compiled once.
 impl Locks {
-    fn status_of<'a>(&'a self, lock: &'a lock::Lock) -> BoxFuture<'a, Result<TxnStatus>> {
+    fn status_of<'a>(&'a self, lock: &'a lock::TxnLock) -> BoxFuture<'a, Result<TxnStatus>> {
         boxed(async move {
             let io = self.regions.io("txn_status")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::CLEANUP_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::CLEANUP_MS);
             Ok(match self.resolver.current_status(&mut call, lock).await? {
-                Status::Committed(commit_ts) => TxnStatus::Committed(commit_ts),
-                Status::RolledBack => TxnStatus::RolledBack,
-                Status::Alive { .. } | Status::Unknown => TxnStatus::Open,
+                LockHolderStatus::Committed(commit_ts) => TxnStatus::Committed(commit_ts),
+                LockHolderStatus::RolledBack => TxnStatus::RolledBack,
+                LockHolderStatus::Alive { .. } | LockHolderStatus::Unknown => TxnStatus::Open,
             })
         })
     }
@@ -255,16 +255,16 @@ impl Locks {
     fn resolve_met(
         &self,
         ts: Timestamp,
-        locks: Vec<lock::Lock>,
+        locks: Vec<lock::TxnLock>,
     ) -> BoxFuture<'_, Result<ResolvedLocks>> {
         boxed(async move {
             let io = self.regions.io("resolve_locks")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::CLEANUP_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::CLEANUP_MS);
             let oracle = &self.regions.cluster.oracle;
             if ts != Timestamp::MAX && !oracle.has_reached(ts) {
                 oracle.check_reached(&mut call, ts).await?;
             }
-            let caller = Caller::Reader { ts, lite: false };
+            let caller = LockCaller::Reader { ts, lite: false };
             let resolver::Resolved {
                 wait_ms,
                 ignore,
@@ -300,7 +300,7 @@ pub struct LockScan {
     locks: Locks,
     cursor: ScanCursor,
     started_before: Option<Timestamp>,
-    found: VecDeque<lock::Lock>,
+    found: VecDeque<lock::TxnLock>,
 }
 
 impl LockScan {
@@ -331,7 +331,7 @@ impl LockScan {
         boxed(async move {
             let regions = &self.locks.regions;
             let io = regions.io("scan_locks")?;
-            let mut call = Call::new(&io, &regions.profile, budget::READ_MS);
+            let mut call = Call::new(&io, &regions.call_options, budget::READ_MS);
             let oracle = &regions.cluster.oracle;
             let before = match self.started_before {
                 Some(before) if oracle.has_reached(before) => before,
@@ -361,7 +361,7 @@ impl LockScan {
             }
             remove_repeated(&mut locks);
             let part = self.cursor.part(region.range());
-            let found = locks.into_iter().flat_map(lock::Lock::expand);
+            let found = locks.into_iter().flat_map(lock::TxnLock::expand);
             self.found.extend(found);
             self.cursor.advance(&part, last, is_full);
             Ok(())
@@ -388,8 +388,8 @@ async fn read_locks(
     range: &KeyRange,
     max_version: u64,
     limit: u32,
-) -> Result<(Arc<Region>, Vec<kvrpcpb::LockInfo>)> {
-    let request = |region: &Region| {
+) -> Result<(Arc<CachedRegion>, Vec<kvrpcpb::LockInfo>)> {
+    let request = |region: &CachedRegion| {
         let (start_key, end_key) = range.intersect(region.range()).wire_bounds(false);
         kvrpcpb::ScanLockRequest {
             max_version,
@@ -399,9 +399,9 @@ async fn read_locks(
             ..Default::default()
         }
     };
-    let options = Options::new(Kind::Scan);
+    let options = SendOptions::new(Kind::Scan);
     loop {
-        let place = Place::At(range.start());
+        let place = LookupKey::At(range.start());
         let sent = send_to(&regions.cluster, call, place, &options, request);
         let (region, reply) = sent.await?;
         match reply.error.map(|error| KeyFailure::from(*error)) {
@@ -484,7 +484,7 @@ impl ResolveLocks {
     async fn resolve_found(&mut self) -> Result<u64> {
         let (regions, resolver) = (&self.scan.locks.regions, &self.scan.locks.resolver);
         let io = regions.unmeasured_io("resolve_locks")?;
-        let mut call = Call::new(&io, &regions.profile, budget::GC_RESOLVE_MS);
+        let mut call = Call::new(&io, &regions.call_options, budget::GC_RESOLVE_MS);
         let mut locks = Vec::from(std::mem::take(&mut self.scan.found));
         match self.rolls_back_open {
             // They count as expired.
@@ -492,8 +492,8 @@ impl ResolveLocks {
             false => locks = resolver.without_open(&mut call, locks).await?,
         }
         let caller = match self.rolls_back_open {
-            true => Caller::RollBackOpen,
-            false => Caller::Inspector,
+            true => LockCaller::RollBackOpen,
+            false => LockCaller::Inspector,
         };
         let mut cleared = Vec::new();
         while !locks.is_empty() && cleared.is_empty() {

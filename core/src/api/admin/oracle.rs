@@ -169,7 +169,7 @@ impl Oracle {
     fn recent(&self) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
             let io = self.regions.io("timestamp")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::TSO_MS);
             self.regions.cluster.oracle.low_resolution(&mut call).await
         })
     }
@@ -177,7 +177,7 @@ impl Oracle {
     fn external_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
             let io = self.regions.io("external_timestamp")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::TSO_MS);
             self.regions.cluster.pd.external_timestamp(&mut call).await
         })
     }
@@ -185,7 +185,7 @@ impl Oracle {
     fn set_external_timestamp(&self, at: Timestamp) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let io = self.regions.io("set_external_timestamp")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::TSO_MS);
             self.regions
                 .cluster
                 .pd
@@ -197,7 +197,7 @@ impl Oracle {
     fn min_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
             let io = self.regions.io("min_timestamp")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::TSO_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::TSO_MS);
             self.regions.cluster.pd.min_timestamp(&mut call).await
         })
     }
@@ -205,7 +205,7 @@ impl Oracle {
     fn least_safe<'a>(&'a self, zone: Option<&'a str>) -> BoxFuture<'a, Result<Timestamp>> {
         boxed(async move {
             let io = self.regions.io("safe_timestamp")?;
-            let call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
             let safe = &self.regions.cluster.safe_timestamps;
             safe.least(&call, zone).await
         })

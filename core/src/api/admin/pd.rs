@@ -307,7 +307,7 @@ impl Pd {
     fn send_command(&self, command: Command) -> BoxFuture<'_, Result<Response>> {
         boxed(async move {
             let io = self.regions.io(command.label())?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
             let pd = &self.regions.cluster.pd;
             pd.send_checked(&mut call, command).await
         })
@@ -316,7 +316,7 @@ impl Pd {
     fn list_keyspaces(&self) -> BoxFuture<'_, Result<Vec<KeyspaceInfo>>> {
         boxed(async move {
             let io = self.regions.io("keyspaces")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
             let all = self.regions.cluster.pd.keyspaces(&mut call).await?;
             let info = |meta: KeyspaceMeta| {
                 Some(KeyspaceInfo {
@@ -333,7 +333,7 @@ impl Pd {
     fn list_resource_groups(&self) -> BoxFuture<'_, Result<Vec<ResourceGroup>>> {
         boxed(async move {
             let io = self.regions.io("resource_groups")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
             let groups = self.regions.cluster.pd.resource_groups(&mut call).await?;
             Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
         })
@@ -351,7 +351,7 @@ impl Pd {
                 ));
             }
             let io = self.regions.io("put_resource_group")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
             let pd = &self.regions.cluster.pd;
             pd.put_resource_group(&mut call, group.into_wire()).await
         })
@@ -360,7 +360,7 @@ impl Pd {
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let io = self.regions.io("delete_resource_group")?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
             let pd = &self.regions.cluster.pd;
             pd.delete_resource_group(&mut call, name).await
         })

@@ -15,13 +15,13 @@ use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
 use crate::base::wait_reason::Why;
 use crate::call::Call;
-use crate::cluster::Part;
+use crate::cluster::RangePart;
 use crate::dispatch::concurrency;
 use crate::routing::remaining;
 use crate::task::singleflight::until;
 
 /// What is done to a part of the range.
-type Task<'t> = Box<dyn Fn(KeyRange) -> BoxFuture<'t, Result<()>> + Send + Sync + 't>;
+type RangeHandler<'t> = Box<dyn Fn(KeyRange) -> BoxFuture<'t, Result<()>> + Send + Sync + 't>;
 
 /// Receives the progress of a task over a range.
 pub(crate) type OnProgress<'t> = Box<dyn FnMut(&Progress) + Send + Sync + 't>;
@@ -95,14 +95,14 @@ impl Progress {
 pub struct RangeTask<'t> {
     regions: Regions,
     range: KeyRange,
-    task: Task<'t>,
+    task: RangeHandler<'t>,
     on_progress: OnProgress<'t>,
     concurrency: usize,
     regions_per_task: usize,
 }
 
 impl<'t> RangeTask<'t> {
-    pub(crate) fn new(regions: Regions, range: KeyRange, task: Task<'t>) -> Self {
+    pub(crate) fn new(regions: Regions, range: KeyRange, task: RangeHandler<'t>) -> Self {
         RangeTask {
             regions,
             range,
@@ -161,7 +161,7 @@ impl<'t> RangeTask<'t> {
             return Err(Error::invalid_argument(message));
         }
         let io = self.regions.io("for_each")?;
-        let deadline = self.regions.profile.deadline(io.began());
+        let deadline = self.regions.call_options.deadline(io.began());
         let range = Some(self.range).filter(|range| !range.is_empty());
         let (regions, limit) = (&self.regions, self.regions_per_task);
         let mut progress = Progress {
@@ -170,7 +170,7 @@ impl<'t> RangeTask<'t> {
         };
         let parts = stream::try_unfold(range, |rest| next_part(regions.clone(), rest, limit));
         let tasks = parts.map_ok(|part| (self.task)(part.range.clone()).map_ok(move |()| part));
-        let at_once = concurrency(&regions.profile.config, self.concurrency);
+        let at_once = concurrency(&regions.call_options.config, self.concurrency);
         let mut done = pin!(tasks.try_buffer_unordered(at_once));
         let count = async {
             // Parts that have ended before an earlier one, by their start.
@@ -196,12 +196,12 @@ async fn next_part(
     regions: Regions,
     rest: Option<KeyRange>,
     limit: usize,
-) -> Result<Option<(Part, Option<KeyRange>)>> {
+) -> Result<Option<(RangePart, Option<KeyRange>)>> {
     let Some(rest) = rest else {
         return Ok(None);
     };
     let io = regions.unmeasured_io("for_each")?;
-    let mut call = Call::new(&io, &regions.profile, budget::LOCATE_MS);
+    let mut call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
     let found = regions.cluster.regions.first_part(&mut call, rest, limit);
     found.await.map(Some)
 }

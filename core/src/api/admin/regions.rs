@@ -13,7 +13,7 @@ use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::driver::Driver;
 use crate::driver::io::Io;
@@ -43,7 +43,7 @@ use crate::routing::{RegionVerId, in_order};
 pub struct Regions {
     pub(crate) driver: Arc<dyn Driver>,
     pub(crate) cluster: Arc<Cluster>,
-    pub(crate) profile: Arc<Profile>,
+    pub(crate) call_options: Arc<CallOptions>,
 }
 
 /// A region: a range of keys whose replicas form one Raft group (client-go: `KeyLocation`).
@@ -113,12 +113,12 @@ impl Regions {
     pub(crate) fn new(
         driver: Arc<dyn Driver>,
         cluster: Arc<Cluster>,
-        profile: Arc<Profile>,
+        call_options: Arc<CallOptions>,
     ) -> Self {
         Regions {
             driver,
             cluster,
-            profile,
+            call_options,
         }
     }
 
@@ -339,7 +339,7 @@ impl Regions {
     fn locate_key(&self, key: Key) -> BoxFuture<'_, Result<Region>> {
         boxed(async move {
             let io = self.io("locate")?;
-            let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
             let regions = &self.cluster.regions;
             let region = regions.locate_with_buckets(&mut call, &key).await?;
             Ok(Region::of(&region))
@@ -349,7 +349,7 @@ impl Regions {
     fn find(&self, id: u64) -> BoxFuture<'_, Result<Option<Region>>> {
         boxed(async move {
             let io = self.io("locate")?;
-            let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
             let found = self.cluster.regions.locate_id(&mut call, id).await?;
             Ok(found.as_deref().map(Region::of))
         })
@@ -358,7 +358,7 @@ impl Regions {
     fn locate_all(&self, ranges: Vec<KeyRange>) -> BoxFuture<'_, Result<Vec<Region>>> {
         boxed(async move {
             let io = self.io("locate_range")?;
-            let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
             let regions = self
                 .cluster
                 .regions
@@ -371,7 +371,7 @@ impl Regions {
     fn load(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
         boxed(async move {
             let io = self.io("warm_up")?;
-            let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
             Ok(self.cluster.regions.cover(&mut call, &[range]).await?.len())
         })
     }
@@ -379,7 +379,7 @@ impl Regions {
     fn list_stores(&self) -> BoxFuture<'_, Result<Vec<Store>>> {
         boxed(async move {
             let io = self.io("stores")?;
-            let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
             let stores = &self.cluster.stores;
             let mut ids: Vec<u64> = stores
                 .list(&mut call)
@@ -396,16 +396,16 @@ impl Regions {
     fn scatters(&self, region: u64) -> BoxFuture<'_, Result<bool>> {
         boxed(async move {
             let io = self.io("is_scattering")?;
-            let mut call = Call::new(&io, &self.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
             self.cluster.pd.is_scattering(&mut call, region).await
         })
     }
 }
 
 impl Region {
-    fn of(region: &routing::Region) -> Self {
+    fn of(region: &routing::CachedRegion) -> Self {
         let RegionVerId { id, conf_ver, ver } = region.ver_id();
-        let leads = region.has_leader().then(|| region.leader_place());
+        let leads = region.has_leader().then(|| region.leader_index());
         let leader = leads.and_then(|place| region.peers().get(place));
         let peers = region.peers().iter().map(|peer| &peer.peer);
         let (range, buckets) = (region.range().clone(), region.buckets());
@@ -446,7 +446,7 @@ impl Peer {
 }
 
 impl Store {
-    fn of(store: &store::Store) -> Self {
+    fn of(store: &store::StoreEntry) -> Self {
         let meta = store.meta();
         let labels = meta.labels.iter();
         Store {

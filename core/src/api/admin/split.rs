@@ -96,13 +96,15 @@ impl Split {
             return Ok(Vec::new());
         }
         let Regions {
-            cluster, profile, ..
+            cluster,
+            call_options,
+            ..
         } = &self.regions;
         // A split key becomes a region boundary, which range requests send as a key, so it must fit the size limit.
         // A raw client's limit excludes the prefix already.
         let (codec, limit) = (
             cluster.regions.codec(),
-            profile.config.requests.max_key_bytes,
+            call_options.config.requests.max_key_bytes,
         );
         let limit = match codec.mode() {
             KeyMode::Raw => limit,
@@ -119,7 +121,7 @@ impl Split {
         let io = self.regions.io("split")?;
         let keys = u32::try_from(self.keys.len()).unwrap_or(u32::MAX);
         let budget_ms = keys.saturating_mul(BUDGET_PER_KEY_MS).min(BUDGET_MAX_MS);
-        let mut call = Call::new(&io, profile, budget_ms);
+        let mut call = Call::new(&io, call_options, budget_ms);
         let (new, split) = split(cluster, &mut call, &self.keys).await;
         if self.scatter {
             // Those that were split before something failed, too: nobody would do it later.

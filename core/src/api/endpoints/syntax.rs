@@ -11,14 +11,14 @@ use crate::base::keyspace::Keyspace;
 
 /// A well-formed list of addresses.
 #[derive(Debug, Default)]
-pub(super) struct List {
+pub(super) struct AddressList {
     /// Each is `host:port`, after `https://` if it asks for TLS.
     pub(super) addresses: Vec<String>,
     pub(super) keyspace: Option<Keyspace>,
 }
 
 /// Parses texts that each have any number of addresses.
-pub(super) fn parse(texts: &[String]) -> Result<List> {
+pub(super) fn parse(texts: &[String]) -> Result<AddressList> {
     let text = texts.join(",");
     // Before the text is split, since a password can contain any separator.
     if let Some(at) = end_of_user(&text) {
@@ -28,7 +28,7 @@ pub(super) fn parse(texts: &[String]) -> Result<List> {
                       TLS certificates (Config::with_tls)".into(),
         }));
     }
-    let mut list = List::default();
+    let mut list = AddressList::default();
     // Editors on Windows put a byte order mark at the start of a file.
     let entries = text.trim_start_matches('\u{feff}').split(',');
     let entries = entries.flat_map(|entry| {
@@ -294,7 +294,7 @@ const KNOWN: &str = "only `keyspace`, `keyspaceName` and `disableGC` are known";
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Result<List> {
+    fn parse(text: &str) -> Result<AddressList> {
         super::parse(&[text.to_owned()])
     }
 

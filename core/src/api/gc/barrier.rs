@@ -17,7 +17,7 @@ use crate::base::wait_reason::Why;
 use crate::call::Call;
 use crate::driver::io::Io;
 use crate::pd::GcState;
-use crate::task::key_queue::{Turn, Turns};
+use crate::task::key_queue::{KeyQueues, Turn};
 use crate::telemetry::event::Event;
 
 /// The shortest time to live that PD knows.
@@ -74,7 +74,7 @@ pub struct Barrier {
 /// the other, and one that was replaced is neither renewed nor removed.
 #[derive(Default)]
 pub(crate) struct Barriers {
-    turns: Arc<Turns>,
+    key_queues: Arc<KeyQueues>,
     /// The renewals of the last barrier of each name.
     renewals: Mutex<BTreeMap<String, Renewal>>,
 }
@@ -242,7 +242,7 @@ impl Drop for Barrier {
 async fn renew(mut gc: Gc, name: String, at: Timestamp, ttl: Duration) {
     let interval = renewal_interval(ttl);
     // A lost request must leave time for another one.
-    let config = &mut Arc::make_mut(&mut gc.client.profile).config;
+    let config = &mut Arc::make_mut(&mut gc.client.call_options).config;
     Arc::make_mut(config).pd.timeout = config.pd.timeout.min(interval);
     let mut pause = interval;
     loop {
@@ -269,8 +269,8 @@ impl Gc {
     async fn set_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Turn> {
         let regions = self.client.regions();
         let io = regions.io("set_gc_barrier")?;
-        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
-        let turn = self.client.shared().barriers.turns.enter(name.into());
+        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
+        let turn = self.client.shared().barriers.key_queues.enter(name.into());
         call.wait(Why::Response, turn.wait()).await?;
         let pd = &regions.cluster.pd;
         // No version of PD compares a barrier with the GC safe point, which another collector may have advanced alone.
@@ -304,7 +304,7 @@ impl Gc {
     /// Renews a barrier. After that, it needs no guard.
     async fn renew_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<()> {
         let barriers = &self.client.shared().barriers;
-        let turn = barriers.turns.enter(name.into());
+        let turn = barriers.key_queues.enter(name.into());
         turn.wait().await;
         self.store_barrier(name, at, ttl).await?;
         if barriers.take_guard(name) {
@@ -317,7 +317,7 @@ impl Gc {
     /// Sets a barrier again as this client last set it with success, if it has.
     async fn restore_barrier(&self, name: &str) -> Result<()> {
         let barriers = &self.client.shared().barriers;
-        let turn = barriers.turns.enter(name.into());
+        let turn = barriers.key_queues.enter(name.into());
         turn.wait().await;
         // Only now: a request before this one may have replaced it.
         let Some(Renewal { at, ttl, .. }) = barriers.renewals.lock().get(name).cloned() else {
@@ -329,7 +329,7 @@ impl Gc {
     async fn store_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<()> {
         let regions = self.client.regions();
         let io = regions.io("set_gc_barrier")?;
-        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
+        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
         let pd = &regions.cluster.pd;
         pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
             .await
@@ -338,7 +338,7 @@ impl Gc {
     /// Ends the renewals of a barrier, and removes it unless it is left. Does nothing if another one has replaced it.
     async fn end_barrier(&self, name: &str, renewals: &AbortHandle, is_left: bool) -> Result<()> {
         let barriers = &self.client.shared().barriers;
-        let turn = barriers.turns.enter(name.into());
+        let turn = barriers.key_queues.enter(name.into());
         turn.wait().await;
         if renewals.is_aborted() {
             return Ok(());
@@ -359,7 +359,7 @@ impl Gc {
         let regions = self.client.regions();
         // The client may be closed by now.
         let io = Io::new(&regions.driver, "delete_gc_barrier");
-        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
+        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
         regions.cluster.pd.delete_gc_barrier(&mut call, name).await
     }
 }

@@ -260,15 +260,15 @@ impl Gc {
 impl Gc {
     /// For work that goes on after the call that began it: without the client's timeout.
     fn without_deadline(mut self) -> Self {
-        let profile = Arc::make_mut(&mut self.client.profile);
-        (profile.timeout, profile.until) = (None, None);
+        let call_options = Arc::make_mut(&mut self.client.call_options);
+        (call_options.timeout, call_options.until) = (None, None);
         self
     }
 
     /// For a call with several steps, which share one timeout. It begins now.
     fn with_one_deadline(&self) -> Self {
         let mut gc = self.clone();
-        Arc::make_mut(&mut gc.client.profile).until = self.client.deadline();
+        Arc::make_mut(&mut gc.client.call_options).until = self.client.deadline();
         gc
     }
 
@@ -285,7 +285,7 @@ impl Gc {
             let mut client = self.with_one_deadline().client;
             let stores = client.regions().stores().await?;
             let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
-            let config = &mut Arc::make_mut(&mut client.profile).config;
+            let config = &mut Arc::make_mut(&mut client.call_options).config;
             Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
             let destroyed = stores.map(|store| {
                 let (start_key, end_key) = range.wire_bounds_with_end();
@@ -318,7 +318,7 @@ impl Gc {
                     self.resolve_locks(ranges, safe_point, concurrency, &mut report, &resolved);
                 let regions = resolving.await?;
                 // Prewrites that were sent before may still arrive; see `ResolveLocks::roll_back_open`.
-                let settled = runtime.now() + self.client.profile.config.txn.safe_window;
+                let settled = runtime.now() + self.client.call_options.config.txn.safe_window;
                 runtime.sleep(known.max(settled) - runtime.now()).await;
                 Ok::<_, Error>(regions)
             };
@@ -328,7 +328,7 @@ impl Gc {
                 Either::Right((lowered, _)) => lowered.map(|()| None)?,
             };
             if let Some(regions) = regions
-                && self.let_collect(safe_point).await? == GcAdvance::Done
+                && self.advance_gc_safe_point(safe_point).await? == GcAdvance::Done
             {
                 return Ok(GcReport {
                     safe_point,
@@ -407,7 +407,7 @@ impl Gc {
     async fn ranges(&self) -> Result<Vec<KeyRange>> {
         let regions = self.client.regions();
         let io = regions.io("gc_keyspaces")?;
-        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
+        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
         let left_out = regions.cluster.pd.plan_gc_round(&mut call).await?;
         Ok(ranges_without(&left_out))
     }
@@ -415,7 +415,7 @@ impl Gc {
     async fn state(&self) -> Result<GcState> {
         let regions = self.client.regions();
         let io = regions.io("gc_state")?;
-        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
+        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
         regions.cluster.pd.gc_state(&mut call).await
     }
 
@@ -423,7 +423,7 @@ impl Gc {
     async fn advance(&self, target: Timestamp) -> Result<Advanced> {
         let regions = self.client.regions();
         let io = regions.io("advance_txn_safe_point")?;
-        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
+        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
         // Closing the client waits for this.
         let running = Arc::new(regions.cluster.background.enter());
         let pd = &regions.cluster.pd;
@@ -431,10 +431,10 @@ impl Gc {
     }
 
     /// Lets TiKV remove what is not visible at `safe_point` or later.
-    async fn let_collect(&self, safe_point: Timestamp) -> Result<GcAdvance> {
+    async fn advance_gc_safe_point(&self, safe_point: Timestamp) -> Result<GcAdvance> {
         let regions = self.client.regions();
         let io = regions.io("advance_gc_safe_point")?;
-        let mut call = Call::new(&io, &regions.profile, budget::TSO_MS);
+        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
         let pd = &regions.cluster.pd;
         match pd.advance_gc_safe_point(&mut call, safe_point).await {
             // A later round has ended before.

@@ -28,7 +28,7 @@ impl<K: AsRef<[u8]>> FromIterator<K> for KeyList {
 }
 
 /// A key while the list is sorted.
-struct Entry {
+struct SortedKey {
     /// The eight bytes after the prefix that all keys share, big-endian. Most comparisons need no more.
     head: u64,
     /// Its index in the list.
@@ -40,7 +40,8 @@ impl KeyList {
     pub(crate) fn into_distinct(self) -> (Vec<Key>, Vec<usize>) {
         let mut indexes = vec![0; self.keys.len()];
         let mut distinct = Vec::with_capacity(self.keys.len());
-        let is_same = |a: &Entry, b: &Entry| a.head == b.head && self.key(a.at) == self.key(b.at);
+        let is_same =
+            |a: &SortedKey, b: &SortedKey| a.head == b.head && self.key(a.at) == self.key(b.at);
         for same in self.sorted().chunk_by(is_same) {
             for entry in same {
                 indexes[entry.at] = distinct.len();
@@ -50,14 +51,14 @@ impl KeyList {
         (distinct, indexes)
     }
 
-    fn sorted(&self) -> Vec<Entry> {
+    fn sorted(&self) -> Vec<SortedKey> {
         let keys = (0..self.keys.len()).map(|at| self.key(at));
         let prefix = keys.reduce(|a, b| &a[..common_prefix_len(a, b)]);
-        let entry = |at| Entry {
+        let entry = |at| SortedKey {
             head: head_of(&self.key(at)[prefix.map_or(0, <[u8]>::len)..]),
             at,
         };
-        let mut entries: Vec<Entry> = (0..self.keys.len()).map(entry).collect();
+        let mut entries: Vec<SortedKey> = (0..self.keys.len()).map(entry).collect();
         entries.sort_unstable_by_key(|entry| entry.head);
         for same_head in entries.chunk_by_mut(|a, b| a.head == b.head) {
             same_head.sort_unstable_by_key(|entry| self.key(entry.at));

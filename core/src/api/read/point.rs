@@ -9,23 +9,23 @@ use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::Result;
 use crate::base::key::Key;
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::driver::Driver;
 use crate::driver::io::Io;
-use crate::txn::snapshot::{Found, SnapshotReader, Wanted};
+use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 
 /// Not boxed: allocators are slow to hand out as much as this future takes.
 #[expect(clippy::manual_async_fn, reason = "it would keep the arguments twice")]
 pub(crate) fn get<'a>(
     driver: &'a Arc<dyn Driver>,
     reads: &'a SnapshotReader,
-    profile: &'a Profile,
+    call_options: &'a CallOptions,
     key: Key,
-    wanted: Wanted,
-) -> impl Future<Output = Result<Option<Found>>> + Send {
+    wanted: ValueRequest,
+) -> impl Future<Output = Result<Option<ReadValue>>> + Send {
     async move {
-        let (io, _pending) = (Io::new(driver, "get"), profile.enter());
-        let mut call = Call::new(&io, profile, budget::READ_MS);
+        let (io, _pending) = (Io::new(driver, "get"), call_options.enter());
+        let mut call = Call::new(&io, call_options, budget::READ_MS);
         reads.get(&mut call, &key, wanted).await
     }
 }
@@ -34,13 +34,13 @@ pub(crate) fn get<'a>(
 pub(crate) fn batch_get<'a>(
     io: Io<'a>,
     reads: &'a SnapshotReader,
-    profile: &'a Profile,
+    call_options: &'a CallOptions,
     keys: KeyList,
-    wanted: Wanted,
-) -> BoxFuture<'a, Result<Vec<Option<Found>>>> {
+    wanted: ValueRequest,
+) -> BoxFuture<'a, Result<Vec<Option<ReadValue>>>> {
     boxed(async move {
-        let _pending = profile.enter();
-        let mut call = Call::new(&io, profile, budget::READ_MS);
+        let _pending = call_options.enter();
+        let mut call = Call::new(&io, call_options, budget::READ_MS);
         let (distinct, indexes) = keys.into_distinct();
         let found = reads.batch_get(&mut call, &distinct, wanted).await?;
         Ok(in_caller_order(found, indexes))

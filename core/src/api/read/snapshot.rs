@@ -9,16 +9,16 @@ use futures_util::future::BoxFuture;
 
 use super::key_list::KeyList;
 use super::point::{batch_get, get};
-use super::scan::{Scan, Source};
+use super::scan::{Scan, ScanSource};
 use crate::base::error::Result;
 use crate::base::key::{Key, KeyRange};
 use crate::base::per_thread::LocalArc;
 use crate::base::time::Timestamp;
-use crate::call::Profile;
+use crate::call::CallOptions;
 use crate::driver::Driver;
 use crate::driver::io::Io;
 use crate::replica::{Isolation, ReplicaChoice, ReplicaRead};
-use crate::txn::snapshot::{Found, SnapshotReader, Wanted};
+use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 
 /// A view of the data at one version (client-go: `KVSnapshot`).
 ///
@@ -42,19 +42,19 @@ use crate::txn::snapshot::{Found, SnapshotReader, Wanted};
 pub struct Snapshot {
     driver: LocalArc<dyn Driver>,
     reads: Arc<SnapshotReader>,
-    profile: Arc<Profile>,
+    call_options: Arc<CallOptions>,
 }
 
 impl Snapshot {
     pub(crate) fn new(
         driver: LocalArc<dyn Driver>,
         reads: Arc<SnapshotReader>,
-        profile: Arc<Profile>,
+        call_options: Arc<CallOptions>,
     ) -> Self {
         Snapshot {
             driver,
             reads,
-            profile,
+            call_options,
         }
     }
 
@@ -65,7 +65,7 @@ impl Snapshot {
 
     /// Returns the same snapshot, whose reads fail if they take longer than `timeout`.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        self.with(|profile| profile.timeout = Some(timeout))
+        self.with(|call_options| call_options.timeout = Some(timeout))
     }
 
     /// Returns the same snapshot, read from these replicas. Default [`ReplicaRead::Leader`]
@@ -87,7 +87,7 @@ impl Snapshot {
     /// A lagging follower can use up the timeout of a call. With a shorter
     /// [`with_attempt_timeout`](Self::with_attempt_timeout), other replicas are tried.
     pub fn with_replica_read(&self, replicas: ReplicaRead) -> Self {
-        self.with(|profile| profile.reads.replicas = ReplicaChoice::Fixed(replicas))
+        self.with(|call_options| call_options.reads.replicas = ReplicaChoice::Fixed(replicas))
     }
 
     /// Returns the same snapshot, for each of whose requests `choose` says which replicas to read. Its
@@ -108,7 +108,9 @@ impl Snapshot {
         &self,
         choose: impl Fn(usize) -> ReplicaRead + Send + Sync + 'static,
     ) -> Self {
-        self.with(|profile| profile.reads.replicas = ReplicaChoice::ByKeys(Arc::new(choose)))
+        self.with(|call_options| {
+            call_options.reads.replicas = ReplicaChoice::ByKeys(Arc::new(choose))
+        })
     }
 
     /// Returns the same snapshot, whose reads prefer stores that have all of these labels in PD. Where no
@@ -118,7 +120,7 @@ impl Snapshot {
         &self,
         labels: impl IntoIterator<Item = (K, V)>,
     ) -> Self {
-        self.with(|profile| profile.reads.set_labels(labels))
+        self.with(|call_options| call_options.reads.set_labels(labels))
     }
 
     /// Returns the same snapshot, read from any replica that has the data of its timestamp already,
@@ -127,7 +129,7 @@ impl Snapshot {
     /// [`stale_snapshot`](crate::TransactionClient::stale_snapshot). Default off
     /// (client-go: `SetIsStalenessReadOnly`).
     pub fn with_stale_read(&self, on: bool) -> Self {
-        self.with(|profile| profile.reads.stale_read = on)
+        self.with(|call_options| call_options.reads.stale_read = on)
     }
 
     /// Returns the same snapshot, whose reads go to another replica if they would wait for longer than
@@ -135,7 +137,7 @@ impl Snapshot {
     /// is read. Counted in whole milliseconds; zero, the default, is for never
     /// (client-go: `SetLoadBasedReplicaReadThreshold`).
     pub fn with_busy_threshold(&self, threshold: Duration) -> Self {
-        self.with(|profile| profile.reads.busy_threshold = threshold)
+        self.with(|call_options| call_options.reads.busy_threshold = threshold)
     }
 
     /// Returns the same snapshot, whose reads are sent to another replica if the first has not
@@ -143,31 +145,31 @@ impl Snapshot {
     /// the client's options. [`with_timeout`](Self::with_timeout) bounds the call as a whole
     /// (client-go: `SetKVReadTimeout`).
     pub fn with_attempt_timeout(&self, timeout: Duration) -> Self {
-        self.with(|profile| profile.reads.attempt_timeout = Some(timeout))
+        self.with(|call_options| call_options.reads.attempt_timeout = Some(timeout))
     }
 
     /// Returns the same snapshot with this isolation level.
     /// Default [`Isolation::Snapshot`] (client-go: `SetIsolationLevel`).
     pub fn with_isolation(&self, isolation: Isolation) -> Self {
-        self.with(|profile| profile.set_isolation(isolation))
+        self.with(|call_options| call_options.set_isolation(isolation))
     }
 
     /// Returns the same snapshot, whose requests belong to this task. The more time the requests of a
     /// task have taken in TiKV, the later it executes the next ones, so that large tasks do not delay
     /// small ones (client-go: `SetTaskID`).
     pub fn with_task_id(&self, task: u64) -> Self {
-        self.with(|profile| profile.set_context(|context| context.task_id = task))
+        self.with(|call_options| call_options.set_context(|context| context.task_id = task))
     }
 
     /// Returns the same snapshot, and sets whether its reads fill TiKV's block cache. Turn this off for large scans, so
     /// that they do not evict other data. Default on (client-go: `SetNotFillCache`).
     pub fn with_fill_cache(&self, on: bool) -> Self {
-        self.with(|profile| profile.set_context(|context| context.not_fill_cache = !on))
+        self.with(|call_options| call_options.set_context(|context| context.not_fill_cache = !on))
     }
 
-    fn with(&self, change: impl FnOnce(&mut Profile)) -> Self {
+    fn with(&self, change: impl FnOnce(&mut CallOptions)) -> Self {
         let mut snapshot = self.clone();
-        change(Arc::make_mut(&mut snapshot.profile));
+        change(Arc::make_mut(&mut snapshot.call_options));
         snapshot
     }
 
@@ -183,7 +185,7 @@ impl Snapshot {
     ///
     /// Harmless, as for every read.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
-        let found = self.get_key(key.into(), Wanted::Value).await?;
+        let found = self.get_key(key.into(), ValueRequest::Value).await?;
         Ok(found.map(|found| found.value))
     }
 
@@ -211,16 +213,16 @@ impl Snapshot {
         &self,
         key: impl Into<Key>,
     ) -> Result<Option<(Bytes, Timestamp)>> {
-        let found = self.get_key(key.into(), Wanted::CommitTs).await?;
+        let found = self.get_key(key.into(), ValueRequest::CommitTs).await?;
         Ok(found.map(|found| (found.value, found.commit_ts)))
     }
 
     pub(crate) fn get_key(
         &self,
         key: Key,
-        wanted: Wanted,
-    ) -> impl Future<Output = Result<Option<Found>>> + Send {
-        get(&self.driver, &self.reads, &self.profile, key, wanted)
+        wanted: ValueRequest,
+    ) -> impl Future<Output = Result<Option<ReadValue>>> + Send {
+        get(&self.driver, &self.reads, &self.call_options, key, wanted)
     }
 
     /// Whether a key has a value.
@@ -252,8 +254,8 @@ impl Snapshot {
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Bytes>>> {
         let keys = keys.into_iter().map(K::into).collect();
-        let found = self.get_keys(keys, Wanted::Value).await?;
-        let value = |found: Found| found.value;
+        let found = self.get_keys(keys, ValueRequest::Value).await?;
+        let value = |found: ReadValue| found.value;
         Ok(found.into_iter().map(|found| found.map(value)).collect())
     }
 
@@ -279,21 +281,25 @@ impl Snapshot {
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<(Bytes, Timestamp)>>> {
         let keys = keys.into_iter().map(K::into).collect();
-        let found = self.get_keys(keys, Wanted::CommitTs).await?;
-        let both = |found: Found| (found.value, found.commit_ts);
+        let found = self.get_keys(keys, ValueRequest::CommitTs).await?;
+        let both = |found: ReadValue| (found.value, found.commit_ts);
         Ok(found.into_iter().map(|found| found.map(both)).collect())
     }
 
-    fn get_keys(&self, keys: KeyList, wanted: Wanted) -> BoxFuture<'_, Result<Vec<Option<Found>>>> {
+    fn get_keys(
+        &self,
+        keys: KeyList,
+        wanted: ValueRequest,
+    ) -> BoxFuture<'_, Result<Vec<Option<ReadValue>>>> {
         let io = Io::new(&self.driver, "batch_get");
-        batch_get(io, &self.reads, &self.profile, keys, wanted)
+        batch_get(io, &self.reads, &self.call_options, keys, wanted)
     }
 
     /// The rows of a range, in order: a stream that fetches page by page.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
-        let source = Source::Snapshot(self.reads.clone());
-        let profile = self.profile.clone();
-        Scan::new(self.driver.clone(), source, range.into(), profile)
+        let source = ScanSource::Snapshot(self.reads.clone());
+        let call_options = self.call_options.clone();
+        Scan::new(self.driver.clone(), source, range.into(), call_options)
     }
 }
 

@@ -5,7 +5,7 @@ use super::ranges::{ranges_max, would_widen};
 use crate::api::admin::regions::Region;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
-use crate::dispatch::Probe;
+use crate::dispatch::CheckedStore;
 use crate::wire::command::Command;
 
 /// Where a request goes.
@@ -20,13 +20,13 @@ pub(super) enum Destination {
 
 impl Destination {
     /// A store that the request reaches, `None` if it reaches none.
-    pub(super) fn probe(&self) -> Option<Probe<'_>> {
+    pub(super) fn probe(&self) -> Option<CheckedStore<'_>> {
         match self {
             Destination::Missing => None,
-            Destination::Key(key) => Some(Probe::LeaderOf(key)),
-            Destination::Region(region) => Some(Probe::LeaderOf(region.range.start())),
-            Destination::Store(store) => Some(Probe::Store(*store)),
-            Destination::Ranges(ranges) => Some(Probe::LeaderOf(ranges.first()?.start())),
+            Destination::Key(key) => Some(CheckedStore::LeaderOf(key)),
+            Destination::Region(region) => Some(CheckedStore::LeaderOf(region.range.start())),
+            Destination::Store(store) => Some(CheckedStore::Store(*store)),
+            Destination::Ranges(ranges) => Some(CheckedStore::LeaderOf(ranges.first()?.start())),
         }
     }
 }

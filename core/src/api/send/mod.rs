@@ -37,15 +37,15 @@ use crate::base::key::{Key, KeyRange};
 use crate::base::time::Timestamp;
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
-use crate::cluster::Place;
-use crate::dispatch::{Failed, Options, Outcome, concurrency, require, send, send_to};
+use crate::cluster::LookupKey;
+use crate::dispatch::{Failed, SendOptions, SendOutcome, concurrency, require, send, send_to};
 use crate::driver::action::Endpoint;
 use crate::driver::io::Io;
 use crate::routing;
 use crate::routing::{RegionError, in_order};
 use crate::task::singleflight::until;
-use crate::txn::lock::verdict::Caller;
-use crate::txn::lock::{Lock, locked};
+use crate::txn::lock::verdict::LockCaller;
+use crate::txn::lock::{TxnLock, locked};
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::wire::command::{Command, Response, TikvRequest};
@@ -235,7 +235,7 @@ impl<M: TikvRequest> Request<M> {
             true => metapb::PeerRole::Learner,
             false => metapb::PeerRole::Voter,
         };
-        Arc::make_mut(&mut self.sender.regions.profile).set_context(|context| {
+        Arc::make_mut(&mut self.sender.regions.call_options).set_context(|context| {
             context.region_id = region.id;
             context.region_epoch = Some(region.ver_id().epoch());
             context.peer = Some(metapb::Peer {
@@ -266,7 +266,7 @@ impl<M: TikvRequest> Request<M> {
     /// The call fails if it takes longer, retries included. With [`over`](Self::over), the timeout applies to each
     /// region separately. For a response that is a stream, it applies until the stream is open.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        Arc::make_mut(&mut self.sender.regions.profile).timeout = Some(timeout);
+        Arc::make_mut(&mut self.sender.regions.call_options).timeout = Some(timeout);
         self
     }
 
@@ -409,12 +409,12 @@ impl Sender {
                 context.buckets_version = 0;
             }
             let given = context.encode_to_vec();
-            let profile = Arc::make_mut(&mut self.regions.profile);
+            let call_options = Arc::make_mut(&mut self.regions.call_options);
             if !context.request_source.is_empty() {
                 // It is sent as it is.
-                profile.source = None;
+                call_options.source = None;
             }
-            profile.set_context(|own| {
+            call_options.set_context(|own| {
                 // What was encoded here can be decoded.
                 let _ = own.merge(&*given);
             });
@@ -427,7 +427,7 @@ impl Sender {
         boxed(async move {
             let sender = self.prepare(false)?;
             let io = sender.regions.io(sender.call)?;
-            let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
+            let mut call = Call::new(&io, &sender.regions.call_options, budget::READ_MS);
             sender.check_store(&call).await?;
             let exact;
             let to = match &sender.to {
@@ -441,7 +441,7 @@ impl Sender {
                     return Err(Error::invalid_argument("no single destination"));
                 }
             };
-            let request = |_: &routing::Region| sender.command.clone();
+            let request = |_: &routing::CachedRegion| sender.command.clone();
             Ok(sender.ask(&mut call, to, request).await?.1)
         })
     }
@@ -459,7 +459,7 @@ impl Sender {
 
     /// Sends the request to each region of its ranges.
     fn over(self) -> BoxStream<'static, Result<Reply<Response>>> {
-        let at_once = concurrency(&self.regions.profile.config, self.concurrency);
+        let at_once = concurrency(&self.regions.call_options.config, self.concurrency);
         // The call ends with the stream.
         let call = Io::owned(self.regions.driver.clone(), self.call);
         let sender = Arc::new(self);
@@ -481,7 +481,7 @@ impl Sender {
         };
         let ranges = in_order(ranges.clone())?;
         let io = self.regions.unmeasured_io(self.call)?;
-        let mut call = Call::new(&io, &self.regions.profile, budget::LOCATE_MS);
+        let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
         self.check_store(&call).await?;
         let regions = self.regions.cluster.regions.cover(&mut call, &ranges);
         let (regions, mut rest) = (regions.await?, VecDeque::from(ranges));
@@ -499,8 +499,8 @@ impl Sender {
         let mut replies = Vec::new();
         while let Some(start) = rest.front().map(|range| range.start().clone()) {
             let io = self.regions.unmeasured_io(self.call)?;
-            let mut call = Call::new(&io, &self.regions.profile, budget::READ_MS);
-            let request = |region: &routing::Region| {
+            let mut call = Call::new(&io, &self.regions.call_options, budget::READ_MS);
+            let request = |region: &routing::CachedRegion| {
                 let held = take(&mut rest.clone(), region.end(), max);
                 with_ranges(self.command.clone(), &held)
             };
@@ -517,10 +517,10 @@ impl Sender {
         &self,
         call: &mut Call<'_>,
         to: To<'_>,
-        request: impl Fn(&routing::Region) -> Command + Sync,
-    ) -> Result<(Arc<routing::Region>, Reply<Response>)> {
+        request: impl Fn(&routing::CachedRegion) -> Command + Sync,
+    ) -> Result<(Arc<routing::CachedRegion>, Reply<Response>)> {
         let cluster = &self.regions.cluster;
-        let mut options = Options::new(kind_of(&self.command));
+        let mut options = SendOptions::new(kind_of(&self.command));
         options.is_batched =
             matches!(&self.command, Command::Coprocessor(request) if !request.tasks.is_empty());
         call.keep_details();
@@ -528,14 +528,14 @@ impl Sender {
         loop {
             let answered = match to {
                 To::RegionOf(key) => {
-                    send_to(cluster, call, Place::At(key), &options, &request).await
+                    send_to(cluster, call, LookupKey::At(key), &options, &request).await
                 }
                 To::Region(region) => {
                     let sent = send(cluster, call, region, request(region), &options).await;
                     let may_be_applied = sent.may_be_applied;
                     let message = sent.outcome.and_then(|outcome| match outcome {
-                        Outcome::Answer(message) => Ok(message),
-                        Outcome::Relocate(relocate) => Err(relocate.into_cause()),
+                        SendOutcome::Answer(message) => Ok(message),
+                        SendOutcome::Relocate(relocate) => Err(relocate.into_cause()),
                     });
                     let answered = message.map(|message| (region.clone(), message));
                     answered.map_err(|error| Failed {
@@ -595,7 +595,7 @@ impl Sender {
     async fn pass(
         &self,
         call: &mut Call<'_>,
-        options: &mut Options,
+        options: &mut SendOptions,
         lock: kvrpcpb::LockInfo,
     ) -> Result<()> {
         let ts = match &self.command {
@@ -603,9 +603,9 @@ impl Sender {
             _ => Timestamp::MAX,
         };
         options.met_lock = true;
-        let locks = Lock::expand(lock);
+        let locks = TxnLock::expand(lock);
         let cause = locked(&locks);
-        let caller = Caller::Reader { ts, lite: false };
+        let caller = LockCaller::Reader { ts, lite: false };
         let resolved = self.resolver.resolve(call, caller, locks).await?;
         let mut has_learned = false;
         for (known, found) in [
@@ -639,13 +639,17 @@ impl Sender {
     }
 
     /// The cached region that is the one that the caller knows.
-    async fn exactly(&self, call: &mut Call<'_>, region: &Region) -> Result<Arc<routing::Region>> {
-        let place = Place::At(region.range.start());
+    async fn exactly(
+        &self,
+        call: &mut Call<'_>,
+        region: &Region,
+    ) -> Result<Arc<routing::CachedRegion>> {
+        let place = LookupKey::At(region.range.start());
         let found = self.regions.cluster.regions.locate(call, place).await?;
         match found.ver_id() == region.ver_id() {
             true => Ok(found),
             false => {
-                let store = found.peers()[found.leader_place()].store.id();
+                let store = found.peers()[found.leader_index()].store.id();
                 Err(RegionError::EpochNotMatch {
                     current: Vec::new(),
                 }
@@ -701,7 +705,7 @@ impl Sender {
         };
         sender.regions.check_open()?;
         let io = Io::owned(sender.regions.driver.clone(), sender.call);
-        let mut call = Call::new(&io, &sender.regions.profile, budget::READ_MS);
+        let mut call = Call::new(&io, &sender.regions.call_options, budget::READ_MS);
         sender.check_reached(&mut call).await?;
         let to = sender.regions.cluster.stores.endpoint(&call, id).await?;
         sender.preflight(&call, id, &to).await?;
@@ -723,8 +727,8 @@ impl Sender {
                 );
                 let next = next.await?.transpose();
                 let next = next.map_err(|error| error.at(Some(id)))?;
-                let mut call =
-                    Call::new(&io, &sender.regions.profile, budget::READ_MS).with_deadline(None);
+                let mut call = Call::new(&io, &sender.regions.call_options, budget::READ_MS)
+                    .with_deadline(None);
                 sender.check_safe_point(&mut call).await?;
                 drop(call);
                 Ok(next.map(|message| (message, (sender, io, responses))))
@@ -760,5 +764,5 @@ enum To<'a> {
     /// Whichever holds the key.
     RegionOf(&'a Key),
     /// This one.
-    Region(&'a Arc<routing::Region>),
+    Region(&'a Arc<routing::CachedRegion>),
 }

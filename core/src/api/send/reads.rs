@@ -43,14 +43,14 @@ impl<M> Request<M> {
     }
 
     fn reads(mut self, change: impl FnOnce(&mut ReadOptions)) -> Self {
-        change(&mut Arc::make_mut(&mut self.sender.regions.profile).reads);
+        change(&mut Arc::make_mut(&mut self.sender.regions.call_options).reads);
         self
     }
 }
 
 impl Sender {
     pub(super) fn check_read_options(&self) -> Result<()> {
-        let reads = &self.regions.profile.reads;
+        let reads = &self.regions.call_options.reads;
         let has_a_choice = self.command.is_read() && !matches!(self.to, Destination::Store(_));
         if !has_a_choice && !reads.is_for_leaders() {
             return Err(Error::invalid_argument(format!(

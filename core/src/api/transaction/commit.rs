@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 
-use super::{Inner, Mode, Transaction};
+use super::{Mode, Transaction, TransactionInner};
 use crate::base::boxed::boxed;
 use crate::base::committed::Committed;
 use crate::base::error::{Error, Result};
@@ -128,7 +128,7 @@ impl Transaction {
         if self.mode() != Mode::Optimistic {
             return Ok(None);
         }
-        let call = Call::new(io, &input.profile, 0);
+        let call = Call::new(io, &input.call_options, 0);
         let (timer, keys) = (call.timer(), input.mutations.keys_to_commit());
         let acquired = latches.acquire(self.start_timestamp(), keys);
         let latched = call.wait(Why::Turn, acquired).await;
@@ -138,16 +138,19 @@ impl Transaction {
 
     /// What there is to commit, if anything.
     async fn commit_input(&self, io: &Io<'_>, purpose: Purpose) -> Result<Option<CommitInput>> {
-        let (profile, options) = (self.profile(), &self.inner.options);
+        let (call_options, options) = (self.options(), &self.inner.options);
         let flushed = match self.inner.written.pipeline() {
-            Some(pipeline) => pipeline.finish(io, &profile).await?,
+            Some(pipeline) => pipeline.finish(io, &call_options).await?,
             None => None,
         };
-        let (locks, deadline) = (self.inner.written.locks(), profile.deadline(io.began()));
+        let (locks, deadline) = (
+            self.inner.written.locks(),
+            call_options.deadline(io.began()),
+        );
         let turn = match locks {
             Some(locks) => {
                 let turn = locks.enter(io, deadline).await?;
-                locks.end_statement(io, &profile)?;
+                locks.end_statement(io, &call_options)?;
                 Some(turn)
             }
             None => None,
@@ -189,7 +192,7 @@ impl Transaction {
         } = handed_over.unwrap_or_default();
         mutations.set_locked_at(locked_at);
         drop(turn);
-        let config = &profile.config.txn;
+        let config = &call_options.config.txn;
         let modes = match purpose {
             Purpose::Commit => AllowedModes {
                 async_commit: options.async_commit.unwrap_or(config.async_commit),
@@ -210,7 +213,7 @@ impl Transaction {
             locks_conflict: options.locks_conflict,
             check: options.hooks.commit_check.clone(),
             commit_after: *self.inner.commit_after.lock(),
-            profile,
+            call_options,
             reads: self.inner.reads.clone(),
             began: self.inner.began,
         }))
@@ -254,7 +257,7 @@ impl Transaction {
 }
 
 /// Ends a transaction whose commit was dropped before it took over the locks.
-struct RollBackOnDrop<'a>(Option<&'a Inner>);
+struct RollBackOnDrop<'a>(Option<&'a TransactionInner>);
 
 impl RollBackOnDrop<'_> {
     fn disarm(mut self) {
@@ -270,12 +273,12 @@ impl Drop for RollBackOnDrop<'_> {
     }
 }
 
-impl Inner {
+impl TransactionInner {
     /// Removes the locks, unless a commit or a rollback does, and waits for that until the call's timeout.
     fn roll_back<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, ()> {
         boxed(async move {
-            let profile = self.profile.lock().clone();
-            if let Some(removal) = self.written.roll_back(&profile) {
+            let call_options = self.call_options.lock().clone();
+            if let Some(removal) = self.written.roll_back(&call_options) {
                 let caller = Arc::new(());
                 let waiting = Arc::downgrade(&caller);
                 let removed = detached(io, "rollback", move |io| {
@@ -284,14 +287,20 @@ impl Inner {
                     }
                     removal(io)
                 });
-                let _ = until(io, profile.deadline(io.began()), Why::Response, removed).await;
+                let _ = until(
+                    io,
+                    call_options.deadline(io.began()),
+                    Why::Response,
+                    removed,
+                )
+                .await;
             }
         })
     }
 
     /// Removes the locks in the background, unless a commit or a rollback does.
     pub(super) fn roll_back_later(&self) {
-        if let Some(removal) = self.written.roll_back(&self.profile.lock()) {
+        if let Some(removal) = self.written.roll_back(&self.call_options.lock()) {
             spawn(&self.driver, "rollback", removal);
         }
     }

@@ -73,7 +73,7 @@ impl Transaction {
                 "fair locking applies to pessimistic transactions only",
             ));
         };
-        if self.profile().config.next_gen {
+        if self.options().config.next_gen {
             return Err(Error::invalid_argument(
                 "next-generation clusters have no fair locking (Config::next_gen)",
             ));
@@ -104,9 +104,9 @@ impl FairLocking {
     ///
     /// As after an error, or the next attempt has begun.
     pub async fn retry(&self) -> Result<()> {
-        let (io, profile) = (self.io(), self.txn.profile());
-        let _pending = profile.enter();
-        boxed(self.locks.retry_statement(&io, &profile)).await
+        let (io, call_options) = (self.io(), self.txn.options());
+        let _pending = call_options.enter();
+        boxed(self.locks.retry_statement(&io, &call_options)).await
     }
 
     /// Ends the statement. What its last attempt has locked stays locked until the transaction ends, and the other
@@ -120,9 +120,9 @@ impl FairLocking {
     ///
     /// The statement is finished or cancelled.
     pub async fn finish(mut self) -> Result<()> {
-        let (io, profile) = (self.io(), self.txn.profile());
-        let _pending = profile.enter();
-        boxed(self.locks.finish_statement(&io, &profile)).await?;
+        let (io, call_options) = (self.io(), self.txn.options());
+        let _pending = call_options.enter();
+        boxed(self.locks.finish_statement(&io, &call_options)).await?;
         drop(io);
         self.is_finished = true;
         Ok(())
@@ -136,8 +136,8 @@ impl FairLocking {
 impl Drop for FairLocking {
     fn drop(&mut self) {
         if !self.is_finished {
-            let (driver, profile) = (&self.txn.inner.driver, self.txn.profile());
-            self.locks.drop_statement(driver, profile);
+            let (driver, call_options) = (&self.txn.inner.driver, self.txn.options());
+            self.locks.drop_statement(driver, call_options);
         }
     }
 }

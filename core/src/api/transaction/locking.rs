@@ -21,7 +21,7 @@ use crate::driver::io::Io;
 use crate::txn::buffer::FlagOp;
 use crate::txn::buffer::merge::{Overlay, unwritten};
 use crate::txn::pessimistic::{LockOptions, LockedKey};
-use crate::txn::snapshot::{LockedRows, Wanted};
+use crate::txn::snapshot::{LockedRows, ValueRequest};
 
 impl Transaction {
     /// The newest versions of keys, which are locked then.
@@ -56,12 +56,12 @@ impl Transaction {
         let Some(locks) = self.inner.written.locks() else {
             return Ok(self.scan(range));
         };
-        let (io, profile) = (
+        let (io, call_options) = (
             Io::unmeasured(&self.inner.driver, "scan_for_update"),
-            self.profile(),
+            self.options(),
         );
-        let _pending = profile.enter();
-        let mut call = Call::new(&io, &profile, budget::TSO_MS);
+        let _pending = call_options.enter();
+        let mut call = Call::new(&io, &call_options, budget::TSO_MS);
         let oracle = &self.inner.shared.cluster.oracle;
         let newest = self
             .inner
@@ -98,9 +98,9 @@ impl Transaction {
             let buffer = self.lock();
             keys.iter().try_for_each(|key| buffer.check_key(key))?;
         }
-        let (io, profile) = (Io::new(&self.inner.driver, "lock_keys"), self.profile());
-        let _pending = profile.enter();
-        let locked = locks.lock(&io, &profile, keys, options).await;
+        let (io, call_options) = (Io::new(&self.inner.driver, "lock_keys"), self.options());
+        let _pending = call_options.enter();
+        let locked = locks.lock(&io, &call_options, keys, options).await;
         // After a read before the transaction, another attempt would only fail again.
         let is_old = |at: Timestamp| at < self.start_timestamp();
         let mut locked = match options.for_update_ts.is_some_and(is_old) {
@@ -108,7 +108,7 @@ impl Transaction {
             false => self.inner.conflict.note(locked)?,
         };
         if options.return_values && locked.values().any(|key| key.already_locked) {
-            let txn = self.with_deadline(profile.deadline(io.began()));
+            let txn = self.with_deadline(call_options.deadline(io.began()));
             let read = txn.read_locked(&mut locked, locks.for_update_ts()).await;
             self.inner.conflict.note(read)?;
         }
@@ -124,9 +124,16 @@ impl Transaction {
     ) -> Result<()> {
         let keys = locked.iter().filter(|(_, key)| key.already_locked);
         let keys: Vec<Key> = keys.map(|(key, _)| key.clone()).collect();
-        let (reads, profile) = (self.inner.shared.reads(at), self.profile());
+        let (reads, call_options) = (self.inner.shared.reads(at), self.options());
         let io = Io::unmeasured(&self.inner.driver, "lock_keys");
-        let found = batch_get(io, &reads, &profile, keys.iter().collect(), Wanted::Value).await?;
+        let found = batch_get(
+            io,
+            &reads,
+            &call_options,
+            keys.iter().collect(),
+            ValueRequest::Value,
+        )
+        .await?;
         for (key, found) in keys.iter().zip(found) {
             if let Some(locked) = locked.get_mut(key) {
                 locked.value = found.map(|found| found.value);

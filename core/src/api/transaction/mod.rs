@@ -18,10 +18,10 @@ use bytes::Bytes;
 use tikv_proto::kvrpcpb;
 
 pub use self::fair_locking::FairLocking;
-use self::written::Written;
-use super::call_errors::Conflict;
+use self::written::WrittenState;
+use super::call_errors::CallErrors;
 use super::read::point::{batch_get, get};
-use super::read::scan::{Scan, Source};
+use super::read::scan::{Scan, ScanSource};
 use super::read::snapshot::Snapshot;
 use super::shared::Shared;
 use super::transaction_client::TransactionOptions;
@@ -30,13 +30,13 @@ use crate::base::key::{Key, KeyRange, Value};
 use crate::base::per_thread::LocalArc;
 use crate::base::sync::{Mutex, MutexGuard};
 use crate::base::time::{Instant, Timestamp};
-use crate::call::Profile;
+use crate::call::CallOptions;
 use crate::commit::CommitAfter;
 use crate::driver::Driver;
 use crate::driver::io::Io;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{Checkpoint, MemBuffer};
-use crate::txn::snapshot::{LockedRows, SnapshotReader, Wanted};
+use crate::txn::snapshot::{LockedRows, SnapshotReader, ValueRequest};
 use lock_keys::LockKeys;
 use scan_for_update::ScanForUpdate;
 
@@ -93,7 +93,7 @@ use scan_for_update::ScanForUpdate;
 #[must_use = "a transaction that is not committed writes nothing"]
 #[derive(Clone)]
 pub struct Transaction {
-    inner: Arc<Inner>,
+    inner: Arc<TransactionInner>,
     /// Whether `transact` ends it.
     managed: bool,
     /// The deadline of the call that this handle's calls are part of.
@@ -101,25 +101,25 @@ pub struct Transaction {
 }
 
 /// What the clones of a transaction share.
-struct Inner {
+struct TransactionInner {
     driver: LocalArc<dyn Driver>,
     shared: LocalArc<Shared>,
     reads: Arc<SnapshotReader>,
     buffer: Arc<Mutex<MemBuffer>>,
     began: Instant,
-    profile: Mutex<Arc<Profile>>,
+    call_options: Mutex<Arc<CallOptions>>,
     options: TransactionOptions,
-    written: Written,
+    written: WrittenState,
     commit_after: Mutex<CommitAfter>,
     ended: AtomicBool,
-    conflict: Conflict,
+    conflict: CallErrors,
 }
 
 /// What a transaction is begun with.
 pub(super) struct Begin {
     pub(super) shared: LocalArc<Shared>,
     pub(super) start_ts: Timestamp,
-    pub(super) profile: Arc<Profile>,
+    pub(super) call_options: Arc<CallOptions>,
     pub(super) options: TransactionOptions,
 }
 
@@ -183,11 +183,11 @@ impl Transaction {
         let Begin {
             shared,
             start_ts,
-            profile,
+            call_options,
             options,
         } = begin;
         let mut buffer = MemBuffer::new();
-        let config = &profile.config;
+        let config = &call_options.config;
         let max_bytes = match options.mode {
             Mode::Pipelined => usize::MAX,
             Mode::Optimistic | Mode::Pessimistic => config.txn.max_bytes,
@@ -200,19 +200,19 @@ impl Transaction {
         buffer.set_key_limit(codec.key_len_max(config.requests.max_key_bytes));
         let (reads, began) = (shared.reads(start_ts), driver.now());
         let buffer = Arc::new(Mutex::new(buffer));
-        let written = Written::begin(&shared, &options, &reads, &buffer, began);
-        let inner = Inner {
+        let written = WrittenState::begin(&shared, &options, &reads, &buffer, began);
+        let inner = TransactionInner {
             written,
             began,
             driver,
             shared,
             reads: Arc::new(reads),
             buffer,
-            profile: Mutex::new(profile),
+            call_options: Mutex::new(call_options),
             options,
             commit_after: Mutex::default(),
             ended: AtomicBool::new(false),
-            conflict: Conflict::default(),
+            conflict: CallErrors::default(),
         };
         Transaction {
             inner: Arc::new(inner),
@@ -252,13 +252,13 @@ impl Transaction {
     /// How long each call may wait for the locks of others.
     pub(super) fn lock_timeout(&self) -> Duration {
         let own = self.inner.options.lock_timeout;
-        own.unwrap_or_else(|| self.profile().config.txn.lock_timeout)
+        own.unwrap_or_else(|| self.options().config.txn.lock_timeout)
     }
 
     /// From now on, calls fail if they take longer than `timeout`.
     pub fn set_timeout(&self, timeout: Duration) {
-        let mut profile = self.inner.profile.lock();
-        Arc::make_mut(&mut profile).timeout = Some(timeout);
+        let mut call_options = self.inner.call_options.lock();
+        Arc::make_mut(&mut call_options).timeout = Some(timeout);
     }
 
     /// Requires a commit timestamp above `commit_ts`, such as that of a transaction in another cluster. The commit
@@ -271,18 +271,22 @@ impl Transaction {
         *after = CommitAfter { commit_ts, max_lag };
     }
 
-    fn profile(&self) -> Arc<Profile> {
-        let mut profile = self.inner.profile.lock().clone();
+    fn options(&self) -> Arc<CallOptions> {
+        let mut call_options = self.inner.call_options.lock().clone();
         if self.until.is_some() {
-            let until = self.until.into_iter().chain(profile.until).min();
-            Arc::make_mut(&mut profile).until = until;
+            let until = self.until.into_iter().chain(call_options.until).min();
+            Arc::make_mut(&mut call_options).until = until;
         }
-        profile
+        call_options
     }
 
     /// The deadline of a call that begins now.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let own = self.inner.profile.lock().deadline(self.inner.driver.now());
+        let own = self
+            .inner
+            .call_options
+            .lock()
+            .deadline(self.inner.driver.now());
         own.into_iter().chain(self.until).min()
     }
 
@@ -301,9 +305,9 @@ impl Transaction {
     }
 
     async fn read(&self, key: Key) -> Result<Option<Bytes>> {
-        let profile = self.profile();
+        let call_options = self.options();
         let (driver, reads) = (&self.inner.driver, &self.inner.reads);
-        let found = get(driver, reads, &profile, key, Wanted::Value).await?;
+        let found = get(driver, reads, &call_options, key, ValueRequest::Value).await?;
         Ok(found.map(|found| found.value))
     }
 
@@ -330,7 +334,7 @@ impl Transaction {
     /// options than the transaction has, such as from replicas (client-go: `GetSnapshot`).
     pub fn snapshot(&self) -> Snapshot {
         let (driver, reads) = (self.inner.driver.clone(), self.inner.reads.clone());
-        Snapshot::new(driver, reads, self.profile())
+        Snapshot::new(driver, reads, self.options())
     }
 
     /// The writes in memory. For builders of databases: nothing here locks or sends by itself. A pessimistic
@@ -456,9 +460,16 @@ impl Transaction {
         let unknown = keys.into_iter().zip(&own);
         let unknown = unknown.filter_map(|(key, own)| (*own == Overlay::Unknown).then_some(key));
         let unknown = unknown.collect();
-        let (inner, profile) = (&self.inner, txn.profile());
+        let (inner, call_options) = (&self.inner, txn.options());
         let io = Io::new(&inner.driver, "batch_get");
-        let read = batch_get(io, &inner.reads, &profile, unknown, Wanted::Value).await;
+        let read = batch_get(
+            io,
+            &inner.reads,
+            &call_options,
+            unknown,
+            ValueRequest::Value,
+        )
+        .await;
         // In the order asked, also if a key is there twice.
         let mut read = self.inner.conflict.note(read)?.into_iter();
         let visible = |own| match own {
@@ -483,17 +494,17 @@ impl Transaction {
         locked_rows: LockedRows,
     ) -> Scan {
         let source = match self.mode() {
-            Mode::Pipelined => Source::Pipelined,
-            Mode::Optimistic | Mode::Pessimistic => Source::Transaction {
+            Mode::Pipelined => ScanSource::Pipelined,
+            Mode::Optimistic | Mode::Pessimistic => ScanSource::Transaction {
                 reads,
                 buffer: self.inner.buffer.clone(),
                 conflict: self.inner.conflict.clone(),
                 locked_rows,
             },
         };
-        // Not `self.profile()`: the scan outlives the call that makes it.
-        let profile = self.inner.profile.lock().clone();
-        Scan::new(self.inner.driver.clone(), source, range, profile)
+        // Not `self.call options()`: the scan outlives the call that makes it.
+        let call_options = self.inner.call_options.lock().clone();
+        Scan::new(self.inner.driver.clone(), source, range, call_options)
     }
 
     /// The rows of a range that this transaction is about to change. See [`ScanForUpdate`], also for job queues.
@@ -698,7 +709,7 @@ impl Transaction {
     }
 }
 
-impl Drop for Inner {
+impl Drop for TransactionInner {
     fn drop(&mut self) {
         self.roll_back_later();
         if self.written.is_used_in_background() {

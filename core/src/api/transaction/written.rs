@@ -14,7 +14,7 @@ use crate::base::error::{Error, Result};
 use crate::base::key::Key;
 use crate::base::sync::Mutex;
 use crate::base::time::Instant;
-use crate::call::Profile;
+use crate::call::CallOptions;
 use crate::commit::pipelined::Pipeline;
 use crate::driver::io::Io;
 use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
@@ -23,7 +23,7 @@ use crate::txn::pessimistic::TxnLocks;
 use crate::txn::snapshot::SnapshotReader;
 use crate::txn::unattended::Abandoned;
 
-pub(super) enum Written {
+pub(super) enum WrittenState {
     /// Nothing: the transaction is optimistic.
     Nothing,
     /// The locks of a pessimistic transaction.
@@ -35,7 +35,7 @@ pub(super) enum Written {
 /// Removes locks.
 type Removal = Box<dyn FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send>;
 
-impl Written {
+impl WrittenState {
     /// That of a transaction that begins.
     pub(super) fn begin(
         shared: &Shared,
@@ -47,7 +47,7 @@ impl Written {
         let (cluster, resolver) = (&shared.cluster, &shared.resolver);
         let start_ts = reads.version();
         match options.mode {
-            Mode::Optimistic => Written::Nothing,
+            Mode::Optimistic => WrittenState::Nothing,
             Mode::Pessimistic => {
                 let locks = TxnLocks::new(
                     cluster.clone(),
@@ -56,11 +56,11 @@ impl Written {
                     start_ts,
                     began,
                 );
-                Written::Locks(Arc::new(locks))
+                WrittenState::Locks(Arc::new(locks))
             }
             Mode::Pipelined => {
                 reads.ignore_locks_of(start_ts);
-                Written::Pipeline(Arc::new(Pipeline {
+                WrittenState::Pipeline(Arc::new(Pipeline {
                     cluster: cluster.clone(),
                     resolver: resolver.clone(),
                     buffer: buffer.clone(),
@@ -71,7 +71,7 @@ impl Written {
                     generation: AtomicU64::new(0),
                     has_deletions: AtomicBool::new(false),
                     progress: Mutex::default(),
-                    turns: Arc::default(),
+                    key_queues: Arc::default(),
                     abandoned: Abandoned::default(),
                 }))
             }
@@ -80,33 +80,35 @@ impl Written {
 
     pub(super) fn locks(&self) -> Option<&Arc<TxnLocks>> {
         match self {
-            Written::Locks(locks) => Some(locks),
-            Written::Nothing | Written::Pipeline(_) => None,
+            WrittenState::Locks(locks) => Some(locks),
+            WrittenState::Nothing | WrittenState::Pipeline(_) => None,
         }
     }
 
     pub(super) fn pipeline(&self) -> Option<&Arc<Pipeline>> {
         match self {
-            Written::Pipeline(pipeline) => Some(pipeline),
-            Written::Nothing | Written::Locks(_) => None,
+            WrittenState::Pipeline(pipeline) => Some(pipeline),
+            WrittenState::Nothing | WrittenState::Locks(_) => None,
         }
     }
 
     /// Whether background work refers to the transaction's buffer.
     pub(super) fn is_used_in_background(&self) -> bool {
         match self {
-            Written::Nothing => false,
-            Written::Locks(locks) => Arc::strong_count(locks) > 1,
-            Written::Pipeline(pipeline) => Arc::strong_count(pipeline) > 1,
+            WrittenState::Nothing => false,
+            WrittenState::Locks(locks) => Arc::strong_count(locks) > 1,
+            WrittenState::Pipeline(pipeline) => Arc::strong_count(pipeline) > 1,
         }
     }
 
     /// Ends the transaction. `None`: there is nothing to remove, or a commit or a rollback does that.
-    pub(super) fn roll_back(&self, profile: &Arc<Profile>) -> Option<Removal> {
+    pub(super) fn roll_back(&self, call_options: &Arc<CallOptions>) -> Option<Removal> {
         match self {
-            Written::Nothing => None,
-            Written::Locks(locks) => Some(Box::new(locks.roll_back(profile.clone())?)),
-            Written::Pipeline(pipeline) => Some(Box::new(pipeline.roll_back(profile.clone())?)),
+            WrittenState::Nothing => None,
+            WrittenState::Locks(locks) => Some(Box::new(locks.roll_back(call_options.clone())?)),
+            WrittenState::Pipeline(pipeline) => {
+                Some(Box::new(pipeline.roll_back(call_options.clone())?))
+            }
         }
     }
 }
@@ -130,9 +132,9 @@ impl Transaction {
         let Some(pipeline) = self.inner.written.pipeline() else {
             return Ok(buffered);
         };
-        let (io, profile) = (Io::unmeasured(&self.inner.driver, "get"), self.profile());
-        let _pending = profile.enter();
-        let flushed = boxed(pipeline.read(&io, &profile, keys)).await;
+        let (io, call_options) = (Io::unmeasured(&self.inner.driver, "get"), self.options());
+        let _pending = call_options.enter();
+        let flushed = boxed(pipeline.read(&io, &call_options, keys)).await;
         let flushed = self.inner.conflict.note(flushed)?;
         let both = buffered
             .into_iter()
@@ -176,9 +178,9 @@ impl Transaction {
         let Some(pipeline) = self.inner.written.pipeline() else {
             return Ok(());
         };
-        let (io, profile) = (Io::new(&self.inner.driver, "flush"), self.profile());
-        let _pending = profile.enter();
-        let flushed = boxed(pipeline.flush_all(&io, &profile)).await;
+        let (io, call_options) = (Io::new(&self.inner.driver, "flush"), self.options());
+        let _pending = call_options.enter();
+        let flushed = boxed(pipeline.flush_all(&io, &call_options)).await;
         self.inner.conflict.note(flushed)
     }
 
@@ -187,9 +189,9 @@ impl Transaction {
         let Some(pipeline) = self.inner.written.pipeline() else {
             return Ok(());
         };
-        let (io, profile) = (Io::unmeasured(&self.inner.driver, "flush"), self.profile());
-        let _pending = profile.enter();
-        let flushed = boxed(pipeline.flush_if_needed(&io, &profile)).await;
+        let (io, call_options) = (Io::unmeasured(&self.inner.driver, "flush"), self.options());
+        let _pending = call_options.enter();
+        let flushed = boxed(pipeline.flush_if_needed(&io, &call_options)).await;
         self.inner.conflict.note(flushed)
     }
 

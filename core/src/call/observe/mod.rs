@@ -172,7 +172,7 @@ impl<'a> Call<'a> {
             stats: None,
             is_measured: false,
         };
-        match &self.profile.observers {
+        match &self.call_options.observers {
             Some(observers) => Some(observers),
             None => self.io.span().map(|_| &ONLY_TRACED),
         }
@@ -180,7 +180,7 @@ impl<'a> Call<'a> {
 
     /// Adds a figure to the statistics of the caller and the metrics of the application, if there are any.
     pub(crate) fn record(&self, measure: &Measure<'_>) {
-        let Some(observers) = &self.profile.observers else {
+        let Some(observers) = &self.call_options.observers else {
             return;
         };
         if let Some(stats) = &observers.stats {
@@ -193,7 +193,7 @@ impl<'a> Call<'a> {
 
     /// Begins to measure a part of the call.
     pub(crate) fn timer(&self) -> Timer {
-        let observers = self.profile.observers.as_ref();
+        let observers = self.call_options.observers.as_ref();
         let is_wanted =
             observers.is_some_and(|observers| observers.is_measured || observers.stats.is_some());
         Timer(is_wanted.then(|| self.now()))
@@ -206,7 +206,7 @@ impl<'a> Call<'a> {
         time: Duration,
         response: &Result<ResponseInfo, &TransportError>,
     ) {
-        let source = self.profile.source.as_deref();
+        let source = self.call_options.source.as_deref();
         let ended = EndedRequest {
             request,
             read_from: read_from(rpc),

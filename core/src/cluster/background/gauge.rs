@@ -11,12 +11,12 @@ use crate::base::per_thread::{Padded, SLOTS, slot};
 /// A number of tasks or bytes.
 pub(super) struct Gauge {
     limit: usize,
-    counters: [Arc<Padded<Counter>>; SLOTS],
+    counters: [Arc<Padded<GaugeShard>>; SLOTS],
     /// How many counters are above their share.
     above_share: Arc<AtomicUsize>,
 }
 
-struct Counter {
+struct GaugeShard {
     value: AtomicUsize,
     share: usize,
     above_share: Arc<AtomicUsize>,
@@ -24,7 +24,7 @@ struct Counter {
 
 /// A part of the sum, until it is dropped.
 pub(crate) struct Counted {
-    counter: Arc<Padded<Counter>>,
+    counter: Arc<Padded<GaugeShard>>,
     amount: usize,
 }
 
@@ -32,7 +32,7 @@ impl Gauge {
     pub(super) fn new(limit: usize) -> Self {
         let above_share = Arc::<AtomicUsize>::default();
         let counter = |_| {
-            Arc::new(Padded::new(Counter {
+            Arc::new(Padded::new(GaugeShard {
                 value: AtomicUsize::new(0),
                 share: limit.saturating_sub(1) / SLOTS,
                 above_share: above_share.clone(),

@@ -18,7 +18,7 @@ use crate::base::sync::{Mutex, MutexGuard};
 pub(crate) struct Background {
     closed: AtomicBool,
     /// Work is counted by the thread that begins it.
-    counters: [Counter; SLOTS],
+    counters: [TaskCounter; SLOTS],
     tasks: Gauge,
     /// The keys and values of the writes that are queued or in flight.
     bytes: Gauge,
@@ -28,17 +28,17 @@ pub(crate) struct Background {
     stopped: AtomicUsize,
 }
 
-type Counter = Arc<Padded<Mutex<State>>>;
+type TaskCounter = Arc<Padded<Mutex<BackgroundState>>>;
 
 #[derive(Default)]
-struct State {
+struct BackgroundState {
     running: usize,
     waiting: Vec<Waker>,
 }
 
 /// One piece of work; over when this is dropped.
-pub(crate) struct Running {
-    counter: Counter,
+pub(crate) struct BackgroundTask {
+    counter: TaskCounter,
     _task: Counted,
 }
 
@@ -99,20 +99,20 @@ impl Background {
 
     /// Locks all counters at once. Otherwise a task could start another on a counter that was already read and then
     /// end, and both would be missed.
-    fn lock_all(&self) -> [MutexGuard<'_, State>; SLOTS] {
+    fn lock_all(&self) -> [MutexGuard<'_, BackgroundState>; SLOTS] {
         self.counters.each_ref().map(|counter| counter.lock())
     }
 
     /// Counts a piece of work that finishes what was begun.
-    pub(crate) fn enter(&self) -> Running {
+    pub(crate) fn enter(&self) -> BackgroundTask {
         let counter = self.counters[slot()].clone();
         counter.lock().running += 1;
         let _task = self.tasks.add(1);
-        Running { counter, _task }
+        BackgroundTask { counter, _task }
     }
 
     /// Counts a piece of work that begins something new; `None` once the client is closed.
-    pub(crate) fn begin(&self) -> Option<Running> {
+    pub(crate) fn begin(&self) -> Option<BackgroundTask> {
         let counter = &self.counters[slot()];
         let mut state = counter.lock();
         if self.is_closed() {
@@ -120,7 +120,7 @@ impl Background {
         }
         state.running += 1;
         let (counter, _task) = (counter.clone(), self.tasks.add(1));
-        Some(Running { counter, _task })
+        Some(BackgroundTask { counter, _task })
     }
 
     /// Lets nothing new begin.
@@ -175,7 +175,7 @@ impl Drop for Stall<'_> {
     }
 }
 
-impl Drop for Running {
+impl Drop for BackgroundTask {
     fn drop(&mut self) {
         let mut state = self.counter.lock();
         state.running -= 1;

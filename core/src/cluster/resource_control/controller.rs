@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use tikv_proto::resource_manager::TokenBucketsRequest;
 
-use super::{Costs, Group, PERIOD, Settings, Units, Work};
+use super::{Costs, GroupLimiter, PERIOD, RequestWork, Settings, Units};
 use crate::backoff::budget;
 use crate::base::error::{Error, Result};
 use crate::base::sync::{Mutex, RwLock};
 use crate::base::wait_reason::Why;
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::driver::io::Io;
-use crate::pd::{DEFAULT_GROUP, Pd};
+use crate::pd::{DEFAULT_GROUP, PdClient};
 use crate::task::shared_load::{Loads, grace_period};
 use crate::task::singleflight::{Dropped, Flights};
 use crate::telemetry::metrics::Measure;
@@ -34,26 +34,26 @@ const COSTS_KEY: &[u8] = b"resource_group/controller";
 /// The resource groups of the cluster, as far as this client uses them.
 pub(crate) struct ResourceGroups {
     /// By name. One that was deleted stays: who still uses it goes on at its last rate.
-    groups: RwLock<BTreeMap<String, Arc<Mutex<Group>>>>,
+    groups: RwLock<BTreeMap<String, Arc<Mutex<GroupLimiter>>>>,
     /// Whether there is a task that asks PD every five seconds.
     is_reporting: AtomicBool,
     client_id: OnceLock<u64>,
-    pd: Arc<Pd>,
-    profile: Arc<Profile>,
+    pd: Arc<PdClient>,
+    call_options: Arc<CallOptions>,
     asks: Arc<Flights<(), ()>>,
     lists: Arc<Loads<(), Result<()>>>,
 }
 
 impl ResourceGroups {
-    pub(crate) fn new(pd: Arc<Pd>, profile: Arc<Profile>) -> Self {
+    pub(crate) fn new(pd: Arc<PdClient>, call_options: Arc<CallOptions>) -> Self {
         ResourceGroups {
             groups: RwLock::default(),
             is_reporting: AtomicBool::new(false),
             client_id: OnceLock::new(),
             asks: Arc::default(),
-            lists: Loads::new(&profile.config, 1),
+            lists: Loads::new(&call_options.config, 1),
             pd,
-            profile,
+            call_options,
         }
     }
 
@@ -69,14 +69,14 @@ impl ResourceGroups {
         command: &Command,
         replicas: usize,
     ) -> Result<Option<Box<Units>>> {
-        let profile = call.profile();
-        let of = profile.resource_group.as_ref();
+        let call_options = call.options();
+        let of = call_options.resource_group.as_ref();
         let Some(of) = of.filter(|_| call.config().resource_control) else {
             return Ok(None);
         };
         let name = &*of.resource_group_name;
         let group = self.group(call, name).await?;
-        let source = profile.source.as_deref().unwrap_or_default();
+        let source = call_options.source.as_deref().unwrap_or_default();
         let is_analyze = matches!(command, Command::Coprocessor(request) if request.tp == ANALYZE);
         let is_exempt = call.config().next_gen && is_analyze && source.contains("stats");
         // Also for free requests: it keeps the settings current.
@@ -94,12 +94,12 @@ impl ResourceGroups {
         self: &Arc<Self>,
         call: &Call<'_>,
         name: &str,
-        group: &Arc<Mutex<Group>>,
+        group: &Arc<Mutex<GroupLimiter>>,
         command: &Command,
         replicas: usize,
     ) -> Result<Units> {
         let (io, began) = (call.io(), call.now());
-        let work = Work::of(command, replicas);
+        let work = RequestWork::of(command, replicas);
         // While a commit waited, others would wait for its locks. The next requests of the group wait instead.
         let may_wait = !command.ignores_limit();
         let mut has_asked = false;
@@ -141,7 +141,11 @@ impl ResourceGroups {
         }
     }
 
-    async fn group(self: &Arc<Self>, call: &Call<'_>, name: &str) -> Result<Arc<Mutex<Group>>> {
+    async fn group(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        name: &str,
+    ) -> Result<Arc<Mutex<GroupLimiter>>> {
         let known = || self.groups.read().get(name).cloned();
         // Twice: a list that is under way may have been made before the group was.
         for _ in 0..2 {
@@ -159,7 +163,7 @@ impl ResourceGroups {
     async fn list(self: &Arc<Self>, io: &Io<'_>) -> Result<()> {
         let groups = self.clone();
         let list = move |io: Arc<Io<'static>>| async move {
-            let mut call = Call::new(&io, &groups.profile, budget::LOCATE_MS);
+            let mut call = Call::new(&io, &groups.call_options, budget::LOCATE_MS);
             let mut costs = Costs::read(&groups.pd.metadata(&mut call, COSTS_KEY).await?);
             costs.counts_all_versions = call.config().next_gen;
             let listed = groups.pd.resource_groups(&mut call).await?;
@@ -173,7 +177,7 @@ impl ResourceGroups {
                 match known.get(&group.name) {
                     Some(group) => group.lock().settings = settings,
                     None => {
-                        let new = Group::new(settings, io.now());
+                        let new = GroupLimiter::new(settings, io.now());
                         known.insert(group.name.clone(), Arc::new(Mutex::new(new)));
                     }
                 }
@@ -202,8 +206,8 @@ impl ResourceGroups {
             groups.is_reporting.store(false, Ordering::Release);
             // Without an answer, what is known stays.
             let _ = groups.ask(&io).await;
-            let deadline = io.now() + grace_period(&groups.profile.config);
-            let call = Call::new(&io, &groups.profile, 0).with_deadline(Some(deadline));
+            let deadline = io.now() + grace_period(&groups.call_options.config);
+            let call = Call::new(&io, &groups.call_options, 0).with_deadline(Some(deadline));
             let _ = call.wait(Why::ResourceGroups, groups.list(&io)).await;
             let mut is_used = false;
             for group in groups.groups.read().values() {
@@ -222,7 +226,7 @@ impl ResourceGroups {
         self.asks
             .join(io, "acquire_token_buckets", (), move |io| async move {
                 let now = io.now();
-                let ask = |(name, group): (&String, &Arc<Mutex<Group>>)| {
+                let ask = |(name, group): (&String, &Arc<Mutex<GroupLimiter>>)| {
                     let mut request = group.lock().ask(now)?;
                     request.resource_group_name.clone_from(name);
                     Some((group.clone(), request))
@@ -236,10 +240,10 @@ impl ResourceGroups {
                     target_request_period_ms: PERIOD.as_millis() as u64,
                     client_unique_id: *groups
                         .client_id
-                        .get_or_init(|| groups.profile.random().draw()),
+                        .get_or_init(|| groups.call_options.random().draw()),
                 };
-                let mut call =
-                    Call::new(&io, &groups.profile, 0).with_deadline(Some(now + ANSWER_TIMEOUT));
+                let mut call = Call::new(&io, &groups.call_options, 0)
+                    .with_deadline(Some(now + ANSWER_TIMEOUT));
                 let answers = groups.pd.token_buckets(&mut call, request).await;
                 for (group, request) in asked {
                     let (mut group, now) = (group.lock(), io.now());

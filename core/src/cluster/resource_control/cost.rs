@@ -28,7 +28,7 @@ pub(crate) struct Costs {
 
 /// What a request has TiKV do, as far as that is known before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
+pub(crate) enum RequestWork {
     Read,
     Write {
         /// Of keys and values.
@@ -38,7 +38,7 @@ pub(crate) enum Work {
     },
 }
 
-impl Work {
+impl RequestWork {
     /// Of a request to a region with so many replicas.
     pub(crate) fn of(command: &Command, replicas: usize) -> Self {
         let sum = |keys: &[bytes::Bytes]| keys.iter().map(|key| key.len()).sum::<usize>();
@@ -47,7 +47,7 @@ impl Work {
             bytes.sum::<usize>()
         };
         let bytes = match command {
-            command if command.is_read() => return Work::Read,
+            command if command.is_read() => return RequestWork::Read,
             Command::Prewrite(request) => {
                 let keys = request.primary_lock.len() + sum(&request.secondaries);
                 mutations(&request.mutations) + keys
@@ -63,7 +63,7 @@ impl Work {
             // The others write next to nothing.
             _ => 0,
         };
-        Work::Write { bytes, replicas }
+        RequestWork::Write { bytes, replicas }
     }
 }
 
@@ -96,14 +96,14 @@ impl Costs {
     }
 
     /// What is used by sending a request.
-    pub(super) fn of_request(&self, work: Work) -> Consumption {
+    pub(super) fn of_request(&self, work: RequestWork) -> Consumption {
         match work {
-            Work::Read => Consumption {
+            RequestWork::Read => Consumption {
                 r_r_u: self.read + self.read_batch * BATCHES,
                 kv_read_rpc_count: 1.0,
                 ..Consumption::default()
             },
-            Work::Write { bytes, replicas } => {
+            RequestWork::Write { bytes, replicas } => {
                 let bytes = bytes as f64;
                 let each = self.write + self.write_batch * BATCHES + self.write_byte * bytes;
                 Consumption {
@@ -117,10 +117,10 @@ impl Costs {
     }
 
     /// What was used besides, by the response.
-    pub(super) fn of_response(&self, work: Work, response: &Response) -> Consumption {
+    pub(super) fn of_response(&self, work: RequestWork, response: &Response) -> Consumption {
         let (bytes, cpu) = match work {
-            Work::Read => read(response, self.counts_all_versions),
-            Work::Write { .. } => (0, Duration::ZERO),
+            RequestWork::Read => read(response, self.counts_all_versions),
+            RequestWork::Write { .. } => (0, Duration::ZERO),
         };
         let cpu_ms = cpu.as_secs_f64() * 1000.0;
         Consumption {
@@ -206,13 +206,13 @@ mod tests {
 
     use super::*;
 
-    fn work(command: impl Into<Command>) -> Work {
-        Work::of(&command.into(), 1)
+    fn work(command: impl Into<Command>) -> RequestWork {
+        RequestWork::of(&command.into(), 1)
     }
 
-    fn written(bytes: usize) -> Work {
+    fn written(bytes: usize) -> RequestWork {
         let replicas = 1;
-        Work::Write { bytes, replicas }
+        RequestWork::Write { bytes, replicas }
     }
 
     fn details(read: u64, nanos: u64) -> Option<Box<kvrpcpb::ExecDetailsV2>> {
@@ -236,8 +236,8 @@ mod tests {
             value: value.into(),
             ..Default::default()
         };
-        assert_eq!(work(kvrpcpb::BatchGetRequest::default()), Work::Read);
-        assert_eq!(work(coprocessor::Request::default()), Work::Read);
+        assert_eq!(work(kvrpcpb::BatchGetRequest::default()), RequestWork::Read);
+        assert_eq!(work(coprocessor::Request::default()), RequestWork::Read);
         let prewrite = kvrpcpb::PrewriteRequest {
             mutations: vec![mutation("foo", "bar")],
             primary_lock: "baz".into(),
@@ -306,11 +306,14 @@ mod tests {
             exec_details_v2: details(64 * 1024, 6_000_000),
             ..Default::default()
         });
-        assert_eq!(units(&costs.of_request(Work::Read)), 0.125 + 0.5 * 0.7);
-        let more = costs.of_response(Work::Read, &get);
+        assert_eq!(
+            units(&costs.of_request(RequestWork::Read)),
+            0.125 + 0.5 * 0.7
+        );
+        let more = costs.of_response(RequestWork::Read, &get);
         assert!((units(&more) - (1.0 + 2.0)).abs() < 1e-9, "{more:?}");
 
-        let write = Work::Write {
+        let write = RequestWork::Write {
             bytes: 1024,
             replicas: 3,
         };

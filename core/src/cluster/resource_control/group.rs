@@ -53,7 +53,7 @@ impl Settings {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Group {
+pub(crate) struct GroupLimiter {
     pub(crate) settings: Settings,
     bucket: Bucket,
     /// What PD does not know yet.
@@ -74,7 +74,7 @@ pub(crate) struct Group {
 
 /// There are not enough tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Refused {
+pub(crate) struct OutOfTokens {
     /// After what time there would be, if PD grants none.
     pub(crate) wait: Duration,
     /// Start time of the last completed request to PD. A request in flight may still bring tokens.
@@ -83,9 +83,9 @@ pub(crate) struct Refused {
     pub(crate) ask_from: Instant,
 }
 
-impl Group {
+impl GroupLimiter {
     pub(crate) fn new(settings: Settings, now: Instant) -> Self {
-        Group {
+        GroupLimiter {
             bucket: Bucket::new(settings.fill_rate, settings.capacity, now),
             settings,
             unreported: Consumption::default(),
@@ -105,10 +105,10 @@ impl Group {
         now: Instant,
         tokens: f64,
         limit: Duration,
-    ) -> Result<Duration, Refused> {
+    ) -> Result<Duration, OutOfTokens> {
         self.wanted += tokens;
         let taken = self.bucket.take(now, tokens, limit);
-        taken.map_err(|wait| Refused {
+        taken.map_err(|wait| OutOfTokens {
             wait,
             asked_at: self.completed_request_began,
             ask_from: self.bucket.ask_from(now).unwrap_or(now),
@@ -256,9 +256,9 @@ mod tests {
         }
     }
 
-    fn group(fill_rate: u64) -> Group {
+    fn group(fill_rate: u64) -> GroupLimiter {
         let settings = Settings::new(&wire(fill_rate), &[], Costs::default());
-        Group::new(settings, at(0))
+        GroupLimiter::new(settings, at(0))
     }
 
     fn read(units: f64) -> Consumption {
@@ -334,7 +334,7 @@ mod tests {
     #[test]
     fn a_request_for_tokens_counts_only_once_it_has_ended() {
         let mut group = group(100);
-        let refused = |group: &mut Group, ms| group.take(at(ms), 500.0, PERIOD).unwrap_err();
+        let refused = |group: &mut GroupLimiter, ms| group.take(at(ms), 500.0, PERIOD).unwrap_err();
         refused(&mut group, 10);
         group.ask(at(10)).unwrap();
         assert_eq!(refused(&mut group, 20).asked_at, at(0));

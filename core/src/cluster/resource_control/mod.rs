@@ -25,13 +25,13 @@ use crate::base::time::Instant;
 use crate::wire::command::Response;
 
 pub(crate) use self::bucket::PERIOD;
-pub(crate) use self::cost::{Costs, Work};
-pub(crate) use self::group::{Group, Refused, Settings};
+pub(crate) use self::cost::{Costs, RequestWork};
+pub(crate) use self::group::{GroupLimiter, OutOfTokens, Settings};
 
 /// The request units of one request. If it is dropped before it is sent, its group gets them back.
 pub(crate) struct Units {
-    group: Arc<Mutex<Group>>,
-    work: Work,
+    group: Arc<Mutex<GroupLimiter>>,
+    work: RequestWork,
     /// What sending it uses.
     used: Consumption,
     is_sent: bool,
@@ -44,11 +44,11 @@ impl Units {
     ///
     /// That is longer than `limit`.
     pub(crate) fn take(
-        group: &Arc<Mutex<Group>>,
-        work: Work,
+        group: &Arc<Mutex<GroupLimiter>>,
+        work: RequestWork,
         now: Instant,
         limit: Duration,
-    ) -> Result<(Self, Duration), Refused> {
+    ) -> Result<(Self, Duration), OutOfTokens> {
         let mut state = group.lock();
         let used = state.settings.costs.of_request(work);
         let wait = state.take(now, cost::units(&used), limit)?;

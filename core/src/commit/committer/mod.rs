@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use tikv_proto::kvrpcpb;
 
-use super::cleanup::{Cleanup, commit_request};
+use super::cleanup::{RemainingLocks, commit_request};
 use super::commit_after::CommitAfter;
 use super::flushed::FlushedLocks;
 use super::hooks::CommitCheck;
@@ -23,7 +23,7 @@ use super::latch::Latched;
 use super::lock_wait::LockWaits;
 use super::mode::AllowedModes;
 use super::mutation::Mutations;
-use super::phase::{self, Event, Phase, Proof, Step};
+use super::phase::{self, CommitEvent, Phase, Proof, Step};
 use super::point::CommitPoint;
 use super::prewrite::PrewriteParams;
 use crate::backoff::budget;
@@ -35,11 +35,11 @@ use crate::base::planted_bug::{Bug, planted};
 use crate::base::sync::Mutex;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::{BackoffKind, Why};
-use crate::call::{Call, Profile};
-use crate::cluster::{Cluster, Place};
-use crate::dispatch::{Kind, Options, SentItems, cut, presplit, send_to};
+use crate::call::{Call, CallOptions};
+use crate::cluster::{Cluster, LookupKey};
+use crate::dispatch::{Kind, SendOptions, SentItems, cut, presplit, send_to};
 use crate::driver::io::Io;
-use crate::routing::Region;
+use crate::routing::CachedRegion;
 use crate::task::key_queue::Turn;
 use crate::task::singleflight::{Dropped, detached, until};
 use crate::telemetry::metrics::Measure;
@@ -55,7 +55,7 @@ use crate::wire::support::has_shared_lock;
 /// What a commit is given.
 pub(crate) struct CommitInput {
     pub(crate) purpose: Purpose,
-    pub(crate) profile: Arc<Profile>,
+    pub(crate) call_options: Arc<CallOptions>,
     /// What is to be committed; only the primary if all was flushed.
     pub(crate) mutations: Mutations,
     /// The locks of a pipelined transaction, which are there already.
@@ -124,7 +124,7 @@ pub(crate) async fn commit(
     let running = background.begin().ok_or(Error::Closed)?;
     let queued = background.queue(input.mutations.size());
     let start_ts = input.reads.version();
-    let deadline = input.profile.deadline(io.began());
+    let deadline = input.call_options.deadline(io.began());
     let point = Arc::new(CommitPoint::new(input.reads.clone()));
     let reads = input.reads.clone();
     let stores = &reads.services().cluster.stores.table;
@@ -137,12 +137,12 @@ pub(crate) async fn commit(
         point: point.clone(),
         lock_waits: Mutex::default(),
     });
-    let mut caller = Caller(Some(committer.clone()));
+    let mut caller = CallerGuard(Some(committer.clone()));
     let mut work = pin!(detached(io, "commit", move |io| async move {
         let (_running, _queued) = (running, queued);
         let ended = committer.execute_within_limits(&io).await;
         let mode = ended.as_ref().ok().map(|committed| committed.mode);
-        let call = Call::new(&io, &committer.input.profile, 0);
+        let call = Call::new(&io, &committer.input.call_options, 0);
         if committer.input.purpose == Purpose::Commit {
             call.record(&Measure::Commit { mode });
         }
@@ -180,9 +180,9 @@ pub(crate) async fn commit(
 }
 
 /// Signals to a commit that its caller has left before the end.
-struct Caller(Option<Arc<Committer>>);
+struct CallerGuard(Option<Arc<Committer>>);
 
-impl Drop for Caller {
+impl Drop for CallerGuard {
     fn drop(&mut self) {
         if let Some(committer) = &self.0 {
             committer.input.reads.free_cache();
@@ -224,7 +224,7 @@ impl Committer {
     }
 
     async fn execute(&self, io: &Io<'_>) -> Result<Committed> {
-        let call = Call::new(io, &self.input.profile, 0).with_deadline(self.deadline);
+        let call = Call::new(io, &self.input.call_options, 0).with_deadline(self.deadline);
         let (mutations, config) = (&self.input.mutations, &call.config().txn);
         if has_shared_lock(mutations.items()) {
             // Before any batch is sent.
@@ -298,7 +298,7 @@ impl Committer {
                 .input
                 .cluster()
                 .regions
-                .locate(&mut step, Place::At(&first));
+                .locate(&mut step, LookupKey::At(&first));
             modes.one_phase = region.await.is_ok_and(|region| region.contains(&last.key));
         }
         modes
@@ -382,7 +382,7 @@ impl Committer {
         };
         let timer = call.timer();
         let (event, mode) = match self.input.flushed {
-            Some(_) => (Event::Prewritten, CommitMode::TwoPhase),
+            Some(_) => (CommitEvent::Prewritten, CommitMode::TwoPhase),
             None => self.prewrite(call, params, modes).await,
         };
         timer.stop(call, |time| Measure::Prewrite {
@@ -414,8 +414,8 @@ impl Committer {
                     let granted = self.next_commit_ts(&mut rounds, above).await;
                     timer.stop(call, Measure::CommitTimestamp);
                     step(match granted {
-                        Ok(ts) => Event::CommitTs(ts),
-                        Err(error) => Event::NoCommitTs(error),
+                        Ok(ts) => CommitEvent::CommitTs(ts),
+                        Err(error) => CommitEvent::NoCommitTs(error),
                     })?
                 }
                 Step::CommitPrimary(commit_ts) => {
@@ -552,24 +552,24 @@ impl Committer {
         call: &Call<'_>,
         items: &'a [usize],
         commit_ts: Timestamp,
-    ) -> (Event, &'a [usize]) {
+    ) -> (CommitEvent, &'a [usize]) {
         // The caller's deadline ends this only as long as nothing may be committed.
         let mut call = call.step(budget::COMMIT_PRIMARY_MS).with_deadline(None);
         let commits = self.point.primary(commit_ts);
-        let options = Options {
+        let options = SendOptions {
             commits: Some(commits.clone()),
-            ..Options::new(Kind::Write)
+            ..SendOptions::new(Kind::Write)
         };
         let (io, limit) = (call.io(), call.config().txn.commit_batch_bytes);
         let primary = self.input.mutations.primary_key();
         let sent = {
-            let request = |region: &Region| {
+            let request = |region: &CachedRegion| {
                 let batch = self.primary_batch(region, items, limit);
                 let mutations = self.input.mutations.items();
                 let keys = batch.iter().map(|item| mutations[*item].key.clone());
                 commit_request(keys.collect(), primary.clone(), self.start_ts, commit_ts)
             };
-            let (cluster, place) = (self.input.cluster(), Place::At(&primary));
+            let (cluster, place) = (self.input.cluster(), LookupKey::At(&primary));
             let mut sending = pin!(send_to(cluster, &mut call, place, &options, request));
             match until(io, self.deadline, Why::CallerDeadline, sending.as_mut()).await {
                 Ok(sent) => Ok(sent),
@@ -580,7 +580,7 @@ impl Committer {
             }
         };
         let unanswered = |error, may_be_applied| {
-            let event = Event::PrimaryUnanswered {
+            let event = CommitEvent::PrimaryUnanswered {
                 error,
                 may_be_applied,
             };
@@ -594,7 +594,7 @@ impl Committer {
         };
         let Some(error) = reply.error else {
             let batch = self.primary_batch(&region, items, limit);
-            return (Event::PrimaryCommitted, batch);
+            return (CommitEvent::PrimaryCommitted, batch);
         };
         let is_settled = match phase::proof(&error) {
             _ if !commits.may_be_applied() => true,
@@ -607,7 +607,7 @@ impl Committer {
             return unanswered(refusal.into_error(), true);
         }
         commits.prove_missing();
-        (Event::PrimaryRefused(refusal), &[])
+        (CommitEvent::PrimaryRefused(refusal), &[])
     }
 
     /// Whether the record of a commit at `commit_ts`, or later, may have been collected as garbage.
@@ -620,7 +620,7 @@ impl Committer {
     /// Which of the items are committed with the primary: those that its region holds and that fit.
     fn primary_batch<'a>(
         &'a self,
-        region: &Region,
+        region: &CachedRegion,
         items: &'a [usize],
         limit: usize,
     ) -> &'a [usize] {
@@ -642,9 +642,9 @@ impl Committer {
         if keys.is_empty() && self.input.flushed.is_none() {
             return;
         }
-        let cleanup = Cleanup {
+        let cleanup = RemainingLocks {
             services: self.input.reads.services().clone(),
-            profile: self.input.profile.clone(),
+            call_options: self.input.call_options.clone(),
             start_ts: self.start_ts,
             primary: mutations.primary_key(),
             keys,

@@ -11,16 +11,16 @@ use crate::base::error::{ConflictReason, Error, Result, WriteConflict};
 use crate::base::sync::Mutex;
 use crate::base::time::Instant;
 use crate::call::Call;
-use crate::commit::lock_wait::{Rule, Waiter};
-use crate::commit::mode::{Achieved, AllowedModes, Progress};
+use crate::commit::lock_wait::{Rule, WaitingCommit};
+use crate::commit::mode::{Achieved, AllowedModes, PrewriteProgress};
 use crate::commit::mutation::Mutations;
-use crate::commit::phase::Event;
+use crate::commit::phase::CommitEvent;
 use crate::commit::point::CommitParts;
 use crate::commit::prewrite;
-use crate::commit::prewrite::{LockConflicts, PrewriteParams, Verdict};
-use crate::dispatch::{Answer, Batch, Kind, Options, Policy, Work, fan_out};
-use crate::txn::lock::verdict::{Caller, TxnOutcome};
-use crate::txn::lock::{Lock, locked};
+use crate::commit::prewrite::{LockConflicts, PrewriteParams, PrewriteVerdict};
+use crate::dispatch::{Batch, BatchOutcome, BatchWork, Kind, Policy, SendOptions, fan_out};
+use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
+use crate::txn::lock::{TxnLock, locked};
 use crate::txn::unattended;
 
 impl Committer {
@@ -31,7 +31,7 @@ impl Committer {
         call: &Call<'_>,
         params: PrewriteParams,
         modes: AllowedModes,
-    ) -> (Event, CommitMode) {
+    ) -> (CommitEvent, CommitMode) {
         let mut call = call.step(budget::PREWRITE_MS);
         let is_primary_first = self.waiter(modes).locks_primary_first();
         let policy = Policy {
@@ -47,7 +47,7 @@ impl Committer {
                 params,
                 modes,
                 is_again,
-                progress: Mutex::new(Progress::new(modes, is_again)),
+                progress: Mutex::new(PrewriteProgress::new(modes, is_again)),
                 failed_assertion: Mutex::default(),
             };
             let all = (0..self.input.mutations.len()).collect();
@@ -62,7 +62,7 @@ impl Committer {
             };
             let is_late = self.deadline.is_some_and(|deadline| call.now() >= deadline);
             let event = match self.point.forbid() {
-                Ok(()) => Event::PrewriteFailed {
+                Ok(()) => CommitEvent::PrewriteFailed {
                     error,
                     may_be_committed: false,
                 },
@@ -79,16 +79,18 @@ impl Committer {
             return (event, progress.modes.mode());
         };
         match progress.achieved() {
-            Achieved::Locked => (Event::Prewritten, CommitMode::TwoPhase),
-            Achieved::Committed(commit_ts, mode) => (Event::CommittedByPrewrites(commit_ts), mode),
+            Achieved::Locked => (CommitEvent::Prewritten, CommitMode::TwoPhase),
+            Achieved::Committed(commit_ts, mode) => {
+                (CommitEvent::CommittedByPrewrites(commit_ts), mode)
+            }
             Achieved::LockedOrCommitted => {
                 let (resolver, primary) =
                     (self.input.resolver(), self.input.mutations.primary_key());
                 let status = resolver.commit_ts_of(&mut call, &primary, self.start_ts);
                 let event = match boxed(status).await {
-                    Ok(Some(commit_ts)) => Event::CommittedByPrewrites(commit_ts),
-                    Ok(None) => Event::Prewritten,
-                    Err(error) => Event::PrewriteFailed {
+                    Ok(Some(commit_ts)) => CommitEvent::CommittedByPrewrites(commit_ts),
+                    Ok(None) => CommitEvent::Prewritten,
+                    Err(error) => CommitEvent::PrewriteFailed {
                         error,
                         may_be_committed: true,
                     },
@@ -98,8 +100,8 @@ impl Committer {
         }
     }
 
-    fn waiter(&self, modes: AllowedModes) -> Waiter {
-        Waiter {
+    fn waiter(&self, modes: AllowedModes) -> WaitingCommit {
+        WaitingCommit {
             is_pessimistic: self.is_pessimistic(),
             is_async: modes.async_commit,
             bytes: self.input.mutations.size(),
@@ -107,11 +109,11 @@ impl Committer {
     }
 
     /// Waits until the transaction of a lock has ended. A new attempt before that would only give up again.
-    pub(super) async fn wait_until_gone(&self, call: &Call<'_>, lock: Lock) -> Result<()> {
+    pub(super) async fn wait_until_gone(&self, call: &Call<'_>, lock: TxnLock) -> Result<()> {
         let (mut call, start_ts) = (call.step(budget::PREWRITE_MS), self.start_ts);
         let (resolver, mut cleared) = (self.input.resolver(), Vec::new());
         while cleared.is_empty() {
-            let (caller, locks) = (Caller::Writer { start_ts }, vec![lock.clone()]);
+            let (caller, locks) = (LockCaller::Writer { start_ts }, vec![lock.clone()]);
             resolver
                 .wait_for_locks(&mut call, caller, locks, &mut cleared)
                 .await?;
@@ -121,7 +123,7 @@ impl Committer {
 
     /// What the failure of the prewrites means if attempts without an answer may have committed the
     /// transaction. The store that has refused a key knows, and forbids those that may still arrive.
-    async fn settle(&self, call: &Call<'_>, error: Error) -> Event {
+    async fn settle(&self, call: &Call<'_>, error: Error) -> CommitEvent {
         // The error for a lost lock does not name the key. Without the primary there is no commit.
         let primary =
             matches!(error, Error::Restart { .. }).then(|| self.input.mutations.primary_key());
@@ -135,12 +137,12 @@ impl Committer {
         };
         let may_be_committed = match outcome {
             Some(TxnOutcome::Committed(commit_ts)) => {
-                return Event::CommittedByPrewrites(commit_ts);
+                return CommitEvent::CommittedByPrewrites(commit_ts);
             }
             Some(TxnOutcome::RolledBack) => self.may_be_garbage(call, self.start_ts).await,
             None => true,
         };
-        Event::PrewriteFailed {
+        CommitEvent::PrewriteFailed {
             error,
             may_be_committed,
         }
@@ -155,7 +157,7 @@ struct Prewrite<'a> {
     modes: AllowedModes,
     /// All mutations have been sent before.
     is_again: bool,
-    progress: Mutex<Progress>,
+    progress: Mutex<PrewriteProgress>,
     /// The first assertion of a pessimistic transaction that did not hold. A retryable error of another batch
     /// counts instead: after the loss of a lock, others may have written what the transaction now finds.
     /// (client-go: `batchExecutor.process`)
@@ -166,14 +168,14 @@ struct Prewrite<'a> {
 #[derive(Default)]
 struct Blocked {
     /// The locks that were said to be gone after the last request.
-    cleared: Vec<Lock>,
+    cleared: Vec<TxnLock>,
     /// When it first met a lock.
     since: Option<Instant>,
 }
 
 impl Prewrite<'_> {
     /// Applies the [`Rule`] for a batch that has met `lock`.
-    fn limit_wait(&self, call: &Call<'_>, blocked: &mut Blocked, lock: &Lock) -> Result<()> {
+    fn limit_wait(&self, call: &Call<'_>, blocked: &mut Blocked, lock: &TxnLock) -> Result<()> {
         let (committer, now) = (self.committer, call.now());
         let mut waits = committer.lock_waits.lock();
         let waited = now.since(*blocked.since.get_or_insert(now));
@@ -205,9 +207,9 @@ impl Prewrite<'_> {
     }
 }
 
-impl Work for Prewrite<'_> {
+impl BatchWork for Prewrite<'_> {
     type Request = kvrpcpb::PrewriteRequest;
-    type Blocker = Vec<Lock>;
+    type Blocker = Vec<TxnLock>;
     type State = Blocked;
 
     fn key(&self, item: usize) -> &[u8] {
@@ -228,11 +230,11 @@ impl Work for Prewrite<'_> {
         prewrite::request(mutations, &batch.items, self.params, modes, txn_size)
     }
 
-    fn options(&self, batch: &mut Batch<Blocked>) -> Options {
-        Options {
+    fn options(&self, batch: &mut Batch<Blocked>) -> SendOptions {
+        SendOptions {
             is_retry: self.is_again || batch.is_retry,
             commits: self.commits(batch),
-            ..Options::new(Kind::Write)
+            ..SendOptions::new(Kind::Write)
         }
     }
 
@@ -244,7 +246,7 @@ impl Work for Prewrite<'_> {
         &self,
         batch: &mut Batch<Blocked>,
         answer: kvrpcpb::PrewriteResponse,
-    ) -> Result<Answer<Vec<Lock>>> {
+    ) -> Result<BatchOutcome<Vec<TxnLock>>> {
         let is_optimistic = !self.committer.is_pessimistic();
         let conflicts = match self.committer.input.locks_conflict {
             true => LockConflicts::All,
@@ -252,7 +254,7 @@ impl Work for Prewrite<'_> {
             false => LockConflicts::None,
         };
         let verdict = prewrite::judge(answer.errors, self.params.start_ts, conflicts);
-        if verdict == Verdict::Locked {
+        if verdict == PrewriteVerdict::Locked {
             self.committer.lock_waits.lock().has_locks = true;
             let (one_phase, least) = (answer.one_pc_commit_ts, answer.min_commit_ts);
             let mut progress = self.progress.lock();
@@ -263,17 +265,17 @@ impl Work for Prewrite<'_> {
             if progress.needs_primary() && !self.committer.point.has_lost_prewrites() {
                 self.committer.point.decide_by_primary();
             }
-            return Ok(Answer::Done);
+            return Ok(BatchOutcome::Done);
         }
         if let Some(commits) = self.commits(batch) {
             commits.on_failure(false);
         }
         match verdict {
-            Verdict::Fail(error @ Error::AssertionFailed(_)) if !is_optimistic => {
+            PrewriteVerdict::Fail(error @ Error::AssertionFailed(_)) if !is_optimistic => {
                 self.failed_assertion.lock().get_or_insert(error);
-                Ok(Answer::Done)
+                Ok(BatchOutcome::Done)
             }
-            Verdict::Fail(Error::AssertionFailed(failed))
+            PrewriteVerdict::Fail(Error::AssertionFailed(failed))
                 if self
                     .committer
                     .input
@@ -291,10 +293,13 @@ impl Work for Prewrite<'_> {
         &'a self,
         call: &'a mut Call<'_>,
         blocked: &'a mut Blocked,
-        locks: Vec<Lock>,
+        locks: Vec<TxnLock>,
     ) -> BoxFuture<'a, Result<()>> {
         let start_ts = self.params.start_ts;
-        let (resolver, caller) = (self.committer.input.resolver(), Caller::Writer { start_ts });
+        let (resolver, caller) = (
+            self.committer.input.resolver(),
+            LockCaller::Writer { start_ts },
+        );
         boxed(async move {
             if let Some(lock) = locks.first() {
                 self.limit_wait(call, blocked, lock)?;

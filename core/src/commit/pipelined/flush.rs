@@ -11,11 +11,11 @@ use crate::base::error::{Error, Result};
 use crate::base::key::Key;
 use crate::call::Call;
 use crate::commit::{LockConflicts, Mutations, judge_prewrite};
-use crate::dispatch::{Answer, Batch, Kind, Options, Work};
+use crate::dispatch::{Batch, BatchOutcome, BatchWork, Kind, SendOptions};
 use crate::driver::io::Io;
-use crate::txn::lock::Lock;
+use crate::txn::lock::TxnLock;
 use crate::txn::lock::ttl::millis;
-use crate::txn::lock::verdict::Caller;
+use crate::txn::lock::verdict::LockCaller;
 
 /// Writes the locks of one generation.
 pub(super) struct Flush<'a> {
@@ -30,11 +30,11 @@ pub(super) struct Flush<'a> {
     pub(super) alone: Option<(usize, usize)>,
 }
 
-impl Work for Flush<'_> {
+impl BatchWork for Flush<'_> {
     type Request = kvrpcpb::FlushRequest;
-    type Blocker = Vec<Lock>;
+    type Blocker = Vec<TxnLock>;
     /// The locks that were said to be gone after the last request.
-    type State = Vec<Lock>;
+    type State = Vec<TxnLock>;
 
     fn key(&self, item: usize) -> &[u8] {
         &self.mutations.items()[item].key
@@ -48,7 +48,7 @@ impl Work for Flush<'_> {
         }
     }
 
-    fn request(&self, batch: &Batch<Vec<Lock>>) -> kvrpcpb::FlushRequest {
+    fn request(&self, batch: &Batch<Vec<TxnLock>>) -> kvrpcpb::FlushRequest {
         let Pipeline {
             start_ts, began, ..
         } = *self.pipeline;
@@ -71,10 +71,10 @@ impl Work for Flush<'_> {
         }
     }
 
-    fn options(&self, batch: &mut Batch<Vec<Lock>>) -> Options {
-        Options {
+    fn options(&self, batch: &mut Batch<Vec<TxnLock>>) -> SendOptions {
+        SendOptions {
             is_retry: batch.is_retry,
-            ..Options::new(Kind::Write)
+            ..SendOptions::new(Kind::Write)
         }
     }
 
@@ -87,9 +87,9 @@ impl Work for Flush<'_> {
 
     fn on_answer(
         &self,
-        _: &mut Batch<Vec<Lock>>,
+        _: &mut Batch<Vec<TxnLock>>,
         answer: kvrpcpb::FlushResponse,
-    ) -> Result<Answer<Vec<Lock>>> {
+    ) -> Result<BatchOutcome<Vec<TxnLock>>> {
         judge_prewrite(answer.errors, self.pipeline.start_ts, LockConflicts::Newer).answer()
     }
 
@@ -102,15 +102,17 @@ impl Work for Flush<'_> {
     fn wait_for_blocker<'a>(
         &'a self,
         call: &'a mut Call<'_>,
-        cleared: &'a mut Vec<Lock>,
-        locks: Vec<Lock>,
+        cleared: &'a mut Vec<TxnLock>,
+        locks: Vec<TxnLock>,
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let (pipeline, start_ts) = (self.pipeline, self.pipeline.start_ts);
-            let waiting =
-                pipeline
-                    .resolver
-                    .wait_for_locks(call, Caller::Writer { start_ts }, locks, cleared);
+            let waiting = pipeline.resolver.wait_for_locks(
+                call,
+                LockCaller::Writer { start_ts },
+                locks,
+                cleared,
+            );
             pipeline.unless_rolled_back(waiting).await?
         })
     }

@@ -18,16 +18,16 @@ use crate::base::planted_bug::{Bug, planted};
 use crate::base::sync::Mutex;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::Why;
-use crate::call::{Call, Profile};
-use crate::cluster::{Cluster, Counted, Place, Running};
+use crate::call::{Call, CallOptions};
+use crate::cluster::{BackgroundTask, Cluster, Counted, LookupKey};
 use crate::commit::Mutations;
 use crate::commit::flushed::FlushedLocks;
 use crate::dispatch::{
-    KeyWork, Kind, Options, Policy, fan_out, key_of, presplit, send_to, to_bytes,
+    KeyWork, Kind, Policy, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
 };
 use crate::driver::io::Io;
-use crate::routing::Region;
-use crate::task::key_queue::{Turn, Turns};
+use crate::routing::CachedRegion;
+use crate::task::key_queue::{KeyQueues, Turn};
 use crate::task::singleflight::until;
 use crate::telemetry::metrics::Measure;
 use crate::txn::buffer::MemBuffer;
@@ -52,16 +52,16 @@ pub(crate) struct Pipeline {
     pub(crate) generation: AtomicU64,
     /// Whether a deletion was flushed.
     pub(crate) has_deletions: AtomicBool,
-    pub(crate) progress: Mutex<Progress>,
+    pub(crate) progress: Mutex<FlushProgress>,
     /// Flushes, and the removal of the locks, run one after the other.
-    pub(crate) turns: Arc<Turns>,
+    pub(crate) key_queues: Arc<KeyQueues>,
     /// Set by the rollback: nobody waits for the running flush any more.
     pub(crate) abandoned: Abandoned,
 }
 
 /// How far a transaction has been flushed.
 #[derive(Default)]
-pub(crate) struct Progress {
+pub(crate) struct FlushProgress {
     /// What is being flushed.
     flushing: Option<Arc<MemBuffer>>,
     /// The first key that was locked, and what is done to it. All locks name it.
@@ -84,7 +84,7 @@ pub(crate) struct Flushed {
     pub(crate) locks: FlushedLocks,
 }
 
-impl Progress {
+impl FlushProgress {
     fn check(&self) -> Result<()> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -128,12 +128,12 @@ impl Pipeline {
     pub(crate) async fn flush_all(
         self: &Arc<Self>,
         io: &Io<'_>,
-        profile: &Arc<Profile>,
+        call_options: &Arc<CallOptions>,
     ) -> Result<()> {
         let flush = loop {
             // Not behind the removal of the locks.
             self.progress.lock().check_open()?;
-            self.wait_for_flush(io, profile).await?;
+            self.wait_for_flush(io, call_options).await?;
             let mut progress = self.progress.lock();
             progress.check_open()?;
             let mut buffer = self.buffer.lock();
@@ -149,8 +149,8 @@ impl Pipeline {
                 None => break self.begin_flush(&mut progress, &mut buffer)?,
             }
         };
-        flush.spawn(io, profile.clone());
-        self.wait_for_flush(io, profile).await?;
+        flush.spawn(io, call_options.clone());
+        self.wait_for_flush(io, call_options).await?;
         self.progress.lock().check()
     }
 
@@ -162,7 +162,7 @@ impl Pipeline {
     pub(crate) async fn flush_if_needed(
         self: &Arc<Self>,
         io: &Io<'_>,
-        profile: &Arc<Profile>,
+        call_options: &Arc<CallOptions>,
     ) -> Result<()> {
         loop {
             let flush = {
@@ -174,7 +174,7 @@ impl Pipeline {
                     // What may still be undone can't be flushed.
                     true => Next::Write,
                     false => next(
-                        &profile.config.txn,
+                        &call_options.config.txn,
                         buffer.len(),
                         buffer.used(),
                         is_flushing,
@@ -188,17 +188,23 @@ impl Pipeline {
             };
             match flush {
                 Some(flush) => {
-                    flush.spawn(io, profile.clone());
+                    flush.spawn(io, call_options.clone());
                     return Ok(());
                 }
-                None => self.wait_for_flush(io, profile).await?,
+                None => self.wait_for_flush(io, call_options).await?,
             }
         }
     }
 
-    async fn wait_for_flush(&self, io: &Io<'_>, profile: &Profile) -> Result<()> {
-        let turn = self.turns.enter(Key::EMPTY);
-        until(io, profile.deadline(io.began()), Why::Flush, turn.wait()).await
+    async fn wait_for_flush(&self, io: &Io<'_>, call_options: &CallOptions) -> Result<()> {
+        let turn = self.key_queues.enter(Key::EMPTY);
+        until(
+            io,
+            call_options.deadline(io.began()),
+            Why::Flush,
+            turn.wait(),
+        )
+        .await
     }
 
     /// How many flushes have begun. What was written before the last one can't be undone.
@@ -221,7 +227,7 @@ impl Pipeline {
     /// Takes the writes out of the buffer. What is returned must be dropped or spawned without these locks.
     fn begin_flush(
         self: &Arc<Self>,
-        progress: &mut Progress,
+        progress: &mut FlushProgress,
         buffer: &mut MemBuffer,
     ) -> Result<RunningFlush> {
         let background = &self.cluster.background;
@@ -242,7 +248,7 @@ impl Pipeline {
             generation,
             writes,
             result: Err(Error::Closed),
-            _turn: self.turns.enter(Key::EMPTY),
+            _turn: self.key_queues.enter(Key::EMPTY),
             _running: running,
             _queued: queued,
         })
@@ -265,7 +271,7 @@ impl Pipeline {
     async fn flush(
         &self,
         io: &Io<'_>,
-        profile: &Arc<Profile>,
+        call_options: &Arc<CallOptions>,
         generation: u64,
         writes: &MemBuffer,
     ) -> Result<()> {
@@ -301,19 +307,19 @@ impl Pipeline {
             let end = io.sleep_until(io.now() + pause, Why::WriteThrottle);
             self.unless_rolled_back(end).await?;
         }
-        let mut call = Call::new(io, profile, budget::PREWRITE_MS).in_background();
+        let mut call = Call::new(io, call_options, budget::PREWRITE_MS).in_background();
         if !pause.is_zero() {
             call.record(&Measure::WriteThrottle(pause));
         }
         let (items, weight) = (mutations.items(), Mutations::weight);
         let split = presplit(&self.cluster, &call, items, |item| &item.key, weight);
         self.unless_rolled_back(split).await?;
-        let (began, ttl) = (io.now(), profile.config.txn.lock_ttl);
+        let (began, ttl) = (io.now(), call_options.config.txn.lock_ttl);
         let age = self
             .cluster
             .oracle
             .txn_age(self.start_ts, self.began, began);
-        let limit = profile.config.txn.max_age;
+        let limit = call_options.config.txn.max_age;
         if age > limit {
             return Err(Error::TransactionTooOld { age, limit });
         }
@@ -327,11 +333,16 @@ impl Pipeline {
                 false => generation,
             },
             lock_ttl: ttl,
-            alone: is_first.then(|| (mutations.primary(), profile.config.txn.commit_batch_bytes)),
+            alone: is_first.then(|| {
+                (
+                    mutations.primary(),
+                    call_options.config.txn.commit_batch_bytes,
+                )
+            }),
         };
-        let beats = Call::new(io, profile, 0).in_background();
+        let beats = Call::new(io, call_options, 0).in_background();
         let policy = Policy {
-            batch_limit: profile.config.txn.commit_batch_bytes,
+            batch_limit: call_options.config.txn.commit_batch_bytes,
             concurrency: self.options.flush_concurrency,
             // Readers can pass the other locks only once the primary is locked.
             first: is_first.then(|| mutations.primary()),
@@ -370,7 +381,13 @@ impl Pipeline {
         if is_first && progress.primary.is_some() && !progress.has_ended {
             lock.is_locked = true;
             let cluster = self.cluster.clone();
-            progress.heartbeats = Some(Heartbeats::start(io, profile.clone(), cluster, lock, due));
+            progress.heartbeats = Some(Heartbeats::start(
+                io,
+                call_options.clone(),
+                cluster,
+                lock,
+                due,
+            ));
         }
         Ok(())
     }
@@ -380,7 +397,7 @@ impl Pipeline {
     pub(crate) async fn read(
         &self,
         io: &Io<'_>,
-        profile: &Profile,
+        call_options: &CallOptions,
         keys: &[Key],
     ) -> Result<Vec<Option<Bytes>>> {
         let (flushing, range) = {
@@ -410,10 +427,10 @@ impl Pipeline {
         }
         unknown.sort();
         unknown.dedup();
-        let flushed = self.read_flushed(io, profile, &unknown).await?;
+        let flushed = self.read_flushed(io, call_options, &unknown).await?;
         if flushed.len() < unknown.len() {
             // What is not found was never written, or others have removed its lock. The primary goes first.
-            self.check_primary(io, profile).await?;
+            self.check_primary(io, call_options).await?;
         }
         for (key, found) in keys.iter().zip(&mut found) {
             if let Ok(place) = flushed.binary_search_by(|(at, _)| at.cmp(key)) {
@@ -423,7 +440,7 @@ impl Pipeline {
         Ok(found)
     }
 
-    async fn check_primary(&self, io: &Io<'_>, profile: &Profile) -> Result<()> {
+    async fn check_primary(&self, io: &Io<'_>, call_options: &CallOptions) -> Result<()> {
         let primary = {
             let progress = self.progress.lock();
             // A clone may have ended the transaction during the read.
@@ -438,7 +455,11 @@ impl Pipeline {
         let Some(primary) = primary else {
             return Ok(());
         };
-        match self.read_flushed(io, profile, &[primary]).await?.is_empty() {
+        match self
+            .read_flushed(io, call_options, &[primary])
+            .await?
+            .is_empty()
+        {
             true => Err(lost_locks()),
             false => Ok(()),
         }
@@ -448,13 +469,13 @@ impl Pipeline {
     async fn read_flushed(
         &self,
         io: &Io<'_>,
-        profile: &Profile,
+        call_options: &CallOptions,
         keys: &[Key],
     ) -> Result<Vec<(Key, Bytes)>> {
-        let mut call = Call::new(io, profile, budget::READ_MS);
+        let mut call = Call::new(io, call_options, budget::READ_MS);
         let policy = Policy {
             batch_limit: BATCH_SIZE,
-            concurrency: profile.config.txn.commit_concurrency,
+            concurrency: call_options.config.txn.commit_concurrency,
             first: None,
             continue_on_error: false,
         };
@@ -464,7 +485,7 @@ impl Pipeline {
             key: key_of,
             weight: |_: &Key| 1,
             // Only leaders have the locks of a moment ago.
-            options: Options::new(Kind::Write),
+            options: SendOptions::new(Kind::Write),
             request: |keys: Vec<&Key>| kvrpcpb::BufferBatchGetRequest {
                 keys: to_bytes(keys),
                 version: self.start_ts.as_u64(),
@@ -500,7 +521,7 @@ impl Pipeline {
     pub(crate) async fn finish(
         self: &Arc<Self>,
         io: &Io<'_>,
-        profile: &Arc<Profile>,
+        call_options: &Arc<CallOptions>,
     ) -> Result<Option<Flushed>> {
         let waits = !planted(Bug::CommitBeforeFlush);
         loop {
@@ -525,10 +546,10 @@ impl Pipeline {
                 }
             };
             if let Some(flush) = flush {
-                flush.spawn(io, profile.clone());
+                flush.spawn(io, call_options.clone());
             }
             if waits {
-                self.wait_for_flush(io, profile).await?;
+                self.wait_for_flush(io, call_options).await?;
             }
         }
     }
@@ -537,7 +558,7 @@ impl Pipeline {
     /// there are none, or it has ended already.
     pub(crate) fn roll_back(
         self: &Arc<Self>,
-        profile: Arc<Profile>,
+        call_options: Arc<CallOptions>,
     ) -> Option<impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<>> {
         {
             let mut progress = self.progress.lock();
@@ -552,7 +573,7 @@ impl Pipeline {
         }
         self.abandoned.set();
         let (pipeline, running) = (self.clone(), self.cluster.background.enter());
-        let turn = self.turns.enter(Key::EMPTY);
+        let turn = self.key_queues.enter(Key::EMPTY);
         Some(move |io| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
@@ -566,11 +587,13 @@ impl Pipeline {
                 };
                 let primary_rolled_back = async {
                     if has_failed {
-                        pipeline.roll_back_primary(&io, &profile, primary.key).await;
+                        pipeline
+                            .roll_back_primary(&io, &call_options, primary.key)
+                            .await;
                     }
                 };
                 let ending = TxnOutcome::RolledBack;
-                let removed = locks.end(&io, &pipeline.cluster, &profile, ending);
+                let removed = locks.end(&io, &pipeline.cluster, &call_options, ending);
                 let both = pin!(join(primary_rolled_back, removed));
                 let removed = unattended::limit(&io, &pipeline.cluster, both).await;
                 io.report_cleanup(locks.start_ts, removed.and_then(|((), removed)| removed));
@@ -580,20 +603,27 @@ impl Pipeline {
 
     /// Writes a rollback record, whether the primary is locked or not. Requests of a failed flush may still be
     /// under way: they can't lock the primary then, so others need not wait for the locks that they leave.
-    async fn roll_back_primary(&self, io: &Io<'_>, profile: &Profile, primary: Bytes) {
-        let mut call = Call::new(io, profile, budget::CLEANUP_MS).in_background();
-        let request = |_: &Region| kvrpcpb::BatchRollbackRequest {
+    async fn roll_back_primary(&self, io: &Io<'_>, call_options: &CallOptions, primary: Bytes) {
+        let mut call = Call::new(io, call_options, budget::CLEANUP_MS).in_background();
+        let request = |_: &CachedRegion| kvrpcpb::BatchRollbackRequest {
             start_version: self.start_ts.as_u64(),
             keys: vec![primary.clone()],
             ..Default::default()
         };
-        let (key, options) = (Key::from(primary.clone()), Options::new(Kind::Write));
+        let (key, options) = (Key::from(primary.clone()), SendOptions::new(Kind::Write));
         // If this rollback fails, a late lock expires by its TTL.
-        let _ = send_to(&self.cluster, &mut call, Place::At(&key), &options, request).await;
+        let _ = send_to(
+            &self.cluster,
+            &mut call,
+            LookupKey::At(&key),
+            &options,
+            request,
+        )
+        .await;
     }
 }
 
-impl Progress {
+impl FlushProgress {
     fn hand_over(&mut self, pipeline: &Pipeline) -> Option<Flushed> {
         self.has_ended = true;
         self.heartbeats = None;
@@ -628,17 +658,17 @@ struct RunningFlush {
     result: Result<()>,
     // Dropped after the end was noted.
     _turn: Turn,
-    _running: Running,
+    _running: BackgroundTask,
     _queued: Counted,
 }
 
 impl RunningFlush {
-    fn spawn(self, io: &Io<'_>, profile: Arc<Profile>) {
+    fn spawn(self, io: &Io<'_>, call_options: Arc<CallOptions>) {
         io.spawn("flush", move |io| async move {
             let mut this = self;
             let (pipeline, writes) = (this.pipeline.clone(), this.writes.clone());
             this.result = {
-                let flush = pin!(pipeline.flush(&io, &profile, this.generation, &writes));
+                let flush = pin!(pipeline.flush(&io, &call_options, this.generation, &writes));
                 let abandoned = pipeline.abandoned.wait();
                 let flushed = unattended::limit_after(&io, &pipeline.cluster, abandoned, flush);
                 flushed.await.and_then(|flushed| flushed)
@@ -646,7 +676,7 @@ impl RunningFlush {
             // The application may be busy elsewhere, while others wait for locks that can't be committed.
             let removal = this.result.as_ref().err().and_then(|error| {
                 pipeline.progress.lock().fail(error.clone());
-                pipeline.roll_back(profile)
+                pipeline.roll_back(call_options)
             });
             drop((this, writes));
             if let Some(removal) = removal {

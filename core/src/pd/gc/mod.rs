@@ -16,7 +16,7 @@ use tikv_proto::pdpb;
 
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
 pub(crate) use self::state::{Advanced, GcAdvance, GcState};
-use super::{Pd, says};
+use super::{PdClient, says};
 use crate::base::error::{Error, Feature, Result};
 use crate::base::time::Timestamp;
 use crate::base::wait_reason::Why;
@@ -27,7 +27,7 @@ use crate::wire::support::unsupported_by_pd;
 /// The keyspace of data without one.
 pub(super) const NULL_KEYSPACE: u32 = u32::MAX;
 
-impl Pd {
+impl PdClient {
     /// The safe points. Retries within the budget of the call.
     pub(crate) async fn gc_state(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GcState> {
         retry_on_leader!(self, call, |leader| self.gc_state_at(call, &leader))
@@ -133,7 +133,10 @@ impl Pd {
         // In a task: stopping between its requests could leave a wrong value in PD.
         let (pd, member) = (self.clone(), leader.clone());
         let advancing = detached(call.io(), "advance_txn_safe_point", async move |io| {
-            let (_held, mut call) = (held, Call::new(&io, &pd.profile, 0).with_deadline(None));
+            let (_held, mut call) = (
+                held,
+                Call::new(&io, &pd.call_options, 0).with_deadline(None),
+            );
             pd.service_safe_points(&member)
                 .advance(&mut call, target)
                 .await
@@ -286,7 +289,8 @@ impl Pd {
     /// from the cluster's.
     fn scopes(&self) -> impl Iterator<Item = Option<pdpb::KeyspaceScope>> + use<> {
         let has_own_gc = self.keyspace.get().is_some_and(|found| found.has_own_gc);
-        let cluster = (has_own_gc && !self.profile.config.next_gen).then(|| scope(NULL_KEYSPACE));
+        let cluster =
+            (has_own_gc && !self.call_options.config.next_gen).then(|| scope(NULL_KEYSPACE));
         cluster.into_iter().chain([self.own_scope()])
     }
 }

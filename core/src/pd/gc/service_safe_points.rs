@@ -26,7 +26,7 @@ use crate::base::error::{Error, Feature, Result};
 use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Timestamp;
 use crate::call::Call;
-use crate::pd::Pd;
+use crate::pd::PdClient;
 use crate::wire::command::{Command, EtcdRangeRequest, Response};
 use crate::wire::support::unsupported_by_pd;
 
@@ -40,7 +40,7 @@ const WRITES_MAX: usize = 8;
 
 /// One member of PD that has service safe points instead of barriers.
 pub(super) struct ServiceSafePoints<'a> {
-    pub(super) pd: &'a Arc<Pd>,
+    pub(super) pd: &'a Arc<PdClient>,
     pub(super) member: &'a Arc<str>,
 }
 

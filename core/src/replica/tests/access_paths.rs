@@ -258,7 +258,7 @@ fn can_fast_retry() {
     for _ in 0..3 {
         selector.next(world.now).unwrap();
         let then = selector.on_region_error(&busy, world.now).then;
-        assert_eq!(then, Then::Postpone(BackoffKind::TikvServerBusy));
+        assert_eq!(then, RetryDecision::Postpone(BackoffKind::TikvServerBusy));
     }
     let world = World::new(&["read", "one"]);
     let words = ["read", "one"];
@@ -266,7 +266,7 @@ fn can_fast_retry() {
     for attempt in 1..=10 {
         selector.next(world.now).unwrap();
         let then = selector.on_region_error(&busy, world.now).then;
-        let waits = then == Then::Backoff(BackoffKind::TikvServerBusy);
+        let waits = then == RetryDecision::Backoff(BackoffKind::TikvServerBusy);
         assert_eq!(waits, attempt < 10, "{attempt}");
     }
 }
@@ -396,7 +396,7 @@ fn label_selector_tikv_peer() {
         ("mixed", "2", vec![1]),
     ] {
         let labels = [zone(wanted)];
-        let wants = Options {
+        let wants = SelectorOptions {
             labels: &labels,
             ..options(&[request])
         };

@@ -147,7 +147,7 @@ fn a_failed_store_counts_once_and_makes_the_region_due_for_a_reload() {
     for selector in &mut requests {
         assert_eq!(
             selector.on_transport_error(&failed, world.now).then,
-            Then::Close
+            RetryDecision::Close
         );
         probed(selector, Liveness::Unreachable, world.now);
     }
@@ -249,7 +249,7 @@ proptest! {
                         false => Liveness::Unreachable,
                     };
                     match selector.on_transport_error(&late, world.now) {
-                        verdict if verdict.then == Then::Probe => {
+                        verdict if verdict.then == RetryDecision::Probe => {
                             probed(&mut selector, found, world.now)
                         }
                         verdict => verdict,
@@ -257,10 +257,10 @@ proptest! {
                 }
             };
             match verdict.then {
-                Then::Retry | Then::Postpone(_) => {}
-                Then::Backoff(_) => unpaused.clear(),
-                Then::Relocate | Then::Fail => break,
-                Then::Probe | Then::Close => {
+                RetryDecision::Retry | RetryDecision::Postpone(_) => {}
+                RetryDecision::Backoff(_) => unpaused.clear(),
+                RetryDecision::Relocate | RetryDecision::Fail => break,
+                RetryDecision::Probe | RetryDecision::Close => {
                     prop_assert!(false, "{:?}", verdict.then);
                 }
             }

@@ -38,12 +38,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::routing::store::StoreTable;
-use crate::routing::{RegionData, Ttl};
+use crate::routing::{RegionData, RegionTtl};
 use tikv_proto::errorpb;
 
 struct World {
     stores: StoreTable,
-    region: Arc<Region>,
+    region: Arc<CachedRegion>,
     /// The requests of one world draw from nothing; time stands still.
     now: Instant,
 }
@@ -101,7 +101,7 @@ impl World {
             let store = stores.get_or_add(lost);
             store.on_probed(Liveness::Unreachable, None, now);
         }
-        let region = Region::build(data, &stores, Ttl::new(7), now).unwrap();
+        let region = CachedRegion::build(data, &stores, RegionTtl::new(7), now).unwrap();
         if let Some(failed) = number_after(words, "failed") {
             let store = stores.get_or_add(failed);
             store.fail(store.fail_epoch(), now);
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    fn run(&self, options: Options<'_>, errors: &str) -> (String, String) {
+    fn run(&self, options: SelectorOptions<'_>, errors: &str) -> (String, String) {
         let mut selector = Selector::new(&self.region, options, &RANDOM);
         selector.ties = Ties::First;
         let mut errors = errors
@@ -171,7 +171,7 @@ impl World {
                         false => Liveness::Unreachable,
                     };
                     match selector.on_transport_error(&error, self.now) {
-                        verdict if verdict.then == Then::Probe => {
+                        verdict if verdict.then == RetryDecision::Probe => {
                             probed(&mut selector, found, self.now)
                         }
                         verdict => verdict,
@@ -179,11 +179,11 @@ impl World {
                 }
             };
             match verdict.then {
-                Then::Retry | Then::Postpone(_) => {}
-                Then::Backoff(kind) => pause(kind),
-                Then::Relocate => break "returned".to_owned(),
-                Then::Fail => break "failed".to_owned(),
-                Then::Probe | Then::Close => {
+                RetryDecision::Retry | RetryDecision::Postpone(_) => {}
+                RetryDecision::Backoff(kind) => pause(kind),
+                RetryDecision::Relocate => break "returned".to_owned(),
+                RetryDecision::Fail => break "failed".to_owned(),
+                RetryDecision::Probe | RetryDecision::Close => {
                     break format!("{:?}", verdict.then);
                 }
             }
@@ -201,7 +201,7 @@ impl World {
 
 static RANDOM: Random = Random::new(7);
 
-fn options(words: &[&str]) -> Options<'static> {
+fn options(words: &[&str]) -> SelectorOptions<'static> {
     let read_type = match words[0] {
         "read" | "write" => ReplicaRead::Leader,
         "follower" => ReplicaRead::Follower,
@@ -214,16 +214,16 @@ fn options(words: &[&str]) -> Options<'static> {
         key: "id".into(),
         value: id.to_string().into(),
     });
-    Options {
+    SelectorOptions {
         read_type,
         is_read: words[0] != "write",
         stale_read: words[0] == "stale",
-        is_impatient: words.contains(&"T"),
+        has_attempt_timeout: words.contains(&"T"),
         leader_only: words.contains(&"leaderonly"),
         forwarding: words.contains(&"fwd"),
         labels: labels.into_iter().collect::<Vec<_>>().leak(),
         busy_threshold_ms: if words.contains(&"thr") { 10 } else { 0 },
-        ..Options::default()
+        ..SelectorOptions::default()
     }
 }
 
@@ -314,25 +314,25 @@ fn check(table: &str) {
 
 /// Takes in what a probe found. The verdict is client-go's, which always pauses; the sender does not
 /// pause after an unreachable store.
-fn probed(selector: &mut Selector<'_>, found: Liveness, now: Instant) -> Verdict {
+fn probed(selector: &mut Selector<'_>, found: Liveness, now: Instant) -> RegionVerdict {
     let contacted = selector.target.unwrap().contacted();
     let store = selector.region.peers()[contacted].store.clone();
     store.on_probed(found, None, now);
     selector.on_probed(found, now);
-    Verdict {
-        then: Then::Backoff(BackoffKind::TikvRpc),
+    RegionVerdict {
+        then: RetryDecision::Backoff(BackoffKind::TikvRpc),
         effects: Default::default(),
     }
 }
 
 /// The store to which a request goes first.
-fn first_store(world: &World, options: Options<'_>, seed: u64) -> u64 {
+fn first_store(world: &World, options: SelectorOptions<'_>, seed: u64) -> u64 {
     let random = Random::new(seed);
     let mut selector = Selector::new(&world.region, options, &random);
     selector.next(world.now).unwrap().store.id()
 }
 
-fn first_stores(world: &World, options: Options<'_>) -> BTreeSet<u64> {
+fn first_stores(world: &World, options: SelectorOptions<'_>) -> BTreeSet<u64> {
     (0..20)
         .map(|seed| first_store(world, options, seed))
         .collect()

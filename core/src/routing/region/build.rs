@@ -10,7 +10,10 @@ use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64};
 use bytes::{BufMut, BytesMut};
 use tikv_proto::metapb;
 
-use super::{Buckets, Flag, NO_PROXY, REASON_NONE, Region, RegionPeer, RegionVerId, ShortKey, Ttl};
+use super::{
+    Buckets, CachedRegion, Flag, NO_PROXY, REASON_NONE, RegionPeer, RegionTtl, RegionVerId,
+    ShortKey,
+};
 use crate::base::key::{Key, KeyRange};
 use crate::base::sync::Mutex;
 use crate::base::time::Instant;
@@ -53,7 +56,7 @@ pub(crate) enum BuildError {
 
 impl RegionData {
     /// The stores of this region about which PD was never asked. Best asked before
-    /// [`Region::build`], which does without their peers.
+    /// [`CachedRegion::build`], which does without their peers.
     pub(crate) fn unresolved_stores(&self, stores: &StoreTable) -> Vec<u64> {
         self.meta
             .peers
@@ -69,7 +72,7 @@ impl RegionData {
     }
 }
 
-impl Region {
+impl CachedRegion {
     /// Builds a region from what PD said.
     ///
     /// # Errors
@@ -78,9 +81,9 @@ impl Region {
     pub(crate) fn build(
         data: RegionData,
         stores: &StoreTable,
-        ttl: Ttl,
+        ttl: RegionTtl,
         now: Instant,
-    ) -> Result<Arc<Region>, BuildError> {
+    ) -> Result<Arc<CachedRegion>, BuildError> {
         let ver_id = RegionVerId::of(&data.meta);
         if data.meta.peers.is_empty() {
             return Err(BuildError::NoPeers(ver_id.id));
@@ -106,7 +109,7 @@ impl Region {
             flags |= Flag::Leaderless as u8;
         }
         let range = in_one_buffer(&data.range);
-        Ok(Arc::new(Region {
+        Ok(Arc::new(CachedRegion {
             expires: AtomicU64::new(ttl.fresh(ver_id.id, now).as_nanos()),
             leader: AtomicU32::new(leader.unwrap_or(0) as u32),
             flags: AtomicU8::new(flags),

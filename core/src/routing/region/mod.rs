@@ -13,7 +13,7 @@ use tikv_proto::metapb;
 pub(crate) use buckets::Buckets;
 pub(crate) use build::{BuildError, RegionData};
 
-use super::store::Store;
+use super::store::StoreEntry;
 use crate::base::error::Error;
 use crate::base::key::{Key, KeyRange};
 use crate::base::sync::{Mutex, MutexGuard};
@@ -67,7 +67,7 @@ impl fmt::Display for RegionVerId {
 /// readers, so a request that holds one sees what others learn. (client-go: `Region`)
 #[derive(Debug)]
 #[repr(C)] // What every look-up touches stands together, beside the reference count.
-pub(crate) struct Region {
+pub(crate) struct CachedRegion {
     /// Nanoseconds on the driver's clock after which it must be loaded again; 0 once invalid.
     expires: AtomicU64,
     /// Place in `peers`.
@@ -75,7 +75,7 @@ pub(crate) struct Region {
     flags: AtomicU8,
     reason: AtomicU8,
     end: ShortKey,
-    ttl: Ttl,
+    ttl: RegionTtl,
     ver_id: RegionVerId,
     range: KeyRange,
     peers: Box<[RegionPeer]>,
@@ -91,13 +91,13 @@ pub(crate) struct Region {
 #[derive(Debug)]
 pub(crate) struct RegionPeer {
     pub(crate) peer: metapb::Peer,
-    pub(crate) store: Arc<Store>,
+    pub(crate) store: Arc<StoreEntry>,
     /// The store's fail epoch when this peer was last known to be good.
     epoch: AtomicU32,
 }
 
 impl RegionPeer {
-    fn new(peer: metapb::Peer, store: Arc<Store>) -> Self {
+    fn new(peer: metapb::Peer, store: Arc<StoreEntry>) -> Self {
         RegionPeer {
             peer,
             epoch: AtomicU32::new(store.fail_epoch()),
@@ -122,7 +122,7 @@ impl RegionPeer {
 
 /// How long a region stays cached without being used. (client-go: `RegionCacheTTL`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ttl {
+pub(crate) struct RegionTtl {
     /// Milliseconds that are certain.
     pub(crate) base_ms: u32,
     /// Up to so many more, so that regions loaded together are not all reloaded together.
@@ -131,10 +131,10 @@ pub(crate) struct Ttl {
     pub(crate) seed: u32,
 }
 
-impl Ttl {
+impl RegionTtl {
     /// 600 s and up to 60 s more.
     pub(crate) const fn new(seed: u32) -> Self {
-        Ttl {
+        RegionTtl {
             base_ms: 600_000,
             jitter_ms: 60_000,
             seed,
@@ -161,7 +161,7 @@ pub(crate) enum InvalidReason {
     Other = 4,
 }
 
-impl Region {
+impl CachedRegion {
     pub(crate) fn ver_id(&self) -> RegionVerId {
         self.ver_id
     }
@@ -212,7 +212,7 @@ impl Region {
 
     /// Why the leader's store does not respond, if it does not.
     pub(crate) fn leader_loss(&self) -> Option<Error> {
-        self.peers[self.leader_place()].store.loss()
+        self.peers[self.leader_index()].store.loss()
     }
 
     /// Why a store with a peer does not respond, if one does not: the leader's before others.
@@ -227,7 +227,7 @@ impl Region {
     }
 
     /// Where in [`peers`](Region::peers) the leader stands, as far as is known.
-    pub(crate) fn leader_place(&self) -> usize {
+    pub(crate) fn leader_index(&self) -> usize {
         self.leader.load(Ordering::Acquire) as usize
     }
 
@@ -263,7 +263,7 @@ impl Region {
         let Some(peer) = self.peers.get(place) else {
             return;
         };
-        if self.leader_place() != place {
+        if self.leader_index() != place {
             peer.trust();
             self.leader.store(place as u32, Ordering::Release);
         }
@@ -372,7 +372,7 @@ impl Region {
     }
 
     /// The same peers on the same stores, in whatever order.
-    pub(super) fn has_peers_of(&self, other: &Region) -> bool {
+    pub(super) fn has_peers_of(&self, other: &CachedRegion) -> bool {
         self.peers.len() == other.peers.len()
             && self.other_peers.len() == other.other_peers.len()
             && self
@@ -383,9 +383,9 @@ impl Region {
 
     /// PD said the same again, with perhaps another leader and other cuts. Requests under way
     /// keep their object.
-    pub(super) fn renew_from(&self, newer: &Region, now: Instant) {
+    pub(super) fn renew_from(&self, newer: &CachedRegion, now: Instant) {
         if newer.has_leader() {
-            let leader = &newer.peers[newer.leader_place()].peer;
+            let leader = &newer.peers[newer.leader_index()].peer;
             if let Some(place) = self.place_of(leader) {
                 self.switch_leader(place);
             }

@@ -1,6 +1,6 @@
 //! What is known of the stores: where each listens, whether it answers, how busy it is.
 //!
-//! One [`Store`] per id for the life of the client, shared by every region that has a peer there;
+//! One [`StoreEntry`] per id for the life of the client, shared by every region that has a peer there;
 //! an address or label that changes is seen at once by requests under way. Nothing here asks PD
 //! or probes a store: the loader and the upkeep tasks do, and tell the outcome.
 //! (client-go: `Store`, `storeCache`)
@@ -25,7 +25,7 @@ use crate::wire::support::{AtomicMissing, Missing, unsupported};
 
 /// One store. (client-go: `Store`)
 #[derive(Debug)]
-pub(crate) struct Store {
+pub(crate) struct StoreEntry {
     id: u64,
     fail_epoch: AtomicU32,
     liveness: AtomicU8,
@@ -38,11 +38,11 @@ pub(crate) struct Store {
     first_endpoint: OnceLock<Arc<Endpoint>>,
     /// Whether the store has moved, or was removed, since.
     has_moved: AtomicBool,
-    record: RwLock<Record>,
+    record: RwLock<StoreRecord>,
 }
 
 #[derive(Debug)]
-struct Record {
+struct StoreRecord {
     state: ResolveState,
     meta: Arc<StoreMeta>,
     /// Where to send requests, once PD has told.
@@ -143,9 +143,9 @@ pub enum Liveness {
     Unknown,
 }
 
-impl Store {
+impl StoreEntry {
     fn new(id: u64) -> Self {
-        Store {
+        StoreEntry {
             id,
             fail_epoch: AtomicU32::new(0),
             liveness: AtomicU8::new(Liveness::Reachable as u8),
@@ -154,7 +154,7 @@ impl Store {
             busy_until: AtomicU64::new(0),
             first_endpoint: OnceLock::new(),
             has_moved: AtomicBool::new(false),
-            record: RwLock::new(Record {
+            record: RwLock::new(StoreRecord {
                 state: ResolveState::Unresolved,
                 meta: Arc::default(),
                 endpoint: None,
@@ -297,7 +297,7 @@ impl Store {
         }
     }
 
-    fn silence(&self, record: &Record) -> Error {
+    fn silence(&self, record: &StoreRecord) -> Error {
         let address = record.meta.address.clone();
         let error = TransportError::Deadline {
             address,
@@ -395,7 +395,7 @@ impl Store {
         record.meta = Arc::new(meta);
     }
 
-    fn mark_tombstone(&self, record: &mut Record) {
+    fn mark_tombstone(&self, record: &mut StoreRecord) {
         if record.state == ResolveState::Tombstone {
             return;
         }
@@ -407,12 +407,12 @@ impl Store {
         record.state = ResolveState::Tombstone;
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Record> {
+    fn read(&self) -> RwLockReadGuard<'_, StoreRecord> {
         // Nothing under the lock can panic half way through a change.
         self.record.read()
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Record> {
+    fn write(&self) -> RwLockWriteGuard<'_, StoreRecord> {
         self.record.write()
     }
 }
@@ -463,7 +463,7 @@ impl Engine {
 /// All stores. (client-go: `storeCache`)
 #[derive(Debug)]
 pub(crate) struct StoreTable {
-    stores: RwLock<BTreeMap<u64, Arc<Store>>>,
+    stores: RwLock<BTreeMap<u64, Arc<StoreEntry>>>,
     /// The features that any store may lack.
     missing: AtomicMissing,
     /// Held while stores and `missing` are changed.
@@ -487,18 +487,18 @@ impl StoreTable {
     }
 
     /// The store, if it is known.
-    pub(crate) fn get(&self, id: u64) -> Option<Arc<Store>> {
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<StoreEntry>> {
         self.read().get(&id).cloned()
     }
 
     /// The store, unresolved if it was not known.
-    pub(crate) fn get_or_add(&self, id: u64) -> Arc<Store> {
+    pub(crate) fn get_or_add(&self, id: u64) -> Arc<StoreEntry> {
         if let Some(store) = self.get(id) {
             return store;
         }
         self.write()
             .entry(id)
-            .or_insert_with(|| Arc::new(Store::new(id)))
+            .or_insert_with(|| Arc::new(StoreEntry::new(id)))
             .clone()
     }
 
@@ -564,7 +564,7 @@ impl StoreTable {
     }
 
     /// All TiKV stores that are not removed.
-    pub(crate) fn tikv_stores(&self) -> Vec<Arc<Store>> {
+    pub(crate) fn tikv_stores(&self) -> Vec<Arc<StoreEntry>> {
         let stores = self.read();
         let stores = stores.values().filter(|store| {
             store.engine() == Engine::Tikv && store.resolve_state() != ResolveState::Tombstone
@@ -574,21 +574,21 @@ impl StoreTable {
 
     /// Compares how long reads took at each store since the last time. Returns the stores to ask for their
     /// health.
-    pub(crate) fn compare_health(&self, now: Instant) -> Vec<Arc<Store>> {
-        let stores: Vec<Arc<Store>> = self.read().values().cloned().collect();
+    pub(crate) fn compare_health(&self, now: Instant) -> Vec<Arc<StoreEntry>> {
+        let stores: Vec<Arc<StoreEntry>> = self.read().values().cloned().collect();
         endpoint_health::compare(stores.iter().map(|store| store.health()), now);
-        let is_worth_asking = |store: &Arc<Store>| {
+        let is_worth_asking = |store: &Arc<StoreEntry>| {
             store.liveness() == Liveness::Reachable && store.health().is_worth_asking(now)
         };
         stores.into_iter().filter(is_worth_asking).collect()
     }
 
     /// The stores about which PD should be asked again.
-    pub(crate) fn need_check(&self) -> Vec<Arc<Store>> {
+    pub(crate) fn need_check(&self) -> Vec<Arc<StoreEntry>> {
         self.in_state(ResolveState::NeedCheck)
     }
 
-    fn in_state(&self, state: ResolveState) -> Vec<Arc<Store>> {
+    fn in_state(&self, state: ResolveState) -> Vec<Arc<StoreEntry>> {
         self.read()
             .values()
             .filter(|store| store.resolve_state() == state)
@@ -596,11 +596,11 @@ impl StoreTable {
             .collect()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<u64, Arc<Store>>> {
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<u64, Arc<StoreEntry>>> {
         self.stores.read()
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<u64, Arc<Store>>> {
+    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<u64, Arc<StoreEntry>>> {
         self.stores.write()
     }
 }

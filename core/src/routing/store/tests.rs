@@ -165,7 +165,7 @@ fn failures_at_one_time_count_once() {
 
 #[test]
 fn one_caller_watches_for_the_return_of_a_lost_store() {
-    let store = Store::new(1);
+    let store = StoreEntry::new(1);
     let probe = |found| store.on_probed(found, None, NOW);
     let lost = || Probed::Lost(store.no_answer());
     assert_eq!(probe(Liveness::Reachable), Probed::AsKnown);
@@ -188,7 +188,7 @@ fn one_caller_watches_for_the_return_of_a_lost_store() {
 
 #[test]
 fn an_estimated_wait_runs_off() {
-    let store = Store::new(1);
+    let store = StoreEntry::new(1);
     assert_eq!(store.estimated_wait(NOW), Duration::ZERO);
     store.set_estimated_wait(Duration::from_millis(30), NOW);
     let later = NOW + Duration::from_millis(20);
@@ -201,7 +201,7 @@ fn an_estimated_wait_runs_off() {
 
 #[test]
 fn store_token_limit() {
-    let (store, limit) = (Store::new(1), NonZeroU32::MIN);
+    let (store, limit) = (StoreEntry::new(1), NonZeroU32::MIN);
     let first = store.count_in_flight(limit).unwrap();
     let refused = Error::TooManyRequests { store: 1, limit: 1 };
     for _ in 0..2 {

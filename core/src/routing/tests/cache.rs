@@ -38,7 +38,7 @@ impl Fixture {
         }
     }
 
-    fn region(&self, id: u64) -> Arc<Region> {
+    fn region(&self, id: u64) -> Arc<CachedRegion> {
         match self.cache.lookup_id(id, at(0)) {
             Lookup::Hit(region) | Lookup::Reload(region) => region,
             Lookup::Miss(why) => panic!("region {id}: {why:?}"),
@@ -148,7 +148,7 @@ fn use_prolongs_the_term() {
 
 #[test]
 fn terms_begun_together_do_not_end_together() {
-    let ttl = Ttl {
+    let ttl = RegionTtl {
         jitter_ms: 5_000,
         ..TTL
     };
@@ -159,7 +159,7 @@ fn terms_begun_together_do_not_end_together() {
         ends.iter()
             .all(|end| (at(10_000)..at(15_000)).contains(end))
     );
-    assert_eq!(Ttl { base_ms: 5, ..TTL }.fresh(1, at(0)), at(5));
+    assert_eq!(RegionTtl { base_ms: 5, ..TTL }.fresh(1, at(0)), at(5));
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn the_same_region_again_keeps_the_object() {
         panic!("not kept")
     };
     assert!(Arc::ptr_eq(&kept, &old));
-    assert_eq!(old.leader_place(), 2);
+    assert_eq!(old.leader_index(), 2);
     assert_eq!(old.buckets().map(|buckets| buckets.version()), Some(4));
     assert!(!old.has_flag(Flag::DelayedPending) && !old.peers()[1].is_stale());
     assert_eq!(f.hit("a", 17_000), Some(1));
@@ -328,9 +328,9 @@ fn region_epoch_not_match_brings_the_parts() {
     assert_eq!(relocated.len(), 3);
     assert_eq!(old.invalid_reason(), Some(InvalidReason::EpochNotMatch));
     // The peer that led goes on to lead, also in the part beside it.
-    assert_eq!(f.region(1).leader_place(), 1);
+    assert_eq!(f.region(1).leader_index(), 1);
     assert_eq!(
-        f.region(3).peers()[f.region(3).leader_place()]
+        f.region(3).peers()[f.region(3).leader_index()]
             .peer
             .store_id,
         3
@@ -354,13 +354,13 @@ fn region_epoch_on_tiflash() {
         .on_epoch_not_match(&f.region(1), vec![next], 4, &f.stores, at(0));
     let region = f.region(1);
     assert_eq!((region.peers().len(), region.other_peers().len()), (3, 1));
-    assert_eq!(region.peers()[region.leader_place()].peer, peer(1, 1));
+    assert_eq!(region.peers()[region.leader_index()].peer, peer(1, 1));
 }
 
 #[test]
 fn regions_that_no_request_can_use_are_refused() {
     let stores = stores();
-    let build = |data| Region::build(data, &stores, TTL, at(0)).map(|region| region.id());
+    let build = |data| CachedRegion::build(data, &stores, TTL, at(0)).map(|region| region.id());
     let mut nobody = data(1, "", "", 1, 1);
     nobody.meta.peers.clear();
     assert_eq!(build(nobody), Err(BuildError::NoPeers(1)));
@@ -403,7 +403,7 @@ fn a_region_without_a_leader_is_usable_and_says_so() {
         data.leader = leader;
         let region = build(data, &stores);
         assert!(!region.has_leader());
-        assert_eq!(region.leader_place(), 0);
+        assert_eq!(region.leader_index(), 0);
         region.switch_leader(0);
         assert!(region.has_leader());
     }
@@ -542,7 +542,7 @@ fn only_newer_buckets_replace_others() {
 #[test]
 fn batch_scan_regions_merger() {
     let stores = stores();
-    let regions = |text: &str| -> Vec<Arc<Region>> {
+    let regions = |text: &str| -> Vec<Arc<CachedRegion>> {
         let bounds = text
             .split_whitespace()
             .map(|word| word.split_once('-').unwrap());

@@ -58,7 +58,7 @@ fn data(id: u64, start: &str, end: &str, conf_ver: u64, version: u64) -> RegionD
     }
 }
 
-const TTL: Ttl = Ttl {
+const TTL: RegionTtl = RegionTtl {
     base_ms: 10_000,
     jitter_ms: 0,
     seed: 7,
@@ -68,8 +68,8 @@ fn at(ms: u64) -> Instant {
     Instant::from_millis(ms)
 }
 
-fn build(data: RegionData, stores: &StoreTable) -> Arc<Region> {
-    Region::build(data, stores, TTL, at(0)).unwrap()
+fn build(data: RegionData, stores: &StoreTable) -> Arc<CachedRegion> {
+    CachedRegion::build(data, stores, TTL, at(0)).unwrap()
 }
 
 const REPLACE: InsertMode = InsertMode {

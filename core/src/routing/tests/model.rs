@@ -131,7 +131,7 @@ proptest! {
     #[test]
     fn the_cache_is_a_list_of_regions(steps in vec(steps(), 1..80)) {
         let stores = stores();
-        let cache = RegionCache::new(Ttl { base_ms: 1_000_000, jitter_ms: 0, seed: 7 });
+        let cache = RegionCache::new(RegionTtl { base_ms: 1_000_000, jitter_ms: 0, seed: 7 });
         let mut model = Model::default();
         let mut now = 1;
         for step in steps {
@@ -139,7 +139,7 @@ proptest! {
                 Step::Insert { id, conf_ver, ver, start, end, invalidate_old, from_pd_leader } => {
                     let mode = InsertMode { invalidate_old, from_pd_leader };
                     let data = data(id, &text(start), &text(end), conf_ver, ver);
-                    let held: Vec<Arc<Region>> = cache.cover(&[KeyRange::all()], at(now)).regions;
+                    let held: Vec<Arc<CachedRegion>> = cache.cover(&[KeyRange::all()], at(now)).regions;
                     let inserted = cache.load(data, &stores, mode, at(now)).unwrap();
                     let ver_id = RegionVerId { id, conf_ver, ver };
                     let entry = Entry { ver_id, start, end, invalid_since: None };

@@ -11,7 +11,7 @@ use BackoffKind::{RegionMiss, RegionScheduling, TikvServerBusy};
 use Effect::{Invalidate, MarkSlow};
 use InvalidReason::Other;
 use ReplicaFlag as Flagged;
-use Then::{Backoff, Close, Fail, Postpone, Probe, Relocate, Retry};
+use RetryDecision::{Backoff, Close, Fail, Postpone, Probe, Relocate, Retry};
 
 /// A plain request to the leader, which has answered.
 fn to_leader() -> Route {
@@ -25,7 +25,7 @@ fn to_leader() -> Route {
         leader_tried: true,
         leader_holds: true,
         reads_replica: false,
-        is_impatient: false,
+        has_attempt_timeout: false,
         has_busy_threshold: false,
         is_batched: false,
         is_repeated: false,
@@ -94,7 +94,7 @@ fn every_region_error_has_its_verdict() {
         })
     };
     let impatient = Route {
-        is_impatient: true,
+        has_attempt_timeout: true,
         ..to_leader()
     };
     let thrifty = Route {
@@ -107,7 +107,7 @@ fn every_region_error_has_its_verdict() {
     };
     let wait = Duration::from_millis(10);
     let not_leader_flag = flagged(Flagged::NotLeader);
-    let table: Vec<(RegionError, Route, Then, Vec<Effect>)> = vec![
+    let table: Vec<(RegionError, Route, RetryDecision, Vec<Effect>)> = vec![
         (
             error(|e| e.undetermined_result = Some(Default::default())),
             to_leader(),
@@ -421,11 +421,11 @@ fn every_transport_error_has_its_verdict() {
     };
     let closed = TransportError::Closed { sent: true };
     let impatient = Route {
-        is_impatient: true,
+        has_attempt_timeout: true,
         ..to_leader()
     };
     let slow = vec![flagged(Flagged::DeadlineExceeded)];
-    let table: [(&TransportError, Route, Then, Vec<Effect>); 9] = [
+    let table: [(&TransportError, Route, RetryDecision, Vec<Effect>); 9] = [
         (&closed, impatient, Close, vec![]),
         (&late, impatient, Retry, slow.clone()),
         (&late, to_leader(), Probe, vec![]),

@@ -28,7 +28,7 @@ pub(super) struct Arena {
 
 /// Where a piece begins. The holder of the place knows its length.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ArenaOffset {
     /// Index of the chunk, or [`IN_LARGE`].
     chunk: u32,
     /// Offset in the chunk, or index among the large pieces.
@@ -44,18 +44,18 @@ enum Chunk {
 
 impl Arena {
     /// Appends a copy of `bytes`, or `bytes` themselves if they are large and shareable.
-    pub(super) fn push(&mut self, bytes: Source<'_>) -> Place {
+    pub(super) fn push(&mut self, bytes: ArenaInput<'_>) -> ArenaOffset {
         let len = bytes.as_slice().len();
         if len >= LARGE {
             self.allocated += len;
             self.large.push(bytes.into_shared());
-            return Place {
+            return ArenaOffset {
                 chunk: IN_LARGE,
                 at: (self.large.len() - 1) as u32,
             };
         }
         let filling = self.chunk_with_room(len);
-        let mut place = Place {
+        let mut place = ArenaOffset {
             chunk: filling as u32,
             at: 0,
         };
@@ -68,7 +68,7 @@ impl Arena {
 
     /// Writes `bytes` over the piece of the same length at `place`. Only for pieces that were
     /// appended after the last [`Arena::seal`].
-    pub(super) fn overwrite(&mut self, place: Place, bytes: Source<'_>) {
+    pub(super) fn overwrite(&mut self, place: ArenaOffset, bytes: ArenaInput<'_>) {
         if place.chunk == IN_LARGE {
             if let Some(piece) = self.large.get_mut(place.at as usize) {
                 *piece = bytes.into_shared();
@@ -84,7 +84,7 @@ impl Arena {
     }
 
     /// Takes back the piece at `place`, which is the last one.
-    pub(super) fn pop(&mut self, place: Place) {
+    pub(super) fn pop(&mut self, place: ArenaOffset) {
         let at = place.at as usize;
         if place.chunk == IN_LARGE {
             for piece in self.large.drain(at..) {
@@ -108,7 +108,7 @@ impl Arena {
     }
 
     /// The piece of `len` bytes at `place`.
-    pub(super) fn slice(&self, place: Place, len: usize) -> &[u8] {
+    pub(super) fn slice(&self, place: ArenaOffset, len: usize) -> &[u8] {
         let at = place.at as usize;
         if place.chunk == IN_LARGE {
             return &self.large[at];
@@ -120,7 +120,7 @@ impl Arena {
     }
 
     /// The piece of `len` bytes at `place`, to keep. Copies only what is neither sealed nor large.
-    pub(super) fn bytes(&self, place: Place, len: usize) -> Bytes {
+    pub(super) fn bytes(&self, place: ArenaOffset, len: usize) -> Bytes {
         let at = place.at as usize;
         if place.chunk == IN_LARGE {
             return self.large[at].clone();
@@ -178,25 +178,25 @@ impl Arena {
 
 /// Bytes on their way into an arena.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Source<'a> {
+pub(super) enum ArenaInput<'a> {
     /// Must be copied.
     Borrowed(&'a [u8]),
     /// May be kept, if that is worth it.
     Shared(&'a Bytes),
 }
 
-impl<'a> Source<'a> {
+impl<'a> ArenaInput<'a> {
     pub(super) fn as_slice(self) -> &'a [u8] {
         match self {
-            Source::Borrowed(bytes) => bytes,
-            Source::Shared(bytes) => bytes,
+            ArenaInput::Borrowed(bytes) => bytes,
+            ArenaInput::Shared(bytes) => bytes,
         }
     }
 
     fn into_shared(self) -> Bytes {
         match self {
-            Source::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
-            Source::Shared(bytes) => bytes.clone(),
+            ArenaInput::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
+            ArenaInput::Shared(bytes) => bytes.clone(),
         }
     }
 }
@@ -207,8 +207,8 @@ const IN_LARGE: u32 = u32::MAX;
 mod tests {
     use super::*;
 
-    fn push(arena: &mut Arena, len: usize, byte: u8) -> Place {
-        arena.push(Source::Borrowed(&vec![byte; len]))
+    fn push(arena: &mut Arena, len: usize, byte: u8) -> ArenaOffset {
+        arena.push(ArenaInput::Borrowed(&vec![byte; len]))
     }
 
     #[test]
@@ -221,7 +221,7 @@ mod tests {
         let mut arena = Arena::default();
         let mut peak = 0;
         for round in 0..5 {
-            let places: Vec<Place> = (0..100).map(|i| push(&mut arena, 500, i)).collect();
+            let places: Vec<ArenaOffset> = (0..100).map(|i| push(&mut arena, 500, i)).collect();
             for (i, place) in places.iter().enumerate() {
                 assert_eq!(arena.slice(*place, 500), [i as u8; 500]);
             }
@@ -255,7 +255,7 @@ mod tests {
     fn a_large_shareable_piece_is_kept_as_it_is() {
         let mut arena = Arena::default();
         let mine = Bytes::from(vec![7; LARGE]);
-        let place = arena.push(Source::Shared(&mine));
+        let place = arena.push(ArenaInput::Shared(&mine));
         assert_eq!(arena.slice(place, LARGE).as_ptr(), mine.as_ptr());
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::MemBuffer;
 use super::index::Range;
 use super::merge::Overlay;
-use super::table::{EntryId, Position};
+use super::table::{EntryId, RecordIndex};
 use crate::base::error::{Error, Result};
 use crate::base::key::KeyRange;
 
@@ -19,7 +19,7 @@ use crate::base::key::KeyRange;
 /// stages, and after the outermost stage was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BufferSnapshot {
-    position: Position,
+    position: RecordIndex,
     seq: u64,
 }
 
@@ -72,7 +72,7 @@ impl MemBuffer {
     }
 
     /// The position that `snapshot` shows.
-    pub(super) fn check_snapshot(&self, snapshot: &BufferSnapshot) -> Result<Position> {
+    pub(super) fn check_snapshot(&self, snapshot: &BufferSnapshot) -> Result<RecordIndex> {
         if !self.is_valid(snapshot) {
             return Err(Error::invalid_argument(
                 "the snapshot is gone: the buffer was written outside a stage, or its outermost stage was closed",
@@ -82,7 +82,7 @@ impl MemBuffer {
     }
 
     /// The newest record of an entry that is older than `position`.
-    pub(super) fn record_at(&self, id: EntryId, position: Position) -> Option<Position> {
+    pub(super) fn record_at(&self, id: EntryId, position: RecordIndex) -> Option<RecordIndex> {
         let mut head = self.table.slot(id).head;
         // "No record" is the largest position.
         while head >= position {
@@ -99,7 +99,7 @@ impl MemBuffer {
 #[derive(Clone, Debug)]
 pub struct IterAt<'a> {
     buffer: &'a MemBuffer,
-    position: Position,
+    position: RecordIndex,
     range: Range<'a>,
 }
 

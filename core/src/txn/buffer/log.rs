@@ -5,36 +5,36 @@
 
 use bytes::Bytes;
 
-use super::arena::{Arena, Place, Source};
-use super::table::{EntryId, FIRST_CAPACITY, Position};
+use super::arena::{Arena, ArenaInput, ArenaOffset};
+use super::table::{EntryId, FIRST_CAPACITY, RecordIndex};
 
 /// The records of a buffer, and their values.
 #[derive(Debug, Default)]
 pub(super) struct ValueLog {
-    records: Vec<Record>,
+    records: Vec<LogRecord>,
     values: Arena,
     /// Bytes of all values, replaced ones included.
     value_bytes: usize,
     /// Records below are shared with readers, and so are never overwritten.
-    sealed: Position,
+    sealed: RecordIndex,
     discarded: bool,
 }
 
 /// One write of a value, or a deletion.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Record {
+pub(super) struct LogRecord {
     /// The record it replaced, or `NO_RECORD`.
-    pub(super) prev: Position,
+    pub(super) prev: RecordIndex,
     pub(super) entry: EntryId,
     /// Bytes of the value, or [`DELETION`].
     len: u32,
-    place: Place,
+    place: ArenaOffset,
 }
 
 /// The `len` of a deletion. No value is that long.
 const DELETION: u32 = u32::MAX;
 
-impl Record {
+impl LogRecord {
     pub(super) fn is_deletion(&self) -> bool {
         self.len == DELETION
     }
@@ -50,27 +50,27 @@ impl Record {
 
 impl ValueLog {
     /// The position after the last record.
-    pub(super) fn end(&self) -> Position {
-        self.records.len() as Position
+    pub(super) fn end(&self) -> RecordIndex {
+        self.records.len() as RecordIndex
     }
 
     /// Appends a record of `value`, `None` for a deletion.
     pub(super) fn push(
         &mut self,
-        prev: Position,
+        prev: RecordIndex,
         entry: EntryId,
-        value: Option<Source<'_>>,
-    ) -> Position {
+        value: Option<ArenaInput<'_>>,
+    ) -> RecordIndex {
         let len = value.as_ref().map(|value| value.as_slice().len());
         let place = match value {
             Some(value) if len != Some(0) => self.values.push(value),
-            _ => Place::default(),
+            _ => ArenaOffset::default(),
         };
         if self.records.is_empty() {
             self.records.reserve(FIRST_CAPACITY);
         }
         let position = self.end();
-        self.records.push(Record {
+        self.records.push(LogRecord {
             prev,
             entry,
             len: len.map_or(DELETION, |len| len as u32),
@@ -81,15 +81,15 @@ impl ValueLog {
     }
 
     /// Writes `value`, of the same length, over that of a record that is not sealed.
-    pub(super) fn overwrite(&mut self, at: Position, value: Source<'_>) {
+    pub(super) fn overwrite(&mut self, at: RecordIndex, value: ArenaInput<'_>) {
         debug_assert!(at >= self.sealed);
         self.values.overwrite(self.record(at).place, value);
     }
 
     /// Takes back the last record.
-    pub(super) fn pop(&mut self) -> Option<Record> {
+    pub(super) fn pop(&mut self) -> Option<LogRecord> {
         let record = self.records.pop()?;
-        self.sealed = self.sealed.min(self.records.len() as Position);
+        self.sealed = self.sealed.min(self.records.len() as RecordIndex);
         self.value_bytes -= record.value_len();
         if record.value_len() > 0 {
             self.values.pop(record.place);
@@ -97,17 +97,17 @@ impl ValueLog {
         Some(record)
     }
 
-    pub(super) fn record(&self, at: Position) -> &Record {
+    pub(super) fn record(&self, at: RecordIndex) -> &LogRecord {
         &self.records[at as usize]
     }
 
     /// The length of the value at `at`.
-    pub(super) fn len_at(&self, at: Position) -> usize {
+    pub(super) fn len_at(&self, at: RecordIndex) -> usize {
         self.record(at).value_len()
     }
 
     /// The value at `at`, empty for a deletion; `None` once the values are discarded.
-    pub(super) fn value(&self, at: Position) -> Option<&[u8]> {
+    pub(super) fn value(&self, at: RecordIndex) -> Option<&[u8]> {
         let record = self.record(at);
         match (self.discarded, record.value_len()) {
             (true, _) => None,
@@ -117,7 +117,7 @@ impl ValueLog {
     }
 
     /// As [`ValueLog::value`], to keep.
-    pub(super) fn value_bytes(&self, at: Position) -> Option<Bytes> {
+    pub(super) fn value_bytes(&self, at: RecordIndex) -> Option<Bytes> {
         let record = self.record(at);
         match (self.discarded, record.value_len()) {
             (true, _) => None,
@@ -127,7 +127,7 @@ impl ValueLog {
     }
 
     /// The value at `at`, `None` for a deletion. The values must not be discarded.
-    pub(super) fn written(&self, at: Position) -> Option<Bytes> {
+    pub(super) fn written(&self, at: RecordIndex) -> Option<Bytes> {
         match self.record(at).is_deletion() {
             true => None,
             false => self.value_bytes(at),
@@ -140,7 +140,7 @@ impl ValueLog {
         self.sealed = self.end();
     }
 
-    pub(super) fn sealed(&self) -> Position {
+    pub(super) fn sealed(&self) -> RecordIndex {
         self.sealed
     }
 
@@ -156,10 +156,10 @@ impl ValueLog {
     }
 
     pub(super) fn allocated(&self) -> usize {
-        self.records.capacity() * size_of::<Record>() + self.values.allocated()
+        self.records.capacity() * size_of::<LogRecord>() + self.values.allocated()
     }
 
     pub(super) fn used(&self) -> usize {
-        self.records.len() * size_of::<Record>() + self.value_bytes
+        self.records.len() * size_of::<LogRecord>() + self.value_bytes
     }
 }

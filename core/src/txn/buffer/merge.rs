@@ -60,7 +60,7 @@ pub(crate) fn unwritten(keys: &[Key], verdicts: &[Overlay]) -> Vec<Key> {
 
 /// What to do with the first buffered entry and the first row of the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum MergeStep {
     /// Both sides are at their end.
     Finished,
     /// Show the snapshot's row.
@@ -81,11 +81,11 @@ pub(super) fn judge(
     buffered: Option<(&[u8], bool)>,
     row: Option<&[u8]>,
     direction: Direction,
-) -> Verdict {
+) -> MergeStep {
     use std::cmp::Ordering::{Equal, Greater, Less};
     let ((_, deleted), order) = match (buffered, row) {
-        (None, None) => return Verdict::Finished,
-        (None, Some(_)) => return Verdict::ShowRow,
+        (None, None) => return MergeStep::Finished,
+        (None, Some(_)) => return MergeStep::ShowRow,
         (Some(buffered), None) => (buffered, Less),
         (Some(buffered), Some(row)) => (buffered, buffered.0.cmp(row)),
     };
@@ -94,11 +94,11 @@ pub(super) fn judge(
         _ => order,
     };
     match (order, deleted) {
-        (Greater, _) => Verdict::ShowRow,
-        (Equal, false) => Verdict::ReplaceRow,
-        (Equal, true) => Verdict::DropBoth,
-        (Less, false) => Verdict::ShowBuffered,
-        (Less, true) => Verdict::DropDeletion,
+        (Greater, _) => MergeStep::ShowRow,
+        (Equal, false) => MergeStep::ReplaceRow,
+        (Equal, true) => MergeStep::DropBoth,
+        (Less, false) => MergeStep::ShowBuffered,
+        (Less, true) => MergeStep::DropDeletion,
     }
 }
 
@@ -126,17 +126,17 @@ pub fn merge_writes(
                 .peek()
                 .map(|entry| (&*entry.key, entry.value.is_none()));
             let verdict = judge(entry, rows.peek().map(|row| &**row.key()), direction);
-            if matches!(verdict, Verdict::ReplaceRow | Verdict::DropBoth) {
+            if matches!(verdict, MergeStep::ReplaceRow | MergeStep::DropBoth) {
                 rows.next();
             }
             match verdict {
-                Verdict::Finished => return None,
-                Verdict::ShowRow => return rows.next(),
-                Verdict::ShowBuffered | Verdict::ReplaceRow => {
+                MergeStep::Finished => return None,
+                MergeStep::ShowRow => return rows.next(),
+                MergeStep::ShowBuffered | MergeStep::ReplaceRow => {
                     let Write { key, value } = buffered.next()?;
                     return Some(KvPair::new(key, value.unwrap_or_default()));
                 }
-                Verdict::DropDeletion | Verdict::DropBoth => {
+                MergeStep::DropDeletion | MergeStep::DropBoth => {
                     buffered.next();
                 }
             }

@@ -54,7 +54,7 @@ use crate::base::planted_bug::{Bug, planted};
 use index::Index;
 use log::ValueLog;
 use merge::Overlay;
-use table::{EntryId, Position, Table};
+use table::{EntryId, EntryTable, RecordIndex};
 use undos::Undos;
 
 /// The writes of a transaction (client-go: `MemBuffer`).
@@ -79,11 +79,11 @@ use undos::Undos;
 /// # Ok::<(), tikv_core::Error>(())
 /// ```
 pub struct MemBuffer {
-    table: Table,
+    table: EntryTable,
     index: Index,
     log: ValueLog,
     /// The position at which each open stage began, outermost first.
-    stages: Vec<Position>,
+    stages: Vec<RecordIndex>,
     /// The checkpoints that can be reverted to, one a position, oldest first.
     checkpoints: Vec<Checkpoint>,
     checkpoint_serial: u64,
@@ -108,7 +108,7 @@ impl MemBuffer {
     /// An empty buffer without limits. Allocates nothing.
     pub fn new() -> Self {
         MemBuffer {
-            table: Table::default(),
+            table: EntryTable::default(),
             index: Index::default(),
             log: ValueLog::default(),
             stages: Vec::new(),
@@ -149,7 +149,7 @@ impl MemBuffer {
         Ok(self.overlay_of(self.find_head(key)))
     }
 
-    fn overlay_of(&self, record: Option<Position>) -> Overlay {
+    fn overlay_of(&self, record: Option<RecordIndex>) -> Overlay {
         match record {
             Some(_) if planted(Bug::BlindToOwnWrites) => Overlay::Unknown,
             Some(at) => self
@@ -228,7 +228,7 @@ impl MemBuffer {
         self.table.allocated()
             + self.index.allocated()
             + self.log.allocated()
-            + self.stages.capacity() * size_of::<Position>()
+            + self.stages.capacity() * size_of::<RecordIndex>()
             + self.checkpoints.capacity() * size_of::<Checkpoint>()
     }
 
@@ -266,7 +266,7 @@ impl MemBuffer {
         Some(found)
     }
 
-    fn find_head(&self, key: &[u8]) -> Option<Position> {
+    fn find_head(&self, key: &[u8]) -> Option<RecordIndex> {
         self.table.slot(self.find(key)?).head()
     }
 
@@ -310,7 +310,7 @@ struct LastEntry {
 
 impl LastEntry {
     /// The entry, if `key` is its key.
-    fn get(&self, table: &Table, key: &[u8]) -> Option<EntryId> {
+    fn get(&self, table: &EntryTable, key: &[u8]) -> Option<EntryId> {
         let last = self.id.load(Ordering::Relaxed);
         let hit = (last as usize) < table.len() && table.key(last) == key;
         LastEntry::count(if hit { &self.hits } else { &self.misses });

@@ -8,7 +8,7 @@
 use super::MemBuffer;
 use super::iter::Entry;
 use super::log::ValueLog;
-use super::table::{NO_RECORD, Position, Table};
+use super::table::{EntryTable, NO_RECORD, RecordIndex};
 use crate::base::error::{Error, Result};
 
 use bytes::Bytes;
@@ -36,7 +36,7 @@ impl StageHandle {
 /// A moment of a buffer's values to go back to (client-go: `MemDBCheckpoint`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    position: Position,
+    position: RecordIndex,
     serial: u64,
 }
 
@@ -206,13 +206,13 @@ impl MemBuffer {
 
     /// The first record that may be overwritten in place: no stage, checkpoint or reader of
     /// sealed values can ask for what it holds now.
-    pub(super) fn in_place_from(&self) -> Position {
+    pub(super) fn in_place_from(&self) -> RecordIndex {
         let stage = self.stages.last().copied().unwrap_or(0);
         let checkpoint = self.checkpoints.last().map_or(0, |newest| newest.position);
         stage.max(checkpoint).max(self.log.sealed())
     }
 
-    fn undo_to(&mut self, position: Position) {
+    fn undo_to(&mut self, position: RecordIndex) {
         if self.log.is_discarded() {
             return;
         }
@@ -249,7 +249,7 @@ impl MemBuffer {
 #[derive(Clone, Debug)]
 pub struct History<'a> {
     log: &'a ValueLog,
-    next: Position,
+    next: RecordIndex,
 }
 
 impl<'a> Iterator for History<'a> {
@@ -269,15 +269,15 @@ impl<'a> Iterator for History<'a> {
 #[derive(Clone, Debug)]
 pub struct StageEntries<'a> {
     buffer: &'a MemBuffer,
-    start: Position,
-    next: Position,
+    start: RecordIndex,
+    next: RecordIndex,
 }
 
 impl<'a> Iterator for StageEntries<'a> {
     type Item = Entry<'a>;
 
     fn next(&mut self) -> Option<Entry<'a>> {
-        let table: &Table = &self.buffer.table;
+        let table: &EntryTable = &self.buffer.table;
         while self.next > self.start {
             self.next -= 1;
             let id = self.buffer.log.record(self.next).entry;

@@ -5,25 +5,25 @@
 
 use bytes::Bytes;
 
-use super::arena::{Arena, Place, Source};
+use super::arena::{Arena, ArenaInput, ArenaOffset};
 use super::flags::KeyFlags;
 
 /// The number of an entry, in the order of first writes.
 pub(super) type EntryId = u32;
 
 /// The number of a record of the value log, its position.
-pub(super) type Position = u32;
+pub(super) type RecordIndex = u32;
 
 /// Where a chain of records ends, or that there is none.
-pub(super) const NO_RECORD: Position = Position::MAX;
+pub(super) const NO_RECORD: RecordIndex = RecordIndex::MAX;
 
 /// The number of entries reserved on the first write.
 pub(super) const FIRST_CAPACITY: usize = 16;
 
 /// All entries of a buffer.
 #[derive(Debug, Default)]
-pub(super) struct Table {
-    entries: Vec<Slot>,
+pub(super) struct EntryTable {
+    entries: Vec<EntrySlot>,
     keys: Arena,
     /// Bytes of all keys, those of dead entries included.
     key_bytes: usize,
@@ -31,24 +31,24 @@ pub(super) struct Table {
 
 /// One entry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Slot {
-    key: Place,
+pub(super) struct EntrySlot {
+    key: ArenaOffset,
     /// The newest record of the key's values, or [`NO_RECORD`].
-    pub(super) head: Position,
+    pub(super) head: RecordIndex,
     key_len: u16,
     /// The flags' bits, and [`DEAD`].
     state: u16,
 }
 
-impl Table {
+impl EntryTable {
     /// Adds a dead entry for `key`, which is at most `u16::MAX` bytes long.
     pub(super) fn push(&mut self, key: &[u8]) -> EntryId {
         if self.entries.is_empty() {
             self.entries.reserve(FIRST_CAPACITY);
         }
         let id = self.entries.len() as EntryId;
-        self.entries.push(Slot {
-            key: self.keys.push(Source::Borrowed(key)),
+        self.entries.push(EntrySlot {
+            key: self.keys.push(ArenaInput::Borrowed(key)),
             head: NO_RECORD,
             key_len: key.len() as u16,
             state: DEAD,
@@ -61,11 +61,11 @@ impl Table {
         self.entries.len()
     }
 
-    pub(super) fn slot(&self, id: EntryId) -> &Slot {
+    pub(super) fn slot(&self, id: EntryId) -> &EntrySlot {
         &self.entries[id as usize]
     }
 
-    pub(super) fn slot_mut(&mut self, id: EntryId) -> &mut Slot {
+    pub(super) fn slot_mut(&mut self, id: EntryId) -> &mut EntrySlot {
         &mut self.entries[id as usize]
     }
 
@@ -84,15 +84,15 @@ impl Table {
     }
 
     pub(super) fn allocated(&self) -> usize {
-        self.entries.capacity() * size_of::<Slot>() + self.keys.allocated()
+        self.entries.capacity() * size_of::<EntrySlot>() + self.keys.allocated()
     }
 
     pub(super) fn used(&self) -> usize {
-        self.entries.len() * size_of::<Slot>() + self.key_bytes
+        self.entries.len() * size_of::<EntrySlot>() + self.key_bytes
     }
 }
 
-impl Slot {
+impl EntrySlot {
     pub(super) fn key_len(&self) -> usize {
         usize::from(self.key_len)
     }
@@ -106,7 +106,7 @@ impl Slot {
     }
 
     /// The newest record, if the key has a value or a deletion.
-    pub(super) fn head(&self) -> Option<Position> {
+    pub(super) fn head(&self) -> Option<RecordIndex> {
         (self.head != NO_RECORD).then_some(self.head)
     }
 

@@ -1,7 +1,7 @@
 //! Detects that writes were undone after a reader copied them out of the buffer.
 
 use super::MemBuffer;
-use super::table::Position;
+use super::table::RecordIndex;
 use crate::base::key::KeyRange;
 
 /// The state of a buffer when a reader copied from it.
@@ -10,21 +10,21 @@ pub(crate) struct UndoMark {
     /// The number of undos before it.
     undos: u64,
     /// The copy depends on the records below this position.
-    end: Position,
+    end: RecordIndex,
 }
 
 impl UndoMark {
     /// The same mark for a reader that may also copy later writes: every undo from now on affects it.
     pub(crate) fn with_later_writes(self) -> Self {
         UndoMark {
-            end: Position::MAX,
+            end: RecordIndex::MAX,
             ..self
         }
     }
 
     /// Whether it is from [`with_later_writes`](Self::with_later_writes).
     pub(crate) fn has_later_writes(self) -> bool {
-        self.end == Position::MAX
+        self.end == RecordIndex::MAX
     }
 
     /// A later mark, which also covers the writes of this one. Those must not have been undone.
@@ -40,11 +40,11 @@ impl UndoMark {
 #[derive(Debug, Default)]
 pub(super) struct Undos {
     /// The number of each undo and its position, both ascending. An undo replaces earlier ones that went less far back.
-    lowest: Vec<(u64, Position)>,
+    lowest: Vec<(u64, RecordIndex)>,
 }
 
 impl Undos {
-    pub(super) fn record(&mut self, position: Position) {
+    pub(super) fn record(&mut self, position: RecordIndex) {
         let number = self.count() + 1;
         while self.lowest.pop_if(|(_, to)| *to >= position).is_some() {}
         self.lowest.push((number, position));

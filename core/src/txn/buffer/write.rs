@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::MemBuffer;
-use super::arena::Source;
+use super::arena::ArenaInput;
 use super::flags::{FlagOp, KeyFlags};
 use super::table::EntryId;
 use crate::base::error::{Error, Result};
@@ -80,13 +80,13 @@ impl MemBuffer {
     /// Writes a value and applies `ops` to the key's flags (client-go: `SetWithFlags`). Fails as
     /// [`MemBuffer::put`].
     pub fn put_with_flags(&mut self, key: &[u8], value: &[u8], ops: &[FlagOp]) -> Result<()> {
-        self.write(key, Change::Value(Source::Borrowed(value)), ops)
+        self.write(key, Change::Value(ArenaInput::Borrowed(value)), ops)
     }
 
     /// As [`MemBuffer::put_with_flags`], but a value of 4 KiB and more is kept instead of copied.
     /// What it is a slice of then lives as long as the buffer.
     pub fn put_shared(&mut self, key: &[u8], value: &Bytes, ops: &[FlagOp]) -> Result<()> {
-        self.write(key, Change::Value(Source::Shared(value)), ops)
+        self.write(key, Change::Value(ArenaInput::Shared(value)), ops)
     }
 
     /// As [`MemBuffer::put`], but stores nothing after [`Error::TransactionTooLarge`] either.
@@ -146,7 +146,7 @@ impl MemBuffer {
 
     /// Whether a value can be written, by its own size and its key's. Fails as [`MemBuffer::put`].
     pub(crate) fn check_put(&self, key: &[u8], value: &Bytes) -> Result<()> {
-        self.check_write(key, &Change::Value(Source::Shared(value)))
+        self.check_write(key, &Change::Value(ArenaInput::Shared(value)))
     }
 
     /// Whether a key can have flags. Fails as [`MemBuffer::update_flags`].
@@ -288,7 +288,7 @@ impl MemBuffer {
     }
 
     /// Writes a value, or for `None` a deletion.
-    fn write_value(&mut self, id: EntryId, value: Option<Source<'_>>) {
+    fn write_value(&mut self, id: EntryId, value: Option<ArenaInput<'_>>) {
         let len = value.as_ref().map_or(0, |value| value.as_slice().len());
         let slot = self.table.slot(id);
         let old = slot.head();
@@ -308,7 +308,7 @@ impl MemBuffer {
 
 /// What a write does to a key besides its flags.
 enum Change<'a> {
-    Value(Source<'a>),
+    Value(ArenaInput<'a>),
     Deletion,
     FlagsOnly,
 }

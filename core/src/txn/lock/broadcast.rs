@@ -12,7 +12,7 @@ use crate::base::wait_reason::Why;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::io::Io;
-use crate::routing::store::Store;
+use crate::routing::store::StoreEntry;
 use crate::wire::command::Command;
 
 /// How long a store may take to answer (client-go: `broadcastRpcTimeout`).
@@ -48,9 +48,9 @@ pub(crate) fn broadcast(
     });
 }
 
-async fn send_status(io: &Io<'_>, cluster: &Cluster, store: &Store, command: &Command) {
+async fn send_status(io: &Io<'_>, cluster: &Cluster, store: &StoreEntry, command: &Command) {
     if let Some(endpoint) = store.endpoint() {
-        let mut call = Call::new(io, &cluster.profile, 0);
+        let mut call = Call::new(io, &cluster.call_options, 0);
         let (command, deadline) = (command.clone(), io.now() + TIMEOUT);
         let sent = cluster.stores.send(&mut call, &endpoint, command, deadline);
         let _ = sent.await;

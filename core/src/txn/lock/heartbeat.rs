@@ -17,11 +17,11 @@ use crate::base::error::Result;
 use crate::base::key::Key;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::Why;
-use crate::call::{Call, Profile};
-use crate::cluster::{Cluster, Place};
-use crate::dispatch::{Kind, Options, send_to};
+use crate::call::{Call, CallOptions};
+use crate::cluster::{Cluster, LookupKey};
+use crate::dispatch::{Kind, SendOptions, send_to};
 use crate::driver::io::Io;
-use crate::routing::Region;
+use crate::routing::CachedRegion;
 
 /// The age at which the heartbeats of a pipelined transaction end (client-go: `maxPipelinedTxnTTL`).
 pub(crate) const MAX_LIFE_PIPELINED: Duration = Duration::from_secs(24 * 3600);
@@ -135,15 +135,15 @@ async fn extend(
         true => now,
         false => Timestamp::ZERO,
     };
-    let request = |_: &Region| kvrpcpb::TxnHeartBeatRequest {
+    let request = |_: &CachedRegion| kvrpcpb::TxnHeartBeatRequest {
         primary_lock: lock.key.as_bytes().clone(),
         start_version: lock.start_ts.as_u64(),
         advise_lock_ttl: millis(age + ttl),
         min_commit_ts: min_commit_ts.as_u64(),
         ..Default::default()
     };
-    let options = Options::new(Kind::Write);
-    let place = Place::At(&lock.key);
+    let options = SendOptions::new(Kind::Write);
+    let place = LookupKey::At(&lock.key);
     let (_, reply) = send_to(cluster, &mut step(), place, &options, request).await?;
     let is_locked = reply.error.is_none();
     if is_locked && lock.raises_min_commit_ts {
@@ -167,7 +167,7 @@ impl Heartbeats {
     /// Sends the first one when it is due, as for [`keep_alive`].
     pub(crate) fn start(
         io: &Io<'_>,
-        profile: Arc<Profile>,
+        call_options: Arc<CallOptions>,
         cluster: Arc<Cluster>,
         lock: PrimaryLock,
         due: Instant,
@@ -176,7 +176,7 @@ impl Heartbeats {
         let lost = Arc::new(AtomicBool::new(false));
         let noted = lost.clone();
         io.spawn("heartbeat", move |io| async move {
-            let call = Call::new(&io, &profile, 0).in_background();
+            let call = Call::new(&io, &call_options, 0).in_background();
             let beats = keep_alive(&call, &cluster, lock, due, || true);
             if Abortable::new(beats, registration).await.is_ok() {
                 noted.store(true, Ordering::Relaxed);

@@ -19,7 +19,7 @@ use crate::base::time::Timestamp;
 
 /// A lock, as a server reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Lock {
+pub(crate) struct TxnLock {
     pub(crate) key: Key,
     pub(crate) primary: Key,
     /// The transaction: its start timestamp.
@@ -44,11 +44,11 @@ pub(crate) enum LockKind {
     Pessimistic,
 }
 
-impl Lock {
+impl TxnLock {
     /// Reads a lock; a shared lock stands for those of its members.
-    pub(crate) fn expand(info: kvrpcpb::LockInfo) -> Vec<Lock> {
+    pub(crate) fn expand(info: kvrpcpb::LockInfo) -> Vec<TxnLock> {
         if info.shared_lock_infos.is_empty() {
-            return vec![Lock::from(info)];
+            return vec![TxnLock::from(info)];
         }
         let key = info.key;
         info.shared_lock_infos
@@ -57,13 +57,13 @@ impl Lock {
                 if member.key.is_empty() {
                     member.key = key.clone();
                 }
-                Lock::from(member)
+                TxnLock::from(member)
             })
             .collect()
     }
 }
 
-impl From<kvrpcpb::LockInfo> for Lock {
+impl From<kvrpcpb::LockInfo> for TxnLock {
     fn from(info: kvrpcpb::LockInfo) -> Self {
         let kind = match info.lock_type() {
             kvrpcpb::Op::PessimisticLock | kvrpcpb::Op::SharedPessimisticLock => {
@@ -71,7 +71,7 @@ impl From<kvrpcpb::LockInfo> for Lock {
             }
             _ => LockKind::Prewrite,
         };
-        Lock {
+        TxnLock {
             key: info.key.into(),
             primary: info.primary_lock.into(),
             txn: info.lock_version.into(),
@@ -86,7 +86,7 @@ impl From<kvrpcpb::LockInfo> for Lock {
     }
 }
 /// The first of some locks, as the cause of a wait.
-pub(crate) fn locked(locks: &[Lock]) -> Error {
+pub(crate) fn locked(locks: &[TxnLock]) -> Error {
     match locks.first() {
         Some(lock) => Error::Locked(Box::new(Locked {
             key: lock.key.clone(),

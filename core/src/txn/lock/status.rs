@@ -7,13 +7,13 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tikv_proto::kvrpcpb::{Action, CheckTxnStatusResponse};
 
-use super::Lock;
+use super::TxnLock;
 use crate::base::error::{Error, Result};
 use crate::base::time::Timestamp;
 
 /// How a transaction stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum TxnStatus {
+pub(crate) enum LockHolderStatus {
     /// Committed; final.
     Committed(Timestamp),
     /// It was rolled back. For ever.
@@ -26,34 +26,37 @@ pub(crate) enum TxnStatus {
         /// past its locks.
         pushed: bool,
         /// The lock on the primary.
-        primary: Option<Box<Lock>>,
+        primary: Option<Box<TxnLock>>,
     },
     /// Nothing was found, and nothing is decided: its pessimistic primary is gone, and it may
     /// choose another.
     Unknown,
 }
 
-impl TxnStatus {
+impl LockHolderStatus {
     /// Whether it can never change.
     pub(crate) fn is_final(&self) -> bool {
-        matches!(self, TxnStatus::Committed(_) | TxnStatus::RolledBack)
+        matches!(
+            self,
+            LockHolderStatus::Committed(_) | LockHolderStatus::RolledBack
+        )
     }
 
     /// Reads the answer of the store that holds the primary. The table of what action, TTL and
     /// commit version mean together.
-    pub(crate) fn from_reply(reply: CheckTxnStatusResponse) -> Result<TxnStatus> {
+    pub(crate) fn from_reply(reply: CheckTxnStatusResponse) -> Result<LockHolderStatus> {
         let action = Action::try_from(reply.action).map_err(|_| {
             Error::protocol(format!("unknown action {} of CheckTxnStatus", reply.action))
         })?;
         if reply.commit_version > 0 {
-            return Ok(TxnStatus::Committed(reply.commit_version.into()));
+            return Ok(LockHolderStatus::Committed(reply.commit_version.into()));
         }
         Ok(match (action, reply.lock_ttl) {
             (Action::NoAction | Action::MinCommitTsPushed, ttl_ms) if ttl_ms > 0 => {
-                TxnStatus::Alive {
+                LockHolderStatus::Alive {
                     ttl_ms,
                     pushed: action == Action::MinCommitTsPushed,
-                    primary: reply.lock_info.map(|info| Box::new(Lock::from(*info))),
+                    primary: reply.lock_info.map(|info| Box::new(TxnLock::from(*info))),
                 }
             }
             (
@@ -62,9 +65,9 @@ impl TxnStatus {
                 | Action::LockNotExistRollback
                 | Action::TtlExpireRollback,
                 _,
-            ) => TxnStatus::RolledBack,
+            ) => LockHolderStatus::RolledBack,
             (Action::LockNotExistDoNothing | Action::TtlExpirePessimisticRollback, _) => {
-                TxnStatus::Unknown
+                LockHolderStatus::Unknown
             }
         })
     }
@@ -76,12 +79,12 @@ const CACHE_SIZE: usize = 2048;
 /// Transactions that have ended, the oldest is removed first.
 #[derive(Default)]
 pub(crate) struct StatusCache {
-    ended: HashMap<Timestamp, TxnStatus, FixedState>,
+    ended: HashMap<Timestamp, LockHolderStatus, FixedState>,
     order: VecDeque<Timestamp>,
 }
 
 impl StatusCache {
-    pub(crate) fn get(&self, txn: Timestamp) -> Option<&TxnStatus> {
+    pub(crate) fn get(&self, txn: Timestamp) -> Option<&LockHolderStatus> {
         self.ended.get(&txn)
     }
 
@@ -90,7 +93,7 @@ impl StatusCache {
     /// # Errors
     ///
     /// It is known to have ended otherwise, which violates the protocol.
-    pub(crate) fn put(&mut self, txn: Timestamp, status: &TxnStatus) -> Result<()> {
+    pub(crate) fn put(&mut self, txn: Timestamp, status: &LockHolderStatus) -> Result<()> {
         if !status.is_final() {
             return Ok(());
         }
@@ -121,20 +124,25 @@ mod tests {
     #[test]
     fn every_answer_has_one_meaning() {
         use Action::*;
-        let alive = |pushed| TxnStatus::Alive {
+        let alive = |pushed| LockHolderStatus::Alive {
             ttl_ms: 9,
             pushed,
             primary: None,
         };
         for (action, ttl, commit, expected) in [
-            (NoAction, 0, 7, TxnStatus::Committed(7.into())),
-            (NoAction, 0, 0, TxnStatus::RolledBack),
+            (NoAction, 0, 7, LockHolderStatus::Committed(7.into())),
+            (NoAction, 0, 0, LockHolderStatus::RolledBack),
             (NoAction, 9, 0, alive(false)),
             (MinCommitTsPushed, 9, 0, alive(true)),
-            (TtlExpireRollback, 0, 0, TxnStatus::RolledBack),
-            (LockNotExistRollback, 0, 0, TxnStatus::RolledBack),
-            (LockNotExistDoNothing, 0, 0, TxnStatus::Unknown),
-            (TtlExpirePessimisticRollback, 0, 0, TxnStatus::Unknown),
+            (TtlExpireRollback, 0, 0, LockHolderStatus::RolledBack),
+            (LockNotExistRollback, 0, 0, LockHolderStatus::RolledBack),
+            (LockNotExistDoNothing, 0, 0, LockHolderStatus::Unknown),
+            (
+                TtlExpirePessimisticRollback,
+                0,
+                0,
+                LockHolderStatus::Unknown,
+            ),
         ] {
             let reply = CheckTxnStatusResponse {
                 action: action.into(),
@@ -143,7 +151,7 @@ mod tests {
                 ..Default::default()
             };
             assert_eq!(
-                TxnStatus::from_reply(reply),
+                LockHolderStatus::from_reply(reply),
                 Ok(expected),
                 "{action:?} {ttl} {commit}"
             );
@@ -153,7 +161,7 @@ mod tests {
             ..Default::default()
         };
         assert!(matches!(
-            TxnStatus::from_reply(reply),
+            LockHolderStatus::from_reply(reply),
             Err(Error::Protocol { .. })
         ));
     }
@@ -168,10 +176,10 @@ mod tests {
             })),
             ..Default::default()
         };
-        let Ok(TxnStatus::Alive {
+        let Ok(LockHolderStatus::Alive {
             primary: Some(primary),
             ..
-        }) = TxnStatus::from_reply(reply)
+        }) = LockHolderStatus::from_reply(reply)
         else {
             panic!("no primary");
         };
@@ -181,8 +189,8 @@ mod tests {
     #[test]
     fn the_cache_keeps_ends_only_and_forgets_the_oldest() {
         let mut cache = StatusCache::default();
-        let committed = |ts: u64| TxnStatus::Committed(ts.into());
-        assert_eq!(cache.put(1.into(), &TxnStatus::Unknown), Ok(()));
+        let committed = |ts: u64| LockHolderStatus::Committed(ts.into());
+        assert_eq!(cache.put(1.into(), &LockHolderStatus::Unknown), Ok(()));
         assert_eq!(cache.get(1.into()), None);
         for n in 0..=CACHE_SIZE as u64 {
             assert_eq!(cache.put(n.into(), &committed(n + 1)), Ok(()));
@@ -196,9 +204,12 @@ mod tests {
     #[test]
     fn a_transaction_does_not_end_twice() {
         let mut cache = StatusCache::default();
-        let ended = TxnStatus::Committed(9.into());
+        let ended = LockHolderStatus::Committed(9.into());
         assert_eq!(cache.put(1.into(), &ended), Ok(()));
-        for other in [TxnStatus::RolledBack, TxnStatus::Committed(8.into())] {
+        for other in [
+            LockHolderStatus::RolledBack,
+            LockHolderStatus::Committed(8.into()),
+        ] {
             let refused = cache.put(1.into(), &other);
             assert!(matches!(refused, Err(Error::Protocol { .. })), "{other:?}");
         }

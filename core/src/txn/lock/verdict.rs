@@ -2,8 +2,8 @@
 //! whether the request that met it can go on. No I/O, no clock.
 //! (client-go: `LockResolver.resolve` and `resolveLocks`)
 
-use super::status::TxnStatus;
-use super::{Lock, LockKind};
+use super::status::LockHolderStatus;
+use super::{LockKind, TxnLock};
 use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Timestamp;
 
@@ -13,7 +13,7 @@ const LITE_THRESHOLD: u64 = 512;
 
 /// Who met the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Caller {
+pub(crate) enum LockCaller {
     /// A read of the version `ts`.
     Reader {
         /// The version.
@@ -32,30 +32,30 @@ pub(crate) enum Caller {
     RollBackOpen,
 }
 
-impl Caller {
+impl LockCaller {
     /// The timestamp that a live transaction is asked to commit after.
     pub(crate) fn start_ts(self) -> Timestamp {
         match self {
-            Caller::Reader { ts, .. } => ts,
-            Caller::Writer { start_ts } => start_ts,
-            Caller::Inspector | Caller::RollBackOpen => Timestamp::ZERO,
+            LockCaller::Reader { ts, .. } => ts,
+            LockCaller::Writer { start_ts } => start_ts,
+            LockCaller::Inspector | LockCaller::RollBackOpen => Timestamp::ZERO,
         }
     }
 
     /// Whether each lock must be named in a request. A request for a whole region misses the locks that a split has
     /// moved. Reads and writes meet them again; a scan does not, and GC would remove the record of their commit.
     pub(crate) fn resolves_by_key(self) -> bool {
-        matches!(self, Caller::Inspector | Caller::RollBackOpen)
+        matches!(self, LockCaller::Inspector | LockCaller::RollBackOpen)
     }
 
     pub(crate) fn is_reader(self) -> bool {
-        matches!(self, Caller::Reader { .. })
+        matches!(self, LockCaller::Reader { .. })
     }
 }
 
 /// How to get rid of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cleanup {
+pub(crate) enum LockCleanup {
     /// Leave it alone.
     Nothing,
     /// End this key as its transaction ended.
@@ -87,10 +87,10 @@ impl TxnOutcome {
         }
     }
 
-    pub(crate) fn status(self) -> TxnStatus {
+    pub(crate) fn status(self) -> LockHolderStatus {
         match self {
-            TxnOutcome::Committed(ts) => TxnStatus::Committed(ts),
-            TxnOutcome::RolledBack => TxnStatus::RolledBack,
+            TxnOutcome::Committed(ts) => LockHolderStatus::Committed(ts),
+            TxnOutcome::RolledBack => LockHolderStatus::RolledBack,
         }
     }
 }
@@ -126,17 +126,17 @@ impl LowResolution {
 /// What to do about a lock whose transaction stands at `status`. `async_commit_ended` says that
 /// its secondaries have been asked, so that an async-commit primary counts like any other.
 pub(crate) fn judge(
-    lock: &Lock,
-    status: &TxnStatus,
-    caller: Caller,
+    lock: &TxnLock,
+    status: &LockHolderStatus,
+    caller: LockCaller,
     now: LowResolution,
     async_commit_ended: bool,
-) -> (Cleanup, LockAction) {
+) -> (LockCleanup, LockAction) {
     if planted(Bug::SkipLockResolution) && caller.is_reader() {
-        return (Cleanup::Nothing, LockAction::Ignore);
+        return (LockCleanup::Nothing, LockAction::Ignore);
     }
     let ending = match status {
-        TxnStatus::Alive {
+        LockHolderStatus::Alive {
             ttl_ms,
             pushed,
             primary,
@@ -145,49 +145,54 @@ pub(crate) fn judge(
             let is_async = primary
                 .as_ref()
                 .is_some_and(|primary| primary.use_async_commit);
-            let may_end = wait == 0 || caller == Caller::RollBackOpen;
+            let may_end = wait == 0 || caller == LockCaller::RollBackOpen;
             let asks_secondaries = is_async && !async_commit_ended && may_end;
             if asks_secondaries && planted(Bug::RollBackByPrimary) {
-                return (Cleanup::Key(TxnOutcome::RolledBack), LockAction::Cleared);
+                return (
+                    LockCleanup::Key(TxnOutcome::RolledBack),
+                    LockAction::Cleared,
+                );
             }
             if asks_secondaries {
-                return (Cleanup::AskSecondaries, LockAction::Cleared);
+                return (LockCleanup::AskSecondaries, LockAction::Cleared);
             }
             return match caller {
-                Caller::Reader { .. } if *pushed => (Cleanup::Nothing, LockAction::Ignore),
-                _ => (Cleanup::Nothing, LockAction::Wait(wait)),
+                LockCaller::Reader { .. } if *pushed => (LockCleanup::Nothing, LockAction::Ignore),
+                _ => (LockCleanup::Nothing, LockAction::Wait(wait)),
             };
         }
-        TxnStatus::Unknown => return (Cleanup::PessimisticRollback, LockAction::Cleared),
-        TxnStatus::Committed(ts) => TxnOutcome::Committed(*ts),
-        TxnStatus::RolledBack => TxnOutcome::RolledBack,
+        LockHolderStatus::Unknown => {
+            return (LockCleanup::PessimisticRollback, LockAction::Cleared);
+        }
+        LockHolderStatus::Committed(ts) => TxnOutcome::Committed(*ts),
+        LockHolderStatus::RolledBack => TxnOutcome::RolledBack,
     };
     (cleanup(lock, ending, caller), passage(ending, caller))
 }
 
-fn cleanup(lock: &Lock, ending: TxnOutcome, caller: Caller) -> Cleanup {
-    let lite = matches!(caller, Caller::Reader { lite: true, .. }) || caller.resolves_by_key();
+fn cleanup(lock: &TxnLock, ending: TxnOutcome, caller: LockCaller) -> LockCleanup {
+    let lite = matches!(caller, LockCaller::Reader { lite: true, .. }) || caller.resolves_by_key();
     if planted(Bug::NeverCleanUp) && caller.is_reader() {
-        return Cleanup::Nothing;
+        return LockCleanup::Nothing;
     }
     match lock.kind {
-        LockKind::Pessimistic => Cleanup::PessimisticRollback,
-        LockKind::Prewrite if lite || lock.txn_size < LITE_THRESHOLD => Cleanup::Key(ending),
-        LockKind::Prewrite => Cleanup::Region(ending),
+        LockKind::Pessimistic => LockCleanup::PessimisticRollback,
+        LockKind::Prewrite if lite || lock.txn_size < LITE_THRESHOLD => LockCleanup::Key(ending),
+        LockKind::Prewrite => LockCleanup::Region(ending),
     }
 }
 
-fn passage(ending: TxnOutcome, caller: Caller) -> LockAction {
+fn passage(ending: TxnOutcome, caller: LockCaller) -> LockAction {
     match (caller, ending) {
-        (Caller::Writer { .. } | Caller::Inspector | Caller::RollBackOpen, _) => {
+        (LockCaller::Writer { .. } | LockCaller::Inspector | LockCaller::RollBackOpen, _) => {
             LockAction::Cleared
         }
         (_, TxnOutcome::Committed(_)) if planted(Bug::ReadTheFuture) => LockAction::Access,
         (_, TxnOutcome::Committed(_)) if planted(Bug::PassCommittedLocks) => LockAction::Ignore,
-        (Caller::Reader { ts, .. }, TxnOutcome::Committed(commit_ts)) if commit_ts <= ts => {
+        (LockCaller::Reader { ts, .. }, TxnOutcome::Committed(commit_ts)) if commit_ts <= ts => {
             LockAction::Access
         }
-        (Caller::Reader { .. }, _) => LockAction::Ignore,
+        (LockCaller::Reader { .. }, _) => LockAction::Ignore,
     }
 }
 
@@ -195,8 +200,8 @@ fn passage(ending: TxnOutcome, caller: Caller) -> LockAction {
 mod tests {
     use super::*;
 
-    fn lock(kind: LockKind, txn_size: u64) -> Lock {
-        Lock {
+    fn lock(kind: LockKind, txn_size: u64) -> TxnLock {
+        TxnLock {
             key: "k".into(),
             primary: "p".into(),
             txn: Timestamp::new(1000, 0),
@@ -210,12 +215,12 @@ mod tests {
         }
     }
 
-    fn alive(ttl_ms: u64, pushed: bool, use_async_commit: bool) -> TxnStatus {
-        let primary = Lock {
+    fn alive(ttl_ms: u64, pushed: bool, use_async_commit: bool) -> LockHolderStatus {
+        let primary = TxnLock {
             use_async_commit,
             ..lock(LockKind::Prewrite, 1)
         };
-        TxnStatus::Alive {
+        LockHolderStatus::Alive {
             ttl_ms,
             pushed,
             primary: Some(Box::new(primary)),
@@ -224,29 +229,29 @@ mod tests {
 
     #[test]
     fn the_table_of_locks() {
-        use Cleanup::{AskSecondaries, Key, Nothing, PessimisticRollback, Region};
         use LockAction::{Access, Cleared, Ignore, Wait};
+        use LockCleanup::{AskSecondaries, Key, Nothing, PessimisticRollback, Region};
         let small = lock(LockKind::Prewrite, 1);
         let big = lock(LockKind::Prewrite, LITE_THRESHOLD);
         let pessimistic = lock(LockKind::Pessimistic, 0);
         // As TiKV reports the locks that a pessimistic prewrite meets.
-        let without_ttl = Lock {
+        let without_ttl = TxnLock {
             ttl_ms: 0,
             ..small.clone()
         };
         let at = |physical| Timestamp::new(physical, 0);
-        let committed = |physical| TxnStatus::Committed(at(physical));
+        let committed = |physical| LockHolderStatus::Committed(at(physical));
         let ended = |physical| TxnOutcome::Committed(at(physical));
-        let reader = Caller::Reader {
+        let reader = LockCaller::Reader {
             ts: at(1100),
             lite: false,
         };
-        let lite = Caller::Reader {
+        let lite = LockCaller::Reader {
             ts: at(1100),
             lite: true,
         };
-        let writer = Caller::Writer { start_ts: at(1100) };
-        let rolled_back = TxnStatus::RolledBack;
+        let writer = LockCaller::Writer { start_ts: at(1100) };
+        let rolled_back = LockHolderStatus::RolledBack;
         for (lock, status, caller, now, expected) in [
             // Alive: a reader passes only a lock that can't commit below its version.
             (
@@ -302,7 +307,7 @@ mod tests {
             (
                 &small,
                 alive(50, false, true),
-                Caller::RollBackOpen,
+                LockCaller::RollBackOpen,
                 1000,
                 (AskSecondaries, Cleared),
             ),
@@ -361,7 +366,7 @@ mod tests {
             ),
             (
                 &pessimistic,
-                TxnStatus::Unknown,
+                LockHolderStatus::Unknown,
                 writer,
                 0,
                 (PessimisticRollback, Cleared),
@@ -389,13 +394,13 @@ mod tests {
 
     #[test]
     fn a_scan_resolves_the_locks_of_large_transactions_by_key() {
-        let lock = Lock::from(tikv_proto::kvrpcpb::LockInfo {
+        let lock = TxnLock::from(tikv_proto::kvrpcpb::LockInfo {
             txn_size: LITE_THRESHOLD,
             ..Default::default()
         });
         let ending = TxnOutcome::RolledBack;
-        for caller in [Caller::Inspector, Caller::RollBackOpen] {
-            assert_eq!(cleanup(&lock, ending, caller), Cleanup::Key(ending));
+        for caller in [LockCaller::Inspector, LockCaller::RollBackOpen] {
+            assert_eq!(cleanup(&lock, ending, caller), LockCleanup::Key(ending));
         }
     }
 }

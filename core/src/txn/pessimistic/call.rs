@@ -16,7 +16,7 @@ use tikv_proto::kvrpcpb;
 use super::locks::TxnLocks;
 use super::plan::{LockOptions, LockedKey, Plan, plan};
 use super::request::{LockParams, request};
-use super::response::{Blocker, Found, Verdict, judge};
+use super::response::{Blocker, LockResponseVerdict, LockedValue, judge};
 use super::statement::Held;
 use super::wait::LockWait;
 use crate::backoff::budget;
@@ -27,19 +27,20 @@ use crate::base::planted_bug::{Bug, planted};
 use crate::base::sync::Mutex;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::BackoffKind;
-use crate::call::{Call, LateRequests, Profile};
+use crate::call::{Call, CallOptions, LateRequests};
 use crate::dispatch::{
-    Answer, Batch, Failed, Kind, Options, Policy, SentItems, Work, fan_out, key_of, presplit,
+    Batch, BatchOutcome, BatchWork, Failed, Kind, Policy, SendOptions, SentItems, fan_out, key_of,
+    presplit,
 };
 use crate::driver::io::Io;
 use crate::replica::Isolation;
 use crate::task::key_queue::Turn;
 use crate::task::singleflight::detached;
 use crate::txn::buffer::FlagOp;
-use crate::txn::lock::Lock;
+use crate::txn::lock::TxnLock;
 use crate::txn::lock::ttl::millis;
-use crate::txn::lock::verdict::Caller;
-use crate::txn::snapshot::{self, ReadServices, SnapshotReader, Wanted};
+use crate::txn::lock::verdict::LockCaller;
+use crate::txn::snapshot::{self, ReadServices, SnapshotReader, ValueRequest};
 use crate::txn::unattended::{self, Abandoned};
 
 /// An answer that blocks comes after a wait in TiKV. If it comes sooner than this again and again, the client
@@ -49,7 +50,7 @@ const EARLY: Duration = Duration::from_millis(10);
 const NEWER_VERSIONS_MAX: u32 = 3;
 
 /// Locks do not have to commit later because of a request that waits for them.
-const CALLER: Caller = Caller::Writer {
+const CALLER: LockCaller = LockCaller::Writer {
     start_ts: Timestamp::ZERO,
 };
 
@@ -64,7 +65,7 @@ impl TxnLocks {
     pub(crate) async fn lock(
         self: &Arc<Self>,
         io: &Io<'_>,
-        profile: &Arc<Profile>,
+        call_options: &Arc<CallOptions>,
         keys: &[Key],
         options: LockOptions,
     ) -> Result<BTreeMap<Key, LockedKey>> {
@@ -72,10 +73,10 @@ impl TxnLocks {
         if known.ask.is_empty() {
             return Ok(known.known);
         }
-        let deadline = profile.deadline(io.began());
+        let deadline = call_options.deadline(io.began());
         if options.shared {
             // Before the call changes the transaction.
-            let call = Call::new(io, profile, 0).with_deadline(deadline);
+            let call = Call::new(io, call_options, 0).with_deadline(deadline);
             let stores = &self.cluster.stores;
             boxed(stores.require(&call, Feature::SharedLocks)).await?;
         }
@@ -85,7 +86,7 @@ impl TxnLocks {
         let Some(first) = ask.first() else {
             return Ok(known);
         };
-        let lock_ttl = profile.config.txn.lock_ttl;
+        let lock_ttl = call_options.config.txn.lock_ttl;
         let is_presumed_absent = self.buffer.lock().presumes_not_exists(first);
         let (options, has_locks) = {
             let mut state = self.state.lock();
@@ -114,7 +115,7 @@ impl TxnLocks {
         if let Some(for_update_ts) = options.for_update_ts.or(options.read_ts) {
             let oracle = &self.cluster.oracle;
             if !oracle.has_reached(for_update_ts) {
-                let call = Call::new(io, profile, budget::TSO_MS);
+                let call = Call::new(io, call_options, budget::TSO_MS);
                 let mut call = call.with_deadline(deadline);
                 oracle.check_reached(&mut call, for_update_ts).await?;
             }
@@ -130,7 +131,7 @@ impl TxnLocks {
         let is_only_lock = !has_locks && ask.len() == 1;
         let call = Arc::new(LockCall {
             locks: self.clone(),
-            profile: profile.clone(),
+            call_options: call_options.clone(),
             found: Mutex::new(vec![None; ask.len()]),
             sent_keys: SentItems::none_of(ask.len()),
             keys: ask.into_iter().collect(),
@@ -193,7 +194,7 @@ impl TxnLocks {
 
 struct LockCall {
     locks: Arc<TxnLocks>,
-    profile: Arc<Profile>,
+    call_options: Arc<CallOptions>,
     /// Sorted.
     keys: Vec<Key>,
     options: LockOptions,
@@ -208,7 +209,7 @@ struct LockCall {
     /// The `for_update_ts` of the last request, and when it was sent.
     sent: Mutex<(Timestamp, Instant)>,
     /// What is known of each key, once it is locked.
-    found: Mutex<Vec<Option<Found>>>,
+    found: Mutex<Vec<Option<LockedValue>>>,
     /// The newest commit that its requests have met.
     newest: Mutex<Timestamp>,
     /// Whether a delayed lock may have hidden a newer version from any batch.
@@ -265,7 +266,7 @@ impl LockCall {
     }
 
     async fn lock_all(&self, io: &Io<'_>) -> Result<(), Failed> {
-        let call = Call::new(io, &self.profile, budget::PESSIMISTIC_LOCK_MS);
+        let call = Call::new(io, &self.call_options, budget::PESSIMISTIC_LOCK_MS);
         let mut call = call
             .with_deadline(self.deadline)
             .with_late_requests(&self.late);
@@ -298,11 +299,15 @@ impl LockCall {
         let keys = items
             .iter()
             .map(|item| unattended::copy_key(&self.keys[*item]));
-        let (keys, locks, profile) = (keys.collect(), self.locks.clone(), self.profile.clone());
+        let (keys, locks, call_options) = (
+            keys.collect(),
+            self.locks.clone(),
+            self.call_options.clone(),
+        );
         let running = locks.cluster.background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {
             let (_running, _turn) = (running, turn);
-            locks.remove(&io, &profile, keys, up_to).await;
+            locks.remove(&io, &call_options, keys, up_to).await;
         });
     }
 
@@ -316,7 +321,7 @@ impl LockCall {
             return;
         };
         self.locks.state.lock().after_commit.get_or_insert_default();
-        let (locks, profile) = (self.locks.clone(), self.profile.clone());
+        let (locks, call_options) = (self.locks.clone(), self.call_options.clone());
         let running = locks.cluster.background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {
             let _running = running;
@@ -328,7 +333,9 @@ impl LockCall {
                 .map_or(0, |it| it.len());
             while let Some(keys) = late.next().await {
                 let keys = keys.iter().map(|key| Key::from(key.slice(prefix..)));
-                locks.remove_unwanted(&io, &profile, keys.collect()).await;
+                locks
+                    .remove_unwanted(&io, &call_options, keys.collect())
+                    .await;
             }
         });
     }
@@ -347,7 +354,7 @@ impl LockCall {
     /// Checks the keys that were skipped as absent. If a delayed request has locked one, TiKV reads it at the
     /// `for_update_ts` and reports no newer commit. For keys that are not skipped, the commit detects that.
     async fn check_skipped(&self, call: &mut Call<'_>) -> Result<()> {
-        let Some((key, row)) = self.read_absent(call, Wanted::CommitTs).await?.pop() else {
+        let Some((key, row)) = self.read_absent(call, ValueRequest::CommitTs).await?.pop() else {
             return Ok(());
         };
         // Raise `for_update_ts` to at least that of the delayed lock, so that this call's rollback removes the lock.
@@ -363,12 +370,12 @@ impl LockCall {
     /// TiKV also answers "absent" for a key whose lock the transaction shares already, as after a lost response.
     async fn complete_shared(&self, call: &mut Call<'_>) -> Result<()> {
         // Nobody else can commit to the keys now.
-        let rows = self.read_absent(call, Wanted::Value).await?;
+        let rows = self.read_absent(call, ValueRequest::Value).await?;
         let mut found = self.found.lock();
         for (key, row) in rows {
             if let Ok(place) = self.keys.binary_search(&key) {
                 let met = found[place].as_ref().map(|found| found.conflict_ts);
-                found[place] = Some(Found {
+                found[place] = Some(LockedValue {
                     value: self.options.return_values.then_some(row.value),
                     exists: true,
                     conflict_ts: met.unwrap_or_default(),
@@ -382,12 +389,12 @@ impl LockCall {
     async fn read_absent(
         &self,
         call: &Call<'_>,
-        wanted: Wanted,
-    ) -> Result<Vec<(Key, snapshot::Found)>> {
+        wanted: ValueRequest,
+    ) -> Result<Vec<(Key, snapshot::ReadValue)>> {
         let absent: Vec<Key> = {
             let found = self.found.lock();
             let is_absent =
-                |found: &Option<Found>| found.as_ref().is_none_or(|found| !found.exists);
+                |found: &Option<LockedValue>| found.as_ref().is_none_or(|found| !found.exists);
             let keys = self.keys.iter().zip(found.iter());
             let absent = keys.filter(|(_, found)| is_absent(found));
             absent.map(|(key, _)| key.clone()).collect()
@@ -403,9 +410,9 @@ impl LockCall {
         };
         let newest = SnapshotReader::new(Arc::new(shared), Timestamp::MAX);
         // Only keys that this transaction has locked matter, so the read does not wait for the locks of others.
-        let mut profile = Profile::clone(&self.profile);
-        profile.set_isolation(Isolation::ReadCommitted);
-        let mut call = Call::new(call.io(), &profile, budget::PESSIMISTIC_LOCK_MS)
+        let mut call_options = CallOptions::clone(&self.call_options);
+        call_options.set_isolation(Isolation::ReadCommitted);
+        let mut call = Call::new(call.io(), &call_options, budget::PESSIMISTIC_LOCK_MS)
             .with_deadline(self.deadline);
         let rows = newest.batch_get(&mut call, &absent, wanted).await?;
         let rows = absent.into_iter().zip(rows);
@@ -431,7 +438,11 @@ impl LockCall {
         }
         // The caller may have left, and ask for the same keys again. Or it does not know of conflicts, and a
         // statement asks later.
-        let met = found.iter().flatten().filter_map(Found::conflict).max();
+        let met = found
+            .iter()
+            .flatten()
+            .filter_map(LockedValue::conflict)
+            .max();
         let met = met.unwrap_or_default().max(*self.newest.lock());
         self.locks.state.lock().note_conflict(met);
         let mut buffer = self.locks.buffer.lock();
@@ -451,7 +462,8 @@ impl LockCall {
         let kept =
             kept.filter(|(_, found)| found.as_ref().is_some_and(|found| self.locks_key(found)));
         self.locks.state.lock().keep(kept.map(|(key, _)| key));
-        let is_locked = |found: &Option<Found>| found.as_ref().is_some_and(|found| found.exists);
+        let is_locked =
+            |found: &Option<LockedValue>| found.as_ref().is_some_and(|found| found.exists);
         if self.is_first && self.options.only_if_exists && !found.iter().any(is_locked) {
             self.locks.unset_primary();
         }
@@ -459,7 +471,7 @@ impl LockCall {
     }
 
     /// Notes that the only key is locked for the statement that is running.
-    fn record_for_statement(&self, key: &Key, found: &Found) {
+    fn record_for_statement(&self, key: &Key, found: &LockedValue) {
         if self.locks_key(found) {
             let held = Held {
                 found: found.clone(),
@@ -475,14 +487,14 @@ impl LockCall {
     }
 
     /// Whether a key is locked that was found so.
-    fn locks_key(&self, found: &Found) -> bool {
+    fn locks_key(&self, found: &LockedValue) -> bool {
         found.exists || !self.options.only_if_exists
     }
 
     /// What was found out about each key. Leaves nothing.
     fn results(&self) -> BTreeMap<Key, LockedKey> {
         let found = std::mem::take(&mut *self.found.lock());
-        let result = |(key, found): (&Key, Option<Found>)| {
+        let result = |(key, found): (&Key, Option<LockedValue>)| {
             let found = found?;
             let is_reported = self.options.read_ts.is_some() && !planted(Bug::HideConflicts);
             let locked = LockedKey {
@@ -501,7 +513,7 @@ impl LockCall {
     /// # Errors
     ///
     /// TiKV reports a conflict with a commit that is none.
-    fn note_forced(&self, locked: &Found) -> Result<()> {
+    fn note_forced(&self, locked: &LockedValue) -> Result<()> {
         let (asked, _) = *self.sent.lock();
         let locked_at = match locked.conflict() {
             Some(newer) if newer <= asked => {
@@ -529,7 +541,7 @@ impl LockCall {
         self.keys.len() == 1
             && self.options.for_update_ts.is_none()
             && !self.options.shared
-            && !self.profile.config.next_gen
+            && !self.call_options.config.next_gen
     }
 
     fn cancel(&self) {
@@ -549,7 +561,7 @@ struct Locking<'a> {
 
 /// What a batch remembers.
 #[derive(Default)]
-struct Attempts {
+struct LockAttempts {
     /// When the last request was sent.
     sent_at: Instant,
     /// The `for_update_ts` of the last request.
@@ -559,19 +571,19 @@ struct Attempts {
     /// How many newer versions it has met.
     newer: u32,
     /// The locks that were said to be gone after the last request.
-    cleared: Vec<Lock>,
+    cleared: Vec<TxnLock>,
 }
 
-impl Attempts {
+impl LockAttempts {
     fn for_update_ts(&self) -> Timestamp {
         self.asked_at.load(Ordering::Relaxed).into()
     }
 }
 
-impl Work for Locking<'_> {
+impl BatchWork for Locking<'_> {
     type Request = kvrpcpb::PessimisticLockRequest;
     type Blocker = Blocker;
-    type State = Attempts;
+    type State = LockAttempts;
 
     fn key(&self, item: usize) -> &[u8] {
         &self.call.keys[item]
@@ -581,9 +593,9 @@ impl Work for Locking<'_> {
         self.call.keys[item].len()
     }
 
-    fn request(&self, batch: &Batch<Attempts>) -> kvrpcpb::PessimisticLockRequest {
+    fn request(&self, batch: &Batch<LockAttempts>) -> kvrpcpb::PessimisticLockRequest {
         let (call, now) = (self.call, self.io.now());
-        let ttl = call.locks.age(now) + call.profile.config.txn.lock_ttl;
+        let ttl = call.locks.age(now) + call.call_options.config.txn.lock_ttl;
         // The first request has to find out whether there is anything that the statement has not read.
         let read_ts = call.options.read_ts;
         let read_ts = read_ts.filter(|_| call.newest.lock().is_zero());
@@ -619,11 +631,11 @@ impl Work for Locking<'_> {
         request
     }
 
-    fn options(&self, batch: &mut Batch<Attempts>) -> Options {
+    fn options(&self, batch: &mut Batch<LockAttempts>) -> SendOptions {
         batch.state.sent_at = self.io.now();
-        Options {
+        SendOptions {
             is_retry: batch.is_retry,
-            ..Options::new(Kind::Write)
+            ..SendOptions::new(Kind::Write)
         }
     }
 
@@ -633,13 +645,13 @@ impl Work for Locking<'_> {
 
     fn on_answer(
         &self,
-        batch: &mut Batch<Attempts>,
+        batch: &mut Batch<LockAttempts>,
         answer: kvrpcpb::PessimisticLockResponse,
-    ) -> Result<Answer<Blocker>> {
+    ) -> Result<BatchOutcome<Blocker>> {
         let call = self.call;
         call.note_lost_request(batch.is_retry);
         match judge(answer, batch.items.len(), &call.options) {
-            Verdict::Locked(locked) => {
+            LockResponseVerdict::Locked(locked) => {
                 match &locked[..] {
                     [locked] if call.is_forced() => call.note_forced(locked)?,
                     _ if call.locks.may_have_lock_above(batch.state.for_update_ts()) => {
@@ -661,13 +673,13 @@ impl Work for Locking<'_> {
                 }
                 drop(found);
                 if call.is_first && batch.items.first() == Some(&0) {
-                    let (profile, sent_at) = (call.profile.clone(), batch.state.sent_at);
-                    call.locks.start_heartbeats(self.io, profile, sent_at);
+                    let (call_options, sent_at) = (call.call_options.clone(), batch.state.sent_at);
+                    call.locks.start_heartbeats(self.io, call_options, sent_at);
                 }
-                Ok(Answer::Done)
+                Ok(BatchOutcome::Done)
             }
-            Verdict::Blocked(blocker) => Ok(Answer::Blocked(blocker)),
-            Verdict::Fail(error) => {
+            LockResponseVerdict::Blocked(blocker) => Ok(BatchOutcome::Blocked(blocker)),
+            LockResponseVerdict::Fail(error) => {
                 call.cancel();
                 Err(error)
             }
@@ -677,7 +689,7 @@ impl Work for Locking<'_> {
     fn wait_for_blocker<'a>(
         &'a self,
         call: &'a mut Call<'_>,
-        attempts: &'a mut Attempts,
+        attempts: &'a mut LockAttempts,
         blocker: Blocker,
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
@@ -695,7 +707,7 @@ impl Locking<'_> {
     async fn wait(
         &self,
         call: &mut Call<'_>,
-        attempts: &mut Attempts,
+        attempts: &mut LockAttempts,
         blocker: Blocker,
     ) -> Result<()> {
         let (locks, wait) = (&self.call.locks, self.call.wait);

@@ -7,7 +7,7 @@ use super::plan::LockOptions;
 use crate::base::error::{ConflictReason, Error, WriteConflict};
 use crate::base::time::Timestamp;
 use crate::txn::key_error::KeyFailure;
-use crate::txn::lock::{Lock, locked};
+use crate::txn::lock::{TxnLock, locked};
 
 /// The owner of a lock that changed so recently, in milliseconds, is alive. TiKV says so after it made the
 /// request wait. (client-go: `skipResolveThresholdMs`)
@@ -15,9 +15,9 @@ const RECENT_MS: u64 = 300;
 
 /// What follows from an answer.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Verdict {
+pub(super) enum LockResponseVerdict {
     /// The keys are locked; what is known of each, in their order.
-    Locked(Vec<Found>),
+    Locked(Vec<LockedValue>),
     /// None is locked. They are to be asked for again, once this is out of the way.
     Blocked(Blocker),
     /// None is locked, and none can be.
@@ -26,14 +26,14 @@ pub(super) enum Verdict {
 
 /// A key as it was when it was locked.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Found {
+pub(super) struct LockedValue {
     pub(super) value: Option<Bytes>,
     pub(super) exists: bool,
     /// When it was written, if that was after the request's `for_update_ts`; else zero.
     pub(super) conflict_ts: Timestamp,
 }
 
-impl Found {
+impl LockedValue {
     /// When it was written, if that was after the request's `for_update_ts`.
     pub(super) fn conflict(&self) -> Option<Timestamp> {
         Some(self.conflict_ts).filter(|ts| !ts.is_zero())
@@ -50,7 +50,7 @@ pub(super) enum Blocker {
         /// One of them, as an error.
         held: Error,
         /// Those whose owners may be gone.
-        to_resolve: Vec<Lock>,
+        to_resolve: Vec<TxnLock>,
     },
 }
 
@@ -59,7 +59,7 @@ pub(super) fn judge(
     answer: kvrpcpb::PessimisticLockResponse,
     keys: usize,
     options: &LockOptions,
-) -> Verdict {
+) -> LockResponseVerdict {
     let (mut held, mut to_resolve) = (None, Vec::new());
     for error in answer.errors {
         let is_recent =
@@ -76,13 +76,13 @@ pub(super) fn judge(
                 if options.for_update_ts.is_none()
                     && conflict.reason == ConflictReason::PessimisticRetry =>
             {
-                return Verdict::Blocked(Blocker::NewerVersion(conflict));
+                return LockResponseVerdict::Blocked(Blocker::NewerVersion(conflict));
             }
-            failure => return Verdict::Fail(failure.into_error()),
+            failure => return LockResponseVerdict::Fail(failure.into_error()),
         }
     }
     if let Some(held) = held {
-        return Verdict::Blocked(Blocker::Locks { held, to_resolve });
+        return LockResponseVerdict::Blocked(Blocker::Locks { held, to_resolve });
     }
     if let [result] = &answer.results[..]
         && keys == 1
@@ -92,29 +92,34 @@ pub(super) fn judge(
     let values = if options.return_values { keys } else { 0 };
     if answer.not_founds.len() != keys || answer.values.len() != values {
         let (found, values) = (answer.not_founds.len(), answer.values.len());
-        return Verdict::Fail(Error::protocol(format!(
+        return LockResponseVerdict::Fail(Error::protocol(format!(
             "{keys} keys were locked, the response has {found} results and {values} values"
         )));
     }
     let mut values = answer.values.into_iter();
-    let found = answer.not_founds.into_iter().map(|not_found| Found {
+    let found = answer.not_founds.into_iter().map(|not_found| LockedValue {
         value: values.next().filter(|_| !not_found),
         exists: !not_found,
         conflict_ts: Timestamp::ZERO,
     });
-    Verdict::Locked(found.collect())
+    LockResponseVerdict::Locked(found.collect())
 }
 
 /// Judges the result of a request with `WakeUpModeForceLock`.
-fn forced(result: &kvrpcpb::PessimisticLockKeyResult, options: &LockOptions) -> Verdict {
+fn forced(
+    result: &kvrpcpb::PessimisticLockKeyResult,
+    options: &LockOptions,
+) -> LockResponseVerdict {
     if result.r#type() == PessimisticLockKeyResultType::LockResultFailed {
-        return Verdict::Fail(Error::protocol("a key was not locked, and no reason given"));
+        return LockResponseVerdict::Fail(Error::protocol(
+            "a key was not locked, and no reason given",
+        ));
     }
     let exists = result.existence;
     let conflict_ts = Timestamp::from(result.locked_with_conflict_ts);
     // With a conflict the value is there, whatever was asked for. The next attempt of the statement may need it.
     let has_value = options.return_values || (options.read_ts.is_some() && !conflict_ts.is_zero());
-    Verdict::Locked(vec![Found {
+    LockResponseVerdict::Locked(vec![LockedValue {
         value: (exists && has_value).then(|| result.value.clone()),
         exists,
         conflict_ts,
@@ -127,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    fn judged(errors: Vec<KeyError>, options: &LockOptions) -> Verdict {
+    fn judged(errors: Vec<KeyError>, options: &LockOptions) -> LockResponseVerdict {
         let answer = PessimisticLockResponse {
             errors,
             ..Default::default()
@@ -175,7 +180,10 @@ mod tests {
         let newer = || vec![conflict(Reason::PessimisticRetry)];
         let retried = judged(newer(), &any);
         assert!(
-            matches!(retried, Verdict::Blocked(Blocker::NewerVersion(_))),
+            matches!(
+                retried,
+                LockResponseVerdict::Blocked(Blocker::NewerVersion(_))
+            ),
             "{retried:?}"
         );
         for ended in [
@@ -183,7 +191,7 @@ mod tests {
             judged(vec![conflict(Reason::SelfRolledBack)], &any),
         ] {
             assert!(
-                matches!(ended, Verdict::Fail(Error::WriteConflict(_))),
+                matches!(ended, LockResponseVerdict::Fail(Error::WriteConflict(_))),
                 "{ended:?}"
             );
         }
@@ -199,7 +207,8 @@ mod tests {
             (vec![locked_for(300)], 1),
             (vec![locked_for(5), locked_for(0)], 1),
         ] {
-            let Verdict::Blocked(Blocker::Locks { held, to_resolve }) = judged(errors, &options)
+            let LockResponseVerdict::Blocked(Blocker::Locks { held, to_resolve }) =
+                judged(errors, &options)
             else {
                 panic!("not blocked");
             };
@@ -207,7 +216,10 @@ mod tests {
             assert_eq!(to_resolve.len(), expected);
         }
         let failed = judged(vec![locked_for(0), exists()], &options);
-        assert_eq!(failed, Verdict::Fail(Error::KeyExists { key: "k".into() }));
+        assert_eq!(
+            failed,
+            LockResponseVerdict::Fail(Error::KeyExists { key: "k".into() })
+        );
     }
 
     #[test]
@@ -217,7 +229,7 @@ mod tests {
             not_founds: not_founds.to_vec(),
             ..Default::default()
         };
-        let found = |value: Option<&'static str>, exists| Found {
+        let found = |value: Option<&'static str>, exists| LockedValue {
             value: value.map(Into::into),
             exists,
             conflict_ts: Timestamp::ZERO,
@@ -229,11 +241,11 @@ mod tests {
         };
         assert_eq!(
             judge(answer(&[], &[false, true]), 2, &plain),
-            Verdict::Locked(vec![found(None, true), found(None, false)])
+            LockResponseVerdict::Locked(vec![found(None, true), found(None, false)])
         );
         assert_eq!(
             judge(answer(&["v", ""], &[false, true]), 2, &values),
-            Verdict::Locked(vec![found(Some("v"), true), found(None, false)])
+            LockResponseVerdict::Locked(vec![found(Some("v"), true), found(None, false)])
         );
         for (answer, options) in [
             (answer(&[], &[false]), &plain),
@@ -242,7 +254,7 @@ mod tests {
         ] {
             let judged = judge(answer, 2, options);
             assert!(
-                matches!(judged, Verdict::Fail(Error::Protocol { .. })),
+                matches!(judged, LockResponseVerdict::Fail(Error::Protocol { .. })),
                 "{judged:?}"
             );
         }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{LockOptions, LockedKey};
-use super::response::Found;
+use super::response::LockedValue;
 use crate::base::key::Key;
 use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::{Instant, Timestamp};
@@ -34,7 +34,7 @@ pub(super) struct Statement {
 /// A lock of a statement.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
-    pub(super) found: Found,
+    pub(super) found: LockedValue,
     /// The primary that the lock names.
     pub(super) primary: Key,
     /// When it was asked for. It lives for the lock TTL from then on.
@@ -211,7 +211,7 @@ mod tests {
     /// A lock of a key that has a value, which names `primary` and was asked for at `sent_ms`.
     fn held(primary: &str, sent_ms: u64, value: Option<&'static str>, newer: u64) -> Held {
         Held {
-            found: Found {
+            found: LockedValue {
                 value: value.map(Into::into),
                 exists: true,
                 conflict_ts: newer.into(),

@@ -19,9 +19,9 @@ use crate::dispatch::to_bytes;
 use crate::driver::io::Io;
 use crate::task::singleflight::until;
 use crate::txn::key_error::KeyFailure;
-use crate::txn::lock::status::TxnStatus;
-use crate::txn::lock::verdict::{Caller, TxnOutcome};
-use crate::txn::lock::{Lock, locked};
+use crate::txn::lock::status::LockHolderStatus;
+use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
+use crate::txn::lock::{TxnLock, locked};
 use crate::txn::unattended;
 
 /// Callers share requests if they come in the same interval of so many milliseconds, and wait no longer for them:
@@ -36,11 +36,11 @@ impl LockResolver {
     pub(super) async fn end_async_commit(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        lock: &Lock,
-        status: &TxnStatus,
-        caller: Caller,
-    ) -> Result<TxnStatus> {
-        let TxnStatus::Alive {
+        lock: &TxnLock,
+        status: &LockHolderStatus,
+        caller: LockCaller,
+    ) -> Result<LockHolderStatus> {
+        let LockHolderStatus::Alive {
             primary: Some(primary),
             ..
         } = status
@@ -53,7 +53,7 @@ impl LockResolver {
             if let Some(status) = self.ended().get(lock.txn) {
                 return Ok(status.clone());
             }
-            let (resolver, mut primary) = (self.clone(), Lock::clone(primary));
+            let (resolver, mut primary) = (self.clone(), TxnLock::clone(primary));
             let work = move |io: Io<'static>| async move {
                 copy_keys(&mut primary);
                 // By then the last caller has left. Later ones may still use the result.
@@ -74,13 +74,13 @@ impl LockResolver {
                     call.back_off(BackoffKind::TxnLock, cause).await?;
                     // The owner may have ended the transaction meanwhile.
                     match boxed(self.status_of(call, lock, caller, false)).await? {
-                        TxnStatus::Alive { .. } => continue,
+                        LockHolderStatus::Alive { .. } => continue,
                         ended => Ok(ended),
                     }
                 }
                 Err(error) => Err(error),
                 Ok(asked) => match asked?? {
-                    Some(TxnStatus::Unknown) => boxed(self.status_by_key(call, lock)).await,
+                    Some(LockHolderStatus::Unknown) => boxed(self.status_by_key(call, lock)).await,
                     Some(status) => Ok(status),
                     // A secondary was prewritten without async commit, so the primary decides after all.
                     None => self.status_of(call, lock, caller, true).await,
@@ -90,11 +90,11 @@ impl LockResolver {
     }
 
     /// The status of a transaction of which the primary and a secondary have no record, by the key of `lock`.
-    async fn status_by_key(&self, call: &mut Call<'_>, lock: &Lock) -> Result<TxnStatus> {
+    async fn status_by_key(&self, call: &mut Call<'_>, lock: &TxnLock) -> Result<LockHolderStatus> {
         Ok(match self.outcome_on(call, &lock.key, lock.txn).await? {
             // GC collects no record of a transaction that still has a lock.
-            None => TxnStatus::RolledBack,
-            Some(TxnOutcome::RolledBack) => TxnStatus::Unknown,
+            None => LockHolderStatus::RolledBack,
+            Some(TxnOutcome::RolledBack) => LockHolderStatus::Unknown,
             Some(committed) => committed.status(),
         })
     }
@@ -104,9 +104,9 @@ impl LockResolver {
     async fn end_by_secondaries(
         self: &Arc<Self>,
         io: &Io<'_>,
-        primary: &Lock,
-    ) -> Result<Option<TxnStatus>> {
-        let mut call = Call::new(io, &self.cluster.profile, budget::ASYNC_RESOLVE_MS);
+        primary: &TxnLock,
+    ) -> Result<Option<LockHolderStatus>> {
+        let mut call = Call::new(io, &self.cluster.call_options, budget::ASYNC_RESOLVE_MS);
         let Some((mut ending, keys)) = self.ask_secondaries(&mut call, primary).await? else {
             return Ok(None);
         };
@@ -118,7 +118,7 @@ impl LockResolver {
             {
                 PrimaryRecord::Committed(commit_ts) => ending = TxnOutcome::Committed(commit_ts),
                 PrimaryRecord::NotCommitted => {}
-                PrimaryRecord::Missing => return Ok(Some(TxnStatus::Unknown)),
+                PrimaryRecord::Missing => return Ok(Some(LockHolderStatus::Unknown)),
             }
         }
         let status = ending.status();
@@ -136,7 +136,7 @@ impl LockResolver {
     async fn ask_secondaries(
         &self,
         call: &mut Call<'_>,
-        primary: &Lock,
+        primary: &TxnLock,
     ) -> Result<Option<(TxnOutcome, Vec<Key>)>> {
         let secondaries = Mutex::new(Some(Secondaries::new(primary.min_commit_ts)));
         let mut keys = primary.secondaries.clone();
@@ -150,7 +150,7 @@ impl LockResolver {
             if let Some(error) = reply.error {
                 return Err(KeyFailure::from(*error).into_error());
             }
-            let locks = reply.locks.into_iter().map(Lock::from).collect();
+            let locks = reply.locks.into_iter().map(TxnLock::from).collect();
             let mut secondaries = secondaries.lock();
             if let Some(known) = &mut *secondaries
                 && !known.add(primary.txn, asked, locks, reply.commit_ts.into())?
@@ -189,7 +189,7 @@ impl Secondaries {
         &mut self,
         txn: Timestamp,
         asked: usize,
-        locks: Vec<Lock>,
+        locks: Vec<TxnLock>,
         commit_ts: Timestamp,
     ) -> Result<bool> {
         if locks.len() < asked {
@@ -246,8 +246,8 @@ mod tests {
     use super::*;
     use crate::txn::lock::LockKind;
 
-    fn lock(key: &str, min_commit_ts: u64, use_async_commit: bool) -> Lock {
-        Lock {
+    fn lock(key: &str, min_commit_ts: u64, use_async_commit: bool) -> TxnLock {
+        TxnLock {
             key: key.into(),
             primary: "p".into(),
             txn: 5.into(),

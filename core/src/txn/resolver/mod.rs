@@ -26,40 +26,42 @@ use crate::base::sync::{Mutex, MutexGuard};
 use crate::base::time::Timestamp;
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
-use crate::cluster::{Cluster, Place};
+use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
-    KeyWork, Kind, Options, Policy, concurrency, fan_out, key_of, send_to, to_bytes,
+    KeyWork, Kind, Policy, SendOptions, concurrency, fan_out, key_of, send_to, to_bytes,
 };
 use crate::driver::io::Io;
-use crate::routing::Region;
+use crate::routing::CachedRegion;
 use crate::task::shared_load::Loads;
 use crate::task::singleflight::Flights;
 use crate::telemetry::metrics::Measure;
 use crate::txn::key_error::KeyFailure;
-use crate::txn::lock::status::{StatusCache, TxnStatus};
-use crate::txn::lock::verdict::{Caller, Cleanup, LockAction, LowResolution, TxnOutcome, judge};
-use crate::txn::lock::{Lock, LockKind, locked};
+use crate::txn::lock::status::{LockHolderStatus, StatusCache};
+use crate::txn::lock::verdict::{
+    LockAction, LockCaller, LockCleanup, LowResolution, TxnOutcome, judge,
+};
+use crate::txn::lock::{LockKind, TxnLock, locked};
 use crate::txn::unattended::{self, copy_key};
 use crate::wire::command::{RegionResponse, TikvRequest};
 
-use self::waits::LockWaits;
+use self::waits::ResolvingCalls;
 
 /// Resolves locks for all transactions and snapshots of a client.
 pub(crate) struct LockResolver {
     cluster: Arc<Cluster>,
     ended: Mutex<StatusCache>,
     /// What is being cleaned up in the background, of which transaction.
-    under_way: Mutex<BTreeSet<(Timestamp, Target)>>,
+    under_way: Mutex<BTreeSet<(Timestamp, CleanupTarget)>>,
     /// Requests that remove all locks of a transaction from a region, by transaction, region and `is_async`.
     regions: Arc<RegionsResolved>,
     /// Requests to the secondaries of a transaction with async commit, by transaction and
     /// interval. `None`: its primary decides after all.
     secondaries: Arc<SecondariesAsked>,
-    waits: Arc<LockWaits>,
+    waits: Arc<ResolvingCalls>,
 }
 
 type RegionsResolved = Loads<(Timestamp, u64, bool), Result<()>>;
-type SecondariesAsked = Flights<(Timestamp, u64), Result<Option<TxnStatus>>>;
+type SecondariesAsked = Flights<(Timestamp, u64), Result<Option<LockHolderStatus>>>;
 
 /// The result of resolving the locks that a request met.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -88,7 +90,7 @@ impl Resolved {
 
 /// What is cleaned up at once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Target {
+enum CleanupTarget {
     Key(Key),
     /// All that a region has; `None` for regions that are not cached.
     Region(Option<u64>),
@@ -97,7 +99,7 @@ enum Target {
 /// What one background task cleans up.
 struct Claimed {
     resolver: Arc<LockResolver>,
-    items: BTreeSet<(Timestamp, Target)>,
+    items: BTreeSet<(Timestamp, CleanupTarget)>,
 }
 
 impl Drop for Claimed {
@@ -116,12 +118,12 @@ type Statuses = BTreeMap<Question, Asked>;
 type Question = (Timestamp, LockKind, Key);
 
 struct Asked {
-    status: TxnStatus,
+    status: LockHolderStatus,
     /// Whether no request was needed. One also ends the lock on the primary, if it can.
     is_known: bool,
 }
 
-fn question(lock: &Lock) -> Question {
+fn question(lock: &TxnLock) -> Question {
     (lock.txn, lock.kind, lock.primary.clone())
 }
 
@@ -133,7 +135,7 @@ struct Cleanups {
     /// Whole regions to end, each by a key in it.
     regions: Vec<(Timestamp, TxnOutcome, Key)>,
     /// Pessimistic locks to remove, with the others of their transactions in the same regions.
-    pessimistic: Vec<Lock>,
+    pessimistic: Vec<TxnLock>,
     /// Pessimistic locks to remove by key, by transaction and `for_update_ts`.
     pessimistic_keys: BTreeMap<(Timestamp, Timestamp), Vec<Key>>,
 }
@@ -177,7 +179,7 @@ impl Cleanups {
 
 impl LockResolver {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        let config = &cluster.profile.config;
+        let config = &cluster.call_options.config;
         LockResolver {
             regions: Loads::new(config, config.txn.max_stalled_tasks),
             cluster,
@@ -189,14 +191,14 @@ impl LockResolver {
     }
 
     /// Lists a call as waiting for these locks, until it ends or meets others.
-    pub(crate) fn list_wait(&self, call: &mut Call<'_>, waiting: Timestamp, locks: &[Lock]) {
+    pub(crate) fn list_wait(&self, call: &mut Call<'_>, waiting: Timestamp, locks: &[TxnLock]) {
         if !waiting.is_zero() && !locks.is_empty() {
             call.keep(self.waits.enter(waiting, locks.to_vec()));
         }
     }
 
     /// The locks that calls wait for, each with the timestamp of the transaction or snapshot that waits.
-    pub(crate) fn waits(&self) -> Vec<(Timestamp, Lock)> {
+    pub(crate) fn waits(&self) -> Vec<(Timestamp, TxnLock)> {
         self.waits.all()
     }
 
@@ -212,8 +214,8 @@ impl LockResolver {
     pub(crate) async fn resolve(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        caller: Caller,
-        locks: Vec<Lock>,
+        caller: LockCaller,
+        locks: Vec<TxnLock>,
     ) -> Result<Resolved> {
         if locks.is_empty() {
             return Ok(Resolved::default());
@@ -230,9 +232,9 @@ impl LockResolver {
     pub(crate) async fn wait_for_locks(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        caller: Caller,
-        locks: Vec<Lock>,
-        cleared: &mut Vec<Lock>,
+        caller: LockCaller,
+        locks: Vec<TxnLock>,
+        cleared: &mut Vec<TxnLock>,
     ) -> Result<()> {
         let cause = locked(&locks);
         let resolved = self.resolve(call, caller, locks.clone()).await?;
@@ -252,8 +254,8 @@ impl LockResolver {
     async fn resolve_all(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        caller: Caller,
-        locks: Vec<Lock>,
+        caller: LockCaller,
+        locks: Vec<TxnLock>,
     ) -> Result<Resolved> {
         let mut resolved = Resolved::default();
         let mut cleanups = Cleanups::default();
@@ -287,10 +289,10 @@ impl LockResolver {
             return;
         }
         cleanups.copy_keys();
-        let profile = call.profile().clone();
+        let call_options = call.options().clone();
         call.io().spawn("resolve_locks", move |io| async move {
             let _claimed = claimed;
-            let call = Call::new(&io, &profile, budget::ASYNC_RESOLVE_MS);
+            let call = Call::new(&io, &call_options, budget::ASYNC_RESOLVE_MS);
             let mut call = call.in_background();
             // Best effort: the next request that meets these locks does it again.
             let work = boxed(resolver.clean_up(&mut call, cleanups));
@@ -299,7 +301,7 @@ impl LockResolver {
                 .is_err()
             {
                 // Its requests may still be queued at the store, so the claim keeps other readers from repeating them.
-                let until = io.began() + unattended::progress_timeout(&profile.config);
+                let until = io.began() + unattended::progress_timeout(&call_options.config);
                 io.sleep_until(until, Why::Response).await;
             }
         });
@@ -310,22 +312,23 @@ impl LockResolver {
     fn claim(self: &Arc<Self>, cleanups: &mut Cleanups) -> Claimed {
         let mut under_way = self.under_way.lock();
         let mut items = BTreeSet::new();
-        let region_of =
-            |key: &Key| Target::Region(self.cluster.regions.cached(key).map(|region| region.id()));
-        let mut claim = |txn: Timestamp, target: Target| {
+        let region_of = |key: &Key| {
+            CleanupTarget::Region(self.cluster.regions.cached(key).map(|region| region.id()))
+        };
+        let mut claim = |txn: Timestamp, target: CleanupTarget| {
             let item = (txn, target);
             if under_way.len() >= UNDER_WAY_MAX || under_way.contains(&item) {
                 return items.contains(&item);
             }
             let item = match item {
-                (txn, Target::Key(key)) => (txn, Target::Key(copy_key(&key))),
+                (txn, CleanupTarget::Key(key)) => (txn, CleanupTarget::Key(copy_key(&key))),
                 item => item,
             };
             under_way.insert(item.clone());
             items.insert(item)
         };
         cleanups.keys.retain(|txn, (_, keys)| {
-            keys.retain(|key| claim(*txn, Target::Key(key.clone())));
+            keys.retain(|key| claim(*txn, CleanupTarget::Key(key.clone())));
             !keys.is_empty()
         });
         let regions = &mut cleanups.regions;
@@ -342,8 +345,8 @@ impl LockResolver {
     async fn judge_one(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        caller: Caller,
-        lock: &Lock,
+        caller: LockCaller,
+        lock: &TxnLock,
         cleanups: &mut Cleanups,
         asked: &Asked,
     ) -> Result<LockAction> {
@@ -351,7 +354,7 @@ impl LockResolver {
         let (mut is_known, mut status) = (asked.is_known, asked.status.clone());
         let low = LowResolution(now.physical_ms());
         let mut judged = judge(lock, &status, caller, low, false);
-        if judged.0 == Cleanup::AskSecondaries {
+        if judged.0 == LockCleanup::AskSecondaries {
             status = self.end_async_commit(call, lock, &status, caller).await?;
             is_known = true;
             judged = judge(lock, &status, caller, low, true);
@@ -363,19 +366,21 @@ impl LockResolver {
             *ms = ms.saturating_sub(u64::try_from(lag_ms).unwrap_or(u64::MAX));
         }
         match cleanup {
-            Cleanup::Nothing | Cleanup::AskSecondaries => {}
+            LockCleanup::Nothing | LockCleanup::AskSecondaries => {}
             // CheckTxnStatus has already resolved the primary lock, unless the status was cached.
-            Cleanup::Key(_) | Cleanup::PessimisticRollback
+            LockCleanup::Key(_) | LockCleanup::PessimisticRollback
                 if lock.key == lock.primary && !is_known => {}
-            Cleanup::Key(ending) => cleanups.add_key(lock.txn, ending, lock.key.clone()),
-            Cleanup::Region(ending) => cleanups.regions.push((lock.txn, ending, lock.key.clone())),
-            Cleanup::PessimisticRollback if caller.resolves_by_key() => {
+            LockCleanup::Key(ending) => cleanups.add_key(lock.txn, ending, lock.key.clone()),
+            LockCleanup::Region(ending) => {
+                cleanups.regions.push((lock.txn, ending, lock.key.clone()))
+            }
+            LockCleanup::PessimisticRollback if caller.resolves_by_key() => {
                 let keys = cleanups
                     .pessimistic_keys
                     .entry((lock.txn, lock.for_update_ts));
                 keys.or_default().push(lock.key.clone());
             }
-            Cleanup::PessimisticRollback => cleanups.pessimistic.push(lock.clone()),
+            LockCleanup::PessimisticRollback => cleanups.pessimistic.push(lock.clone()),
         }
         Ok(passage)
     }
@@ -395,7 +400,7 @@ impl LockResolver {
             items: keys,
             key: key_of,
             weight: |key: &Key| key.len(),
-            options: Options::new(Kind::Write),
+            options: SendOptions::new(Kind::Write),
             request,
             on_answer,
         };
@@ -414,13 +419,13 @@ impl LockResolver {
         &self,
         call: &mut Call<'_>,
         key: &Key,
-        request: impl Fn(&Region) -> C + Send,
+        request: impl Fn(&CachedRegion) -> C + Send,
     ) -> Result<C::Response>
     where
         C: TikvRequest<Response: RegionResponse>,
     {
-        let options = Options::new(Kind::Write);
-        let sent = send_to(&self.cluster, call, Place::At(key), &options, request).await;
+        let options = SendOptions::new(Kind::Write);
+        let sent = send_to(&self.cluster, call, LookupKey::At(key), &options, request).await;
         Ok(sent?.1)
     }
 
@@ -451,7 +456,11 @@ impl LockResolver {
         // Of each transaction one request for a region is enough.
         let mut done = BTreeSet::new();
         for (txn, ending, key) in cleanups.regions {
-            let region = self.cluster.regions.locate(call, Place::At(&key)).await?;
+            let region = self
+                .cluster
+                .regions
+                .locate(call, LookupKey::At(&key))
+                .await?;
             if done.insert((txn, region.ver_id())) {
                 let call = call.split();
                 work.push(boxed(async move {
@@ -460,9 +469,9 @@ impl LockResolver {
                 }));
             }
         }
-        let mut newest: BTreeMap<_, Lock> = BTreeMap::new();
+        let mut newest: BTreeMap<_, TxnLock> = BTreeMap::new();
         for lock in cleanups.pessimistic {
-            let place = Place::At(&lock.key);
+            let place = LookupKey::At(&lock.key);
             let region = self.cluster.regions.locate(call, place).await?;
             let newest = newest
                 .entry((lock.txn, region.ver_id()))
@@ -475,7 +484,7 @@ impl LockResolver {
             let mut call = call.split();
             work.push(boxed(async move {
                 let request =
-                    |_: &Region| rollback_request(lock.txn, lock.for_update_ts, Vec::new());
+                    |_: &CachedRegion| rollback_request(lock.txn, lock.for_update_ts, Vec::new());
                 rolled_back(self.send(&mut call, &lock.key, request).await?)
             }));
         }
@@ -503,9 +512,9 @@ impl LockResolver {
         let is_async = call.config().next_gen && call.is_background();
         let key = copy_key(&key);
         let work = move |io: Arc<Io<'static>>| async move {
-            let profile = &resolver.cluster.profile;
-            let mut call = Call::new(&io, profile, budget::ASYNC_RESOLVE_MS);
-            let request = |_: &Region| kvrpcpb::ResolveLockRequest {
+            let call_options = &resolver.cluster.call_options;
+            let mut call = Call::new(&io, call_options, budget::ASYNC_RESOLVE_MS);
+            let request = |_: &CachedRegion| kvrpcpb::ResolveLockRequest {
                 is_async,
                 ..resolve_request(txn, ending, Vec::new())
             };
@@ -518,7 +527,7 @@ impl LockResolver {
 }
 
 /// Replaces the keys of a lock, which are slices of a response, by copies.
-fn copy_keys(lock: &mut Lock) {
+fn copy_keys(lock: &mut TxnLock) {
     let keys = [&mut lock.key, &mut lock.primary].into_iter();
     keys.chain(&mut lock.secondaries)
         .for_each(|key| *key = copy_key(key));

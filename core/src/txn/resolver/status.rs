@@ -14,11 +14,11 @@ use crate::base::key::Key;
 use crate::base::time::Timestamp;
 use crate::call::Call;
 use crate::dispatch::concurrency;
-use crate::routing::Region;
+use crate::routing::CachedRegion;
 use crate::txn::key_error::KeyFailure;
-use crate::txn::lock::status::TxnStatus;
-use crate::txn::lock::verdict::{Caller, Cleanup, LowResolution, TxnOutcome, judge};
-use crate::txn::lock::{Lock, LockKind};
+use crate::txn::lock::status::LockHolderStatus;
+use crate::txn::lock::verdict::{LockCaller, LockCleanup, LowResolution, TxnOutcome, judge};
+use crate::txn::lock::{LockKind, TxnLock};
 
 /// What the primary key has of its transaction.
 pub(super) enum PrimaryRecord {
@@ -34,13 +34,13 @@ impl LockResolver {
     pub(super) async fn ask_primaries(
         &self,
         call: &mut Call<'_>,
-        caller: Caller,
-        locks: &[Lock],
+        caller: LockCaller,
+        locks: &[TxnLock],
     ) -> Result<Statuses> {
         let mut seen = BTreeSet::new();
         let distinct = locks.iter().filter(|lock| seen.insert(question(lock)));
         let ask = |lock| -> BoxFuture<'_, _> {
-            let (mut part, lock): (Call<'_>, &Lock) = (call.split(), lock);
+            let (mut part, lock): (Call<'_>, &TxnLock) = (call.split(), lock);
             boxed(async move {
                 let is_known = self.ended().get(lock.txn).is_some();
                 let status = self.status_of(&mut part, lock, caller, false).await;
@@ -62,9 +62,9 @@ impl LockResolver {
     pub(crate) async fn current_status(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        lock: &Lock,
-    ) -> Result<TxnStatus> {
-        let caller = Caller::Inspector;
+        lock: &TxnLock,
+    ) -> Result<LockHolderStatus> {
+        let caller = LockCaller::Inspector;
         let status = self.status_of(call, lock, caller, false).await?;
         self.end_expired(call, lock, status).await
     }
@@ -73,14 +73,14 @@ impl LockResolver {
     pub(crate) async fn without_open(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        mut locks: Vec<Lock>,
-    ) -> Result<Vec<Lock>> {
-        let caller = Caller::Inspector;
+        mut locks: Vec<TxnLock>,
+    ) -> Result<Vec<TxnLock>> {
+        let caller = LockCaller::Inspector;
         let mut statuses = self.ask_primaries(call, caller, &locks).await?;
         let mut open = BTreeSet::new();
         for lock in &locks {
             if let Some((asked, Asked { status, .. })) = statuses.remove_entry(&question(lock))
-                && let TxnStatus::Alive { .. } = self.end_expired(call, lock, status).await?
+                && let LockHolderStatus::Alive { .. } = self.end_expired(call, lock, status).await?
             {
                 open.insert(asked);
             }
@@ -93,14 +93,14 @@ impl LockResolver {
     async fn end_expired(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        lock: &Lock,
-        status: TxnStatus,
-    ) -> Result<TxnStatus> {
-        let caller = Caller::Inspector;
+        lock: &TxnLock,
+        status: LockHolderStatus,
+    ) -> Result<LockHolderStatus> {
+        let caller = LockCaller::Inspector;
         let now = self.cluster.oracle.low_resolution(call).await?;
         let low = LowResolution(now.physical_ms());
         match judge(lock, &status, caller, low, false).0 {
-            Cleanup::AskSecondaries => self.end_async_commit(call, lock, &status, caller).await,
+            LockCleanup::AskSecondaries => self.end_async_commit(call, lock, &status, caller).await,
             _ => Ok(status),
         }
     }
@@ -109,10 +109,10 @@ impl LockResolver {
     pub(super) async fn status_of(
         &self,
         call: &mut Call<'_>,
-        lock: &Lock,
-        caller: Caller,
+        lock: &TxnLock,
+        caller: LockCaller,
         force_sync_commit: bool,
-    ) -> Result<TxnStatus> {
+    ) -> Result<LockHolderStatus> {
         if lock.txn.is_zero() {
             return Err(Error::invalid_argument(format!(
                 "the lock on key {} is a shared one: pass the locks in its `shared_lock_infos`",
@@ -130,7 +130,7 @@ impl LockResolver {
             } else {
                 now
             };
-            let request = |_: &Region| kvrpcpb::CheckTxnStatusRequest {
+            let request = |_: &CachedRegion| kvrpcpb::CheckTxnStatusRequest {
                 primary_key: lock.primary.as_bytes().clone(),
                 lock_ts: lock.txn.as_u64(),
                 caller_start_ts: caller.start_ts().as_u64(),
@@ -144,7 +144,7 @@ impl LockResolver {
             let mut reply = self.send(call, &lock.primary, request).await?;
             match reply.error.take().map(|error| KeyFailure::from(*error)) {
                 None => {
-                    let status = TxnStatus::from_reply(reply)?;
+                    let status = LockHolderStatus::from_reply(reply)?;
                     self.ended().put(lock.txn, &status)?;
                     return Ok(status);
                 }
@@ -167,7 +167,7 @@ impl LockResolver {
                 }
                 // The owner chose another primary; this lock is a left-over.
                 Some(KeyFailure::PrimaryMismatch { .. }) if lock.kind == LockKind::Pessimistic => {
-                    return Ok(TxnStatus::Unknown);
+                    return Ok(LockHolderStatus::Unknown);
                 }
                 // Other transactions share a lock on the primary, so this one has none there: it has ended, or is about to
                 // lock the key. (client-go: an error)
@@ -215,7 +215,7 @@ impl LockResolver {
         primary: &Key,
         txn: Timestamp,
     ) -> Result<PrimaryRecord> {
-        let request = |_: &Region| kvrpcpb::CheckTxnStatusRequest {
+        let request = |_: &CachedRegion| kvrpcpb::CheckTxnStatusRequest {
             primary_key: primary.as_bytes().clone(),
             lock_ts: txn.as_u64(),
             ..Default::default()
@@ -239,7 +239,7 @@ impl LockResolver {
         key: &Key,
         txn: Timestamp,
     ) -> Result<Option<TxnOutcome>> {
-        let request = |_: &Region| kvrpcpb::CheckSecondaryLocksRequest {
+        let request = |_: &CachedRegion| kvrpcpb::CheckSecondaryLocksRequest {
             keys: vec![key.as_bytes().clone()],
             start_version: txn.as_u64(),
             ..Default::default()
@@ -271,8 +271,8 @@ fn status_error(failure: KeyFailure, txn: Timestamp, primary: &Key) -> Error {
 
 /// The status of a transaction whose primary key has neither its lock nor its record, as long as the lock that was met
 /// has not expired.
-fn not_found(lock: &Lock) -> TxnStatus {
-    TxnStatus::Alive {
+fn not_found(lock: &TxnLock) -> LockHolderStatus {
+    LockHolderStatus::Alive {
         ttl_ms: lock.ttl_ms,
         pushed: false,
         primary: None,

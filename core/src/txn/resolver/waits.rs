@@ -5,34 +5,34 @@ use std::sync::Arc;
 
 use crate::base::sync::Mutex;
 use crate::base::time::Timestamp;
-use crate::txn::lock::Lock;
+use crate::txn::lock::TxnLock;
 
 /// The calls that have met locks and have not ended.
 #[derive(Default)]
-pub(super) struct LockWaits(Mutex<Table>);
+pub(super) struct ResolvingCalls(Mutex<ResolvingTable>);
 
 #[derive(Default)]
-struct Table {
+struct ResolvingTable {
     /// Numbers the calls.
     next: u64,
-    waits: BTreeMap<u64, Wait>,
+    waits: BTreeMap<u64, ResolvingCall>,
 }
 
 /// A transaction or snapshot, by its timestamp, and what it waits for.
-type Wait = (Timestamp, Vec<Lock>);
+type ResolvingCall = (Timestamp, Vec<TxnLock>);
 
 /// Has a call listed until this is dropped.
 struct Listed {
-    waits: Arc<LockWaits>,
+    waits: Arc<ResolvingCalls>,
     number: u64,
 }
 
-impl LockWaits {
+impl ResolvingCalls {
     /// Lists a call until the result is dropped.
     pub(super) fn enter(
         self: &Arc<Self>,
         waiting: Timestamp,
-        locks: Vec<Lock>,
+        locks: Vec<TxnLock>,
     ) -> impl Send + Sync + use<> {
         let mut table = self.0.lock();
         let number = table.next;
@@ -45,10 +45,10 @@ impl LockWaits {
     }
 
     /// Each lock, with who waits for it.
-    pub(super) fn all(&self) -> Vec<(Timestamp, Lock)> {
+    pub(super) fn all(&self) -> Vec<(Timestamp, TxnLock)> {
         let table = self.0.lock();
         let waits = table.waits.values();
-        let each = |(waiting, locks): &Wait| {
+        let each = |(waiting, locks): &ResolvingCall| {
             let waiting = *waiting;
             let locks = locks.clone().into_iter();
             locks.map(move |lock| (waiting, lock))

@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use self::values::ValueCache;
-pub(crate) use self::values::{Found, Wanted};
+pub(crate) use self::values::{ReadValue, ValueRequest};
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KvPair};
@@ -26,16 +26,16 @@ use crate::base::sync::{Mutex, MutexGuard};
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
-use crate::cluster::{Cluster, Place};
+use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
-    Answer, Batch, Kind, Options, Page, Policy, ScanCursor, Work, fan_out, index_of, response_to,
-    send_to,
+    Batch, BatchOutcome, BatchWork, Kind, Page, Policy, ScanCursor, SendOptions, fan_out, index_of,
+    response_to, send_to,
 };
 use crate::replica::Isolation;
-use crate::routing::Region;
+use crate::routing::CachedRegion;
 use crate::txn::key_error::KeyFailure;
-use crate::txn::lock::verdict::Caller;
-use crate::txn::lock::{Lock, locked};
+use crate::txn::lock::verdict::LockCaller;
+use crate::txn::lock::{TxnLock, locked};
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::wire::command::{Command, Response};
@@ -162,7 +162,7 @@ impl SnapshotReader {
         }
     }
 
-    fn options(&self, met: &mut EncounteredLocks, kind: Kind, keys: u32) -> Options {
+    fn options(&self, met: &mut EncounteredLocks, kind: Kind, keys: u32) -> SendOptions {
         let (resolved_locks, committed_locks) = self.with_known(met, |known| {
             if known.count() == 0 {
                 return (Vec::new(), Vec::new());
@@ -171,12 +171,12 @@ impl SnapshotReader {
             (ignore, known.access.iter().map(|ts| ts.as_u64()).collect())
         });
         met.sent = resolved_locks.len() + committed_locks.len();
-        Options {
+        SendOptions {
             resolved_locks,
             committed_locks,
             keys,
             met_lock: met.first.is_some(),
-            ..Options::new(kind)
+            ..SendOptions::new(kind)
         }
     }
 
@@ -185,7 +185,7 @@ impl SnapshotReader {
         if self.shared.cluster.background.is_closed() {
             return Err(Error::Closed);
         }
-        call.profile().reads.check(self.version)
+        call.options().reads.check(self.version)
     }
 
     /// Checks, before a read is sent, that the version is not in the future.
@@ -203,14 +203,14 @@ impl SnapshotReader {
 
     /// Whether a call can use values from the cache: its version never changes.
     fn uses_cache(&self, call: &Call<'_>) -> bool {
-        let is_exact = call.profile().reads.isolation == Isolation::Snapshot;
+        let is_exact = call.options().reads.isolation == Isolation::Snapshot;
         self.version != Timestamp::MAX && (is_exact || planted(Bug::KeepUncheckedReads))
     }
 
     /// Whether the values that a call reads are cached. A stale read may miss a commit, and the reads of a transaction
     /// share this cache.
     fn fills_cache(&self, call: &Call<'_>) -> bool {
-        let is_stale = call.profile().reads.stale_read && !planted(Bug::CacheStaleReads);
+        let is_stale = call.options().reads.stale_read && !planted(Bug::CacheStaleReads);
         self.uses_cache(call) && !is_stale
     }
 
@@ -252,8 +252,8 @@ impl SnapshotReader {
         &self,
         call: &mut Call<'_>,
         key: &Key,
-        wanted: Wanted,
-    ) -> Result<Option<Found>> {
+        wanted: ValueRequest,
+    ) -> Result<Option<ReadValue>> {
         self.check(call)?;
         if self.uses_cache(call)
             && let Some(found) = self.cache().find(key, wanted)
@@ -263,7 +263,7 @@ impl SnapshotReader {
         self.check_reached(call).await?;
         let mut met = EncounteredLocks::default();
         loop {
-            let request = |_: &Region| kvrpcpb::GetRequest {
+            let request = |_: &CachedRegion| kvrpcpb::GetRequest {
                 key: key.as_bytes().clone(),
                 version: self.version.as_u64(),
                 need_commit_ts: wanted.needs_commit_ts(),
@@ -273,7 +273,7 @@ impl SnapshotReader {
             let sent = send_to(
                 &self.shared.cluster,
                 call,
-                Place::At(key),
+                LookupKey::At(key),
                 &options,
                 request,
             )
@@ -300,7 +300,7 @@ impl SnapshotReader {
         &self,
         call: &mut Call<'_>,
         met: &mut EncounteredLocks,
-        mut locks: Vec<Lock>,
+        mut locks: Vec<TxnLock>,
         lite: bool,
     ) -> Result<()> {
         let first = locks.first().map_or(Timestamp::ZERO, |lock| lock.txn);
@@ -333,11 +333,11 @@ impl SnapshotReader {
         &self,
         call: &mut Call<'_>,
         met: &mut EncounteredLocks,
-        locks: Vec<Lock>,
+        locks: Vec<TxnLock>,
         lite: bool,
     ) -> Result<(bool, Option<u64>)> {
         let (ts, before) = (self.version, met.sent);
-        let caller = Caller::Reader { ts, lite };
+        let caller = LockCaller::Reader { ts, lite };
         let resolved = self.shared.resolver.resolve(call, caller, locks).await?;
         let learned = self.with_known(met, |known| {
             known.ignore.extend(resolved.ignore);
@@ -352,8 +352,8 @@ impl SnapshotReader {
         &self,
         call: &mut Call<'_>,
         keys: &[Key],
-        wanted: Wanted,
-    ) -> Result<Vec<Option<Found>>> {
+        wanted: ValueRequest,
+    ) -> Result<Vec<Option<ReadValue>>> {
         self.check(call)?;
         let mut found = vec![None; keys.len()];
         let mut missing: Vec<usize> = (0..keys.len()).collect();
@@ -421,7 +421,7 @@ impl SnapshotReader {
         while limit > 0
             && let Some(place) = cursor.place()
         {
-            let request = |region: &Region| {
+            let request = |region: &CachedRegion| {
                 let part = cursor.part(region.range());
                 let (start_key, mut end_key) = part.wire_bounds(cursor.reverse);
                 if omits_end && part.end() == region.range().end() {
@@ -483,10 +483,10 @@ impl SnapshotReader {
         &self,
         call: &mut Call<'_>,
         met: &mut EncounteredLocks,
-        locks: Vec<Lock>,
+        locks: Vec<TxnLock>,
     ) -> Result<bool> {
         let (oracle, now) = (&self.shared.cluster.oracle, call.now());
-        let is_fresh = |lock: &Lock| {
+        let is_fresh = |lock: &TxnLock| {
             lock.use_async_commit && oracle.age_of(lock.min_commit_ts, now) < FRESH_COMMIT
         };
         let has_time = now.since(call.io().began()) < FRESH_COMMIT;
@@ -508,7 +508,7 @@ impl SnapshotReader {
     ) -> Result<Page> {
         locked.sort();
         // `batch_get` meets the same locks and resolves them together.
-        let mut found = self.batch_get(call, &locked, Wanted::Value).await?;
+        let mut found = self.batch_get(call, &locked, ValueRequest::Value).await?;
         let read = |row: KvPair| match locked.binary_search(row.key()) {
             Ok(place) => Some(KvPair::new(row.into_parts().0, found[place].take()?.value)),
             Err(_) => Some(row),
@@ -519,7 +519,7 @@ impl SnapshotReader {
 }
 
 /// The key of a row, and the locks on it.
-type LockedRow = (Key, Vec<Lock>);
+type LockedRow = (Key, Vec<TxnLock>);
 
 /// The rows of a page, and those among them that are locked.
 fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Page, Vec<LockedRow>)> {
@@ -544,14 +544,14 @@ fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Page, Vec<LockedRow>)> {
 struct BatchGet<'a> {
     reads: &'a SnapshotReader,
     keys: &'a [Key],
-    wanted: Wanted,
+    wanted: ValueRequest,
     /// One for each key.
-    found: Mutex<Vec<Option<Found>>>,
+    found: Mutex<Vec<Option<ReadValue>>>,
 }
 
-impl Work for BatchGet<'_> {
+impl BatchWork for BatchGet<'_> {
     type Request = kvrpcpb::BatchGetRequest;
-    type Blocker = Vec<Lock>;
+    type Blocker = Vec<TxnLock>;
     type State = EncounteredLocks;
 
     fn key(&self, item: usize) -> &[u8] {
@@ -572,7 +572,7 @@ impl Work for BatchGet<'_> {
         }
     }
 
-    fn options(&self, batch: &mut Batch<EncounteredLocks>) -> Options {
+    fn options(&self, batch: &mut Batch<EncounteredLocks>) -> SendOptions {
         // A batch has no more than `BATCH_GET_SIZE`.
         let keys = u32::try_from(batch.items.len()).unwrap_or(u32::MAX);
         self.reads.options(&mut batch.state, Kind::Scan, keys)
@@ -582,10 +582,10 @@ impl Work for BatchGet<'_> {
         &self,
         batch: &mut Batch<EncounteredLocks>,
         answer: kvrpcpb::BatchGetResponse,
-    ) -> Result<Answer<Vec<Lock>>> {
+    ) -> Result<BatchOutcome<Vec<TxnLock>>> {
         if let Some(error) = answer.error {
             // The answer's pairs are worth nothing: all keys are asked for again.
-            return Ok(Answer::Blocked(locks_of(KeyFailure::from(*error))?));
+            return Ok(BatchOutcome::Blocked(locks_of(KeyFailure::from(*error))?));
         }
         let (mut found, mut locks) = (self.found.lock(), Vec::new());
         let mut next = 0;
@@ -600,7 +600,7 @@ impl Work for BatchGet<'_> {
             }
         }
         if locks.is_empty() || planted(Bug::SkipLockedRows) {
-            return Ok(Answer::Done);
+            return Ok(BatchOutcome::Done);
         }
         let keys: BTreeSet<&Key> = locks.iter().map(|lock| &lock.key).collect();
         batch.items.retain(|item| keys.contains(&self.keys[*item]));
@@ -609,21 +609,21 @@ impl Work for BatchGet<'_> {
                 "a read met locks on keys that it did not ask for",
             ));
         }
-        Ok(Answer::Blocked(locks))
+        Ok(BatchOutcome::Blocked(locks))
     }
 
     fn wait_for_blocker<'a>(
         &'a self,
         call: &'a mut Call<'_>,
         met: &'a mut EncounteredLocks,
-        locks: Vec<Lock>,
+        locks: Vec<TxnLock>,
     ) -> BoxFuture<'a, Result<()>> {
         boxed(self.reads.pass(call, met, locks, false))
     }
 }
 
 /// The locks of a failure; any other failure is the read's.
-fn locks_of(failure: KeyFailure) -> Result<Vec<Lock>> {
+fn locks_of(failure: KeyFailure) -> Result<Vec<TxnLock>> {
     match failure {
         KeyFailure::Locked(locks) => Ok(locks),
         other => Err(other.into_error()),

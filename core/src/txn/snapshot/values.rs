@@ -19,7 +19,7 @@ const COPIED_BELOW: usize = 4 * 1024;
 
 /// A value, as it was read (client-go: `kv.ValueEntry`).
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Found {
+pub(crate) struct ReadValue {
     pub(crate) value: Bytes,
     /// When it was committed; zero if nobody asked for it.
     pub(crate) commit_ts: Timestamp,
@@ -27,25 +27,25 @@ pub(crate) struct Found {
 
 /// What is wanted of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum ValueRequest {
     Value,
     /// Also when the value was committed.
     CommitTs,
 }
 
-impl Wanted {
+impl ValueRequest {
     pub(super) fn needs_commit_ts(self) -> bool {
-        self == Wanted::CommitTs
+        self == ValueRequest::CommitTs
     }
 
     /// Checks a value that a store returned.
-    pub(super) fn check(self, value: Bytes, commit_ts: u64) -> Result<Found> {
+    pub(super) fn check(self, value: Bytes, commit_ts: u64) -> Result<ReadValue> {
         if self.needs_commit_ts() && commit_ts == 0 {
             // A development build can report a version with the feature before it has it.
             let server = "a store that returned no commit timestamp".into();
             return Err(unsupported(Feature::ReadCommitTimestamps, server, None));
         }
-        Ok(Found {
+        Ok(ReadValue {
             value,
             commit_ts: commit_ts.into(),
         })
@@ -56,13 +56,13 @@ impl Wanted {
 /// allocation of its own.
 #[derive(Default)]
 pub(super) struct ValueCache {
-    entries: HashTable<Entry>,
+    entries: HashTable<CachedValue>,
     /// Keys and short values.
     copied: Vec<u8>,
     bytes: usize,
 }
 
-struct Entry {
+struct CachedValue {
     key: Range<usize>,
     value: Stored,
     commit_ts: Timestamp,
@@ -80,7 +80,7 @@ fn hash(key: &[u8]) -> u64 {
 
 impl ValueCache {
     /// What is known of a key, if that is enough. `Some(None)`: it has no value.
-    pub(super) fn find(&self, key: &[u8], wanted: Wanted) -> Option<Option<Found>> {
+    pub(super) fn find(&self, key: &[u8], wanted: ValueRequest) -> Option<Option<ReadValue>> {
         let entry = self
             .entries
             .find(hash(key), |entry| self.copied[entry.key.clone()] == *key)?;
@@ -91,7 +91,7 @@ impl ValueCache {
             Stored::Copied(value) => Bytes::copy_from_slice(&self.copied[value.clone()]),
             Stored::Shared(value) => value.clone(),
         };
-        Some(Some(Found { value, commit_ts }))
+        Some(Some(ReadValue { value, commit_ts }))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -101,10 +101,10 @@ impl ValueCache {
     /// Makes room for these keys and values.
     pub(super) fn reserve<'a>(
         &mut self,
-        rows: impl ExactSizeIterator<Item = (&'a Key, Option<&'a Found>)>,
+        rows: impl ExactSizeIterator<Item = (&'a Key, Option<&'a ReadValue>)>,
     ) {
         let keys = rows.len();
-        let copied = |(key, found): (&Key, Option<&Found>)| {
+        let copied = |(key, found): (&Key, Option<&ReadValue>)| {
             let len = found.map(|found| found.value.len());
             key.len() + len.filter(|len| *len < COPIED_BELOW).unwrap_or(0)
         };
@@ -117,7 +117,7 @@ impl ValueCache {
             .reserve(keys, |entry| hash(&self.copied[entry.key.clone()]));
     }
 
-    pub(super) fn insert(&mut self, key: &[u8], found: Option<&Found>) {
+    pub(super) fn insert(&mut self, key: &[u8], found: Option<&ReadValue>) {
         let (len, commit_ts) = found.map_or((0, Timestamp::ZERO), |found| {
             (found.value.len(), found.commit_ts)
         });
@@ -130,7 +130,7 @@ impl ValueCache {
             entry.commit_ts = commit_ts;
             return;
         }
-        let bytes = size_of::<Entry>() + key.len() + len;
+        let bytes = size_of::<CachedValue>() + key.len() + len;
         if bytes > CACHE_BYTES_MAX {
             return;
         }
@@ -147,7 +147,7 @@ impl ValueCache {
             Some(found) if is_copied => Stored::Copied(self.copy(&found.value)),
             Some(found) => Stored::Shared(found.value.clone()),
         };
-        let entry = Entry {
+        let entry = CachedValue {
             key,
             value,
             commit_ts,
@@ -167,8 +167,8 @@ impl ValueCache {
 mod tests {
     use super::*;
 
-    fn found(bytes: usize, commit_ts: u64) -> Option<Found> {
-        Some(Found {
+    fn found(bytes: usize, commit_ts: u64) -> Option<ReadValue> {
+        Some(ReadValue {
             value: vec![7; bytes].into(),
             commit_ts: commit_ts.into(),
         })
@@ -184,15 +184,15 @@ mod tests {
             (b"d", found(1, 0)),
         ];
         for (key, value) in &rows {
-            assert_eq!(cache.find(*key, Wanted::Value), None);
+            assert_eq!(cache.find(*key, ValueRequest::Value), None);
             cache.insert(*key, value.as_ref());
         }
         for (key, value) in rows {
-            assert_eq!(cache.find(key, Wanted::Value), Some(value));
+            assert_eq!(cache.find(key, ValueRequest::Value), Some(value));
         }
-        assert_eq!(cache.find(b"b", Wanted::CommitTs), None);
+        assert_eq!(cache.find(b"b", ValueRequest::CommitTs), None);
         cache.insert(b"b", found(3, 5).as_ref());
-        assert_eq!(cache.find(b"b", Wanted::CommitTs), Some(found(3, 5)));
+        assert_eq!(cache.find(b"b", ValueRequest::CommitTs), Some(found(3, 5)));
     }
 
     #[test]
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(cache.entries.len(), 2);
         assert_eq!(
             cache.bytes,
-            CACHE_BYTES_MAX / 2 + 2 * (1 + size_of::<Entry>())
+            CACHE_BYTES_MAX / 2 + 2 * (1 + size_of::<CachedValue>())
         );
         cache.insert(b"c", half.as_ref());
         assert_eq!(cache.entries.len(), 1, "it starts again");

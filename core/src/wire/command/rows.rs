@@ -38,12 +38,12 @@ pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
 #[derive(Clone, Debug, PartialEq)]
 pub struct EncodedRows {
     message: Bytes,
-    rows: VecDeque<Position>,
+    rows: VecDeque<RowPosition>,
 }
 
 /// Where a row is in its message.
 #[derive(Clone, Debug, PartialEq)]
-struct Position {
+struct RowPosition {
     key: Range<u32>,
     value: Range<u32>,
 }
@@ -60,7 +60,7 @@ impl EncodedRows {
             if rows.is_empty() {
                 rows.reserve(expected_rows(bytes, at));
             }
-            rows.push(Position {
+            rows.push(RowPosition {
                 key: narrow(key),
                 value: narrow(value),
             });

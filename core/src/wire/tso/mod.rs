@@ -30,10 +30,10 @@ use crate::base::time::{Instant, LOGICAL_BITS, Timestamp};
 pub struct TsoBatcher<T> {
     address: Arc<str>,
     config: TsoConfig,
-    waiting: VecDeque<Waiter<T>>,
-    outstanding: VecDeque<Batch<T>>,
+    waiting: VecDeque<TsoWaiter<T>>,
+    outstanding: VecDeque<SentBatch<T>>,
     /// Memory of a batch that is over, for the next one.
-    spare: VecDeque<Waiter<T>>,
+    spare: VecDeque<TsoWaiter<T>>,
     next_ticket: u64,
     largest: Timestamp,
     end: Option<TransportError>,
@@ -172,7 +172,7 @@ impl<T> TsoBatcher<T> {
         }
         let ticket = self.next_ticket;
         self.next_ticket += 1;
-        self.waiting.push_back(Waiter {
+        self.waiting.push_back(TsoWaiter {
             ticket,
             deadline,
             completion: Some(completion),
@@ -215,7 +215,7 @@ impl<T> TsoBatcher<T> {
             self.spare = waiters;
             return None;
         };
-        self.outstanding.push_back(Batch {
+        self.outstanding.push_back(SentBatch {
             waiters,
             count,
             largest: self.largest,
@@ -309,7 +309,7 @@ impl<T> TsoBatcher<T> {
         self.end.get_or_insert(unsent);
     }
 
-    fn take_waiters(&mut self, now: Instant, done: &mut Vec<TsoDone<T>>) -> VecDeque<Waiter<T>> {
+    fn take_waiters(&mut self, now: Instant, done: &mut Vec<TsoDone<T>>) -> VecDeque<TsoWaiter<T>> {
         let mut waiters = std::mem::take(&mut self.spare);
         let batch_max = self.config.batch_max.max(1) as usize;
         while waiters.len() < batch_max
@@ -344,7 +344,7 @@ impl<T> TsoBatcher<T> {
 
 /// One timestamp wanted.
 #[derive(Debug)]
-struct Waiter<T> {
+struct TsoWaiter<T> {
     ticket: u64,
     deadline: Instant,
     /// `None` once it was cancelled with its batch under way.
@@ -352,15 +352,15 @@ struct Waiter<T> {
 }
 
 #[derive(Debug)]
-struct Batch<T> {
-    waiters: VecDeque<Waiter<T>>,
+struct SentBatch<T> {
+    waiters: VecDeque<TsoWaiter<T>>,
     count: u32,
     /// The largest timestamp known when the batch began.
     largest: Timestamp,
     began: Instant,
 }
 
-impl<T> Batch<T> {
+impl<T> SentBatch<T> {
     /// The first of the granted timestamps, if they answer this batch.
     fn check(&self, grant: &TsoGrant) -> Result<Timestamp, TsoError> {
         if grant.count != self.count {
@@ -402,14 +402,14 @@ fn first_of(grant: &TsoGrant) -> Option<Timestamp> {
 }
 
 /// Where a request stands among others, which are in the order of their tickets.
-fn position<T>(waiters: &VecDeque<Waiter<T>>, ticket: TsoTicket) -> Option<usize> {
+fn position<T>(waiters: &VecDeque<TsoWaiter<T>>, ticket: TsoTicket) -> Option<usize> {
     waiters
         .binary_search_by_key(&ticket.0, |waiter| waiter.ticket)
         .ok()
 }
 
 fn fail<T>(
-    waiters: impl IntoIterator<Item = Waiter<T>>,
+    waiters: impl IntoIterator<Item = TsoWaiter<T>>,
     error: &TransportError,
     done: &mut Vec<TsoDone<T>>,
 ) {

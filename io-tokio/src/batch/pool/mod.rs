@@ -44,14 +44,14 @@ pub(crate) struct Pool {
     clock: Clock,
     idle_timeout: Duration,
     tasks: Tasks,
-    state: Mutex<State>,
+    state: Mutex<PoolState>,
     /// Notified when a deadline is earlier than the maintenance task knows.
     earlier: Notify,
 }
 
 #[derive(Debug)]
-struct State {
-    mux: Mux<Waiter>,
+struct PoolState {
+    mux: Mux<ResponseWaiter>,
     deadlines: Deadlines<Ticket>,
     /// One per connection.
     writers: Box<[Arc<Writer>]>,
@@ -75,7 +75,7 @@ pub(crate) struct Submission {
 
 /// A call that waits for a response.
 #[derive(Debug)]
-pub(crate) struct Waiter {
+pub(crate) struct ResponseWaiter {
     reply: Responder,
     queued_at: Instant,
     /// Its place among the deadlines.
@@ -92,7 +92,7 @@ struct FollowUps {
 }
 
 /// Requests that have ended, to be answered once the lock is released.
-pub(crate) type Ended = Vec<Done<Waiter>>;
+pub(crate) type Ended = Vec<Done<ResponseWaiter>>;
 
 impl Pool {
     /// A pool with no connection yet. The id names it in tickets.
@@ -118,7 +118,7 @@ impl Pool {
         };
         Arc::new(Pool {
             id,
-            state: Mutex::new(State {
+            state: Mutex::new(PoolState {
                 writers: (0..mux.connections).map(|_| Arc::default()).collect(),
                 mux: Mux::new(address.clone(), mux),
                 deadlines: Deadlines::new(),
@@ -160,7 +160,7 @@ impl Pool {
                 part: submission.part,
                 priority: submission.priority,
                 deadline,
-                completion: Waiter {
+                completion: ResponseWaiter {
                     reply: submission.reply,
                     queued_at: now,
                     slot: state.deadlines.next_slot(),
@@ -197,7 +197,7 @@ impl Pool {
     fn cancel_if(
         self: &Arc<Self>,
         ticket: Ticket,
-        condition: impl FnOnce(&Mux<Waiter>) -> bool,
+        condition: impl FnOnce(&Mux<ResponseWaiter>) -> bool,
     ) -> bool {
         let now = self.clock.now();
         let (cancelled, follow_ups) = {
@@ -367,7 +367,7 @@ impl Pool {
     fn change<R>(
         self: &Arc<Self>,
         ended: &mut Ended,
-        change: impl FnOnce(&mut Mux<Waiter>, Instant, &mut Ended) -> R,
+        change: impl FnOnce(&mut Mux<ResponseWaiter>, Instant, &mut Ended) -> R,
     ) -> R {
         let now = self.clock.now();
         let (result, follow_ups) = {
@@ -403,13 +403,13 @@ impl Pool {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, PoolState> {
         // The multiplexer has no panic in it.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl PoolState {
     fn follow_ups(&mut self, now: Instant) -> FollowUps {
         let mut follow_ups = FollowUps::default();
         while let Some(link) = self.mux.poll_connect(now) {
@@ -436,7 +436,7 @@ impl State {
     }
 }
 
-impl Waiter {
+impl ResponseWaiter {
     fn answer(self, result: Result<Answer, TransportError>) {
         let queued_at = self.queued_at;
         self.reply.complete(Reply::Response(result.map(|answer| {

@@ -12,11 +12,11 @@ use crate::runtime::writer::Writer;
 
 /// An empty request that the writer of a stream sends on demand.
 #[derive(Debug, Default)]
-pub(super) struct Probe {
+pub(super) struct StreamProbe {
     is_due: AtomicBool,
 }
 
-impl Probe {
+impl StreamProbe {
     /// The frame of the probe, once for each time that it is due.
     pub(super) fn take(&self) -> Option<RequestFrame> {
         let is_due = self.is_due.swap(false, Ordering::AcqRel);

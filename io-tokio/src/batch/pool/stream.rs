@@ -18,7 +18,7 @@ use tonic::Request;
 use tonic::codec::EncodeBuf;
 
 use super::Pool;
-use super::probe::Probe;
+use super::probe::StreamProbe;
 use crate::batch::messages::Messages;
 use crate::grpc::connection::Connection;
 use crate::grpc::raw_codec::RawMessage;
@@ -49,7 +49,7 @@ async fn run_stream(
     let metadata = pool
         .dialer
         .metadata(&connection, PATH, pool.forward_to.as_deref())?;
-    let (life, probe) = (StreamGuard::begin(), Arc::<Probe>::default());
+    let (life, probe) = (StreamGuard::begin(), Arc::<StreamProbe>::default());
     let writer = life.writer();
     if !pool.on_connected(link, writer.clone()) {
         return Ok("the connection is not needed".into());
@@ -92,7 +92,7 @@ struct Frames {
     pool: Arc<Pool>,
     link: Link,
     outgoing: Outgoing,
-    probe: Arc<Probe>,
+    probe: Arc<StreamProbe>,
 }
 
 impl Stream for Frames {

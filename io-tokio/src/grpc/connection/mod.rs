@@ -49,17 +49,17 @@ const AGENT: &str = concat!("tikv-rust/", env!("CARGO_PKG_VERSION"));
 #[derive(Clone)]
 pub(crate) struct Connection {
     sender: SendRequest<Body>,
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionShared>,
 }
 
-struct Shared {
+struct ConnectionShared {
     /// The scheme and the authority of all requests.
     origin: Uri,
     calls: Arc<Calls>,
     tasks: Tasks,
 }
 
-impl Drop for Shared {
+impl Drop for ConnectionShared {
     fn drop(&mut self) {
         self.tasks.stop();
     }
@@ -74,7 +74,7 @@ impl Connection {
         config: &GrpcConfig,
         tasks: &Tasks,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ConnectionShared {
             origin,
             calls: Calls::new(),
             tasks: tasks.child(),
@@ -149,7 +149,7 @@ impl Service<Request<Body>> for Connection {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let mut call = Call::begin(self.clone());
+        let mut call = OpenCall::begin(self.clone());
         Box::pin(async move {
             let mut uri = call.0.shared.origin.clone().into_parts();
             uri.path_and_query = request.uri().path_and_query().cloned();
@@ -170,16 +170,16 @@ impl Service<Request<Body>> for Connection {
 }
 
 /// An open call. It keeps its connection open.
-struct Call(Connection);
+struct OpenCall(Connection);
 
-impl Call {
+impl OpenCall {
     fn begin(connection: Connection) -> Self {
         connection.shared.calls.begin();
-        Call(connection)
+        OpenCall(connection)
     }
 }
 
-impl Drop for Call {
+impl Drop for OpenCall {
     fn drop(&mut self) {
         self.0.shared.calls.end();
     }
@@ -187,7 +187,7 @@ impl Drop for Call {
 
 struct ResponseBody {
     body: Incoming,
-    call: Call,
+    call: OpenCall,
 }
 
 impl http_body::Body for ResponseBody {

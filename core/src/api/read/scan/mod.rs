@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 pub(crate) use self::own_writes::ScanPosition;
 use self::own_writes::{Rewind, overlay};
 use self::page_size::PageSize;
-use crate::api::call_errors::Conflict;
+use crate::api::call_errors::CallErrors;
 use crate::api::runtime::Runtime;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
@@ -27,7 +27,7 @@ use crate::base::key::{Key, KeyRange, KvPair};
 use crate::base::per_thread::LocalArc;
 use crate::base::sync::Mutex;
 use crate::base::time::Instant;
-use crate::call::{Call, Pending, Profile};
+use crate::call::{Call, CallOptions, PendingCall};
 use crate::cluster::Cluster;
 use crate::dispatch::{Page, ScanCursor};
 use crate::driver::Driver;
@@ -70,13 +70,13 @@ const UNPOLLED: Duration = Duration::from_millis(100);
 #[must_use = "a scan reads nothing before rows are taken from it"]
 pub struct Scan {
     driver: LocalArc<dyn Driver>,
-    source: Source,
+    source: ScanSource,
     cursor: ScanCursor,
     left: usize,
     page_size: PageSize,
     /// How many pages may be read ahead.
     pages_ahead: usize,
-    profile: Arc<Profile>,
+    call_options: Arc<CallOptions>,
     /// The start time of the current call, for its deadline.
     began: Option<Instant>,
     /// How long dropped calls have waited for the next row.
@@ -97,7 +97,7 @@ pub struct Scan {
     /// Whether the stream has restarted the timeout of the next row.
     is_resumed: bool,
     /// Set while the stream's next row is pending.
-    pending: Option<Pending>,
+    pending: Option<PendingCall>,
     /// Set once a page had writes of the transaction.
     rewind: Option<Box<Rewind>>,
 }
@@ -105,13 +105,13 @@ pub struct Scan {
 /// A call of [`Scan::try_next`] or [`Scan::next_page`], until it returns or is dropped.
 struct ScanCall<'a> {
     scan: &'a mut Scan,
-    _pending: Option<Pending>,
+    _pending: Option<PendingCall>,
 }
 
 impl<'a> ScanCall<'a> {
     #[inline]
     fn new(scan: &'a mut Scan) -> Self {
-        let _pending = scan.profile.enter();
+        let _pending = scan.call_options.enter();
         ScanCall { scan, _pending }
     }
 }
@@ -146,14 +146,14 @@ struct Fetched {
 
 /// Where rows come from.
 #[derive(Clone)]
-pub(crate) enum Source {
+pub(crate) enum ScanSource {
     /// A snapshot.
     Snapshot(Arc<SnapshotReader>),
     /// A snapshot, under the writes of a transaction.
     Transaction {
         reads: Arc<SnapshotReader>,
         buffer: Arc<Mutex<MemBuffer>>,
-        conflict: Conflict,
+        conflict: CallErrors,
         locked_rows: LockedRows,
     },
     /// A pipelined transaction, which cannot scan its own writes.
@@ -168,18 +168,18 @@ pub(crate) enum Source {
 impl Scan {
     pub(crate) fn new(
         driver: LocalArc<dyn Driver>,
-        source: Source,
+        source: ScanSource,
         range: KeyRange,
-        profile: Arc<Profile>,
+        call_options: Arc<CallOptions>,
     ) -> Self {
         Scan {
             driver,
             source,
             cursor: ScanCursor::new(range, false, false),
             left: usize::MAX,
-            page_size: PageSize::new(profile.config.requests.page_size),
+            page_size: PageSize::new(call_options.config.requests.page_size),
             pages_ahead: 0,
-            profile,
+            call_options,
             began: None,
             dropped_wait: Duration::ZERO,
             until: None,
@@ -306,7 +306,7 @@ impl Scan {
             self.dropped_wait = Duration::ZERO;
         } else if let Some(fetch) = &mut self.fetch {
             fetch.is_abandoned = self
-                .profile
+                .call_options
                 .timeout
                 .is_some_and(|limit| self.dropped_wait < limit);
         }
@@ -470,14 +470,14 @@ impl Scan {
     /// The request for the next page. It works on a copy of the cursor, so an error leaves the scan where it was.
     fn next_fetch(&self) -> BoxFuture<'static, Result<Fetched>> {
         let began = self.began.unwrap_or_else(|| self.driver.now());
-        let deadline = self.until.or_else(|| self.profile.deadline(began));
+        let deadline = self.until.or_else(|| self.call_options.deadline(began));
         let left = self.left.saturating_sub(self.buffered);
         let limit = self.page_size.limit(left, self.is_one_call);
-        let (driver, profile) = (self.driver.clone(), self.profile.clone());
+        let (driver, call_options) = (self.driver.clone(), self.call_options.clone());
         let (source, cursor) = (self.source.clone(), self.cursor.clone());
         boxed(async move {
             let io = Io::new(&driver, source.call());
-            let mut call = Call::new(&io, &profile, budget::READ_MS).with_deadline(deadline);
+            let mut call = Call::new(&io, &call_options, budget::READ_MS).with_deadline(deadline);
             source.page(&mut call, cursor, limit, left).await
         })
     }
@@ -546,18 +546,20 @@ impl Scan {
     }
 }
 
-impl Source {
+impl ScanSource {
     /// The name of the call that reads a page.
     fn call(&self) -> &'static str {
         match self {
-            Source::Raw { .. } => "raw_scan",
-            Source::Pipelined | Source::Snapshot(_) | Source::Transaction { .. } => "scan",
+            ScanSource::Raw { .. } => "raw_scan",
+            ScanSource::Pipelined | ScanSource::Snapshot(_) | ScanSource::Transaction { .. } => {
+                "scan"
+            }
         }
     }
 
     /// Whether the transaction has undone a write from before the mark.
     fn is_undone(&self, mark: UndoMark) -> bool {
-        matches!(self, Source::Transaction { buffer, .. } if buffer.lock().is_undone(mark))
+        matches!(self, ScanSource::Transaction { buffer, .. } if buffer.lock().is_undone(mark))
     }
 
     /// The next rows: at most `limit` from TiKV, and `wanted` in all.
@@ -570,26 +572,26 @@ impl Source {
     ) -> Result<Fetched> {
         let (mut hidden, mut mark) = (0, None);
         let mut page = match self {
-            Source::Pipelined => {
+            ScanSource::Pipelined => {
                 return Err(Error::invalid_argument(
                     "a pipelined transaction cannot scan its own writes; `snapshot()` scans the data without them",
                 ));
             }
-            Source::Transaction { .. } | Source::Raw { .. } if cursor.sample_step > 0 => {
+            ScanSource::Transaction { .. } | ScanSource::Raw { .. } if cursor.sample_step > 0 => {
                 return Err(Error::invalid_argument(
                     "only scans of snapshots can be sampled",
                 ));
             }
-            Source::Snapshot(reads) => {
+            ScanSource::Snapshot(reads) => {
                 let page = reads.scan_page(call, &mut cursor, limit, LockedRows::Wait);
                 page.await?
             }
-            Source::Raw { cluster, options } => {
+            ScanSource::Raw { cluster, options } => {
                 Raw { cluster, options }
                     .scan_page(call, &mut cursor, limit)
                     .await?
             }
-            Source::Transaction {
+            ScanSource::Transaction {
                 reads,
                 buffer,
                 conflict,
@@ -628,13 +630,15 @@ impl Stream for Scan {
             return Poll::Ready(None);
         }
         // A stream can't see that its consumer has stopped waiting. Once for each row, so that the wait has a bound.
-        let deadline = self.began.and_then(|began| self.profile.deadline(began));
+        let deadline = self
+            .began
+            .and_then(|began| self.call_options.deadline(began));
         if !self.is_resumed && deadline.is_some_and(|at| self.driver.now().since(at) > UNPOLLED) {
             self.is_resumed = true;
             self.begin_call();
         }
         let Poll::Ready(row) = self.poll_take(cx, Scan::take_row) else {
-            self.pending = self.profile.enter();
+            self.pending = self.call_options.enter();
             return Poll::Pending;
         };
         (self.is_resumed, self.pending) = (false, None);

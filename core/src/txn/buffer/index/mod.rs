@@ -13,14 +13,14 @@
 
 use smallvec::SmallVec;
 
-use super::table::{EntryId, Table};
+use super::table::{EntryId, EntryTable};
 use crate::base::key::{KeyRange, common_prefix_len};
 
-/// The entries of a [`Table`] in the order of their keys.
+/// The entries of a [`EntryTable`] in the order of their keys.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     leaves: Vec<Leaf>,
-    inners: Vec<Inner>,
+    inners: Vec<InnerNode>,
     /// A leaf if `height` is zero.
     root: NodeId,
     height: u32,
@@ -29,7 +29,7 @@ pub(super) struct Index {
 
 impl Index {
     /// The entry with this key.
-    pub(super) fn find(&self, table: &Table, key: &[u8]) -> Option<EntryId> {
+    pub(super) fn find(&self, table: &EntryTable, key: &[u8]) -> Option<EntryId> {
         let mut node = self.root;
         for _ in 0..self.height {
             let inner = &self.inners[node as usize];
@@ -45,7 +45,7 @@ impl Index {
     }
 
     /// The entry with this key, or where to put it.
-    pub(super) fn locate(&self, table: &Table, key: &[u8]) -> Result<EntryId, Place> {
+    pub(super) fn locate(&self, table: &EntryTable, key: &[u8]) -> Result<EntryId, InsertPosition> {
         let mut node = self.root;
         let mut path = SmallVec::new();
         // A key after all others needs no search, neither here nor in the nodes above.
@@ -69,11 +69,11 @@ impl Index {
             (None, None) => 0,
         };
         let leaf = node;
-        Err(Place { leaf, at, path })
+        Err(InsertPosition { leaf, at, path })
     }
 
     /// Adds an entry at the place that [`Index::locate`] found for its key just before.
-    pub(super) fn insert(&mut self, table: &Table, place: Place, id: EntryId) {
+    pub(super) fn insert(&mut self, table: &EntryTable, place: InsertPosition, id: EntryId) {
         if self.leaves.is_empty() {
             // `push` would allocate four.
             self.leaves = vec![Leaf::default()];
@@ -90,7 +90,7 @@ impl Index {
                 None => return,
             }
         }
-        let mut root = Inner::default();
+        let mut root = InnerNode::default();
         root.children[0] = self.root;
         root.insert(table, 0, separator, child);
         self.root = self.inners.len() as NodeId;
@@ -99,8 +99,8 @@ impl Index {
     }
 
     /// The entries in `range`.
-    pub(super) fn range(&self, table: &Table, range: &KeyRange) -> Range<'_> {
-        let (mut front, mut back) = (Position::END, Position::END);
+    pub(super) fn range(&self, table: &EntryTable, range: &KeyRange) -> Range<'_> {
+        let (mut front, mut back) = (LeafPosition::END, LeafPosition::END);
         if !range.is_empty() {
             front = self.seek(table, range.start());
             if let Some(end) = range.end() {
@@ -113,13 +113,13 @@ impl Index {
 
     /// Bytes allocated.
     pub(super) fn allocated(&self) -> usize {
-        self.leaves.capacity() * size_of::<Leaf>() + self.inners.capacity() * size_of::<Inner>()
+        self.leaves.capacity() * size_of::<Leaf>() + self.inners.capacity() * size_of::<InnerNode>()
     }
 
     /// Returns the new leaf to the right if the leaf had to be split.
     fn insert_in_leaf(
         &mut self,
-        table: &Table,
+        table: &EntryTable,
         node: NodeId,
         at: usize,
         id: EntryId,
@@ -155,7 +155,7 @@ impl Index {
     /// the right and the separator between the two.
     fn insert_in_inner(
         &mut self,
-        table: &Table,
+        table: &EntryTable,
         node: NodeId,
         at: usize,
         separator: EntryId,
@@ -167,7 +167,7 @@ impl Index {
             inner.insert(table, at, separator, child);
             return None;
         }
-        let mut right = Inner::default();
+        let mut right = InnerNode::default();
         if at == FANOUT {
             right.children[0] = child;
             self.inners.push(right);
@@ -187,21 +187,21 @@ impl Index {
     }
 
     /// The first entry whose key is not less than `key`.
-    fn seek(&self, table: &Table, key: &[u8]) -> Position {
+    fn seek(&self, table: &EntryTable, key: &[u8]) -> LeafPosition {
         let mut node = self.root;
         for _ in 0..self.height {
             let inner = &self.inners[node as usize];
             node = inner.children[inner.child_of(table, key)];
         }
         let Some(leaf) = self.leaves.get(node as usize) else {
-            return Position::END;
+            return LeafPosition::END;
         };
         match leaf.slots.search(table, key) {
-            Ok(at) | Err(at) if at < leaf.slots.len() => Position {
+            Ok(at) | Err(at) if at < leaf.slots.len() => LeafPosition {
                 leaf: node,
                 at: at as u32,
             },
-            _ => Position {
+            _ => LeafPosition {
                 leaf: leaf.next,
                 at: 0,
             },
@@ -211,7 +211,7 @@ impl Index {
 
 /// Where in the index a new key belongs.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct InsertPosition {
     leaf: NodeId,
     at: usize,
     /// The inner nodes from the root down, with the child taken in each.
@@ -222,9 +222,9 @@ pub(super) struct Place {
 #[derive(Clone, Debug)]
 pub(super) struct Range<'a> {
     index: &'a Index,
-    front: Position,
+    front: LeafPosition,
     /// The first entry that is not in the range.
-    back: Position,
+    back: LeafPosition,
 }
 
 impl Iterator for Range<'_> {
@@ -238,7 +238,7 @@ impl Iterator for Range<'_> {
         let id = leaf.slots.ids[self.front.at as usize];
         self.front.at += 1;
         if self.front.at as usize == leaf.slots.len() {
-            self.front = Position {
+            self.front = LeafPosition {
                 leaf: leaf.next,
                 at: 0,
             };
@@ -257,7 +257,7 @@ impl DoubleEndedIterator for Range<'_> {
                 Some(leaf) => leaf.prev,
                 None => self.index.last_leaf,
             };
-            self.back = Position {
+            self.back = LeafPosition {
                 leaf: node,
                 at: self.index.leaves.get(node as usize)?.slots.len() as u32,
             };
@@ -268,15 +268,15 @@ impl DoubleEndedIterator for Range<'_> {
     }
 }
 
-/// A slot of a leaf that holds an entry, or [`Position::END`].
+/// A slot of a leaf that holds an entry, or [`LeafPosition::END`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Position {
+struct LeafPosition {
     leaf: NodeId,
     at: u32,
 }
 
-impl Position {
-    const END: Position = Position {
+impl LeafPosition {
+    const END: LeafPosition = LeafPosition {
         leaf: NO_NODE,
         at: 0,
     };
@@ -300,24 +300,24 @@ impl Default for Leaf {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct InnerNode {
     /// The first entry below each child but the first.
     separators: Slots,
     children: [NodeId; FANOUT + 1],
 }
 
-impl Default for Inner {
+impl Default for InnerNode {
     fn default() -> Self {
-        Inner {
+        InnerNode {
             separators: Slots::default(),
             children: [NO_NODE; FANOUT + 1],
         }
     }
 }
 
-impl Inner {
+impl InnerNode {
     /// The child that has, or should have, `key` below it.
-    fn child_of(&self, table: &Table, key: &[u8]) -> usize {
+    fn child_of(&self, table: &EntryTable, key: &[u8]) -> usize {
         match self.separators.search(table, key) {
             Ok(at) => at + 1,
             Err(at) => at,
@@ -325,7 +325,7 @@ impl Inner {
     }
 
     /// Puts `child` after the child at `at`.
-    fn insert(&mut self, table: &Table, at: usize, separator: EntryId, child: NodeId) {
+    fn insert(&mut self, table: &EntryTable, at: usize, separator: EntryId, child: NodeId) {
         let end = self.separators.len() + 1;
         self.children.copy_within(at + 1..end, at + 2);
         self.children[at + 1] = child;
@@ -365,7 +365,7 @@ impl Slots {
     }
 
     /// The slot of `key`, or the one where it would have to be.
-    fn search(&self, table: &Table, key: &[u8]) -> Result<usize, usize> {
+    fn search(&self, table: &EntryTable, key: &[u8]) -> Result<usize, usize> {
         let (len, shared) = (self.len(), usize::from(self.shared));
         if shared > 0 {
             let first = &table.key(self.ids[0])[..shared];
@@ -390,13 +390,13 @@ impl Slots {
     }
 
     /// Whether `key` is greater than all that are here. Not so if there are none.
-    fn is_after_all(&self, table: &Table, key: &[u8]) -> bool {
+    fn is_after_all(&self, table: &EntryTable, key: &[u8]) -> bool {
         let last = self.len().checked_sub(1).map(|last| self.ids[last]);
         last.is_some_and(|last| key > table.key(last))
     }
 
     /// Adds an entry at `at`, where its key belongs. There must be room.
-    fn insert(&mut self, table: &Table, at: usize, id: EntryId) {
+    fn insert(&mut self, table: &EntryTable, at: usize, id: EntryId) {
         let (len, key) = (self.len(), table.key(id));
         let shared = match len {
             0 => key.len(),
@@ -413,7 +413,7 @@ impl Slots {
     }
 
     /// Keeps the first `at` entries and returns the others. Neither may be none.
-    fn split_off(&mut self, table: &Table, at: usize) -> Slots {
+    fn split_off(&mut self, table: &EntryTable, at: usize) -> Slots {
         let mut right = Slots::default();
         let moved = self.len() - at;
         right.ids[..moved].copy_from_slice(&self.ids[at..self.len()]);
@@ -425,7 +425,7 @@ impl Slots {
     }
 
     /// Takes the last entry out. It must not be the only one.
-    fn pop(&mut self, table: &Table) -> EntryId {
+    fn pop(&mut self, table: &EntryTable) -> EntryId {
         self.len -= 1;
         let popped = self.ids[self.len()];
         self.tighten(table);
@@ -433,12 +433,12 @@ impl Slots {
     }
 
     /// Finds out how much the keys share, after some have gone.
-    fn tighten(&mut self, table: &Table) {
+    fn tighten(&mut self, table: &EntryTable) {
         let (first, last) = (self.ids[0], self.ids[self.len() - 1]);
         self.share(table, common_prefix_len(table.key(first), table.key(last)));
     }
 
-    fn share(&mut self, table: &Table, shared: usize) {
+    fn share(&mut self, table: &EntryTable, shared: usize) {
         self.shared = shared as u16;
         for (head, id) in self
             .heads

@@ -6,7 +6,8 @@ use super::*;
 
 /// Checks the index against a map: finds, ranges from both ends, the shape of its nodes.
 fn check(keys: impl IntoIterator<Item = Vec<u8>>) {
-    let (mut table, mut index, mut map) = (Table::default(), Index::default(), BTreeMap::new());
+    let (mut table, mut index, mut map) =
+        (EntryTable::default(), Index::default(), BTreeMap::new());
     for key in keys {
         match index.locate(&table, &key) {
             Ok(id) => assert_eq!(map.get(&key), Some(&id)),
@@ -82,7 +83,7 @@ fn keys_that_differ_late_or_in_length_only() {
 
 #[test]
 fn keys_in_order_fill_the_nodes() {
-    let (mut table, mut index) = (Table::default(), Index::default());
+    let (mut table, mut index) = (EntryTable::default(), Index::default());
     for i in 0..64_u32 * 1000 {
         let place = index.locate(&table, &i.to_be_bytes()).unwrap_err();
         let id = table.push(&i.to_be_bytes());
@@ -95,7 +96,7 @@ fn keys_in_order_fill_the_nodes() {
 #[test]
 fn descending_keys_after_a_full_leaf_share_leaves() {
     let keys = || (0..64_u32).chain((64..6400).rev()).map(u32::to_be_bytes);
-    let (mut table, mut index) = (Table::default(), Index::default());
+    let (mut table, mut index) = (EntryTable::default(), Index::default());
     for key in keys() {
         let place = index.locate(&table, &key).unwrap_err();
         let id = table.push(&key);

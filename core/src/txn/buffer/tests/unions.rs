@@ -126,7 +126,7 @@ fn buffer_batch_getter() {
 
 #[test]
 fn every_line_of_the_rule() {
-    use Verdict::*;
+    use MergeStep::*;
     let (a, b) = (&b"a"[..], &b"b"[..]);
     let table = [
         (None, None, Finished, Finished),

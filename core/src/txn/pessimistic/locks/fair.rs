@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{State, TxnLocks};
+use super::{LocksState, TxnLocks};
 use crate::backoff::budget;
 use crate::base::error::{Error, Result};
 use crate::base::key::Key;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::BackoffKind;
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::driver::Driver;
 use crate::driver::io::{Io, spawn};
 use crate::task::key_queue::Turn;
@@ -53,14 +53,14 @@ impl TxnLocks {
     pub(crate) async fn retry_statement(
         self: &Arc<Self>,
         io: &Io<'_>,
-        profile: &Arc<Profile>,
+        call_options: &Arc<CallOptions>,
     ) -> Result<()> {
-        let deadline = profile.deadline(io.began());
+        let deadline = call_options.deadline(io.began());
         let turn = self.enter(io, deadline).await?;
-        let mut call = Call::new(io, profile, budget::TSO_MS).with_deadline(deadline);
+        let mut call = Call::new(io, call_options, budget::TSO_MS).with_deadline(deadline);
         let read_ts = self.renew_for_update_ts(&mut call).await?;
         let released = self.end_attempt(Ending::Retry(read_ts))?;
-        self.release(io, profile, Some(turn), released);
+        self.release(io, call_options, Some(turn), released);
         Ok(())
     }
 
@@ -72,11 +72,11 @@ impl TxnLocks {
     pub(crate) async fn finish_statement(
         self: &Arc<Self>,
         io: &Io<'_>,
-        profile: &Arc<Profile>,
+        call_options: &Arc<CallOptions>,
     ) -> Result<()> {
-        let turn = self.enter(io, profile.deadline(io.began())).await?;
+        let turn = self.enter(io, call_options.deadline(io.began())).await?;
         let released = self.end_attempt(Ending::Finish)?;
-        self.release(io, profile, Some(turn), released);
+        self.release(io, call_options, Some(turn), released);
         Ok(())
     }
 
@@ -84,10 +84,10 @@ impl TxnLocks {
     pub(crate) fn drop_statement(
         self: &Arc<Self>,
         driver: &Arc<dyn Driver>,
-        profile: Arc<Profile>,
+        call_options: Arc<CallOptions>,
     ) {
         // Before the next statement can lock anything.
-        let turn = self.turns.enter(Key::EMPTY);
+        let turn = self.key_queues.enter(Key::EMPTY);
         {
             let mut state = self.state.lock();
             // The call that ends the transaction removes its locks.
@@ -106,7 +106,7 @@ impl TxnLocks {
             let _running = running;
             turn.wait().await;
             if let Ok(released) = locks.end_attempt(Ending::Cancel) {
-                locks.remove_released(&io, &profile, released).await;
+                locks.remove_released(&io, &call_options, released).await;
             }
         });
     }
@@ -119,7 +119,7 @@ impl TxnLocks {
     pub(crate) fn end_statement(
         self: &Arc<Self>,
         io: &Io<'_>,
-        profile: &Arc<Profile>,
+        call_options: &Arc<CallOptions>,
     ) -> Result<()> {
         let has_locks = {
             let state = self.state.lock();
@@ -131,7 +131,7 @@ impl TxnLocks {
             ));
         }
         let released = self.end_attempt(Ending::Cancel)?;
-        self.release(io, profile, None, released);
+        self.release(io, call_options, None, released);
         Ok(())
     }
 
@@ -153,26 +153,31 @@ impl TxnLocks {
     fn release(
         self: &Arc<Self>,
         io: &Io<'_>,
-        profile: &Arc<Profile>,
+        call_options: &Arc<CallOptions>,
         turn: Option<Turn>,
         released: BTreeSet<Key>,
     ) {
         if released.is_empty() {
             return;
         }
-        let (locks, profile) = (self.clone(), profile.clone());
+        let (locks, call_options) = (self.clone(), call_options.clone());
         let running = self.cluster.background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {
             let (_running, _turn) = (running, turn);
-            locks.remove_released(&io, &profile, released).await;
+            locks.remove_released(&io, &call_options, released).await;
         });
     }
 
-    async fn remove_released(&self, io: &Io<'_>, profile: &Profile, released: BTreeSet<Key>) {
+    async fn remove_released(
+        &self,
+        io: &Io<'_>,
+        call_options: &CallOptions,
+        released: BTreeSet<Key>,
+    ) {
         let keys = released.into_iter().collect();
         // At least that of each lock, also of those that were taken in spite of a newer commit.
         let up_to = self.for_update_ts();
-        self.remove(io, profile, keys, up_to).await;
+        self.remove(io, call_options, keys, up_to).await;
     }
 
     /// Raises the `for_update_ts` to a new timestamp of PD, above every commit that the locks have met.
@@ -193,7 +198,7 @@ impl TxnLocks {
     }
 }
 
-impl State {
+impl LocksState {
     /// Whether any key is locked, or about to be.
     pub(in crate::txn::pessimistic) fn has_locks(&self) -> bool {
         // Between two attempts of a statement there is no primary.

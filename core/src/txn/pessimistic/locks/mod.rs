@@ -18,11 +18,11 @@ use crate::base::key::Key;
 use crate::base::sync::Mutex;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::Why;
-use crate::call::{Call, Profile};
+use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
-use crate::dispatch::{KeyWork, Kind, Options, Policy, fan_out, key_of, to_bytes};
+use crate::dispatch::{KeyWork, Kind, Policy, SendOptions, fan_out, key_of, to_bytes};
 use crate::driver::io::Io;
-use crate::task::key_queue::{Turn, Turns};
+use crate::task::key_queue::{KeyQueues, Turn};
 use crate::task::singleflight::until;
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
 use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock};
@@ -40,11 +40,11 @@ pub(crate) struct TxnLocks {
     began: Instant,
     /// Calls that lock or remove locks, and the commit, run one after the other: a rollback that is late
     /// would remove the locks of the next call.
-    turns: Arc<Turns>,
-    pub(super) state: Mutex<State>,
+    key_queues: Arc<KeyQueues>,
+    pub(super) state: Mutex<LocksState>,
 }
 
-pub(super) struct State {
+pub(super) struct LocksState {
     /// The first key that was locked. All locks name it, but for those of an earlier attempt of the statement.
     primary: Option<Key>,
     /// No lock has a larger one.
@@ -62,7 +62,7 @@ pub(super) struct State {
     /// Whether a commit or a rollback has taken over.
     has_ended: bool,
     /// The queue in which the locks of late requests wait for the commit to end. Set by the first late request.
-    pub(super) after_commit: Option<Arc<Turns>>,
+    pub(super) after_commit: Option<Arc<KeyQueues>>,
 }
 
 /// What a commit has to know of the locks.
@@ -93,8 +93,8 @@ impl TxnLocks {
             buffer,
             start_ts,
             began,
-            turns: Arc::default(),
-            state: Mutex::new(State {
+            key_queues: Arc::default(),
+            state: Mutex::new(LocksState {
                 primary: None,
                 for_update_ts: start_ts,
                 forced: BTreeMap::new(),
@@ -114,7 +114,7 @@ impl TxnLocks {
     ///
     /// The deadline has passed, or the transaction has ended meanwhile.
     pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
-        let turn = self.turns.enter(Key::EMPTY);
+        let turn = self.key_queues.enter(Key::EMPTY);
         until(io, deadline, Why::EarlierLockCall, turn.wait()).await?;
         match self.has_ended() {
             true => Err(Error::TransactionEnded),
@@ -134,7 +134,7 @@ impl TxnLocks {
             commit_guard: state
                 .after_commit
                 .as_ref()
-                .map(|turns| turns.enter(Key::EMPTY)),
+                .map(|key_queues| key_queues.enter(Key::EMPTY)),
         }
     }
 
@@ -142,7 +142,7 @@ impl TxnLocks {
     /// there are none, or it has ended already.
     pub(crate) fn roll_back(
         self: &Arc<Self>,
-        profile: Arc<Profile>,
+        call_options: Arc<CallOptions>,
     ) -> Option<impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<>> {
         {
             let mut state = self.state.lock();
@@ -151,14 +151,14 @@ impl TxnLocks {
             }
         }
         let (locks, running) = (self.clone(), self.cluster.background.enter());
-        let turn = self.turns.enter(Key::EMPTY);
+        let turn = self.key_queues.enter(Key::EMPTY);
         Some(move |io| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
                 turn.wait().await;
                 let keys = locks.take_keys();
                 let up_to = locks.for_update_ts();
-                locks.remove(&io, &profile, keys, up_to).await;
+                locks.remove(&io, &call_options, keys, up_to).await;
             })
         })
     }
@@ -197,11 +197,11 @@ impl TxnLocks {
     pub(super) async fn remove(
         &self,
         io: &Io<'_>,
-        profile: &Profile,
+        call_options: &CallOptions,
         keys: Vec<Key>,
         for_update_ts: Timestamp,
     ) {
-        let mut call = Call::new(io, profile, budget::CLEANUP_MS).in_background();
+        let mut call = Call::new(io, call_options, budget::CLEANUP_MS).in_background();
         let policy = Policy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
@@ -212,7 +212,7 @@ impl TxnLocks {
             items: &keys,
             key: key_of,
             weight: |key: &Key| key.len(),
-            options: Options::new(Kind::Write),
+            options: SendOptions::new(Kind::Write),
             request: |keys: Vec<&Key>| kvrpcpb::PessimisticRollbackRequest {
                 start_version: self.start_ts.as_u64(),
                 for_update_ts: for_update_ts.as_u64(),
@@ -232,10 +232,10 @@ impl TxnLocks {
     pub(super) async fn remove_unwanted(
         &self,
         io: &Io<'_>,
-        profile: &Profile,
+        call_options: &CallOptions,
         keys: BTreeSet<Key>,
     ) {
-        let turn = self.turns.enter(Key::EMPTY);
+        let turn = self.key_queues.enter(Key::EMPTY);
         turn.wait().await;
         let mut keys = Vec::from_iter(keys);
         if self.has_ended() {
@@ -255,7 +255,7 @@ impl TxnLocks {
             keys.retain(|key| !buffer.flags(key).is_some_and(KeyFlags::is_locked));
         }
         // A forced lock may have any `for_update_ts`.
-        self.remove(io, profile, keys, Timestamp::MAX).await;
+        self.remove(io, call_options, keys, Timestamp::MAX).await;
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -275,7 +275,7 @@ impl TxnLocks {
     /// Called when locks may remain that name an abandoned primary. A client that finds such a lock removes all of this
     /// transaction's locks in the region, up to that lock's `for_update_ts`. So later locks get a higher
     /// `for_update_ts`, unless that could be above PD's next timestamp, where reads are refused.
-    pub(super) fn protect_later_locks(&self, state: &mut State) {
+    pub(super) fn protect_later_locks(&self, state: &mut LocksState) {
         if self.cluster.oracle.has_reached(state.for_update_ts) {
             state.for_update_ts = state.for_update_ts.next();
         }
@@ -349,7 +349,12 @@ impl TxnLocks {
     }
 
     /// Extends the lock of the primary from now on, until the transaction ends.
-    pub(super) fn start_heartbeats(&self, io: &Io<'_>, profile: Arc<Profile>, sent_at: Instant) {
+    pub(super) fn start_heartbeats(
+        &self,
+        io: &Io<'_>,
+        call_options: Arc<CallOptions>,
+        sent_at: Instant,
+    ) {
         let mut state = self.state.lock();
         let Some(key) = state.primary.clone() else {
             return;
@@ -359,12 +364,12 @@ impl TxnLocks {
             start_ts: self.start_ts,
             is_locked: true,
             raises_min_commit_ts: false,
-            max_life: profile.config.txn.max_lock_ttl,
-            margin: profile.config.txn.lock_ttl / 2,
+            max_life: call_options.config.txn.max_lock_ttl,
+            margin: call_options.config.txn.lock_ttl / 2,
         };
         // The TTL counts from when the request was sent, which may have waited for another lock since.
-        let due = sent_at + profile.config.txn.lock_ttl / 2;
-        let heartbeats = Heartbeats::start(io, profile, self.cluster.clone(), lock, due);
+        let due = sent_at + call_options.config.txn.lock_ttl / 2;
+        let heartbeats = Heartbeats::start(io, call_options, self.cluster.clone(), lock, due);
         state.heartbeats = Some((key, heartbeats));
     }
 }

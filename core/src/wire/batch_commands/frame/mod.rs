@@ -176,7 +176,7 @@ impl SplitFrame {
     }
 
     fn read_fields(&mut self, frame: &Bytes) -> Result<(), FrameError> {
-        let mut cursor = Cursor::new(frame);
+        let mut cursor = FieldReader::new(frame);
         while let Some(key) = cursor.key()? {
             match key.field {
                 ITEMS => self.items.push(cursor.item(key, frame)?),
@@ -308,7 +308,7 @@ pub struct SplitRequest {
 pub fn split_request(frame: Bytes) -> Result<SplitRequest, FrameError> {
     let mut split = SplitRequest::default();
     let mut ids = Vec::new();
-    let mut cursor = Cursor::new(&frame);
+    let mut cursor = FieldReader::new(&frame);
     while let Some(key) = cursor.key()? {
         match key.field {
             ITEMS => split.items.push(cursor.item(key, &frame)?),
@@ -384,12 +384,12 @@ fn pair(items: &mut [Item], ids: &[u64]) -> Result<(), FrameError> {
 
 /// A field's number and type.
 #[derive(Clone, Copy)]
-struct Key {
+struct FieldTag {
     field: u32,
     wire_type: u8,
 }
 
-impl Key {
+impl FieldTag {
     fn must_be(self, wire_type: u8) -> Result<(), FrameError> {
         if self.wire_type == wire_type {
             Ok(())
@@ -408,30 +408,30 @@ impl Key {
 
 /// Reads the fields of one message. Positions count from the start of the whole frame, so that a
 /// body found deep inside is sliced out of it.
-struct Cursor<'a> {
+struct FieldReader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> FieldReader<'a> {
     fn new(bytes: &'a [u8]) -> Self {
-        Cursor { bytes, at: 0 }
+        FieldReader { bytes, at: 0 }
     }
 
     /// The next field's key, `None` at the end of the message.
-    fn key(&mut self) -> Result<Option<Key>, FrameError> {
+    fn key(&mut self) -> Result<Option<FieldTag>, FrameError> {
         if self.at == self.bytes.len() {
             return Ok(None);
         }
         let key = self.varint()?;
         let wire_type = (key & 7) as u8;
         match u32::try_from(key >> 3) {
-            Ok(field @ 1..=FIELD_MAX) => Ok(Some(Key { field, wire_type })),
+            Ok(field @ 1..=FIELD_MAX) => Ok(Some(FieldTag { field, wire_type })),
             _ => Err(FrameError::FieldNumber(key >> 3)),
         }
     }
 
-    fn u64(&mut self, key: Key) -> Result<u64, FrameError> {
+    fn u64(&mut self, key: FieldTag) -> Result<u64, FrameError> {
         key.must_be(VARINT)?;
         self.varint()
     }
@@ -455,7 +455,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Where the contents of a length-delimited field are; the cursor moves behind them.
-    fn span(&mut self, key: Key) -> Result<Range<usize>, FrameError> {
+    fn span(&mut self, key: FieldTag) -> Result<Range<usize>, FrameError> {
         key.must_be(LENGTH_DELIMITED)?;
         let len = self.varint()?;
         let start = self.at;
@@ -464,10 +464,10 @@ impl<'a> Cursor<'a> {
     }
 
     /// The message in a field.
-    fn message(&mut self, key: Key) -> Result<Cursor<'a>, FrameError> {
+    fn message(&mut self, key: FieldTag) -> Result<FieldReader<'a>, FrameError> {
         let span = self.span(key)?;
         let bytes = self.bytes.get(..span.end).ok_or(FrameError::Truncated)?;
-        Ok(Cursor {
+        Ok(FieldReader {
             bytes,
             at: span.start,
         })
@@ -484,7 +484,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn skip(&mut self, key: Key) -> Result<(), FrameError> {
+    fn skip(&mut self, key: FieldTag) -> Result<(), FrameError> {
         match key.wire_type {
             VARINT => self.varint().map(drop),
             LENGTH_DELIMITED => self.span(key).map(drop),
@@ -496,7 +496,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads an item, all but its id. Of several arms the last one counts, as in any `oneof`.
-    fn item(&mut self, key: Key, frame: &Bytes) -> Result<Item, FrameError> {
+    fn item(&mut self, key: FieldTag, frame: &Bytes) -> Result<Item, FrameError> {
         let mut message = self.message(key)?;
         let mut found = None;
         while let Some(key) = message.key()? {
@@ -514,7 +514,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads ids, one or a packed run of them.
-    fn ids(&mut self, key: Key, ids: &mut Vec<u64>) -> Result<(), FrameError> {
+    fn ids(&mut self, key: FieldTag, ids: &mut Vec<u64>) -> Result<(), FrameError> {
         if key.wire_type == VARINT {
             ids.push(self.varint()?);
             return Ok(());

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::slab::List;
+use super::slab::SlotList;
 use crate::base::time::Instant;
 
 #[derive(Debug)]
 pub(super) struct Connection {
     /// Counts the attempts to open it.
     pub(super) life: u32,
-    pub(super) state: State,
+    pub(super) state: ConnectionState,
     /// Lives in a row that brought no frame.
     pub(super) failures: u32,
     /// Whether this life has brought a frame.
@@ -18,23 +18,23 @@ pub(super) struct Connection {
     pub(super) highest_answered: u64,
     /// The last frame that left a response outstanding, or the first request after one that left none.
     pub(super) silent_since: Option<Instant>,
-    pub(super) sent: List,
+    pub(super) sent: SlotList,
     /// How many of the requests sent don't count towards the limit, and how many of the cancelled ones.
     pub(super) unlimited: usize,
     pub(super) unlimited_abandoned: usize,
-    pub(super) abandoned: List,
+    pub(super) abandoned: SlotList,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum ConnectionState {
     Down { retry_at: Instant },
     Connecting,
-    Up(Writer),
+    Up(WriterState),
 }
 
 /// What a connection's writer is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Writer {
+pub(super) enum WriterState {
     /// Writing, or waiting until it may; asks by itself.
     Awake,
     /// Found nothing to write, and sleeps.
@@ -47,23 +47,23 @@ impl Connection {
     pub(super) fn new() -> Self {
         Connection {
             life: 0,
-            state: State::Down {
+            state: ConnectionState::Down {
                 retry_at: Instant::ZERO,
             },
             failures: 0,
             has_received: false,
             highest_answered: 0,
             silent_since: None,
-            sent: List::EMPTY,
+            sent: SlotList::EMPTY,
             unlimited: 0,
             unlimited_abandoned: 0,
-            abandoned: List::EMPTY,
+            abandoned: SlotList::EMPTY,
         }
     }
 
     pub(super) fn begin(&mut self) -> u32 {
         self.life = self.life.wrapping_add(1);
-        self.state = State::Connecting;
+        self.state = ConnectionState::Connecting;
         self.has_received = false;
         self.highest_answered = 0;
         self.silent_since = None;
@@ -78,14 +78,14 @@ impl Connection {
     }
 
     pub(super) fn fail(&mut self, now: Instant) {
-        self.state = State::Down {
+        self.state = ConnectionState::Down {
             retry_at: now + reconnect_delay(self.failures),
         };
         self.failures = self.failures.saturating_add(1);
     }
 
     pub(super) fn must_wait(&self, now: Instant) -> bool {
-        matches!(self.state, State::Down { retry_at } if retry_at > now)
+        matches!(self.state, ConnectionState::Down { retry_at } if retry_at > now)
     }
 
     /// How many more requests of normal priority may be sent. Cancelled requests count too, since

@@ -62,9 +62,9 @@ pub use self::config::MuxConfig;
 pub use self::request::{Cancelled, Done, Entry, PRIORITY_HIGH, Rejected, Ticket};
 pub use self::stats::{MuxStats, Pending, Silence};
 
-use self::connection::{Connection, State, Writer};
-use self::queue::{Queue, level};
-use self::request::Request;
+use self::connection::{Connection, ConnectionState, WriterState};
+use self::queue::{SendQueue, level};
+use self::request::QueuedRequest;
 use self::slab::Slab;
 use super::frame::{Answer, RequestFrame, SplitFrame};
 use crate::base::error::TransportError;
@@ -76,8 +76,8 @@ use crate::base::time::Instant;
 pub struct Mux<T> {
     address: Arc<str>,
     config: MuxConfig,
-    requests: Slab<Request<T>>,
-    queue: Queue,
+    requests: Slab<QueuedRequest<T>>,
+    queue: SendQueue,
     connections: Vec<Connection>,
     /// Every request that was sent and not answered, cancelled ones too.
     by_id: HashMap<u64, u32, FixedState>,
@@ -118,7 +118,7 @@ impl<T> Mux<T> {
             address,
             config,
             requests: Slab::new(),
-            queue: Queue::new(),
+            queue: SendQueue::new(),
             connections,
             by_id: HashMap::with_hasher(FixedState::default()),
             next_id: 1,
@@ -145,7 +145,7 @@ impl<T> Mux<T> {
         }
         self.last_used = now;
         let level = level(entry.priority);
-        let handle = self.requests.insert(Request::Queued {
+        let handle = self.requests.insert(QueuedRequest::Queued {
             completion: entry.completion,
             part: entry.part,
             level,
@@ -162,7 +162,7 @@ impl<T> Mux<T> {
     pub fn cancel(&mut self, now: Instant, ticket: Ticket) -> Option<Cancelled<T>> {
         let index = self.requests.resolve(ticket.0)?;
         match self.requests.take(index)? {
-            Request::Queued {
+            QueuedRequest::Queued {
                 completion, level, ..
             } => {
                 self.queue.unlink(&mut self.requests, index, level);
@@ -172,14 +172,14 @@ impl<T> Mux<T> {
                     sent: false,
                 })
             }
-            Request::Sent {
+            QueuedRequest::Sent {
                 completion,
                 id,
                 connection,
                 is_limited,
                 ..
             } => {
-                let abandoned = Request::Abandoned {
+                let abandoned = QueuedRequest::Abandoned {
                     id,
                     connection,
                     is_limited,
@@ -196,7 +196,7 @@ impl<T> Mux<T> {
                     sent: true,
                 })
             }
-            abandoned @ Request::Abandoned { .. } => {
+            abandoned @ QueuedRequest::Abandoned { .. } => {
                 self.requests.replace(index, abandoned);
                 None
             }
@@ -207,7 +207,7 @@ impl<T> Mux<T> {
     pub fn is_queued(&self, ticket: Ticket) -> bool {
         let index = self.requests.resolve(ticket.0);
         let request = index.and_then(|index| self.requests.get(index));
-        matches!(request, Some(Request::Queued { .. }))
+        matches!(request, Some(QueuedRequest::Queued { .. }))
     }
 
     /// A connection to start opening, at most once per attempt. Connections are opened when there
@@ -216,8 +216,7 @@ impl<T> Mux<T> {
         if self.queue.len == 0 {
             return None;
         }
-        let is_due =
-            |c: &Connection| matches!(c.state, State::Down { retry_at } if retry_at <= now);
+        let is_due = |c: &Connection| matches!(c.state, ConnectionState::Down { retry_at } if retry_at <= now);
         let connection = self.connections.iter().position(is_due)?;
         let life = self.connections[connection].begin();
         Some(Link { connection, life })
@@ -231,8 +230,8 @@ impl<T> Mux<T> {
         let Some(connection) = self.live(link) else {
             return false;
         };
-        if matches!(connection.state, State::Connecting) {
-            connection.state = State::Up(Writer::Awake);
+        if matches!(connection.state, ConnectionState::Connecting) {
+            connection.state = ConnectionState::Up(WriterState::Awake);
         }
         true
     }
@@ -249,12 +248,12 @@ impl<T> Mux<T> {
         let Some(connection) = self.live(link) else {
             return;
         };
-        if !matches!(connection.state, State::Connecting) {
+        if !matches!(connection.state, ConnectionState::Connecting) {
             return;
         }
         connection.fail(now);
         self.last_failure = message.clone();
-        let is_up = |c: &Connection| matches!(c.state, State::Up(_));
+        let is_up = |c: &Connection| matches!(c.state, ConnectionState::Up(_));
         if !self.connections.iter().any(is_up) {
             let error = self.connect_error();
             self.fail_queue(&error, done);
@@ -273,12 +272,12 @@ impl<T> Mux<T> {
         let Some(connection) = self.live(link) else {
             return;
         };
-        if matches!(connection.state, State::Connecting) {
+        if matches!(connection.state, ConnectionState::Connecting) {
             return self.on_connect_failed(now, link, &error.to_string().into(), done);
         }
         if connection.has_received {
             connection.failures = 0;
-            connection.state = State::Down { retry_at: now };
+            connection.state = ConnectionState::Down { retry_at: now };
         } else {
             connection.fail(now);
         }
@@ -290,7 +289,7 @@ impl<T> Mux<T> {
     /// successive connections, and no more of them than there are full frames waiting.
     pub fn poll_wake(&mut self) -> Option<Link> {
         let highest = self.queue.highest()?;
-        let is_woken = |c: &&Connection| matches!(c.state, State::Up(Writer::Woken));
+        let is_woken = |c: &&Connection| matches!(c.state, ConnectionState::Up(WriterState::Woken));
         let woken = self.connections.iter().filter(is_woken).count();
         if self.queue.len <= woken.saturating_mul(self.config.frame_entries_max) {
             return None;
@@ -300,10 +299,10 @@ impl<T> Mux<T> {
             let index = (self.turn + step) % count;
             let in_flight_max = self.config.in_flight_max;
             let connection = &mut self.connections[index];
-            if matches!(connection.state, State::Up(Writer::Parked))
+            if matches!(connection.state, ConnectionState::Up(WriterState::Parked))
                 && (highest >= level(PRIORITY_HIGH) || connection.available(in_flight_max) > 0)
             {
-                connection.state = State::Up(Writer::Woken);
+                connection.state = ConnectionState::Up(WriterState::Woken);
                 self.turn = index;
                 return Some(Link {
                     connection: index,
@@ -330,17 +329,17 @@ impl<T> Mux<T> {
         // `None` here, and `next_deadline` and `poll_wake` would say when the wait is over.
         let in_flight_max = self.config.in_flight_max;
         let connection = self.live(link)?;
-        if !matches!(connection.state, State::Up(_)) {
+        if !matches!(connection.state, ConnectionState::Up(_)) {
             return None;
         }
         let available = connection.available(in_flight_max);
         let parts = self.take_parts(now, link.connection, available, done);
         let connection = &mut self.connections[link.connection];
         if parts.is_empty() {
-            connection.state = State::Up(Writer::Parked);
+            connection.state = ConnectionState::Up(WriterState::Parked);
             return None;
         }
-        connection.state = State::Up(Writer::Awake);
+        connection.state = ConnectionState::Up(WriterState::Awake);
         let first_id = self.next_id;
         self.next_id += parts.len() as u64;
         self.stats.frames += 1;
@@ -401,7 +400,7 @@ impl<T> Mux<T> {
             .requests
             .iter(&connection.sent)
             .filter_map(|request| match request {
-                Request::Sent { deadline, .. } => Some(*deadline),
+                QueuedRequest::Sent { deadline, .. } => Some(*deadline),
                 _ => None,
             });
         Some(Silence {
@@ -416,7 +415,7 @@ impl<T> Mux<T> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let waiting = self.queue.len > 0;
         let deadlines = self.connections.iter().filter_map(|c| match c.state {
-            State::Down { retry_at } if waiting => Some(retry_at),
+            ConnectionState::Down { retry_at } if waiting => Some(retry_at),
             _ => self.abandoned_until(c),
         });
         deadlines.min()
@@ -427,7 +426,7 @@ impl<T> Mux<T> {
         for index in 0..self.connections.len() {
             while let connection = &self.connections[index]
                 && self.abandoned_until(connection).is_some_and(|at| at <= now)
-                && let Some(Request::Abandoned { id, .. }) = connection
+                && let Some(QueuedRequest::Abandoned { id, .. }) = connection
                     .abandoned
                     .front()
                     .and_then(|front| self.requests.get(front))
@@ -464,7 +463,7 @@ impl<T> Mux<T> {
         for connection in &mut self.connections {
             // No link names this life, so no later event reaches it.
             connection.begin();
-            connection.state = State::Down {
+            connection.state = ConnectionState::Down {
                 retry_at: Instant::ZERO,
             };
         }
@@ -496,7 +495,7 @@ impl<T> Mux<T> {
         let mut pending = Pending::default();
         for connection in &self.connections {
             for request in self.requests.iter(&connection.sent) {
-                let Request::Sent { id, at, .. } = request else {
+                let QueuedRequest::Sent { id, at, .. } = request else {
                     continue;
                 };
                 let waited = now - *at;
@@ -522,7 +521,7 @@ impl<T> Mux<T> {
     /// The connection, if this is still its life.
     fn live(&mut self, link: Link) -> Option<&mut Connection> {
         let connection = self.connections.get_mut(link.connection)?;
-        let is_over = matches!(connection.state, State::Down { .. });
+        let is_over = matches!(connection.state, ConnectionState::Down { .. });
         (connection.life == link.life && !is_over).then_some(connection)
     }
 
@@ -538,7 +537,7 @@ impl<T> Mux<T> {
         let mut bytes = 0;
         while parts.len() < count_max
             && let Some(index) = self.queue.front()
-            && let Some(Request::Queued {
+            && let Some(QueuedRequest::Queued {
                 part,
                 level: its_level,
                 deadline,
@@ -556,7 +555,7 @@ impl<T> Mux<T> {
                 }
             }
             self.queue.unlink(&mut self.requests, index, its_level);
-            let Some(Request::Queued {
+            let Some(QueuedRequest::Queued {
                 completion, part, ..
             }) = self.requests.take(index)
             else {
@@ -574,7 +573,7 @@ impl<T> Mux<T> {
                 continue;
             }
             let id = self.next_id + parts.len() as u64;
-            let sent = Request::Sent {
+            let sent = QueuedRequest::Sent {
                 completion,
                 id,
                 connection,
@@ -610,14 +609,15 @@ impl<T> Mux<T> {
         let index = *entry.get();
         // An id that comes back on a connection it was not sent on proves nothing.
         match self.requests.get(index)? {
-            Request::Sent { connection: c, .. } | Request::Abandoned { connection: c, .. }
+            QueuedRequest::Sent { connection: c, .. }
+            | QueuedRequest::Abandoned { connection: c, .. }
                 if *c == connection => {}
             _ => return None,
         }
         entry.remove();
         let connection = &mut self.connections[connection];
         let completion = match self.requests.take(index)? {
-            Request::Sent {
+            QueuedRequest::Sent {
                 completion,
                 at,
                 is_limited,
@@ -630,7 +630,7 @@ impl<T> Mux<T> {
             request => {
                 let is_unlimited = matches!(
                     request,
-                    Request::Abandoned {
+                    QueuedRequest::Abandoned {
                         is_limited: false,
                         ..
                     }
@@ -646,7 +646,7 @@ impl<T> Mux<T> {
 
     fn fail_queue(&mut self, error: &TransportError, done: &mut Vec<Done<T>>) {
         while let Some(index) = self.queue.front()
-            && let Some(Request::Queued {
+            && let Some(QueuedRequest::Queued {
                 completion, level, ..
             }) = self.requests.take(index)
         {
@@ -664,7 +664,7 @@ impl<T> Mux<T> {
         (connection.unlimited, connection.unlimited_abandoned) = (0, 0);
         while let Some(index) = connection.sent.front() {
             self.requests.unlink(&mut connection.sent, index);
-            if let Some(Request::Sent { completion, id, .. }) = self.requests.take(index) {
+            if let Some(QueuedRequest::Sent { completion, id, .. }) = self.requests.take(index) {
                 self.by_id.remove(&id);
                 self.stats.failed += 1;
                 done.push(Done {
@@ -676,7 +676,7 @@ impl<T> Mux<T> {
         }
         while let Some(index) = connection.abandoned.front() {
             self.requests.unlink(&mut connection.abandoned, index);
-            if let Some(Request::Abandoned { id, .. }) = self.requests.take(index) {
+            if let Some(QueuedRequest::Abandoned { id, .. }) = self.requests.take(index) {
                 self.by_id.remove(&id);
                 self.stats.abandoned += 1;
             }
@@ -687,7 +687,7 @@ impl<T> Mux<T> {
     /// When the first of the connection's cancelled requests has been waited for long enough.
     fn abandoned_until(&self, connection: &Connection) -> Option<Instant> {
         match self.requests.get(connection.abandoned.front()?)? {
-            Request::Abandoned { at, .. } => Some(*at + self.config.abandoned_ttl),
+            QueuedRequest::Abandoned { at, .. } => Some(*at + self.config.abandoned_ttl),
             _ => None,
         }
     }

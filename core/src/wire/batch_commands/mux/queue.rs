@@ -1,20 +1,20 @@
 //! What waits to be sent, the highest priority first, each priority in the order it came.
 
-use super::slab::{List, Slab};
+use super::slab::{Slab, SlotList};
 
 /// What waits to be sent: one list per level of priority.
 #[derive(Debug)]
-pub(super) struct Queue {
-    pub(super) lists: [List; LEVELS],
+pub(super) struct SendQueue {
+    pub(super) lists: [SlotList; LEVELS],
     /// One bit per list that is not empty.
     pub(super) occupied: u32,
     pub(super) len: usize,
 }
 
-impl Queue {
+impl SendQueue {
     pub(super) fn new() -> Self {
-        Queue {
-            lists: [List::EMPTY; LEVELS],
+        SendQueue {
+            lists: [SlotList::EMPTY; LEVELS],
             occupied: 0,
             len: 0,
         }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 #[cfg(doc)]
 use super::Mux;
-use super::slab::Handle;
+use super::slab::SlotId;
 use crate::base::error::TransportError;
 use crate::base::time::Instant;
 use crate::wire::batch_commands::frame::Answer;
@@ -29,7 +29,7 @@ pub const PRIORITY_HIGH: u32 = 10;
 
 /// Names a request of a [`Mux`], to cancel it. Names nothing once the request has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Ticket(pub(super) Handle);
+pub struct Ticket(pub(super) SlotId);
 
 impl From<Ticket> for u64 {
     fn from(ticket: Ticket) -> u64 {
@@ -39,7 +39,7 @@ impl From<Ticket> for u64 {
 
 impl From<u64> for Ticket {
     fn from(number: u64) -> Ticket {
-        Ticket(Handle::from_u64(number))
+        Ticket(SlotId::from_u64(number))
     }
 }
 
@@ -68,7 +68,7 @@ pub struct Cancelled<T> {
 
 /// A request from push to its end.
 #[derive(Debug)]
-pub(super) enum Request<T> {
+pub(super) enum QueuedRequest<T> {
     Queued {
         completion: T,
         part: Bytes,

@@ -9,18 +9,18 @@ const NIL: u32 = u32::MAX;
 
 /// Names one use of one slot, so that a name kept too long names nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Handle {
+pub(super) struct SlotId {
     pub(super) index: u32,
     generation: u32,
 }
 
-impl Handle {
+impl SlotId {
     pub(super) fn to_u64(self) -> u64 {
         u64::from(self.generation) << 32 | u64::from(self.index)
     }
 
     pub(super) fn from_u64(number: u64) -> Self {
-        Handle {
+        SlotId {
             index: number as u32,
             generation: (number >> 32) as u32,
         }
@@ -28,7 +28,7 @@ impl Handle {
 }
 
 #[derive(Debug)]
-struct Slot<V> {
+struct SlabSlot<V> {
     generation: u32,
     prev: u32,
     next: u32,
@@ -37,21 +37,21 @@ struct Slot<V> {
 
 #[derive(Debug)]
 pub(super) struct Slab<V> {
-    slots: Vec<Slot<V>>,
+    slots: Vec<SlabSlot<V>>,
     /// The first free slot; the others follow by `next`.
     free: u32,
 }
 
 /// Slots in the order they were appended.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct List {
+pub(super) struct SlotList {
     head: u32,
     tail: u32,
     len: usize,
 }
 
-impl List {
-    pub(super) const EMPTY: List = List {
+impl SlotList {
+    pub(super) const EMPTY: SlotList = SlotList {
         head: NIL,
         tail: NIL,
         len: 0,
@@ -84,14 +84,14 @@ impl<V> Slab<V> {
         self.slots.len()
     }
 
-    pub(super) fn insert(&mut self, value: V) -> Handle {
+    pub(super) fn insert(&mut self, value: V) -> SlotId {
         let index = self.free;
         match self.slots.get_mut(index as usize) {
             Some(slot) => {
                 self.free = slot.next;
                 slot.next = NIL;
                 slot.value = Some(value);
-                Handle {
+                SlotId {
                     index,
                     generation: slot.generation,
                 }
@@ -99,13 +99,13 @@ impl<V> Slab<V> {
             None => {
                 // Far below `NIL`: the caller bounds how much it holds.
                 let index = self.slots.len() as u32;
-                self.slots.push(Slot {
+                self.slots.push(SlabSlot {
                     generation: 0,
                     prev: NIL,
                     next: NIL,
                     value: Some(value),
                 });
-                Handle {
+                SlotId {
                     index,
                     generation: 0,
                 }
@@ -114,7 +114,7 @@ impl<V> Slab<V> {
     }
 
     /// The slot that a handle names, if it still does.
-    pub(super) fn resolve(&self, handle: Handle) -> Option<u32> {
+    pub(super) fn resolve(&self, handle: SlotId) -> Option<u32> {
         let slot = self.slots.get(handle.index as usize)?;
         (slot.generation == handle.generation && slot.value.is_some()).then_some(handle.index)
     }
@@ -146,7 +146,7 @@ impl<V> Slab<V> {
         }
     }
 
-    pub(super) fn push_back(&mut self, list: &mut List, index: u32) {
+    pub(super) fn push_back(&mut self, list: &mut SlotList, index: u32) {
         let Some(slot) = self.slots.get_mut(index as usize) else {
             return;
         };
@@ -161,7 +161,7 @@ impl<V> Slab<V> {
     }
 
     /// Takes a slot out of the list it is in.
-    pub(super) fn unlink(&mut self, list: &mut List, index: u32) {
+    pub(super) fn unlink(&mut self, list: &mut SlotList, index: u32) {
         let Some(slot) = self.slots.get_mut(index as usize) else {
             return;
         };
@@ -180,7 +180,7 @@ impl<V> Slab<V> {
     }
 
     /// The values of a list, in its order.
-    pub(super) fn iter(&self, list: &List) -> impl Iterator<Item = &V> {
+    pub(super) fn iter(&self, list: &SlotList) -> impl Iterator<Item = &V> {
         let mut next = list.head;
         std::iter::from_fn(move || {
             let slot = self.slots.get(next as usize)?;
