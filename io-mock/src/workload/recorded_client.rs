@@ -40,7 +40,7 @@ const POLLS_BEFORE_CRASH: u64 = 40;
 const CLOSED_AFTER_MICROS: RangeInclusive<u64> = 100..=1_000_000;
 /// When a client is closed during a commit.
 const CLOSED_IN_COMMIT_MICROS: RangeInclusive<u64> = 100..=50_000;
-/// The longest time that a request may take: [`Config::range_timeout`](tikv_core::Config::range_timeout).
+/// The longest time that a request may take: the default of `RequestConfig::range_timeout`.
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 /// More conflicts in a row than are plausible.
 const CONFLICTS_MAX: u32 = 100;

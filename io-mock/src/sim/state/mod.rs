@@ -5,7 +5,7 @@
 //!
 //! Requests travel as [unary calls](crate::sim::state::transport::unary_calls) or in
 //! [batches](crate::sim::state::transport::batch_stream), timestamps on [streams of their
-//! own](crate::sim::state::transport::tso_stream). The [scheduler](crate::sim::state::faults::scheduler) injects
+//! own](crate::sim::state::transport::tso_stream). The scheduler in [`faults`] injects
 //! faults.
 
 mod event_queue;
