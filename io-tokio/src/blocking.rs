@@ -1,4 +1,4 @@
-//! For programs without an async runtime: every call can be waited for.
+//! Blocking calls, for programs without an async runtime.
 //!
 //! ```no_run
 //! use tikv::blocking::{Wait, connect, rows};
@@ -16,7 +16,7 @@
 //! ```
 //!
 //! The types are the same as for async programs, and so are their calls; use [`Wait`] instead of `.await`. Sockets and
-//! background work have threads of their own, which all clients from here share.
+//! background work have threads of their own, which all blocking clients share.
 //!
 //! In a tokio runtime, where a thread must not wait, every function here returns an error. There, await the call.
 //! That includes the threads of `spawn_blocking`, which can use tokio's `Handle::block_on`.
@@ -29,7 +29,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::config::Config;
 
-/// Connects a client of transactions, with every option at its default.
+/// Connects a transactional client with the default options.
 ///
 /// ```no_run
 /// use tikv::blocking::{Wait, connect};
@@ -41,12 +41,12 @@ use crate::config::Config;
 ///
 /// # Errors
 ///
-/// As [`tikv::connect`](crate::grpc::connect); or this is inside of a tokio runtime.
+/// As [`tikv::connect`](crate::connect); or this is inside of a tokio runtime.
 pub fn connect(pd: impl Into<Endpoints>) -> Result<TransactionClient> {
     Config::default().connect_blocking(pd)
 }
 
-/// Connects a client of raw data, with every option at its default.
+/// Connects a raw client with the default options.
 ///
 /// ```no_run
 /// use tikv::blocking::{Wait, connect_raw};
@@ -100,9 +100,9 @@ impl Config {
     }
 }
 
-/// A call that can be waited for.
+/// A call that can block the current thread until it ends.
 pub trait Wait {
-    /// What it returns.
+    /// The result of the call.
     type Output;
 
     /// Waits for the call to end.
@@ -157,7 +157,7 @@ pub fn rows(scan: Scan) -> impl Iterator<Item = Result<KvPair>> {
     })
 }
 
-/// What sockets, timers and background work run on. It lives as long as the process.
+/// The runtime of sockets, timers and background work. It lives as long as the process.
 fn runtime() -> Result<&'static Runtime> {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     if let Some(runtime) = RUNTIME.get() {

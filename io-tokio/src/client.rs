@@ -1,4 +1,4 @@
-//! How clients are connected on this driver.
+//! Connects clients on the tokio driver.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tikv_core::{Endpoints, RawClient, Result, TransactionClient};
 use crate::config::Config;
 use crate::driver::TokioDriver;
 
-/// Connects a client of transactions, with every option at its default. (client-go: `txnkv.NewClient`)
+/// Connects a transactional client with the default options. (client-go: `txnkv.NewClient`)
 ///
 /// ```no_run
 /// # async fn example() -> tikv::Result<()> {
@@ -18,7 +18,7 @@ use crate::driver::TokioDriver;
 ///
 /// # Errors
 ///
-/// No endpoint is valid, or no member of PD answered in time. [`Error::Unsupported`](crate::Error::Unsupported): a
+/// No endpoint is valid, or no member of PD responded in time. [`Error::Unsupported`](crate::Error::Unsupported): a
 /// store is older than TiKV 8.5.
 ///
 /// # Panics
@@ -32,7 +32,7 @@ pub async fn connect(pd: impl Into<Endpoints>) -> Result<TransactionClient> {
     Config::default().connect(pd).await
 }
 
-/// Connects a client of raw data, with every option at its default. (client-go: `rawkv.NewClient`)
+/// Connects a raw client with the default options. (client-go: `rawkv.NewClient`)
 ///
 /// ```no_run
 /// # async fn example() -> tikv::Result<()> {
@@ -58,7 +58,7 @@ pub async fn connect_raw(pd: impl Into<Endpoints>) -> Result<RawClient> {
 }
 
 impl Config {
-    /// Connects a client of transactions with these options. (client-go: `NewKVStore`)
+    /// Connects a transactional client with these options. (client-go: `NewKVStore`)
     ///
     /// ```no_run
     /// use std::time::Duration;
@@ -74,7 +74,7 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// An option or an endpoint is not valid, no member of PD answered in time, or a store is older than TiKV 8.5.
+    /// An option or an endpoint is not valid, no member of PD responded in time, or a store is older than TiKV 8.5.
     ///
     /// # Panics
     ///
@@ -88,7 +88,7 @@ impl Config {
         TransactionClient::connect_on(Arc::new(driver), pd, self.protocol()).await
     }
 
-    /// Connects a client of raw data with these options.
+    /// Connects a raw client with these options.
     ///
     /// ```no_run
     /// # async fn example() -> tikv::Result<()> {

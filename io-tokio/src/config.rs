@@ -39,7 +39,7 @@ pub struct Config {
     ///
     /// An address can name it as well: `tikv://pd0:2379?keyspace=shop`.
     pub keyspace: Option<Keyspace>,
-    /// How long connecting may take in all. Default 10 s.
+    /// The timeout of connecting to the cluster. Default 10 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub connect_timeout: Duration,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
@@ -47,8 +47,7 @@ pub struct Config {
     /// Whether a request whose leader can't be reached goes through another store, or another member of PD. Default off
     /// (client-go: `enable-forwarding`).
     pub forwarding: bool,
-    /// Whether requests with a resource group wait for request units of it. Default on. If it is off, only
-    /// TiKV looks at their group (client-go: `EnableResourceControl`).
+    /// Whether requests with a resource group wait for request units of it. Default on. If it is off, only TiKV applies their group (client-go: `EnableResourceControl`).
     pub resource_control: bool,
     /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then, whatever their
     /// options say, and there is no fair locking. Default off (client-go: the build tag `nextgen`).
@@ -75,7 +74,7 @@ pub struct Config {
     pub metrics: MetricsConfig,
 }
 
-/// How metrics are named. Each client hands them to the recorder that the application has installed for the crate
+/// The names of metrics. Each client passes its metrics to the recorder that the application has installed for the crate
 /// `metrics`; without one they are lost.
 #[cfg(feature = "metrics")]
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,7 +111,7 @@ impl Default for MetricsConfig {
     serde(default, deny_unknown_fields)
 )]
 pub struct GrpcConfig {
-    /// How many connections are kept to each store. Default 4
+    /// The number of connections to each store. Default 4
     /// (client-go: `grpc-connection-count`).
     ///
     /// They form `max(1, min(worker threads, connections / 2))` groups, or one if
@@ -120,32 +119,32 @@ pub struct GrpcConfig {
     /// If a group cannot connect, its requests do not move to another group.
     /// For a busy client on many cores, use two connections per worker thread, up to the limit of 64.
     pub connections: usize,
-    /// How many requests travel in one message at most. Default 128 (client-go: `max-batch-size`).
+    /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).
     pub max_batch_size: usize,
-    /// How many requests may be sent on a connection and not answered yet. Others wait. Those of
+    /// The maximum number of requests in flight on a connection. Others wait. Requests with
     /// [`Priority::High`](tikv_core::Priority::High), and those that take or release locks, neither wait nor
     /// count. Default none: no limit (client-go: `max-concurrency-request-limit`).
     pub max_in_flight: Option<usize>,
-    /// How requests to TiKV are compressed. Default [`Compression::None`]
+    /// The compression of requests to TiKV. Default [`Compression::None`]
     /// (client-go: `grpc-compression-type`).
     ///
     /// Whether TiKV compresses its responses is its own setting, `server.grpc-compression-type`.
     pub compression: Compression,
-    /// How long an attempt to connect may take, until the server's first HTTP/2 frame. Default 5 s.
+    /// The timeout of one attempt to connect, up to the server's first HTTP/2 frame. Default 5 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub connect_timeout: Duration,
-    /// How long a connection in use may receive nothing before a keepalive ping is sent. Default 10 s
+    /// The time for which a connection in use may receive nothing before a keepalive ping is sent. Default 10 s
     /// (client-go: `grpc-keepalive-time`). Below 5 s, PD may close a quiet connection for too many pings.
     ///
     /// A stream to a store that is silent for this long gets an empty request, too, because a proxy responds to
     /// pings itself.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub keepalive_interval: Duration,
-    /// How long a connection may make no progress after a ping. On Linux, also how long sent bytes may stay
+    /// The time for which a connection may make no progress after a ping. On Linux, it also limits how long sent bytes may stay
     /// unacknowledged (`TCP_USER_TIMEOUT`). Default 3 s (client-go: `grpc-keepalive-timeout`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub keepalive_timeout: Duration,
-    /// After how much time without a request connections are closed. They open again with the next
+    /// The time without a request after which connections are closed. They open again with the next
     /// one. Default 3 min.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub idle_timeout: Duration,
@@ -168,7 +167,7 @@ pub struct GrpcConfig {
     pub address_map: BTreeMap<String, String>,
 }
 
-/// How messages are compressed.
+/// The compression of messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 #[cfg_attr(
@@ -177,10 +176,10 @@ pub struct GrpcConfig {
     serde(rename_all = "snake_case")
 )]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
-    /// With gzip. Needs the feature `gzip` of this crate, which is on by default.
+    /// gzip. Needs the feature `gzip` of this crate, which is on by default.
     Gzip,
 }
 
@@ -260,7 +259,7 @@ impl Config {
         self
     }
 
-    /// The part that the protocol uses.
+    /// Returns the options that the core uses.
     pub(crate) fn protocol(self) -> ProtocolConfig {
         let mut config = ProtocolConfig::default();
         config.keyspace = self.keyspace;
@@ -278,7 +277,7 @@ impl Config {
         config
     }
 
-    /// Checks that the options make sense together. Connecting does this, too.
+    /// Checks that the options are valid and consistent. Connecting does this, too.
     ///
     /// # Errors
     ///
@@ -317,7 +316,7 @@ impl Config {
                 "grpc.compression needs the feature `gzip`, which is not enabled".into(),
             );
         }
-        // HTTP/2 knows no larger window, and a smaller one than its default helps nobody.
+        // HTTP/2 allows no larger window, and one below its default has no use.
         if !(65_535..=0x7FFF_FFFF).contains(&grpc.window_bytes) {
             return refused(format!(
                 "grpc.window_bytes is {}, the range is 65535 to 2147483647",

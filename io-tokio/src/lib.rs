@@ -11,22 +11,21 @@
 //! # }
 //! ```
 //!
-//! This crate runs the protocol of `tikv-core` on tokio and gRPC, and exports what an application
-//! needs of it. No type of tokio or tonic is in its everyday API.
+//! This crate runs the protocol of `tikv-core` on tokio and gRPC, and re-exports the parts that applications need. No type of tokio or tonic is in its everyday API.
 //!
 //! Most programs need only the crate root. The rest is in modules by subject:
 //!
 //! | module | contains |
 //! |---|---|
-//! | [`error`] | what the variants of [`Error`] carry |
+//! | [`error`] | the details of an [`Error`] |
 //! | [`config`] | the sections of [`Config`] |
 //! | [`regions`] | the regions of a cluster |
 //! | [`gc`] | garbage collection |
 //! | [`request`] | any request to TiKV, TiFlash or PD |
-//! | [`interceptor`] | code that sees each request |
+//! | [`interceptor`] | hooks that observe each request |
 //! | [`buffer`] | the writes of a transaction, for builders of databases |
 //! | [`codec`] | numbers and bytes in keys, so that they keep their order |
-//! | [`stats`] | what a driver holds and has done |
+//! | [`stats`] | statistics of calls and of the driver |
 //! | `blocking` | for programs without an async runtime; with the feature of that name |
 //! | [`driver`] | clients that share connections, other runtimes |
 //!
@@ -99,19 +98,19 @@ pub use tikv_core::error;
 pub use tikv_core::interceptor;
 pub use tikv_core::txn::buffer;
 
-/// The regions and stores of a cluster, for builders of databases. Begin at `regions()` of a client.
+/// The regions and stores of a cluster, for builders of databases. Start with `regions()` of a client.
 pub mod regions {
     pub use tikv_core::{
         Engine, Liveness, Peer, Progress, RangeTask, Region, RegionEpoch, Regions, Split, Store,
     };
 }
 
-/// Garbage collection. Begin at `gc()` of a client.
+/// Garbage collection. Start with `gc()` of a client.
 pub mod gc {
     pub use tikv_core::{Barrier, Gc, GcReport, GcRun, GcWorker};
 }
 
-/// Any request to TiKV, TiFlash or PD, for builders of databases. Begin at `send` of a client, or of its `pd()`.
+/// Any request to TiKV, TiFlash or PD, for builders of databases. Start with `send` of a client, or of its `pd()`.
 ///
 /// The messages in `proto` are those of TiKV. They change with it, whatever the version of this crate.
 pub mod request {

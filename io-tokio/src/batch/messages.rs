@@ -111,7 +111,7 @@ fn http_request<M: RawMessage>(
 /// Splits an HTTP body into gRPC messages. A message within one chunk is a slice of it.
 #[derive(Default)]
 struct Splitter {
-    /// What is left of the last chunk.
+    /// The rest of the last chunk.
     chunk: Bytes,
     /// The beginning of a message, from earlier chunks.
     partial: BytesMut,

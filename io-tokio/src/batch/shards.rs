@@ -1,10 +1,10 @@
 //! Divides the connections to one store among several pools, so that threads do not all take the same lock.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::pool::{Pool, PoolStats};
 use crate::config::GrpcConfig;
-use crate::runtime::thread;
 
 /// While one connection of a pool is stalled or broken, its requests use another.
 const CONNECTIONS_MIN: usize = 2;
@@ -29,7 +29,7 @@ impl Shards {
 
     /// The pool of the calling thread.
     pub(crate) fn local(&self) -> &Arc<Pool> {
-        &self.0[thread::index(self.0.len())]
+        &self.0[thread_index(self.0.len())]
     }
 
     pub(crate) fn find(&self, id: u64) -> Option<&Arc<Pool>> {
@@ -57,6 +57,21 @@ fn sizes(config: &GrpcConfig, workers: usize) -> impl Iterator<Item = usize> {
         None => workers.min(config.connections / CONNECTIONS_MIN).max(1),
     };
     (0..pools).map(move |pool| (config.connections + pool) / pools)
+}
+
+/// The index of the calling thread's pool. Threads are numbered for the whole process, so beside other
+/// runtimes the workers may be spread unevenly.
+fn thread_index(count: usize) -> usize {
+    // Threads that run tasks are numbered separately, so that the main thread leaves no gap among them.
+    static WORKERS: AtomicUsize = AtomicUsize::new(0);
+    static OTHERS: AtomicUsize = AtomicUsize::new(0);
+    thread_local! {
+        static THREAD: usize = match tokio::task::try_id() {
+            Some(_) => WORKERS.fetch_add(1, Ordering::Relaxed),
+            None => OTHERS.fetch_add(1, Ordering::Relaxed),
+        };
+    }
+    THREAD.with(|thread| thread % count)
 }
 
 #[cfg(test)]

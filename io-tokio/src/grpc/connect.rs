@@ -22,9 +22,9 @@ use crate::net::tcp::Tcp;
 use crate::net::tls::Tls;
 use crate::runtime::tasks::{Tasks, catch_panic};
 
-/// After how long without a result another attempt to connect begins.
+/// The time without a result after which another attempt to connect begins.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
-/// How many attempts run beside each other.
+/// The maximum number of concurrent attempts.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Makes the connections of a driver, and the headers of their calls.
@@ -121,7 +121,7 @@ impl Dialer {
     }
 
     /// TLS is used when the driver has been given an authority to trust, and never otherwise: a
-    /// URL that asks for it then is an error, not a plain connection.
+    /// URL that requires it then is an error, not a plain connection.
     fn parse(&self, address: &str) -> Result<(Address, Uri), String> {
         let is_tls = self.tls.is_some();
         if !is_tls && address.starts_with("https://") {
@@ -162,7 +162,7 @@ impl Dialer {
 
         use crate::config::Compression;
 
-        // Whether responses are compressed is up to the store. `pool::messages` accepts the same encodings.
+        // Whether responses are compressed is up to the store. `batch::messages` accepts the same encodings.
         let client = connection.client();
         let client = client.accept_compressed(CompressionEncoding::Gzip);
         match self.config.compression {

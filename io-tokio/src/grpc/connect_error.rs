@@ -35,7 +35,7 @@ impl ConnectStage {
 pub(crate) struct ConnectFailure {
     pub(crate) error: io::Error,
     pub(crate) stage: ConnectStage,
-    /// The address that was used in place of the server's own.
+    /// The address that was used instead of the server's own.
     pub(crate) mapped: Option<Address>,
     /// Whether any connection of the driver has succeeded.
     pub(crate) has_connected: bool,

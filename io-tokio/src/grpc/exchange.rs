@@ -1,5 +1,4 @@
-//! A stream on which a server answers each request with one response. Only the next request is sent after a
-//! response, so nothing has to say which request a response belongs to.
+//! A stream with one response for each request. Only one request is in flight, so responses need no id.
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -11,7 +10,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::connection::Connection;
 use super::raw_codec::RawCodec;
 
-/// An open stream. Dropped, it ends.
+/// An open stream. Dropping it ends it.
 #[derive(Debug)]
 pub(crate) struct Exchange {
     requests: UnboundedSender<Bytes>,

@@ -7,9 +7,9 @@ use bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// How much room a write buffer starts with. Most frames of point requests fit in.
+/// The initial capacity of a write buffer. Most frames of point requests fit in.
 const WRITE_BUFFER_BYTES: usize = 8 * 1024;
-/// Each message goes to the connection before the next one is asked for. Otherwise a connection without send
+/// Each message goes to the connection before the next one is polled. Otherwise a connection without send
 /// capacity would look idle, and requests would wait for it while the others are free.
 const WRITE_THRESHOLD_BYTES: usize = 1;
 /// Shorter responses are copied: a slice would keep the read buffer of its stream in memory.
@@ -17,7 +17,7 @@ const COPIED_BELOW: usize = 64 * 1024;
 
 /// A message that can be copied into the write buffer of a stream.
 pub(crate) trait RawMessage: Send + Sync + 'static {
-    /// How many bytes `put` writes.
+    /// The number of bytes that `put` writes.
     fn len(&self) -> usize;
     /// Writes the message.
     fn put(self, buf: &mut EncodeBuf<'_>);
@@ -103,7 +103,7 @@ mod tests {
     fn a_message_goes_to_the_connection_before_the_next_is_asked_for() {
         let mut first = Some(Bytes::from_static(b"frame"));
         let messages = futures_util::stream::poll_fn(|_| {
-            Poll::Ready(Some(Ok(first.take().expect("only one is asked for"))))
+            Poll::Ready(Some(Ok(first.take().expect("only one is polled"))))
         });
         let body = pin!(EncodeBody::new_client(
             RawCodec::<Bytes>::new(),

@@ -1,6 +1,6 @@
 //! The timestamp stream of one member of PD, or of one server of the timestamp microservice.
 //!
-//! Who asks for how many timestamps, and who gets which, is decided by [`TsoBatcher`]; this file
+//! [`TsoBatcher`] forms the batches and assigns the timestamps; this file
 //! gives it a lock, a clock and a task. The task exists while a caller waits or the stream is in
 //! use: it owns the stream and watches the deadlines.
 
@@ -16,7 +16,6 @@ use prost::Message;
 use tikv_core::driver::{
     Endpoint, Instant, Reply, Responder, TransportError, TsoGroup, TsoRequest,
 };
-use tikv_core::planted_bug::{Bug, is_planted};
 use tikv_core::tso::{TsoBatcher, TsoConfig, TsoDone, TsoGrant, TsoRejected, TsoTicket};
 use tikv_proto::{pdpb, tsopb};
 use tokio::sync::Notify;
@@ -43,10 +42,10 @@ pub(crate) struct TsoStream {
     clock: Clock,
     tasks: Tasks,
     idle_timeout: Duration,
-    /// How long PD may take to answer before its stream is given up.
+    /// The time without a response after which the stream is closed.
     batch_timeout: Duration,
     state: Mutex<TsoState>,
-    /// Notified when a deadline is earlier than the task knows.
+    /// Notified when a deadline is earlier than `wake_at`.
     earlier: Notify,
 }
 
@@ -118,7 +117,7 @@ impl TsoStream {
             && (own, server) == (to, &request.url)
     }
 
-    /// Asks for a timestamp. The reply comes at the request's deadline at the latest.
+    /// Requests a timestamp. The reply comes at the request's deadline at the latest.
     pub(crate) fn push(
         self: &Arc<Self>,
         request: &TsoRequest,
@@ -141,7 +140,7 @@ impl TsoStream {
                 }
                 Err(TsoRejected(waiter, error)) => {
                     drop(state);
-                    waiter.answer(Err(error));
+                    waiter.complete(Err(error));
                     return None;
                 }
             }
@@ -159,7 +158,7 @@ impl TsoStream {
         Some(ticket)
     }
 
-    /// Takes a request back that nobody waits for any more.
+    /// Cancels a request.
     pub(crate) fn cancel(&self, ticket: TsoTicket) {
         let mut state = self.lock();
         let cancelled = state.batcher.cancel(ticket);
@@ -171,12 +170,12 @@ impl TsoStream {
         drop(cancelled);
     }
 
-    /// Ends everything that is waited for.
+    /// Fails all pending requests.
     pub(crate) fn close(&self) {
         self.change(|batcher, done| batcher.close(done));
     }
 
-    /// How many requests wait, and how many batches are under way.
+    /// The number of queued requests and of batches in flight.
     pub(crate) fn pending(&self) -> usize {
         let state = self.lock();
         state.batcher.queued() + state.batcher.outstanding()
@@ -192,7 +191,6 @@ impl TsoStream {
                 biased;
                 ended = catch_panic(self.run_stream(&life, &mut used, &mut has_received)) => match ended {
                     Ok(error) => error,
-                    Err(_) if is_planted(Bug::StreamPanicNotReported) => return,
                     Err(panic) => status::broken(self.channel.address(), panic),
                 },
                 end = self.watch() => match end {
@@ -226,7 +224,7 @@ impl TsoStream {
         }
     }
 
-    /// Sends and receives until the stream ends, and says how it ended.
+    /// Sends and receives until the stream ends, and returns the cause.
     async fn run_stream(
         self: &Arc<Self>,
         life: &StreamGuard,
@@ -259,13 +257,13 @@ impl TsoStream {
         };
         let request = tonic::Request::from_parts(metadata, Default::default(), batches);
         let (path, codec) = (PathAndQuery::from_static(path), RawCodec::<Bytes>::new());
-        // As on any stream, the answer's headers may come with the first answer only.
-        let mut answers = match connection.client().streaming(request, path, codec).await {
+        // As on any stream, the headers may arrive only with the first response.
+        let mut responses = match connection.client().streaming(request, path, codec).await {
             Ok(response) => response.into_inner(),
             Err(status) => return failed(status),
         };
         loop {
-            match answers.message().await {
+            match responses.message().await {
                 Ok(Some(bytes)) => {
                     if let Err(error) = self.receive(bytes) {
                         return error;
@@ -298,8 +296,8 @@ impl TsoStream {
             message: message.into(),
         };
         // `tsopb.TsoResponse` has the same fields, and more that are not needed.
-        let answer = pdpb::TsoResponse::decode(bytes).map_err(|e| unreadable(e.to_string()))?;
-        if let Some(error) = answer.header.and_then(|header| header.error)
+        let response = pdpb::TsoResponse::decode(bytes).map_err(|e| unreadable(e.to_string()))?;
+        if let Some(error) = response.header.and_then(|header| header.error)
             && error.r#type != pdpb::ErrorType::Ok as i32
         {
             return Err(TransportError::Status {
@@ -308,19 +306,18 @@ impl TsoStream {
                 message: error.message.into(),
             });
         }
-        let timestamp = answer.timestamp.unwrap_or_default();
+        let timestamp = response.timestamp.unwrap_or_default();
         let grant = TsoGrant {
             physical: timestamp.physical,
             logical: timestamp.logical,
-            count: answer.count,
+            count: response.count,
             suffix_bits: timestamp.suffix_bits,
         };
         self.change(|batcher, done| batcher.on_reply(grant, done))
             .map_err(|error| unreadable(error.to_string()))
     }
 
-    /// Ends what has passed its deadline, until the stream must be given up (with the error) or
-    /// is needed no longer (without one).
+    /// Fails the requests that pass their deadline. Returns an error if the stream must be closed, or `None` if it is idle.
     async fn watch(&self) -> Option<TransportError> {
         loop {
             let now = self.clock.now();
@@ -339,8 +336,8 @@ impl TsoStream {
                     state.streaming = false;
                     return None;
                 }
-                // A batch that begins later is also given up later, so that its timeout need not
-                // wake this task: looking this often is enough.
+                // A batch that begins later also times out later, so that its timeout need not
+                // wake this task: checking this often is enough.
                 let look_at = match state.batcher.next_deadline() {
                     Some(at) => at,
                     None if used => now + self.batch_timeout.min(self.idle_timeout),
@@ -374,7 +371,7 @@ impl TsoStream {
         }
         for (waiter, sent) in late {
             let address = self.channel.address().clone();
-            waiter.answer(Err(TransportError::Deadline { address, sent }));
+            waiter.complete(Err(TransportError::Deadline { address, sent }));
         }
     }
 
@@ -408,14 +405,14 @@ impl TsoState {
 }
 
 impl TimestampWaiter {
-    fn answer(self, result: Result<tikv_core::Timestamp, TransportError>) {
+    fn complete(self, result: Result<tikv_core::Timestamp, TransportError>) {
         self.reply.complete(Reply::Timestamp(result));
     }
 }
 
 fn deliver(done: Vec<TsoDone<TimestampWaiter>>) {
     for done in done {
-        done.completion.answer(done.result);
+        done.completion.complete(done.result);
     }
 }
 
@@ -447,7 +444,7 @@ fn encode_request(cluster_id: u64, group: Option<TsoGroup>, count: u32) -> Bytes
     request.into()
 }
 
-/// What the stream is to send.
+/// The outgoing batches of a stream.
 struct Batches {
     oracle: Arc<TsoStream>,
     outgoing: Outgoing,

@@ -1,5 +1,5 @@
 //! The connection to one address for requests that BatchCommands does not carry: those to PD and TiFlash,
-//! a few to TiKV, and those that are answered by a stream. The timestamp stream opens on it, too.
+//! a few to TiKV, and those with a streaming response. The timestamp stream opens on it, too.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::runtime::tasks::{Tasks, catch_panic};
 
 /// The least time between a failed attempt to connect and the next one.
 const CONNECT_BACKOFF: Duration = Duration::from_millis(100);
-/// A connection that has not answered for so long may be dead.
+/// A connection that has not responded for this long may be dead.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 type Connecting = BoxFuture<'static, Result<Connection, TransportError>>;
@@ -47,7 +47,7 @@ struct UnaryState {
     connecting: Option<Shared<Connecting>>,
     /// A stream of the connection that waits for its next request.
     exchange: Option<Exchange>,
-    /// When the connection was asked for last.
+    /// The time of the last use of the connection.
     used_at: Option<Instant>,
     /// Whether a task closes the connection when it is idle.
     is_watched: bool,
@@ -69,7 +69,7 @@ impl UnaryState {
 pub(crate) struct UnaryRequest {
     pub(crate) path: &'static str,
     pub(crate) body: Bytes,
-    /// Whether a store answers it. PD does not know compressed messages.
+    /// Whether it goes to a store. PD does not accept compressed messages.
     pub(crate) to_store: bool,
     /// The server for which the one at the other end forwards it.
     pub(crate) forward_to: Option<Arc<Endpoint>>,
@@ -85,7 +85,7 @@ impl UnaryChannel {
         }
     }
 
-    /// Where the connection goes.
+    /// The address of the server.
     pub(crate) fn address(&self) -> &Arc<str> {
         &self.address
     }
@@ -143,7 +143,7 @@ impl UnaryChannel {
         Ok(response)
     }
 
-    /// Sends a request that is answered by a stream, which must begin before the deadline.
+    /// Sends a request whose response is a stream, which must begin before the deadline.
     pub(crate) async fn open(
         self: &Arc<Self>,
         request: UnaryRequest,
@@ -284,7 +284,7 @@ impl UnaryChannel {
         }
     }
 
-    /// Has the next request use another connection. Open calls continue on this one.
+    /// Makes the next request use another connection. Open calls continue on this one.
     pub(crate) fn discard(&self, connection: &Connection) {
         let mut state = self.lock();
         if state.uses(connection) {

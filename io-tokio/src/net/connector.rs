@@ -61,7 +61,7 @@ impl Connector {
     /// responds, `open` is called again each second, five times at most, and the first result counts. An error or a panic
     /// fails one attempt to connect.
     ///
-    /// The client drops a stream to give it up, and repeats its requests on another one. A dropped stream should discard
+    /// The client drops a stream to abandon it, and repeats its requests on another one. A dropped stream should discard
     /// what it has not delivered, or a repeated raw write may be applied late. Streams from [`Target::connect_tcp`] do.
     pub fn new<F, S>(open: impl Fn(Target) -> F + Send + Sync + 'static) -> Self
     where
@@ -78,7 +78,7 @@ impl Connector {
         }
     }
 
-    /// Calls `add` before each gRPC call, in place of an earlier function. It must not block. If it fails, the call is
+    /// Calls `add` before each gRPC call, replacing an earlier function. It must not block. If it fails, the call is
     /// not sent. The client retries as after a failed connection, and its error has the cause.
     ///
     /// Most requests share a few long streams, each of which is one call. A new header value, such as a renewed token,
@@ -164,7 +164,7 @@ impl Target {
         &self.address
     }
 
-    /// How long sent bytes may stay unacknowledged before the stream should fail: the value for `TCP_USER_TIMEOUT`. It is
+    /// The time for which sent bytes may stay unacknowledged before the stream should fail: the value for `TCP_USER_TIMEOUT`. It is
     /// [`keepalive_timeout`](crate::config::GrpcConfig::keepalive_timeout).
     pub fn user_timeout(&self) -> Duration {
         self.tcp.user_timeout()

@@ -1,4 +1,4 @@
-//! What a gRPC status, or a connection that fails, means to the core.
+//! Converts gRPC statuses and connection failures to the core's errors.
 //!
 //! A status that the server has sent is a [`TransportError::Status`]. One that was made in this process
 //! is a broken connection.
@@ -50,7 +50,7 @@ pub(crate) fn broken(address: &Arc<str>, message: Arc<str>) -> TransportError {
     }
 }
 
-/// Why a stream has ended, for everything that was in flight on it.
+/// The error for all requests in flight on a stream that has ended.
 pub(crate) fn end_reason(status: &Status) -> Arc<str> {
     match status.code() {
         _ if is_local_error(status) => text(status),
@@ -59,7 +59,7 @@ pub(crate) fn end_reason(status: &Status) -> Arc<str> {
     }
 }
 
-/// Why a connection could not be made, without the address.
+/// The cause of a failure to connect, without the address.
 pub(crate) fn reason(error: &TransportError) -> Arc<str> {
     match error {
         TransportError::Address { message, .. }
@@ -69,8 +69,7 @@ pub(crate) fn reason(error: &TransportError) -> Arc<str> {
     }
 }
 
-/// Why it failed: the system's error if there is one, for what the layers above it say is only that
-/// it failed.
+/// The cause of a failure: the system's error if there is one, because the layers above add no detail.
 pub(crate) fn cause(error: &(dyn std::error::Error + 'static)) -> Arc<str> {
     match io_error(error) {
         Some(error) => error.to_string().into(),
@@ -102,7 +101,7 @@ fn chain(error: &(dyn std::error::Error + 'static)) -> Arc<str> {
     line.into()
 }
 
-/// How the messages of the statuses begin that tonic makes, without a source, for a response that is cut off or has
+/// The prefixes of the statuses that tonic creates, without a source, for a response that is cut off or has
 /// no status.
 const NO_STATUS: [&str; 3] = [
     "protocol error: missing grpc-status",

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tikv_core::driver::Instant;
 
-/// Tells the time since it was made.
+/// Measures the time since its creation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     start: tokio::time::Instant,

@@ -1,12 +1,11 @@
 //! The deadlines of everything in flight at one endpoint, behind one timer.
 //!
 //! Nearly every deadline passes long after its request has ended. So nothing is sorted and no
-//! timer is armed per request: entering and leaving is a matter of one slot, and all slots are
-//! looked through when the earliest of them may have passed.
+//! timer is armed per request: insertion and removal change one slot, and all slots are scanned when the earliest of them may have passed.
 
 use tikv_core::driver::Instant;
 
-/// Deadlines with what is to be done when they pass.
+/// Deadlines, each with a value that identifies its request.
 #[derive(Debug)]
 pub(crate) struct Deadlines<K> {
     slots: Vec<Option<(Instant, K)>>,
@@ -45,12 +44,12 @@ impl<K: Copy> Deadlines<K> {
         }
     }
 
-    /// When to look for passed deadlines: at the earliest, or before.
+    /// A time that is not after the earliest deadline.
     pub(crate) fn first(&self) -> Instant {
         self.first
     }
 
-    /// What has passed. It stays in its slot until it is removed.
+    /// The values whose deadlines have passed. They stay in their slots until they are removed.
     pub(crate) fn passed(&mut self, now: Instant) -> Vec<K> {
         if self.first > now {
             return Vec::new();

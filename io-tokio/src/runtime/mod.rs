@@ -3,6 +3,5 @@
 pub(crate) mod clock;
 pub(crate) mod deadlines;
 pub(crate) mod tasks;
-pub(crate) mod thread;
 pub(crate) mod timers;
 pub(crate) mod writer;

@@ -99,6 +99,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Tasks {
 
 /// Turns a panic in a library or in a hook of the application into an error, so that the task can report its end.
 pub(crate) async fn catch_panic<T>(future: impl Future<Output = T>) -> Result<T, Arc<str>> {
+    tikv_core::plant!(StreamPanicNotReported => Ok(future.await));
     let ended = AssertUnwindSafe(future).catch_unwind().await;
     ended.map_err(|panic| panic_message(&*panic))
 }

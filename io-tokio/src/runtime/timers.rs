@@ -1,56 +1,19 @@
 //! The sleeps of one driver, behind one task. A sleep that is cancelled leaves nothing behind.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use futures_util::future::join_all;
 use tikv_core::driver::{Instant, Reply, Responder};
 use tokio::sync::Notify;
 
 use super::clock::Clock;
-use super::thread;
 
-/// A queue for each worker thread, because every commit starts a sleep.
+/// The sleeps, ordered by their end.
 #[derive(Debug)]
-pub(crate) struct Timers(Box<[TimerQueue]>);
-
-impl Timers {
-    pub(crate) fn new(clock: Clock, workers: usize) -> Arc<Self> {
-        Arc::new(Timers(
-            (0..workers).map(|_| TimerQueue::new(clock)).collect(),
-        ))
-    }
-
-    /// Answers at `until`; at once if the driver is closed. Returns the number of the sleep, which names its queue.
-    pub(crate) fn start(&self, until: Instant, reply: Responder) -> u64 {
-        let queue = thread::index(self.0.len());
-        self.0[queue].start(until, reply) * self.0.len() as u64 + queue as u64
-    }
-
-    /// Cancels a sleep, from any thread.
-    pub(crate) fn cancel(&self, until: Instant, number: u64) {
-        let queues = self.0.len() as u64;
-        self.0[(number % queues) as usize].cancel(until, number / queues);
-    }
-
-    /// Ends every sleep now, and all later ones at once.
-    pub(crate) fn close(&self) {
-        self.0.iter().for_each(TimerQueue::close);
-    }
-
-    /// Answers each sleep in time, for as long as it is polled.
-    pub(crate) async fn run(&self) {
-        join_all(self.0.iter().map(TimerQueue::run)).await;
-    }
-}
-
-/// Sleeps by when they end.
-#[derive(Debug)]
-#[repr(align(128))] // Two queues share no cache line.
-struct TimerQueue {
+pub(crate) struct Timers {
     clock: Clock,
     state: Mutex<TimersState>,
-    /// Called when a sleep ends before the task would look.
+    /// Notified when a new sleep ends before `wake_at`.
     earlier: Notify,
 }
 
@@ -63,9 +26,9 @@ struct TimersState {
     closed: bool,
 }
 
-impl TimerQueue {
-    fn new(clock: Clock) -> Self {
-        TimerQueue {
+impl Timers {
+    pub(crate) fn new(clock: Clock) -> Self {
+        Timers {
             clock,
             state: Mutex::new(TimersState {
                 sleeps: BTreeMap::new(),
@@ -77,7 +40,8 @@ impl TimerQueue {
         }
     }
 
-    fn start(&self, until: Instant, reply: Responder) -> u64 {
+    /// Replies at `until`, or at once if the driver is closed. Returns the number of the sleep.
+    pub(crate) fn start(&self, until: Instant, reply: Responder) -> u64 {
         let mut state = self.lock();
         if state.closed {
             drop(state);
@@ -96,13 +60,14 @@ impl TimerQueue {
         number
     }
 
-    fn cancel(&self, until: Instant, number: u64) {
+    pub(crate) fn cancel(&self, until: Instant, number: u64) {
         let cancelled = self.lock().sleeps.remove(&(until, number));
         // Not under the lock: it may wake a task.
         drop(cancelled);
     }
 
-    fn close(&self) {
+    /// Ends every sleep now, and all later ones at once.
+    pub(crate) fn close(&self) {
         let sleeps = {
             let mut state = self.lock();
             state.closed = true;
@@ -113,7 +78,8 @@ impl TimerQueue {
         }
     }
 
-    async fn run(&self) {
+    /// Ends each sleep on time, for as long as it is polled.
+    pub(crate) async fn run(&self) {
         loop {
             let now = self.clock.now();
             let (due, next) = {
@@ -144,6 +110,8 @@ impl TimerQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use futures_util::FutureExt;
     use tikv_core::driver::{Action, Driver, Io, Task, Ticket, Why};
 
@@ -171,7 +139,7 @@ mod tests {
 
     #[test]
     fn another_thread_cancels_exactly_the_sleep_that_was_dropped() {
-        let timers = Timers::new(Clock::start(), 3);
+        let timers = Arc::new(Timers::new(Clock::start()));
         let driver: Arc<dyn Driver> = timers.clone();
         let io = Io::new(&driver, "test");
         let start = |_| {
@@ -189,8 +157,7 @@ mod tests {
                     .iter_mut()
                     .all(|sleep| sleep.now_or_never().is_none())
             );
-            let queued: usize = timers.0.iter().map(|queue| queue.lock().sleeps.len()).sum();
-            assert_eq!(queued, sleeps.len());
+            assert_eq!(timers.lock().sleeps.len(), sleeps.len());
         }
     }
 }

@@ -14,7 +14,7 @@ use futures_util::task::AtomicWaker;
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
     waker: AtomicWaker,
-    /// Whether something to send has come since the stream last looked.
+    /// Whether a message has been queued since the last poll.
     woken: AtomicBool,
     over: AtomicBool,
 }
@@ -25,14 +25,14 @@ impl Writer {
         self.over.load(Ordering::Acquire)
     }
 
-    /// Has the stream look for something to send.
+    /// Makes the stream poll for a message.
     pub(crate) fn wake(&self) {
         self.woken.store(true, Ordering::Release);
         self.waker.wake();
     }
 }
 
-/// What a stream sends.
+/// The sending half of a stream.
 ///
 /// After a wake-up it first yields once, so that all ready tasks run. Most of them are callers that have just
 /// received a response and send their next request now. These requests then go out in one message, which
@@ -40,18 +40,18 @@ impl Writer {
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     writer: Arc<Writer>,
-    /// The others have had their turn since the stream was woken.
+    /// Other tasks have run since the stream was woken.
     yielded: bool,
 }
 
 impl Outgoing {
-    /// What to send next, if there is anything.
+    /// The next message, if there is one.
     pub(crate) fn poll_next<M>(
         &mut self,
         cx: &mut Context<'_>,
         next: impl FnOnce() -> Option<M>,
     ) -> Poll<Option<M>> {
-        // First the waker, then the looks: what happens in between wakes this task.
+        // The waker is registered before the checks, so that a change in between wakes this task.
         self.writer.waker.register(cx.waker());
         if self.writer.is_over() {
             return Poll::Ready(None);

@@ -41,7 +41,7 @@ impl tikv_core::driver::Span for CallSpan {
     }
 }
 
-/// Hands an event to the application's subscriber.
+/// Passes an event to the application's subscriber.
 #[cfg(feature = "tracing")]
 pub(crate) fn write(event: &Event, is_repeated: bool) {
     use std::fmt::Display;

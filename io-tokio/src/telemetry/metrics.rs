@@ -1,4 +1,4 @@
-//! Hands the figures of the core to the `metrics` facade, and so to the recorder that the application has installed.
+//! Passes the metric events of the core to the `metrics` facade, and so to the recorder that the application has installed.
 //!
 //! Names and labels are those of client-go, so that its dashboards work. An operator finds the table in the book.
 
@@ -17,7 +17,7 @@ macro_rules! metrics {
         /// The metrics of a client, with their full names.
         #[derive(Debug)]
         pub(crate) struct Metrics {
-            /// Those of every series.
+            /// The labels of every series.
             labels: Vec<Label>,
             $( $metric: KeyName, )*
         }
@@ -171,7 +171,7 @@ impl Metrics {
         }
     }
 
-    /// Notes what the log says of stores.
+    /// Updates the metrics of stores from a log event.
     pub(crate) fn on_event(&self, event: &Event) {
         let (store, state) = match event {
             Event::StoreReachable { store, .. } => (store, 0.0),
@@ -182,7 +182,7 @@ impl Metrics {
         set(&self.key(&self.liveness, [], Some(&store)), state);
     }
 
-    /// What the driver holds now. `before` is what it held the last time.
+    /// Sets the gauges of the driver. `before` is the previous reading.
     pub(crate) fn record_driver(&self, now: &IoStats, before: &IoStats) {
         self.gauge(&self.queued, now.queued);
         self.gauge(&self.in_flight, now.in_flight);
@@ -227,7 +227,7 @@ fn raw_label(call: &'static str) -> &'static str {
     }
 }
 
-/// client-go's label of a pause, which is not always its name in errors.
+/// client-go's label of a backoff, which is not always its name in errors.
 fn backoff_label(kind: BackoffKind) -> &'static str {
     match kind {
         BackoffKind::TiflashRpc => "tikvRPC",

@@ -1,12 +1,12 @@
-//! What calls cost, and what a driver holds and has done, in numbers.
+//! Statistics of calls and of the driver.
 
 pub use tikv_core::stats::*;
 
 use crate::batch::pool::PoolStats;
 
-/// What a [`TokioDriver`](crate::driver::TokioDriver) holds right now, and has done so far.
+/// The current queue sizes and task counts of a [`TokioDriver`](crate::driver::TokioDriver), and its totals.
 ///
-/// Requests and answers are those of BatchCommands streams. Unary calls (to PD and TiFlash, and compare-and-swap) count
+/// Requests and responses are those of BatchCommands streams. Unary calls (to PD and TiFlash, and compare-and-swap) count
 /// only as `tasks`. Closing the driver sets all counts to 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -15,9 +15,9 @@ pub struct IoStats {
     pub stores: usize,
     /// Requests that wait to be sent to a store.
     pub queued: usize,
-    /// Requests sent to a store and not answered, cancelled ones too.
+    /// Requests sent to a store that have no response yet, including cancelled ones.
     pub in_flight: usize,
-    /// Requests for timestamps and batches of them that are not answered.
+    /// Queued timestamp requests, and batches of them in flight.
     pub timestamps_pending: usize,
     /// Operations that run in the background.
     pub background: usize,
@@ -27,7 +27,7 @@ pub struct IoStats {
     pub frames: u64,
     /// Requests in those frames.
     pub requests: u64,
-    /// Answers that were waited for.
+    /// Responses that were delivered to a caller.
     pub answers: u64,
 }
 

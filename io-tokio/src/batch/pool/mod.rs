@@ -1,8 +1,7 @@
 //! Connections to one store, and the requests on them.
 //!
-//! What goes where is decided by [`Mux`]; this file gives it a lock, a clock and tasks. Callers push
-//! and cancel, the tasks of the connections (see [`stream`]) pull frames and hand
-//! responses in, and one task watches deadlines and idleness.
+//! [`Mux`] assigns requests to connections; this file gives it a lock, a clock and tasks. Callers push
+//! and cancel, the tasks of the connections (see [`stream`]) take frames and deliver responses, and one task watches deadlines and idleness.
 
 mod probe;
 mod stream;
@@ -45,7 +44,7 @@ pub(crate) struct Pool {
     idle_timeout: Duration,
     tasks: Tasks,
     state: Mutex<PoolState>,
-    /// Notified when a deadline is earlier than the maintenance task knows.
+    /// Notified when a deadline is earlier than `wake_at`.
     earlier: Notify,
 }
 
@@ -78,11 +77,11 @@ pub(crate) struct Submission {
 pub(crate) struct ResponseWaiter {
     reply: Responder,
     queued_at: Instant,
-    /// Its place among the deadlines.
+    /// Its index in the deadlines.
     slot: u32,
 }
 
-/// What is to be done once the lock is released.
+/// The work to do once the lock is released.
 #[derive(Default)]
 struct FollowUps {
     maintain: bool,
@@ -91,7 +90,7 @@ struct FollowUps {
     notify: bool,
 }
 
-/// Requests that have ended, to be answered once the lock is released.
+/// Requests that have ended, to be completed once the lock is released.
 pub(crate) type Ended = Vec<Done<ResponseWaiter>>;
 
 impl Pool {
@@ -146,7 +145,7 @@ impl Pool {
         &self.address
     }
 
-    /// Queues a request. It is answered at its deadline at the latest.
+    /// Queues a request. It ends at its deadline at the latest.
     pub(crate) fn push(self: &Arc<Self>, submission: Submission) -> Option<Ticket> {
         let now = self.clock.now();
         let (pushed, follow_ups) = {
@@ -178,18 +177,18 @@ impl Pool {
         match pushed {
             Ok(ticket) => Some(ticket),
             Err(Rejected(entry, error)) => {
-                entry.completion.answer(Err(error));
+                entry.completion.complete(Err(error));
                 None
             }
         }
     }
 
-    /// Takes a request back that nobody waits for any more.
+    /// Cancels a request.
     pub(crate) fn cancel(self: &Arc<Self>, ticket: Ticket) {
         self.cancel_if(ticket, |_| true);
     }
 
-    /// Takes a request back if it has not been sent, and returns whether it did.
+    /// Cancels a request if it has not been sent, and returns whether it did.
     pub(crate) fn withdraw(self: &Arc<Self>, ticket: Ticket) -> bool {
         self.cancel_if(ticket, |mux| mux.is_queued(ticket))
     }
@@ -223,14 +222,14 @@ impl Pool {
         })
     }
 
-    /// Hands out the responses of a frame. `ended` is memory to be used again.
+    /// Delivers the responses of a frame. `ended` is a reusable buffer.
     pub(crate) fn receive(self: &Arc<Self>, link: Link, frame: &mut SplitFrame, ended: &mut Ended) {
         self.change(ended, |mux, now, ended| {
             mux.handle_frame(now, link, frame, ended)
         });
     }
 
-    /// The connection is open; `writer` is woken when it is its turn to send.
+    /// The connection is open; `writer` is woken when it has a frame to send.
     /// Returns `false` if it is no longer wanted.
     pub(crate) fn on_connected(&self, link: Link, writer: Arc<Writer>) -> bool {
         let mut state = self.lock();
@@ -276,7 +275,7 @@ impl Pool {
         });
     }
 
-    /// Fails everything that is waited for, and all that comes later.
+    /// Fails all pending and all later requests.
     pub(crate) fn close(&self) {
         let mut ended = Vec::new();
         let connections = {
@@ -288,10 +287,10 @@ impl Pool {
         if let Some(connections) = connections {
             connections.stop();
         }
-        answer_all(&mut ended);
+        complete_all(&mut ended);
     }
 
-    /// Watches deadlines until nothing has been asked of the store for a while. Then it closes the
+    /// Watches deadlines until the pool has been idle for `idle_timeout`. Then it closes the
     /// connections.
     async fn run_maintenance(self: Arc<Self>) {
         loop {
@@ -311,8 +310,7 @@ impl Pool {
                     }
                     return;
                 }
-                // While requests are in flight it looks again after as long as it takes to be
-                // idle: more often is of no use.
+                // While requests are in flight one check per `idle_timeout` is enough.
                 let look_at = idle_at.unwrap_or(now + self.idle_timeout);
                 state.wake_at = state.next_deadline().min(look_at);
                 state.wake_at
@@ -326,7 +324,7 @@ impl Pool {
         }
     }
 
-    /// Ends what has passed its deadline.
+    /// Fails the requests that have passed their deadline.
     fn expire(self: &Arc<Self>) {
         let now = self.clock.now();
         let mut late = Vec::new();
@@ -348,11 +346,11 @@ impl Pool {
                 address,
                 sent: cancelled.sent,
             };
-            cancelled.completion.answer(Err(error));
+            cancelled.completion.complete(Err(error));
         }
     }
 
-    /// What the pool holds and has done.
+    /// The current counters.
     pub(crate) fn stats(&self) -> PoolStats {
         let state = self.lock();
         PoolStats {
@@ -363,7 +361,7 @@ impl Pool {
         }
     }
 
-    /// Changes the multiplexer and does what follows from it.
+    /// Changes the multiplexer and runs the follow-up work.
     fn change<R>(
         self: &Arc<Self>,
         ended: &mut Ended,
@@ -379,7 +377,7 @@ impl Pool {
             (result, state.follow_ups(now))
         };
         self.follow_up(follow_ups);
-        answer_all(ended);
+        complete_all(ended);
         result
     }
 
@@ -437,22 +435,22 @@ impl PoolState {
 }
 
 impl ResponseWaiter {
-    fn answer(self, result: Result<Answer, TransportError>) {
+    fn complete(self, result: Result<Answer, TransportError>) {
         let queued_at = self.queued_at;
-        self.reply.complete(Reply::Response(result.map(|answer| {
-            let queued = answer.sent_at - queued_at;
-            Received::new(Payload::Encoded(answer), queued)
+        self.reply.complete(Reply::Response(result.map(|response| {
+            let queued = response.sent_at - queued_at;
+            Received::new(Payload::Encoded(response), queued)
         })));
     }
 }
 
-fn answer_all(ended: &mut Ended) {
+fn complete_all(ended: &mut Ended) {
     for done in ended.drain(..) {
-        done.completion.answer(done.result);
+        done.completion.complete(done.result);
     }
 }
 
-/// What a pool holds and has done.
+/// The counters of a pool.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PoolStats {
     pub(crate) is_connected: bool,

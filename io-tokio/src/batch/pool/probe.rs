@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tikv_core::batch_commands::frame::RequestFrame;
 use tikv_core::batch_commands::mux::Link;
-use tikv_core::planted_bug::{Bug, is_planted};
+use tikv_core::plant;
 
 use super::Pool;
 use crate::runtime::writer::Writer;
@@ -28,6 +28,7 @@ impl StreamProbe {
     /// The probe may wait behind a slow upload or download. So it has the keepalive timeout, or until the last deadline
     /// of the requests before it if that is later.
     pub(super) async fn watch(&self, pool: &Pool, link: Link, writer: &Writer) {
+        plant!(SilentStreamKept => std::future::pending().await);
         let (config, clock) = (pool.dialer.config(), pool.clock);
         let interval = config.keepalive_interval;
         // The start of the silence that was probed, and when the probe expires.
@@ -36,7 +37,6 @@ impl StreamProbe {
             let now = clock.now();
             let silence = pool.silence(link);
             let wake_at = match (silence, probed) {
-                _ if is_planted(Bug::SilentStreamKept) => now + interval,
                 (None, _) => now + interval,
                 (Some(silence), Some((since, expires))) if since == silence.since => {
                     if expires <= now {

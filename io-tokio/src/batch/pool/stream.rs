@@ -13,7 +13,6 @@ use futures_core::Stream;
 use tikv_core::batch_commands::frame::{RequestFrame, SplitFrame};
 use tikv_core::batch_commands::mux::Link;
 use tikv_core::driver::TransportError;
-use tikv_core::planted_bug::{Bug, is_planted};
 use tonic::Request;
 use tonic::codec::EncodeBuf;
 
@@ -33,7 +32,6 @@ pub(crate) async fn run(pool: Arc<Pool>, link: Link, tasks: Tasks) {
     let error = match catch_panic(run_stream(&pool, link, &tasks)).await {
         Ok(Ok(reason)) => status::broken(pool.address(), reason),
         Ok(Err(error)) => return pool.on_connect_failed(link, &status::reason(&error)),
-        Err(_) if is_planted(Bug::StreamPanicNotReported) => return,
         Err(panic) => status::broken(pool.address(), panic),
     };
     pool.on_broken(link, &error);
@@ -75,19 +73,19 @@ async fn receive(
     request: Request<Frames>,
 ) -> Result<Infallible, Arc<str>> {
     let compression = pool.dialer.config().compression;
-    // The headers of a server's answer come with its first frame of answers. Requests do not wait
+    // The response headers arrive with the server's first frame. Requests do not wait
     // for them: the connection pulls them out of `request` meanwhile.
-    let mut answers = Messages::open(connection, PATH, request, compression).await?;
+    let mut responses = Messages::open(connection, PATH, request, compression).await?;
     let mut frame = SplitFrame::default();
     let mut ended = Vec::new();
     loop {
-        let bytes = answers.next().await?;
+        let bytes = responses.next().await?;
         frame.read(bytes).map_err(|error| error.to_string())?;
         pool.receive(link, &mut frame, &mut ended);
     }
 }
 
-/// What a connection is to send.
+/// The outgoing frames of a connection.
 struct Frames {
     pool: Arc<Pool>,
     link: Link,
@@ -128,7 +126,7 @@ impl RawMessage for Frame {
     }
 }
 
-/// The wall clock, from which the server measures the way; 0 if it is of no use.
+/// The wall clock, from which the server measures the network latency; 0 if it is out of range.
 fn unix_ns() -> u64 {
     let since_epoch = SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -21,7 +21,7 @@ use http_body::Frame;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tikv_core::planted_bug::{Bug, is_planted};
+use tikv_core::plant;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tower_service::Service;
@@ -211,7 +211,6 @@ impl http_body::Body for ResponseBody {
 
 /// tonic panics if the details of a status are not Base64. The client does not use them.
 fn remove_details(headers: &mut HeaderMap) {
-    if !is_planted(Bug::StreamPanicNotReported) {
-        headers.remove("grpc-status-details-bin");
-    }
+    plant!(StreamPanicNotReported => ());
+    headers.remove("grpc-status-details-bin");
 }

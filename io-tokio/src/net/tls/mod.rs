@@ -1,4 +1,4 @@
-//! TLS: whom a client trusts, and how it shows who it is.
+//! The TLS options: trusted authorities and the client certificate.
 
 #[cfg(feature = "tls")]
 mod handshake;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 #[cfg(not(feature = "tls"))]
 use super::connector::BoxStream;
 
-/// TLS: which authorities are trusted, and the certificate of the client. All of it in PEM. (client-go: `Security`)
+/// The TLS options: the trusted certificate authorities and the client certificate, all in PEM. (client-go: `Security`)
 ///
 /// Files are read again for each new connection, so certificates can be renewed while the client runs.
 ///
@@ -153,7 +153,7 @@ impl Tls {
         Tls::new(Pem::Bytes(pem.into()))
     }
 
-    /// Shows the certificate in this file to servers that ask for one.
+    /// Presents the client certificate in this file to servers that request one.
     #[must_use]
     pub fn identity_files(
         mut self,
@@ -164,7 +164,7 @@ impl Tls {
         self
     }
 
-    /// Shows this certificate to servers that ask for one.
+    /// Presents this client certificate to servers that request one.
     #[must_use]
     pub fn identity_pem(
         mut self,
@@ -193,7 +193,7 @@ impl Tls {
     }
 }
 
-/// Why a handshake cannot succeed with the present options and certificates.
+/// The reason that a handshake cannot succeed with the present options and certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "tls"), expect(dead_code))]
 pub(crate) enum Rejection {
@@ -211,7 +211,7 @@ impl Rejection {
 }
 
 impl fmt::Debug for Pem {
-    /// Shows no key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Pem::Bytes(bytes) => write!(f, "{} bytes", bytes.len()),

@@ -1,23 +1,10 @@
-//! For drivers, and for clients that share one: [`TokioDriver`], and the interface that it implements.
-//!
-//! ```no_run
-//! use tikv::driver::ProtocolConfig;
-//! use tikv::RawClient;
-//!
-//! # async fn example() -> tikv::Result<()> {
-//! let client = tikv::connect("127.0.0.1:2379").await?;
-//! // On the same connections. Raw data beside transactions needs a keyspace.
-//! let mut config = ProtocolConfig::default();
-//! config.keyspace = Some("cache".into());
-//! let raw = RawClient::connect_on(client.driver(), "127.0.0.1:2379", config);
-//! # let _ = raw.await?;
-//! # Ok(())
-//! # }
-//! ```
+//! The state of a driver: starts each action on the right connection, cancels it, and closes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,13 +12,14 @@ use foldhash::fast::FixedState;
 use futures_util::StreamExt;
 use tikv_core::Result;
 use tikv_core::batch_commands::frame;
+use tikv_core::driver::{
+    Endpoint, Reply, Responder, ResponseStream, Rpc, Ticket, TransportError, TsoGroup, TsoRequest,
+};
 use tikv_core::wire::{Command, Response, encode_request};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
-pub use tikv_core::ProtocolConfig;
-pub use tikv_core::driver::*;
-
+use super::ticket::Started;
 use crate::batch::pool::{Pool, Submission};
 use crate::batch::shards::Shards;
 use crate::config::Config;
@@ -41,85 +29,43 @@ use crate::grpc::unary::{UnaryChannel, UnaryRequest};
 use crate::net::status;
 use crate::runtime::clock::Clock;
 use crate::runtime::tasks::Tasks;
-use crate::runtime::thread;
 use crate::runtime::timers::Timers;
 use crate::telemetry::log;
 #[cfg(feature = "metrics")]
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::stats::IoStats;
 
-/// Runs the protocol on tokio: sockets, timers, tasks.
-///
-/// Clones share their connections. When the last clone is dropped, the driver is
-/// [closed](Self::close) or its runtime ends, everything it has spawned stops, and calls fail with
-/// [`Error::Closed`](tikv_core::Error::Closed).
-///
-/// The futures it makes may be polled by any executor; the sockets live on the tokio runtime that
-/// the driver was made in.
-///
-/// ```no_run
-/// # use std::time::Duration;
-/// # async fn example() -> tikv::Result<()> {
-/// use std::sync::Arc;
-/// use tikv::driver::{ProtocolConfig, TokioDriver};
-/// use tikv::{Config, RawClient};
-///
-/// let driver = TokioDriver::new(&Config::default())?;
-/// let shared = Arc::new(driver.clone());
-/// let client = RawClient::connect_on(shared, "127.0.0.1:2379", ProtocolConfig::default()).await?;
-/// client.put("user/7", "Ada").await?;
-/// println!("connected to {} stores", driver.stats().stores);
-///
-/// // Close the clients first, so that their background work can finish.
-/// client.close(Duration::from_secs(5)).await;
-/// driver.close().await;
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Clone, Debug)]
-// Commits write the reference count in front of it, and all calls read the field.
-#[repr(align(64))]
-pub struct TokioDriver {
-    handle: Arc<DriverHandle>,
-}
-
-/// What there is one of per key.
+/// Connections or streams by their destination.
 type Registry<K, V> = RwLock<hashbrown::HashMap<K, Arc<V>, FixedState>>;
 
-/// Where the connections of a pool go, and for which other store the server there forwards its requests.
+/// The address of a pool, and the store to which that server forwards its requests.
 type PoolKey = (Arc<str>, Option<Arc<str>>);
 
-/// Where the stream goes, the server that allocates, the cluster and, for the microservice, the keyspace group.
+/// The address of the stream, the server that allocates, the cluster and, for the microservice, the keyspace group.
 type OracleKey = (Arc<str>, Arc<str>, u64, Option<TsoGroup>);
 
-/// What clones share. Nothing but clones holds one, so that the last one can tell.
+/// The state that all tasks of a driver share.
 #[derive(Debug)]
-struct DriverHandle {
-    inner: Arc<DriverInner>,
-}
-
-/// What everything that runs shares.
-#[derive(Debug)]
-pub(crate) struct DriverInner {
+pub(super) struct DriverInner {
     pd_timeout: Duration,
     dialer: Arc<Dialer>,
-    pub(crate) runtime: Handle,
-    pub(crate) clock: Clock,
-    /// Tells its connections from those of other drivers, which an endpoint may have been used with.
+    runtime: Handle,
+    pub(super) clock: Clock,
+    /// Distinguishes its connections from those of other drivers that have used the same endpoint.
     id: u64,
-    /// Connections, streams, timers and requests that go alone.
-    pub(crate) io: Tasks,
-    /// Background work of the protocol, a set for each worker thread: each commit spawns a task.
-    background: Box<[Tasks]>,
+    /// Connections, streams, timers and unary requests.
+    pub(super) io: Tasks,
+    /// Background work of the protocol.
+    pub(super) background: Tasks,
     pools: Registry<PoolKey, Shards>,
     channels: Registry<Arc<str>, UnaryChannel>,
     oracles: Registry<OracleKey, TsoStream>,
-    timers: Arc<Timers>,
-    /// Unary calls under way.
+    pub(super) timers: Arc<Timers>,
+    /// Unary calls in flight.
     calls: Mutex<BTreeMap<u64, Option<AbortHandle>>>,
     #[cfg(feature = "metrics")]
-    metrics: Metrics,
-    warnings: log::Throttle,
+    pub(super) metrics: Metrics,
+    pub(super) warnings: log::Throttle,
     /// Numbers pools, oracles and calls.
     next_id: AtomicU64,
     closed: AtomicBool,
@@ -129,12 +75,6 @@ pub(crate) struct DriverInner {
 #[cfg(feature = "metrics")]
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a ticket names, in its two lowest bits.
-const SLEEP: u64 = 0;
-const CALL: u64 = 1;
-const BATCHED: u64 = 2;
-const TIMESTAMP: u64 = 3;
-
 /// The pools of a store, kept with its endpoint.
 struct KeptPools {
     /// The driver that they belong to.
@@ -142,172 +82,36 @@ struct KeptPools {
     shards: Arc<Shards>,
 }
 
-impl TokioDriver {
-    /// A driver on the current tokio runtime, with no connection yet. Of the options it uses those of the
-    /// connections: [`Config::grpc`], [`Config::tls`], [`Config::connector`] and the timeout of [`Config::pd`].
-    /// With the feature `metrics`, it also uses `Config::metrics`. The runtime must have I/O and time enabled.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::InvalidArgument`](tikv_core::Error::InvalidArgument) for a configuration that
-    /// makes no sense.
-    ///
-    /// # Panics
-    ///
-    /// Outside of a tokio runtime.
-    pub fn new(config: &Config) -> Result<Self> {
-        Self::on(Handle::current(), config)
-    }
-
-    /// A driver on this runtime.
-    ///
-    /// ```
-    /// use tikv::Config;
-    /// use tikv::driver::TokioDriver;
-    ///
-    /// let runtime = tokio::runtime::Runtime::new()?;
-    /// let driver = TokioDriver::on(runtime.handle().clone(), &Config::default())?;
-    /// // Connections are opened on first use.
-    /// assert_eq!(driver.stats().stores, 0);
-    /// runtime.block_on(driver.close());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// As [`new`](Self::new).
-    pub fn on(runtime: Handle, config: &Config) -> Result<Self> {
+impl DriverInner {
+    pub(super) fn start(runtime: Handle, config: &Config) -> Result<Arc<Self>> {
         config.validate()?;
         let io = Tasks::new(runtime.clone());
-        let (clock, workers) = (Clock::start(), runtime.metrics().num_workers());
-        let inner = DriverInner {
+        let clock = Clock::start();
+        let inner = Arc::new(DriverInner {
             dialer: Arc::new(Dialer::new(config)?),
             pd_timeout: config.pd.timeout,
-            background: (0..workers).map(|_| io.child().counted_apart()).collect(),
+            background: io.child().counted_apart(),
             io,
             runtime,
-            timers: Timers::new(clock, workers),
+            timers: Arc::new(Timers::new(clock)),
             clock,
             id: random_seed(),
-            pools: RwLock::default(),
-            channels: RwLock::default(),
-            oracles: RwLock::default(),
+            pools: Registry::default(),
+            channels: Registry::default(),
+            oracles: Registry::default(),
             calls: Mutex::default(),
             #[cfg(feature = "metrics")]
             metrics: Metrics::new(&config.metrics),
             warnings: log::Throttle::default(),
             next_id: AtomicU64::new(1),
             closed: AtomicBool::new(false),
-        };
-        let inner = Arc::new(inner);
+        });
         inner.start_timers();
-        Ok(TokioDriver {
-            handle: Arc::new(DriverHandle { inner }),
-        })
+        Ok(inner)
     }
 
-    /// Stops all background tasks and closes every connection. Pending requests, open response streams and all later
-    /// requests fail with [`TransportError::Closed`]. To let commits finish, close the clients first.
-    ///
-    /// # Dropping the future
-    ///
-    /// Once it was polled the driver is closed, but its tasks may not have ended yet.
-    pub async fn close(&self) {
-        let inner = &self.handle.inner;
-        inner.close();
-        // In its last poll, a task may spawn into a set that was already awaited.
-        while let Some(tasks) = inner.background.iter().find(|tasks| tasks.len() > 0) {
-            tasks.wait().await;
-        }
-        inner.io.wait().await;
-    }
-
-    /// What the driver holds right now, and has done so far.
-    pub fn stats(&self) -> IoStats {
-        self.handle.inner.stats()
-    }
-}
-
-impl Driver for TokioDriver {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        let inner = &self.handle.inner;
-        match action {
-            Action::Send(rpc) => inner.send(rpc, reply),
-            Action::Open(rpc) => inner.open(rpc, reply),
-            Action::Timestamp(request) => inner.timestamp(request, &request.url, reply),
-            Action::ForwardedTimestamp { request, via } => inner.timestamp(request, via, reply),
-            Action::Sleep { until, why: _ } => {
-                let number = inner.timers.start(until, reply);
-                Ticket(number << 2 | SLEEP, until.as_nanos())
-            }
-            // A later version of the core asks for something new. The dropped responder fails the call.
-            _ => Ticket::default(),
-        }
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.handle.inner.cancel(ticket);
-    }
-
-    fn withdraw(&self, Ticket(owner, number): Ticket) -> bool {
-        let pool = (owner & 3 == BATCHED).then(|| self.handle.inner.pool(owner >> 2));
-        pool.flatten()
-            .is_some_and(|pool| pool.withdraw(number.into()))
-    }
-
-    fn spawn(&self, task: Task) {
-        let background = &self.handle.inner.background;
-        background[thread::index(background.len())].spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.handle.inner.clock.now()
-    }
-
-    fn seed(&self) -> u64 {
-        random_seed()
-    }
-
-    fn reconnect(&self, store: &Endpoint) {
-        let inner = &self.handle.inner;
-        inner.pools(store, None).reconnect();
-        if let Ok(channel) = inner.channel(store.address()) {
-            channel.reconnect();
-        }
-    }
-
-    fn report(&self, event: &Event) {
-        let is_repeated = self.handle.inner.warnings.is_repeated(event, || self.now());
-        log::write(event, is_repeated);
-        #[cfg(feature = "metrics")]
-        self.handle.inner.metrics.on_event(event);
-    }
-
-    #[cfg(feature = "tracing")]
-    fn span(&self, call: &'static str) -> Option<Arc<dyn tikv_core::driver::Span>> {
-        Some(Arc::new(log::CallSpan::begin(call)?))
-    }
-
-    #[cfg(feature = "metrics")]
-    fn measures(&self) -> bool {
-        true
-    }
-
-    #[cfg(feature = "metrics")]
-    fn measure(&self, measure: &Measure<'_>) {
-        self.handle.inner.metrics.record(measure);
-    }
-}
-
-impl Drop for DriverHandle {
-    fn drop(&mut self) {
-        self.inner.close();
-    }
-}
-
-impl DriverInner {
-    /// Sends a request in a frame if it can, else by itself.
-    fn send(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
+    /// Sends a request on a BatchCommands stream if it can, else as a unary call.
+    pub(super) fn send(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
         let is_batched = rpc.to.accepts_batches();
         let part = is_batched.then(|| frame::encode_part(rpc.context, rpc.command));
         let part = part.flatten();
@@ -322,9 +126,9 @@ impl DriverInner {
         };
         let push = |shards: &Shards| {
             let pool = shards.local();
-            let ticket = pool.push(submission);
-            ticket.map_or(Ticket::default(), |ticket| {
-                Ticket(pool.id() << 2 | BATCHED, ticket.into())
+            let (request, pool) = (pool.push(submission).map(u64::from), pool.id());
+            request.map_or(Ticket::default(), |request| {
+                Started::Batched { pool, request }.into()
             })
         };
         if let Some(via) = rpc.via {
@@ -340,7 +144,7 @@ impl DriverInner {
         }
     }
 
-    /// Sends a request by itself, in a task of its own.
+    /// Sends a unary call in its own task.
     fn call(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
         let channel = match self.channel(rpc.via.unwrap_or(rpc.to).address()) {
             Ok(channel) => channel,
@@ -353,17 +157,17 @@ impl DriverInner {
         let command = rpc.command.clone();
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
         self.run_call(async move {
-            let answer = match command.keeps_stream() {
+            let body = match command.keeps_stream() {
                 true => channel.exchange(request, deadline).await,
                 false => channel.call(request, deadline).await,
             };
-            let response = answer.and_then(|body| decode(&command, body, channel.address()));
+            let response = body.and_then(|body| decode(&command, body, channel.address()));
             reply.complete(Reply::response(response));
         })
     }
 
-    /// Sends a request that is answered by a stream.
-    fn open(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
+    /// Sends a request whose response is a stream.
+    pub(super) fn open(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
         let channel = match self.channel(rpc.via.unwrap_or(rpc.to).address()) {
             Ok(channel) => channel,
             Err(error) => {
@@ -405,7 +209,7 @@ impl DriverInner {
         if let Some(call) = self.calls().get_mut(&id) {
             *call = Some(task);
         }
-        Ticket(CALL, id)
+        Started::Call { id }.into()
     }
 
     fn calls(&self) -> MutexGuard<'_, BTreeMap<u64, Option<AbortHandle>>> {
@@ -413,11 +217,16 @@ impl DriverInner {
     }
 
     /// Gets a timestamp from the server at `to`, which forwards the request if it is for another one.
-    fn timestamp(&self, request: &TsoRequest, to: &Arc<str>, reply: Responder) -> Ticket {
+    pub(super) fn timestamp(
+        &self,
+        request: &TsoRequest,
+        to: &Arc<str>,
+        reply: Responder,
+    ) -> Ticket {
         match self.oracle(request, to) {
-            Ok(oracle) => match oracle.push(request, reply) {
-                Some(ticket) => Ticket(oracle.id() << 2 | TIMESTAMP, ticket.into()),
-                None => Ticket::default(),
+            Ok(oracle) => match (oracle.push(request, reply).map(u64::from), oracle.id()) {
+                (Some(request), stream) => Started::Timestamp { stream, request }.into(),
+                (None, _) => Ticket::default(),
             },
             Err(error) => {
                 reply.complete(Reply::Timestamp(Err(error)));
@@ -426,34 +235,36 @@ impl DriverInner {
         }
     }
 
-    fn cancel(&self, Ticket(owner, number): Ticket) {
-        let id = owner >> 2;
-        match owner & 3 {
-            SLEEP => self.timers.cancel(Instant::from_nanos(number), id),
-            CALL => {
-                let task = self.calls().remove(&number).flatten();
+    pub(super) fn cancel(&self, started: Started) {
+        match started {
+            Started::Sleep { number, until } => self.timers.cancel(until, number),
+            Started::Call { id } => {
+                let task = self.calls().remove(&id).flatten();
                 if let Some(task) = task {
                     task.abort();
                 }
             }
-            BATCHED => {
-                if let Some(pool) = self.pool(id) {
-                    pool.cancel(number.into());
+            Started::Batched { pool, request } => {
+                if let Some(pool) = self.pool(pool) {
+                    pool.cancel(request.into());
                 }
             }
-            _ => {
-                let oracles = self.oracles.read().unwrap_or_else(PoisonError::into_inner);
-                let oracle = oracles.values().find(|oracle| oracle.id() == id).cloned();
+            Started::Timestamp { stream, request } => {
+                let oracles = read(&self.oracles);
+                let oracle = oracles
+                    .values()
+                    .find(|oracle| oracle.id() == stream)
+                    .cloned();
                 drop(oracles);
                 if let Some(oracle) = oracle {
-                    oracle.cancel(number.into());
+                    oracle.cancel(request.into());
                 }
             }
         }
     }
 
-    fn pool(&self, id: u64) -> Option<Arc<Pool>> {
-        let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn pool(&self, id: u64) -> Option<Arc<Pool>> {
+        let pools = read(&self.pools);
         pools.values().find_map(|shards| shards.find(id)).cloned()
     }
 
@@ -462,7 +273,7 @@ impl DriverInner {
     }
 
     /// The connections to a store, whose requests it forwards to another one if that is given.
-    fn pools(&self, to: &Endpoint, forward_to: Option<&Arc<Endpoint>>) -> Arc<Shards> {
+    pub(super) fn pools(&self, to: &Endpoint, forward_to: Option<&Arc<Endpoint>>) -> Arc<Shards> {
         let pool = |connections| {
             Pool::new(
                 self.next_id(),
@@ -497,7 +308,7 @@ impl DriverInner {
     }
 
     /// The connection for unary calls to an address.
-    fn channel(&self, address: &Arc<str>) -> Result<Arc<UnaryChannel>, TransportError> {
+    pub(super) fn channel(&self, address: &Arc<str>) -> Result<Arc<UnaryChannel>, TransportError> {
         self.get_or_make(&self.channels, address, || {
             let (dialer, tasks) = (self.dialer.clone(), self.io.clone());
             Arc::new(UnaryChannel::new(address.clone(), dialer, tasks))
@@ -510,7 +321,7 @@ impl DriverInner {
         to: &Arc<str>,
     ) -> Result<Arc<TsoStream>, TransportError> {
         // There are one or two, and a search needs no key.
-        let known = self.oracles.read().unwrap_or_else(PoisonError::into_inner);
+        let known = read(&self.oracles);
         if let Some(oracle) = known.values().find(|oracle| oracle.serves(request, to)) {
             return Ok(oracle.clone());
         }
@@ -528,38 +339,32 @@ impl DriverInner {
         })
     }
 
-    /// Looks up what there is one of per address, and makes it on first use.
+    /// Looks up an entry of a registry, and creates it on first use.
     fn get_or_make<K: Clone + Eq + std::hash::Hash, V>(
         &self,
         map: &Registry<K, V>,
         key: &K,
         make: impl FnOnce() -> Arc<V>,
     ) -> Result<Arc<V>, TransportError> {
-        let closed = || self.closed.load(Ordering::Acquire);
-        if let Some(found) = map.read().unwrap_or_else(PoisonError::into_inner).get(key) {
+        if let Some(found) = read(map).get(key) {
             return Ok(found.clone());
         }
-        let mut map = map.write().unwrap_or_else(PoisonError::into_inner);
-        // Looked at under the lock that `close` takes, so that nothing is created after it.
-        if closed() {
+        let mut map = write(map);
+        // Checked under the lock that `close` takes, so that nothing is created after it.
+        if self.closed.load(Ordering::Acquire) {
             return Err(TransportError::Closed { sent: false });
         }
         Ok(map.entry(key.clone()).or_insert_with(make).clone())
     }
 
-    fn close(&self) {
+    pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         // Before `timers.close()` ends all sleeps: a background task would continue as if its sleep were over.
-        self.background.iter().for_each(Tasks::stop);
-        let pools =
-            std::mem::take(&mut *self.pools.write().unwrap_or_else(PoisonError::into_inner));
-        let oracles =
-            std::mem::take(&mut *self.oracles.write().unwrap_or_else(PoisonError::into_inner));
-        self.channels
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
-        // What waits is answered before its tasks are stopped, and outside of every lock.
+        self.background.stop();
+        let pools = std::mem::take(&mut *write(&self.pools));
+        let oracles = std::mem::take(&mut *write(&self.oracles));
+        write(&self.channels).clear();
+        // Pending requests fail before their tasks are stopped, and outside of every lock.
         for shards in pools.into_values() {
             shards.close();
         }
@@ -572,7 +377,7 @@ impl DriverInner {
     }
 
     /// Runs the timers, and closes the driver when its runtime ends, which drops this task: without one,
-    /// no call would ever be answered.
+    /// no call would ever end.
     fn start_timers(self: &Arc<Self>) {
         struct Close(Weak<DriverInner>);
         impl Drop for Close {
@@ -610,19 +415,19 @@ impl DriverInner {
         }
     }
 
-    fn stats(&self) -> IoStats {
-        let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
-        let oracles = self.oracles.read().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn stats(&self) -> IoStats {
+        let pools = read(&self.pools);
+        let oracles = read(&self.oracles);
         IoStats::collect(
             pools.values().map(|shards| shards.stats()),
             oracles.values().map(|oracle| oracle.pending()),
-            self.background.iter().map(Tasks::len).sum(),
+            self.background.len(),
             self.io.len(),
         )
     }
 }
 
-/// Records what the driver holds, for as long as it is there.
+/// Sets the gauges of the driver until it is dropped.
 #[cfg(feature = "metrics")]
 async fn report(driver: Weak<DriverInner>) {
     let mut before = IoStats::default();
@@ -638,7 +443,15 @@ async fn report(driver: Weak<DriverInner>) {
     }
 }
 
-/// A request as it goes by itself.
+fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
+    lock.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
+    lock.write().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Encodes a request for a unary call.
 fn request(rpc: Rpc<'_>) -> UnaryRequest {
     UnaryRequest {
         path: rpc.command.path(),
@@ -656,8 +469,8 @@ fn decode(command: &Command, body: Bytes, from: &Arc<str>) -> Result<Response, T
     })
 }
 
-/// The responder of a call in a task of its own, and the form of its errors. A task that is dropped
-/// answers, too: the driver was closed.
+/// The responder of a call in its own task, and the constructor of its error reply. A dropped task
+/// replies that the driver was closed.
 struct CallReply(Option<Responder>, fn(TransportError) -> Reply);
 
 impl CallReply {
@@ -676,12 +489,12 @@ impl Drop for CallReply {
     }
 }
 
-/// A seed no other driver has. Without the system's randomness, the place of a fresh allocation
-/// and the time must do.
-fn random_seed() -> u64 {
+/// A seed no other driver has. Without the system's randomness, it comes from the time and
+/// the address of an allocation.
+pub(super) fn random_seed() -> u64 {
     getrandom::u64().unwrap_or_else(|_| {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        let place = Box::new(0_u8);
-        now.unwrap_or_default().as_nanos() as u64 ^ (&raw const *place as u64).rotate_left(32)
+        let allocation = Box::new(0_u8);
+        now.unwrap_or_default().as_nanos() as u64 ^ (&raw const *allocation as u64).rotate_left(32)
     })
 }
