@@ -3,4 +3,5 @@
 pub mod conformance;
 pub mod golden;
 pub mod planted_bugs;
+pub mod searches;
 pub mod seeds;

@@ -1,8 +1,9 @@
 //! Mistakes that can be built into the client and into the cluster, to see whether the simulation
 //! finds them.
 //!
-//! They are compiled in with the feature `mutations` only. Which run finds each of them stands in a
-//! table of the book, `docs/src/mutations.md`, which is read here and held against the code.
+//! They are compiled into builds with debug assertions, and into others with the feature
+//! `mutations`. A table of the book, `docs/src/mutations.md`, names the run that finds each; it is
+//! read here and compared with the code.
 
 use std::fmt;
 use std::ops::Range;
@@ -37,6 +38,10 @@ pub struct Found {
 
 /// Every mistake must be found by one of so many runs of some workload.
 pub const SEEDS: Range<u64> = 0..2_500;
+
+/// The error message of a build without planted bugs.
+pub const NOT_COMPILED_IN: &str =
+    "this build has no planted bugs: build `tikv-tests` with `--features mutations`";
 
 const OF_DRIVER: [client::Bug; 2] = [
     client::Bug::StreamPanicNotReported,
@@ -86,7 +91,15 @@ impl Mistake {
     }
 
     /// Does something with a mistake made on this thread.
+    ///
+    /// # Panics
+    ///
+    /// If there is a mistake, and this build does not contain the planted bugs.
     pub fn with<T>(mistake: Option<Mistake>, act: impl FnOnce() -> T) -> T {
+        assert!(
+            client::COMPILED_IN || mistake.is_none(),
+            "{NOT_COMPILED_IN}"
+        );
         match mistake.map(|mistake| mistake.0) {
             Some(Place::Client(bug)) => client::set(Some(bug)),
             Some(Place::ClusterState(bug)) => cluster::set(Some(bug)),
@@ -105,6 +118,14 @@ impl Mistake {
         Mistake::all().map(Mistake::name)
     }
 
+    /// The row of this mistake in the book's table.
+    pub fn row(self) -> Option<Row> {
+        table()
+            .ok()?
+            .into_iter()
+            .find(|row| row.name == self.name())
+    }
+
     /// A run of this workload and seed with the mistake made, if it fails.
     pub fn try_run(self, workload: Workload, seed: u64) -> Option<Found> {
         let run = workload.simulation_on(self.server_version(), seed, &RunLimits::default());
@@ -115,8 +136,7 @@ impl Mistake {
     /// The run of the book's table if that still finds the mistake, else the first of these seeds that does: of the
     /// same workload, or else of any.
     pub fn search(self, seeds: Range<u64>) -> Option<Found> {
-        let rows = table().unwrap_or_default();
-        let known = rows.into_iter().filter(|row| row.name == self.name());
+        let known = self.row().into_iter();
         let like_known = known.flat_map(|Row { workload, seed, .. }| {
             let seeds = std::iter::once(seed).chain(seeds.clone());
             seeds.map(move |seed| (workload, seed))

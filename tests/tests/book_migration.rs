@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use tikv::{KeyRange, ReplicaRead, Result, TransactionOptions};
-use tikv_mock::Cluster;
+use tikv::{KeyRange, RawClient, ReplicaRead, Result, TransactionClient, TransactionOptions};
+use tikv_mock::{Cluster, Simulation};
 
-#[tokio::test]
-async fn from_tikv_client() -> Result<()> {
-    let client = Cluster::start().client().await?;
-    let raw = Cluster::builder().raw_ttl().start().raw_client().await?;
+/// In virtual time, because a round of GC takes 100 s. A keyspace has raw TTLs and transactions.
+#[test]
+fn from_tikv_client() {
+    let run = Simulation::seed(1).start_without_faults().keyspace("app");
+    run.run(async |sim| Ok(common_calls(sim.client().await?, sim.raw_client().await?).await?));
+}
+
+async fn common_calls(client: TransactionClient, raw: RawClient) -> Result<()> {
     // ANCHOR: tikv_client
     let txn = client.begin_pessimistic().await?;
     txn.batch_put([("a", "1"), ("b", "2")]).await?; // batch_mutate

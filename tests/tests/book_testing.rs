@@ -168,7 +168,9 @@ fn free_later(client: &TransactionClient, seat: &'static str) -> JoinHandle<Resu
 
 #[test]
 fn a_seat_is_free_after_an_hour() {
-    tikv_mock::simulate("a_seat_is_free_after_an_hour", async |sim| {
+    // Each run simulates an hour, so 10 runs replace the usual 200.
+    let simulation = tikv_mock::Simulation::new("a_seat_is_free_after_an_hour");
+    simulation.runs(10).run(async |sim| {
         let client = sim.client().await?;
         book(&client, "seat/7", "ann").await?;
         let freed = free_later(&client, "seat/7");

@@ -10,20 +10,6 @@ use scenario::Scenario;
 
 use super::*;
 
-#[test]
-fn tasks_and_memory_stay_flat_and_the_client_recovers() {
-    for scenario in Scenario::ALL {
-        let (name, report) = (scenario.name(), scenario.run(2, 2));
-        let [first, second] = report.minutes[..] else {
-            panic!("{:?}", report.minutes);
-        };
-        let is_flat = second.tasks <= first.tasks + 8 && second.heap_kib <= first.heap_kib + 128;
-        assert!(is_flat, "{name}: {first:?}, then {second:?}");
-        assert!(report.seconds_until_idle.unwrap() <= 60, "{name}");
-        assert!(report.seconds_until_recovered.unwrap() <= 10, "{name}");
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_lock_request_that_timed_out_in_the_queue_is_neither_sent_nor_rolled_back() {
     let setup = Setup::new().await;
@@ -45,4 +31,24 @@ async fn a_lock_request_that_timed_out_in_the_queue_is_neither_sent_nor_rolled_b
     drop(txn);
     sleep(secs(60)).await;
     assert_eq!(requests.load(Ordering::SeqCst), 0);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn tasks_and_memory_stay_flat_and_the_client_recovers() {
+        for scenario in Scenario::ALL {
+            let (name, report) = (scenario.name(), scenario.run(2, 2));
+            let [first, second] = report.minutes[..] else {
+                panic!("{:?}", report.minutes);
+            };
+            let is_flat =
+                second.tasks <= first.tasks + 8 && second.heap_kib <= first.heap_kib + 128;
+            assert!(is_flat, "{name}: {first:?}, then {second:?}");
+            assert!(report.seconds_until_idle.unwrap() <= 60, "{name}");
+            assert!(report.seconds_until_recovered.unwrap() <= 10, "{name}");
+        }
+    }
 }

@@ -10,7 +10,11 @@
 //! sim --seeds 0..200 --mutate NAME  the same with a mistake built in, which must be found
 //! sim --mutate list                 which mistakes there are
 //! sim --mutate all                  which run finds each of them, and by which rule
+//! sim --search all                  the checks that need many runs; or one of them, by name
 //! ```
+//!
+//! `--mutate` and `--search` need the planted bugs, which a release build has only with the feature
+//! `mutations`. Under `cargo run`, the program builds and runs itself again with that feature.
 //!
 //! The first run that fails is made smaller: fewer clients, operations and fault events. The command that
 //! repeats the smaller run is printed.
@@ -18,22 +22,25 @@
 //! Ends with 0 if every run was well, with 1 if one was not, with 2 if the call makes no sense.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::env;
 use std::fs::File;
 use std::io::BufWriter;
 use std::ops::Range;
+use std::panic;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Instant;
 
 use clap::Parser;
+use tikv_core::planted_bug::COMPILED_IN;
 use tikv_mock::ServerVersion;
 use tikv_mock::sim::{self, Coverage, Failure, FaultEvent, Faults, Report, RunLimits};
 use tikv_mock::workload::Workload;
-use tikv_tests::planted_bugs::{Mistake, Row, SEEDS};
-use tikv_tests::seeds;
+use tikv_tests::planted_bugs::{Mistake, NOT_COMPILED_IN, Row, SEEDS};
+use tikv_tests::{searches, seeds};
 
 /// Runs workloads in the deterministic simulator.
 #[derive(Clone, Debug, Parser)]
@@ -57,6 +64,9 @@ struct Options {
     /// Build in a mistake; `list` names them, `all` finds each.
     #[arg(long)]
     mutate: Option<String>,
+    /// Run a check that needs many runs, by name, or `all` of them.
+    #[arg(long, exclusive = true, value_name = "NAME")]
+    search: Option<String>,
     /// No more clients than this.
     #[arg(long)]
     max_clients: Option<u32>,
@@ -89,8 +99,14 @@ fn main() -> ExitCode {
         Mistake::all().for_each(|mistake| println!("{mistake:<28} {}", mistake.what()));
         return ExitCode::SUCCESS;
     }
+    if !COMPILED_IN && (options.mutate.is_some() || options.search.is_some()) {
+        return run_with_planted_bugs();
+    }
     // A run that panics is reported with its seed; the panic itself need not shout.
-    std::panic::set_hook(Box::new(|_| {}));
+    panic::set_hook(Box::new(|_| {}));
+    if let Some(name) = &options.search {
+        return search(name);
+    }
     if options.mutate.as_deref() == Some("all") {
         return all_mistakes(&options);
     }
@@ -127,6 +143,55 @@ fn main() -> ExitCode {
             Err(error) => usage(&error),
         },
     }
+}
+
+/// Runs the same command line in a build with the feature `mutations`, if Cargo started this one.
+fn run_with_planted_bugs() -> ExitCode {
+    let is_ours = env::var("CARGO_PKG_NAME").is_ok_and(|name| name == env!("CARGO_PKG_NAME"));
+    let Some(cargo) = env::var_os("CARGO").filter(|_| is_ours) else {
+        return usage(NOT_COMPILED_IN);
+    };
+    eprintln!("this build has no planted bugs; running again with `--features mutations`");
+    let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+    let status = Command::new(cargo)
+        .args(["run", "--release", "--manifest-path", manifest])
+        .args(["--bin", "sim", "--features", "mutations", "--"])
+        .args(env::args_os().skip(1))
+        .status();
+    match status {
+        Ok(status) => {
+            let code = status.code().and_then(|code| u8::try_from(code).ok());
+            code.map_or(ExitCode::FAILURE, ExitCode::from)
+        }
+        Err(error) => usage(&format!("cargo: {error}; {NOT_COMPILED_IN}")),
+    }
+}
+
+/// Runs the search of this name, or all, and prints a line for each.
+fn search(name: &str) -> ExitCode {
+    let all = searches::ALL.iter();
+    let selected: Vec<_> = all.filter(|it| name == "all" || name == it.name).collect();
+    if selected.is_empty() {
+        let names: Vec<&str> = searches::ALL.iter().map(|search| search.name).collect();
+        let names = names.join(", ");
+        return usage(&format!("no search is called {name:?}; there are {names}"));
+    }
+    let mut failed = 0;
+    for search in &selected {
+        let started = Instant::now();
+        match panic::catch_unwind(search.run) {
+            Ok(()) => println!("{} ok, {:.1?}", search.name, started.elapsed()),
+            Err(panic) => {
+                failed += 1;
+                let message = panic.downcast_ref::<String>().map(String::as_str);
+                let message = message.or(panic.downcast_ref::<&str>().copied());
+                println!("{} FAILED: {}", search.name, message.unwrap_or_default());
+            }
+        }
+    }
+    let count = selected.len();
+    println!("{} of {count} searches ok, {failed} failed", count - failed);
+    ExitCode::from(u8::from(failed > 0))
 }
 
 /// Finds every mistake, and tells which run did and by which rule, as rows of a table.

@@ -20,11 +20,13 @@ use tikv_mock::real_driver::{self, Dialer, RealDriver};
 use tikv_mock::sim::{Failure, FailureKind, Report, RunLimits, SeededRun, SimConfig};
 use tikv_mock::workload::Workload;
 use tikv_tests::planted_bugs::Mistake;
+use tikv_tests::searches::run_each;
 
-use super::run_each;
-
-/// The seeds of every test run. They are short, because gRPC is slow without optimization. Later seeds have full size.
+/// The seeds of the slow tests. They are short, because gRPC is slow without optimization. Later
+/// seeds have full size.
 const SEEDS: Range<u64> = 0..100;
+/// The seeds of every test run.
+const SAMPLE: Range<u64> = 0..4;
 const WORKLOADS: [Workload; 2] = [Workload::Bank, Workload::RawRegister];
 
 fn new_driver(dialer: Dialer) -> RealDriver {
@@ -74,7 +76,7 @@ fn collect_panics<T>(run: impl FnOnce() -> T) -> (T, Vec<String>) {
 #[test]
 fn workloads_survive_every_fault() {
     let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
-    let seeds = env::var("TIKV_DRIVER_SEEDS").map_or(SEEDS, |text| match text.split_once("..") {
+    let seeds = env::var("TIKV_DRIVER_SEEDS").map_or(SAMPLE, |text| match text.split_once("..") {
         Some((start, end)) => number(start)..number(end),
         None => number(&text)..number(&text) + 1,
     });
@@ -83,8 +85,12 @@ fn workloads_survive_every_fault() {
         Ok(names) => names.split(',').map(|it| it.parse().unwrap()).collect(),
         Err(_) => WORKLOADS.to_vec(),
     };
+    survive(seeds, &workloads);
+}
+
+fn survive(seeds: Range<u64>, workloads: &[Workload]) {
     let mut failures = Vec::new();
-    for workload in workloads {
+    for &workload in workloads {
         let run = |seed| {
             let run = match seeds.end - seeds.start {
                 1 => simulation(workload, seed).event_log(io::stderr()),
@@ -113,19 +119,31 @@ fn one_seed_is_one_run() {
     }
 }
 
-#[test]
-fn every_mistake_of_the_driver_is_found() {
-    for mistake in Mistake::of_driver() {
-        for workload in WORKLOADS {
-            // A client that hangs is found at this limit.
-            let limit = |config: &mut SimConfig| config.time_limit = Duration::from_secs(600);
-            let run = |seed| try_run(workload, simulation(workload, seed).configure(limit));
-            let search = || SEEDS.into_iter().find_map(|seed| run(seed).err());
-            let (failure, _) = collect_panics(|| Mistake::with(Some(mistake), search));
-            let failure = failure.unwrap_or_else(|| panic!("{workload} does not find {mistake}"));
-            println!("{mistake}, {workload}: {failure}");
-            run(failure.report.config.seed).expect("the seed passes without the mistake");
-            assert!(!matches!(failure.kind, FailureKind::Panic(_)), "{failure}");
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn every_short_seed_is_survived() {
+        survive(SEEDS, &WORKLOADS);
+    }
+
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn every_mistake_of_the_driver_is_found() {
+        for mistake in Mistake::of_driver() {
+            for workload in WORKLOADS {
+                // A client that hangs is found at this limit.
+                let limit = |config: &mut SimConfig| config.time_limit = Duration::from_secs(600);
+                let run = |seed| try_run(workload, simulation(workload, seed).configure(limit));
+                let search = || SEEDS.into_iter().find_map(|seed| run(seed).err());
+                let (failure, _) = collect_panics(|| Mistake::with(Some(mistake), search));
+                let failure =
+                    failure.unwrap_or_else(|| panic!("{workload} does not find {mistake}"));
+                println!("{mistake}, {workload}: {failure}");
+                run(failure.report.config.seed).expect("the seed passes without the mistake");
+                assert!(!matches!(failure.kind, FailureKind::Panic(_)), "{failure}");
+            }
         }
     }
 }

@@ -90,31 +90,6 @@ fn every_caller_gets_its_turn_whatever_its_error_type_is() {
 }
 
 #[test]
-fn callers_in_other_processes_get_their_turn_too() {
-    for options in [
-        TransactionOptions::optimistic,
-        TransactionOptions::pessimistic,
-    ] {
-        for way in [Duration::from_micros(100), WAY] {
-            let run = calm(&[]).configure(|config| {
-                config.latency.min = way;
-                config.latency.typical = way;
-                config.latency.max = way;
-            });
-            run.run(async move |sim| {
-                let mut clients = Vec::new();
-                for _ in 0..8 {
-                    clients.push(sim.client().await?);
-                }
-                let took = race(&sim, &clients, options()).await;
-                assert!(is_fair(&took), "{way:?} {:?}", options());
-                Ok(())
-            });
-        }
-    }
-}
-
-#[test]
 fn a_timeout_bounds_all_attempts_together() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?.with_timeout(Duration::from_secs(1));
@@ -234,11 +209,6 @@ fn transfers_are_quick(options: fn() -> TransactionOptions) {
 }
 
 #[test]
-fn optimistic_transfers_are_quick() {
-    transfers_are_quick(TransactionOptions::optimistic);
-}
-
-#[test]
 fn pessimistic_transfers_are_quick() {
     transfers_are_quick(TransactionOptions::pessimistic);
 }
@@ -336,4 +306,40 @@ fn a_call_that_was_passed_over_does_not_wait_for_an_empty_queue() {
         assert_eq!(attempts.get(), 3);
         Ok(())
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn callers_in_other_processes_get_their_turn_too() {
+        for options in [
+            TransactionOptions::optimistic,
+            TransactionOptions::pessimistic,
+        ] {
+            for way in [Duration::from_micros(100), WAY] {
+                let run = calm(&[]).configure(|config| {
+                    config.latency.min = way;
+                    config.latency.typical = way;
+                    config.latency.max = way;
+                });
+                run.run(async move |sim| {
+                    let mut clients = Vec::new();
+                    for _ in 0..8 {
+                        clients.push(sim.client().await?);
+                    }
+                    let took = race(&sim, &clients, options()).await;
+                    assert!(is_fair(&took), "{way:?} {:?}", options());
+                    Ok(())
+                });
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn optimistic_transfers_are_quick() {
+        transfers_are_quick(TransactionOptions::optimistic);
+    }
 }

@@ -94,27 +94,6 @@ fn raw_writes_are_refused_at_the_limit_of_bytes_until_their_callers_leave() {
 }
 
 #[test]
-fn ten_thousand_concurrent_transactions_commit_and_remove_their_locks() {
-    calm(&["m"]).run(async |sim| {
-        let (_, client) = Probe::connect(&sim, |_| {}).await?;
-        let received = delay_writes(&sim, |request| {
-            (request.command == "Commit").then_some(SECOND)
-        });
-        let commit = |id: u32| {
-            let client = client.clone();
-            let options = TransactionOptions::optimistic();
-            sim.spawn(async move { write(&client, options, &id.to_string()).await })
-        };
-        for committed in join_all((0..10_000).map(commit)).await {
-            committed?;
-        }
-        assert_eq!(client.close(60 * SECOND).await.left, 0);
-        assert_eq!(received.named("Commit").len(), 20_000);
-        Ok(())
-    });
-}
-
-#[test]
 fn clean_up_that_is_queued_at_a_busy_store_is_not_stopped() {
     calm(&["m"]).run(async |sim| {
         let (_, client) = Probe::connect(&sim, |it| it.txn.max_stalled_tasks = 1).await?;
@@ -151,6 +130,32 @@ fn one_transaction_may_be_larger_than_the_limits() {
                 txn.put(format!("k{id}"), vec![7; 8 << 10]).await?;
             }
             txn.commit().await?;
+            Ok(())
+        });
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn ten_thousand_concurrent_transactions_commit_and_remove_their_locks() {
+        calm(&["m"]).run(async |sim| {
+            let (_, client) = Probe::connect(&sim, |_| {}).await?;
+            let received = delay_writes(&sim, |request| {
+                (request.command == "Commit").then_some(SECOND)
+            });
+            let commit = |id: u32| {
+                let client = client.clone();
+                let options = TransactionOptions::optimistic();
+                sim.spawn(async move { write(&client, options, &id.to_string()).await })
+            };
+            for committed in join_all((0..10_000).map(commit)).await {
+                committed?;
+            }
+            assert_eq!(client.close(60 * SECOND).await.left, 0);
+            assert_eq!(received.named("Commit").len(), 20_000);
             Ok(())
         });
     }

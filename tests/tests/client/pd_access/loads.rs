@@ -57,7 +57,11 @@ async fn survives_a_pause(
 
 #[test]
 fn raw_calls_to_a_paused_pd_leave_few_tasks() {
-    for (version, callers) in VERSIONS.into_iter().flat_map(|it| [(it, 32), (it, 128)]) {
+    raw_calls_survive_a_pause(32);
+}
+
+fn raw_calls_survive_a_pause(callers: usize) {
+    for version in VERSIONS {
         let run = with_members(1).server_version(version);
         run.run(async |sim| {
             let (driver, config) = (Routed::new(&sim), ProtocolConfig::default());
@@ -117,4 +121,14 @@ fn a_pd_that_needs_more_than_a_second_is_found() {
         raw.put("k", "v").await?;
         Ok(())
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn many_raw_calls_to_a_paused_pd_leave_few_tasks() {
+        raw_calls_survive_a_pause(128);
+    }
 }

@@ -1,6 +1,6 @@
 //! Faults one by one: clients survive each, and it shows.
 
-use tikv_mock::sim::{CoveragePoint, Fault, Faults, RunLimits};
+use tikv_mock::sim::{CoveragePoint, Fault, Faults, Report, RunLimits};
 use tikv_mock::workload::Workload;
 
 /// Until then a fault must have shown itself.
@@ -86,29 +86,12 @@ const FAULTS: &[(Fault, &[Fault], CoveragePoint)] = &[
     (Fault::PdLeaderPartition, &[], CoveragePoint::TsoForwarded),
 ];
 
-#[test]
-fn every_fault_from_leader_step_down_on_is_tested_alone() {
-    let all = Fault::ALL.iter().copied();
-    let all: Vec<Fault> = all.skip_while(|it| *it != Fault::LeaderStepDown).collect();
-    let tested: Vec<Fault> = FAULTS.iter().map(|(fault, ..)| *fault).collect();
-    assert_eq!(tested, all);
-}
-
-#[test]
-fn every_fault_alone_is_survived_and_covered() {
+pub(super) fn every_fault_alone_is_survived_and_covered() {
     for &(fault, others, point) in FAULTS {
-        let faults = others
-            .iter()
-            .fold(Faults::none().with(fault), |all, &it| all.with(it));
-        let limits = RunLimits::faults(faults);
         let mut reached = false;
         // More than one run has to survive the fault.
         for seed in 0..SEEDS {
-            let workload = Workload::ALL[seed as usize % Workload::ALL.len()];
-            let report = workload
-                .run(seed, &limits)
-                .unwrap_or_else(|failure| panic!("{fault}: {failure}"));
-            reached |= report.coverage.has(point);
+            reached |= run(fault, others, seed).coverage.has(point);
             if reached && seed >= SEEDS / 20 {
                 break;
             }
@@ -117,11 +100,41 @@ fn every_fault_alone_is_survived_and_covered() {
     }
 }
 
-#[test]
-fn the_book_names_every_fault() {
-    let book = include_str!("../../docs/src/faults.md");
-    for fault in Fault::ALL {
-        let name = fault.name().replace(' ', "-");
-        assert!(book.contains(&format!("`{name}`")), "the book lacks {name}");
+/// Runs the workload that the seed selects, with only these faults.
+fn run(fault: Fault, others: &[Fault], seed: u64) -> Report {
+    let faults = others
+        .iter()
+        .fold(Faults::none().with(fault), |all, &it| all.with(it));
+    let workload = Workload::ALL[seed as usize % Workload::ALL.len()];
+    let report = workload.run(seed, &RunLimits::faults(faults));
+    report.unwrap_or_else(|failure| panic!("{fault}: {failure}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_fault_from_leader_step_down_on_is_tested_alone() {
+        let all = Fault::ALL.iter().copied();
+        let all: Vec<Fault> = all.skip_while(|it| *it != Fault::LeaderStepDown).collect();
+        let tested: Vec<Fault> = FAULTS.iter().map(|(fault, ..)| *fault).collect();
+        assert_eq!(tested, all);
+    }
+
+    #[test]
+    fn every_fault_alone_is_survived_once() {
+        for &(fault, others, _) in FAULTS {
+            run(fault, others, 0);
+        }
+    }
+
+    #[test]
+    fn the_book_names_every_fault() {
+        let book = include_str!("../../../docs/src/faults.md");
+        for fault in Fault::ALL {
+            let name = fault.name().replace(' ', "-");
+            assert!(book.contains(&format!("`{name}`")), "the book lacks {name}");
+        }
     }
 }

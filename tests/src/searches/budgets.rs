@@ -299,14 +299,16 @@ const REFUSALS: &[fn(&metapb::Region) -> errorpb::Error] = &[
     },
 ];
 
+/// Makes every `step`th call under each disaster, starting with another call for each.
 fn each<C: Clone + 'static>(
     calls: &[Named<Call<C>>],
+    step: usize,
     split_key: Bytes,
     connect: impl AsyncFn(&Sim) -> Result<C>,
     warm_up: impl AsyncFn(&C) -> Result<()>,
 ) {
-    for (disaster, strike) in disasters() {
-        for &(name, call) in calls {
+    for (index, (disaster, strike)) in disasters().into_iter().enumerate() {
+        for &(name, call) in calls.iter().skip(index % step).step_by(step) {
             let report = Simulation::seed(1)
                 // Nobody repairs what is broken before there were faults.
                 .start_without_faults()
@@ -330,22 +332,45 @@ fn each<C: Clone + 'static>(
     }
 }
 
-#[test]
-fn raw_calls_end_when_nothing_ever_answers() {
+pub(super) fn raw_calls_end_when_nothing_ever_answers() {
+    raw_calls_end(1);
+}
+
+pub(super) fn transactional_calls_end_when_nothing_ever_answers() {
+    transactional_calls_end(1);
+}
+
+fn raw_calls_end(step: usize) {
     each(
         &RAW_CALLS,
+        step,
         "m".into(),
         async |sim| sim.raw_client().await,
         async |raw| raw.get("a").await.map(drop),
     );
 }
 
-#[test]
-fn transactional_calls_end_when_nothing_ever_answers() {
+fn transactional_calls_end(step: usize) {
     each(
         &TRANSACTIONAL_CALLS,
+        step,
         codec::encode(b"m"),
         async |sim| sim.client().await,
         async |client| client.regions().warm_up(KeyRange::all()).await.map(drop),
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_raw_call_ends_under_each_disaster() {
+        raw_calls_end(RAW_CALLS.len());
+    }
+
+    #[test]
+    fn a_transactional_call_ends_under_each_disaster() {
+        transactional_calls_end(TRANSACTIONAL_CALLS.len());
+    }
 }

@@ -4,6 +4,8 @@ use tikv_core::{Result, TransactionOptions};
 use tikv_mock::Simulation;
 use tikv_mock::sim::Sim;
 
+const RUNS: u64 = 60;
+
 /// Increments a counter by several tasks at once, each in its own way.
 async fn count(sim: Sim, options: &[TransactionOptions]) -> Result<()> {
     sim.cluster().put("n", "100");
@@ -22,8 +24,15 @@ async fn count(sim: Sim, options: &[TransactionOptions]) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn no_update_is_lost_in_any_mode() {
+pub(super) fn no_update_is_lost_in_any_mode() {
+    count_in_every_mode(RUNS);
+}
+
+pub(super) fn a_pipelined_load_is_all_or_nothing() {
+    load_pipelined(RUNS);
+}
+
+fn count_in_every_mode(runs: u64) {
     let (optimistic, pessimistic) = (
         TransactionOptions::optimistic(),
         TransactionOptions::pessimistic(),
@@ -33,14 +42,13 @@ fn no_update_is_lost_in_any_mode() {
         vec![pessimistic.clone()],
         vec![optimistic, pessimistic],
     ] {
-        let simulation = Simulation::new("no_update_is_lost_in_any_mode").runs(60);
+        let simulation = Simulation::new("no_update_is_lost_in_any_mode").runs(runs);
         simulation.run(async |sim| count(sim, &options).await);
     }
 }
 
-#[test]
-fn a_pipelined_load_is_all_or_nothing() {
-    let simulation = Simulation::new("a_pipelined_load_is_all_or_nothing").runs(60);
+fn load_pipelined(runs: u64) {
+    let simulation = Simulation::new("a_pipelined_load_is_all_or_nothing").runs(runs);
     simulation.run(async |sim| {
         let client = sim.client().await?;
         sim.race(2, async |task| {
@@ -66,4 +74,18 @@ fn a_pipelined_load_is_all_or_nothing() {
         assert!(rows.iter().all(|row| row.value() == rows[0].value()));
         Ok(())
     });
+}
+
+/// These tests have the names of the searches, because a failure prints a command with that name.
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn no_update_is_lost_in_any_mode() {
+        super::count_in_every_mode(4);
+    }
+
+    #[test]
+    fn a_pipelined_load_is_all_or_nothing() {
+        super::load_pipelined(4);
+    }
 }

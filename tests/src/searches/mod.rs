@@ -1,0 +1,94 @@
+//! Searches: checks that need hundreds of simulated runs, and so an optimized build.
+//!
+//! `sim --search all` runs each in full. The tests at the end of each file run a short sample of
+//! the same code. A search fails by panicking.
+
+mod budgets;
+mod faults;
+mod mistakes;
+mod modes;
+mod workloads;
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+
+use tikv_mock::sim::{Coverage, Report};
+
+/// A search with its name.
+#[derive(Clone, Copy, Debug)]
+pub struct Search {
+    /// The name on a command line.
+    pub name: &'static str,
+    /// Runs the search in full, and panics if it fails.
+    pub run: fn(),
+}
+
+macro_rules! searches {
+    ($( $module:ident::$name:ident, )*) => {
+        &[$( Search { name: stringify!($name), run: $module::$name }, )*]
+    };
+}
+
+/// All searches.
+pub const ALL: &[Search] = searches![
+    budgets::raw_calls_end_when_nothing_ever_answers,
+    budgets::transactional_calls_end_when_nothing_ever_answers,
+    faults::every_fault_alone_is_survived_and_covered,
+    mistakes::every_mistake_is_found_by_the_run_that_the_book_names,
+    modes::a_pipelined_load_is_all_or_nothing,
+    modes::no_update_is_lost_in_any_mode,
+    workloads::every_state_is_reached_under_every_fault,
+    workloads::every_workload_survives_every_fault,
+    workloads::one_seed_is_one_run,
+    workloads::write_skew_is_seen_where_it_is_allowed,
+];
+
+/// Runs every seed, on all cores, until one fails.
+///
+/// # Errors
+///
+/// The error of a run that failed.
+pub fn run_each<E: Send>(
+    seeds: Range<u64>,
+    run: impl Fn(u64) -> Result<Report, E> + Sync,
+) -> Result<Coverage, E> {
+    let next = AtomicU64::new(seeds.start);
+    let threads = thread::available_parallelism().map_or(1, usize::from);
+    thread::scope(|scope| {
+        let worker = || {
+            let mut coverage = Coverage::default();
+            loop {
+                let seed = next.fetch_add(1, Ordering::Relaxed);
+                if seed >= seeds.end {
+                    return Ok(coverage);
+                }
+                match run(seed) {
+                    Ok(report) => coverage = coverage.union(report.coverage),
+                    Err(failure) => {
+                        next.store(seeds.end, Ordering::Relaxed);
+                        return Err(failure);
+                    }
+                }
+            }
+        };
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
+        workers
+            .into_iter()
+            .map(|worker| worker.join().expect("a run catches its own panics"))
+            .try_fold(
+                Coverage::default(),
+                |all, coverage| Ok(all.union(coverage?)),
+            )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    /// For tools that observe tests only, such as `cargo mutants` and `cargo llvm-cov`.
+    #[test]
+    #[ignore = "takes many minutes without optimization; `just search` runs the same"]
+    fn every_search_passes_in_full() {
+        super::ALL.iter().for_each(|search| (search.run)());
+    }
+}

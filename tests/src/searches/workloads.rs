@@ -1,0 +1,68 @@
+//! Every workload over many seeds with every fault on, and the states that these runs must reach.
+
+use std::ops::Range;
+
+use tikv_mock::sim::{Coverage, CoveragePoint, Report, RunLimits};
+use tikv_mock::workload::Workload;
+
+use super::run_each;
+
+fn run_all(workload: Workload, seeds: Range<u64>) -> Coverage {
+    run_each(seeds, |seed| workload.run(seed, &RunLimits::default()))
+        .unwrap_or_else(|failure| panic!("{workload}: {failure}"))
+}
+
+/// Makes a run twice, and checks that both have the same report.
+fn run_twice(workload: Workload, seed: u64) -> Report {
+    let run = || {
+        let report = workload.run(seed, &RunLimits::default());
+        report.unwrap_or_else(|failure| panic!("{workload}: {failure}"))
+    };
+    let report = run();
+    assert_eq!(report, run(), "{workload} {seed}");
+    report
+}
+
+pub(super) fn every_state_is_reached_under_every_fault() {
+    // Only pessimistic transactions wait for locks, and `queues` has them.
+    let coverage = run_all(Workload::Bank, 0..200).union(run_all(Workload::Queues, 0..60));
+    let missing: Vec<CoveragePoint> = coverage.unhit().filter(|it| !it.is_rare()).collect();
+    assert_eq!(missing, [], "never reached");
+}
+
+pub(super) fn every_workload_survives_every_fault() {
+    let reached = Workload::ALL.iter().map(|&it| run_all(it, 0..50));
+    let coverage = reached.fold(Coverage::default(), Coverage::union);
+    for point in [
+        CoveragePoint::StoreUpgraded,
+        CoveragePoint::PdUpgraded,
+        CoveragePoint::FeatureRefused,
+        CoveragePoint::LateBarrierRefused,
+        CoveragePoint::TidbCollected,
+    ] {
+        assert!(coverage.has(point), "never reached: {point}");
+    }
+}
+
+pub(super) fn write_skew_is_seen_where_it_is_allowed() {
+    assert!(run_all(Workload::WriteSkew, 0..100).has(CoveragePoint::WriteSkew));
+}
+
+pub(super) fn one_seed_is_one_run() {
+    for &workload in Workload::ALL {
+        let [one, other, _] = [3, 4, 5].map(|seed| run_twice(workload, seed).digest);
+        assert_ne!(one, other, "two seeds of {workload} are one run");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_workload_survives_a_seed_and_repeats_it() {
+        for &workload in Workload::ALL {
+            run_twice(workload, 3);
+        }
+    }
+}
