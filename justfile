@@ -9,9 +9,17 @@ default:
 ci:
     .ci/run
 
-# All tests that need no cluster
+# The tests that need no cluster, with short samples of the long ones
 test *args:
     cargo test --workspace {{ args }}
+
+# The slow tests, which `just test` ignores
+slow:
+    .ci/slow
+
+# The checks that need many simulated runs, optimized: all, or one by name
+search name="all":
+    cargo run --release -p tikv-tests --features mutations --bin sim -- --search {{ name }}
 
 # Checks that the API does not break against a commit, by default the first release
 semver *commit:
@@ -19,12 +27,12 @@ semver *commit:
 
 # The bank in the simulator, one run per seed
 sim seeds="0..200" *args:
-    cargo run --release -p tikv-tests --bin sim -- --seeds {{ seeds }} {{ args }}
+    cargo run --release -p tikv-tests --features mutations --bin sim -- --seeds {{ seeds }} {{ args }}
 
 # One seed again, told and drawn in target/sim
 replay seed *args:
     mkdir -p target/sim
-    cargo run --release -p tikv-tests --bin sim -- --seed {{ seed }} --event-log target/sim/{{ seed }}.txt --html target/sim/{{ seed }}.html {{ args }}
+    cargo run --release -p tikv-tests --features mutations --bin sim -- --seed {{ seed }} --event-log target/sim/{{ seed }}.txt --html target/sim/{{ seed }}.html {{ args }}
 
 # Workloads through the tokio driver on a simulated network; one seed prints its events
 sim-driver seeds="0..1000" workloads="bank,raw-register":
@@ -58,7 +66,7 @@ bench *args:
 
 # Line coverage of the tests, as HTML
 cover:
-    cargo llvm-cov --workspace --html --open
+    cargo llvm-cov --workspace --html --open -- --include-ignored --skip tasks_grow_no_faster
 
 # The book, rendered into docs/book
 book:
