@@ -1,5 +1,5 @@
-//! What clients do in situations that are made on purpose, one subject a file. All of it happens in
-//! the simulator, in virtual time.
+//! What clients do in situations that are made on purpose, one subject a file. Nearly all of it happens
+//! in the simulator, in virtual time.
 
 mod closing;
 mod commits;

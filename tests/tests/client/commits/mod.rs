@@ -9,4 +9,5 @@ mod options;
 mod pipelined;
 pub(crate) mod safe_point;
 mod slow_commits;
+mod stale_command;
 mod waiting_commits;

@@ -13,3 +13,4 @@ mod pessimistic;
 mod scans_for_update;
 mod scans_past_locks;
 mod shared_locks;
+mod wait_queues;

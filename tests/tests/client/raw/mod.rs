@@ -1,6 +1,7 @@
 //! Raw key-value.
 
 mod batches;
+mod compare_and_swap;
 mod ranges;
 mod replaced_stores;
 mod times_to_live;

@@ -5,6 +5,7 @@ mod look_ups;
 mod range_tasks;
 mod raw_bounds;
 mod readiness;
+mod recorded_responses;
 mod recovery;
 mod regions;
 mod splits;

@@ -21,7 +21,7 @@ use tikv_mock::cluster::{ClusterState, Config, key};
 use tikv_mock::request;
 use tikv_proto::metapb::PeerRole;
 
-const ROWS: &str = include_str!("data/regions.jsonl");
+const ROWS: &str = include_str!("../../data/regions.jsonl");
 /// The physical part of the timestamps in the data is a little older.
 const NOW_MS: u64 = 1_795_244_726_000;
 /// The member of PD that is asked.

@@ -1,7 +1,6 @@
 //! The simulator as a tool: server versions, determinism across processes, the checks that every
 //! run gets, and the reduction of a failure. The long searches are in `tikv_tests::searches`.
 
-#[path = "simulation/tokio_driver.rs"]
 mod tokio_driver;
 
 use std::process::{Command, Output};
