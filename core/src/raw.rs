@@ -16,7 +16,6 @@ use crate::base::config::ProtocolConfig;
 use crate::base::error::refusal::refused;
 use crate::base::error::{Error, Result, Undetermined};
 use crate::base::key::{Key, KeyRange, KvPair, Value};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::sync::Mutex;
 use crate::base::time::Timestamp;
 use crate::call::Call;
@@ -25,6 +24,7 @@ use crate::dispatch::{
     BatchWork, CheckedStore, Failed, KeyWork, Kind, Need, Page, Policy, ScanCursor, SendOptions,
     fan_out, index_of, key_of, require, response_to, send_to, to_bytes,
 };
+use crate::plant;
 use crate::routing::CachedRegion;
 use crate::txn::key_error::KeyFailure;
 use crate::wire::command::{Command, Response};
@@ -84,12 +84,12 @@ pub struct Checksum {
 
 impl Checksum {
     /// What a region answered.
-    pub(crate) fn of(reply: kvrpcpb::RawChecksumResponse) -> Result<Self> {
-        refused(&reply.error)?;
+    pub(crate) fn of(response: kvrpcpb::RawChecksumResponse) -> Result<Self> {
+        refused(&response.error)?;
         Ok(Checksum {
-            crc64_xor: reply.checksum,
-            keys: reply.total_kvs,
-            bytes: reply.total_bytes,
+            crc64_xor: response.checksum,
+            keys: response.total_kvs,
+            bytes: response.total_bytes,
         })
     }
 }
@@ -156,9 +156,10 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = SendOptions::new(Kind::Get);
-        let (_, reply) = send_to(self.cluster, call, LookupKey::At(key), &options, request).await?;
-        refused(&reply.error)?;
-        Ok((!reply.not_found).then_some(reply.value))
+        let (_, response) =
+            send_to(self.cluster, call, LookupKey::At(key), &options, request).await?;
+        refused(&response.error)?;
+        Ok((!response.not_found).then_some(response.value))
     }
 
     pub(crate) async fn put(
@@ -180,11 +181,12 @@ impl Raw<'_> {
         };
         let options = self.write_options();
         let sent = send_to(self.cluster, call, LookupKey::At(key), &options, request).await;
-        if planted(Bug::RawWriteAlwaysDone) {
-            return Ok(());
-        }
-        let (_, reply) = sent.map_err(|failed| self.write_failed(failed))?;
-        refused(&reply.error)
+        self.put_result(sent.map(|(_, response)| response))
+    }
+
+    fn put_result(&self, sent: Result<kvrpcpb::RawPutResponse, Failed>) -> Result<()> {
+        plant!(RawWriteAlwaysDone => Ok(()));
+        refused(&sent.map_err(|failed| self.write_failed(failed))?.error)
     }
 
     pub(crate) async fn delete(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
@@ -198,8 +200,8 @@ impl Raw<'_> {
         };
         let options = self.write_options();
         let sent = send_to(self.cluster, call, LookupKey::At(key), &options, request).await;
-        let (_, reply) = sent.map_err(|failed| self.write_failed(failed))?;
-        refused(&reply.error)
+        let (_, response) = sent.map_err(|failed| self.write_failed(failed))?;
+        refused(&response.error)
     }
 
     /// Counts a write of so many bytes against `requests.max_queued_bytes`.
@@ -246,13 +248,14 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = SendOptions::new(Kind::Get);
-        let (_, reply) = send_to(self.cluster, call, LookupKey::At(key), &options, request).await?;
-        refused(&reply.error)?;
-        let ttl = match reply.ttl {
+        let (_, response) =
+            send_to(self.cluster, call, LookupKey::At(key), &options, request).await?;
+        refused(&response.error)?;
+        let ttl = match response.ttl {
             0 => Ttl::Never,
             secs => Ttl::In(Duration::from_secs(secs)),
         };
-        Ok((!reply.not_found).then_some(ttl))
+        Ok((!response.not_found).then_some(ttl))
     }
 
     /// Writes the value `new` for so many seconds, for ever if zero, if the key holds `previous`. Deletes the key if
@@ -291,11 +294,11 @@ impl Raw<'_> {
         };
         let options = self.write_options();
         let sent = send_to(self.cluster, call, LookupKey::At(key), &options, request).await;
-        let (_, reply) = sent.map_err(|failed| self.write_failed(failed))?;
-        refused(&reply.error)?;
+        let (_, response) = sent.map_err(|failed| self.write_failed(failed))?;
+        refused(&response.error)?;
         Ok(Swap {
-            swapped: reply.succeed,
-            previous: (!reply.previous_not_exist).then_some(reply.previous_value),
+            swapped: response.succeed,
+            previous: (!response.previous_not_exist).then_some(response.previous_value),
         })
     }
 
@@ -316,9 +319,9 @@ impl Raw<'_> {
                 cf: self.cf(),
                 ..Default::default()
             },
-            on_answer: |_, reply: kvrpcpb::RawBatchGetResponse| {
+            on_answer: |_, response: kvrpcpb::RawBatchGetResponse| {
                 let (mut found, mut next) = (found.lock(), 0);
-                for pair in reply.pairs {
+                for pair in response.pairs {
                     if let Some(error) = pair.error {
                         return Err(KeyFailure::from(*error).into_error());
                     }
@@ -353,7 +356,7 @@ impl Raw<'_> {
                 for_cas: self.options.atomic,
                 ..Default::default()
             },
-            on_answer: |_, reply: kvrpcpb::RawBatchPutResponse| refused(&reply.error),
+            on_answer: |_, response: kvrpcpb::RawBatchPutResponse| refused(&response.error),
         };
         let _queued = self.admit(pairs.iter().map(work.weight).sum())?;
         let done = self.in_batches(call, &work, pairs.len(), BATCH_BYTES).await;
@@ -377,7 +380,7 @@ impl Raw<'_> {
                 for_cas: self.options.atomic,
                 ..Default::default()
             },
-            on_answer: |_, reply: kvrpcpb::RawBatchDeleteResponse| refused(&reply.error),
+            on_answer: |_, response: kvrpcpb::RawBatchDeleteResponse| refused(&response.error),
         };
         let _queued = self.admit(keys.iter().map(|key| key.len()).sum())?;
         let done = self.in_batches(call, &work, keys.len(), BATCH_KEYS).await;
@@ -412,7 +415,7 @@ impl Raw<'_> {
         if self.cluster.background.is_closed() {
             return Err(Error::Closed);
         }
-        let Some(place) = cursor.place() else {
+        let Some(lookup) = cursor.place() else {
             return Ok(Page::owned(Vec::new()));
         };
         let limit = limit.min(PAGE_MAX);
@@ -431,11 +434,11 @@ impl Raw<'_> {
             })
         };
         let options = SendOptions::new(Kind::Scan);
-        let (region, reply) = send_to(self.cluster, call, place, &options, request).await?;
-        let page = match reply {
+        let (region, response) = send_to(self.cluster, call, lookup, &options, request).await?;
+        let page = match response {
             Response::RawScanPage(rows) => Page::encoded(rows),
-            reply => {
-                let pairs = response_to::<kvrpcpb::RawScanRequest>(reply)?.kvs;
+            response => {
+                let pairs = response_to::<kvrpcpb::RawScanRequest>(response)?.kvs;
                 let row = |pair: kvrpcpb::KvPair| match pair.error {
                     Some(error) => Err(KeyFailure::from(*error).into_error()),
                     None => Ok(KvPair::new(pair.key, pair.value)),

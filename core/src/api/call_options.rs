@@ -113,11 +113,10 @@ macro_rules! call_options {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tikv_proto::kvrpcpb::{self, CommandPri};
 
     use crate::api::TransactionClient;
+    use crate::api::tests::connect;
     use crate::driver::test_driver::{TestDriver, one_region};
     use crate::interceptor::{Interceptor, RequestInfo};
     use crate::wire::command::{Command, Response};
@@ -125,17 +124,10 @@ mod tests {
         Priority, ProtocolConfig, RequestSource, Result, Timestamp, TraceContext, Transaction,
     };
 
-    fn connected() -> (Arc<TestDriver>, TransactionClient) {
-        let driver = TestDriver::with_one_region();
-        let connecting =
-            TransactionClient::connect_on(driver.clone(), "pd:1", ProtocolConfig::default());
-        let client = driver.block_on(connecting).unwrap();
-        (driver, client)
-    }
-
     #[test]
     fn each_handle_sends_its_options_along() {
-        let (driver, client) = connected();
+        let driver = TestDriver::with_one_region();
+        let client = connect(&driver);
         let last = || driver.last_context().unwrap().to_message();
         let trace = || TraceContext::new("id").flags(TraceContext::READ_DETAILS);
         driver.block_on(async {
@@ -238,7 +230,8 @@ mod tests {
 
     #[test]
     fn the_context_of_a_message_comes_before_the_options_of_its_request() {
-        let (driver, client) = connected();
+        let driver = TestDriver::with_one_region();
+        let client = connect(&driver);
         let message = kvrpcpb::GetRequest {
             context: Some(Box::new(kvrpcpb::Context {
                 request_source: "own".into(),

@@ -10,6 +10,7 @@ use tikv_proto::{kvrpcpb, metapb};
 
 use super::endpoints::one_of;
 use super::{Closed, Endpoints};
+use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::config::ProtocolConfig;
 use crate::base::error::{Error, Feature, Result, TransportError};
@@ -47,7 +48,8 @@ pub(super) fn connect(
         let found = boxed(find_leader(&io, &pd, &call_options, until)).await;
         found.map_err(|error| with_tls_hint(error, tls))?;
         if let Some(keyspace) = &call_options.config.keyspace {
-            let mut call = Call::new(&io, &call_options, 0).with_deadline(Some(until));
+            let mut call =
+                Call::new(&io, &call_options, budget::UNLIMITED).with_deadline(Some(until));
             let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
             call_options = Arc::new(in_keyspace(&call_options, pd.codec(), entered?));
         }
@@ -102,7 +104,7 @@ async fn find_leader(
     call_options: &CallOptions,
     until: Instant,
 ) -> Result<()> {
-    let mut call = Call::new(io, call_options, 0).with_deadline(Some(until));
+    let mut call = Call::new(io, call_options, budget::UNLIMITED).with_deadline(Some(until));
     let mut last = None;
     loop {
         call.count_attempt();
@@ -120,8 +122,8 @@ async fn find_leader(
             }
             Ok(Err(error)) => {
                 last = Some(error.clone());
-                let paused = call.back_off(BackoffKind::PdRpc, error).await;
-                if paused.is_err() {
+                let waited = call.back_off(BackoffKind::PdRpc, error).await;
+                if waited.is_err() {
                     return Err(call.deadline_exceeded(Why::Connect, last));
                 }
             }
@@ -157,7 +159,8 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
 
 /// Waits until PD gives timestamps and every store that sends PD heartbeats answers.
 pub(super) async fn ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant) -> Result<()> {
-    let mut call = Call::new(io, &cluster.call_options, 0).with_deadline(Some(deadline));
+    let mut call =
+        Call::new(io, &cluster.call_options, budget::UNLIMITED).with_deadline(Some(deadline));
     loop {
         if cluster.background.is_closed() {
             return Err(Error::Closed);
@@ -169,13 +172,13 @@ pub(super) async fn ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant
             .filter(|store| store.engine() == Engine::Tikv)
             .collect();
         let probes = stores.iter().map(|store| {
-            let answered = call.wait(Why::Readiness, cluster.stores.probe(io, store));
-            answered.map_err(|error| error.or_last(|| store.no_answer()))
+            let probed = call.wait(Why::Readiness, cluster.stores.probe(io, store));
+            probed.map_err(|error| error.or_last(|| store.no_answer()))
         });
         let found: Vec<Liveness> = try_join_all(probes).await?;
-        let silent = found.iter().position(|found| *found != Liveness::Reachable);
-        let cause = match silent {
-            Some(place) => stores[place].loss(),
+        let unreachable = found.iter().position(|found| *found != Liveness::Reachable);
+        let cause = match unreachable {
+            Some(index) => stores[index].loss(),
             None if stores.is_empty() => None,
             None => return Ok(()),
         };

@@ -22,7 +22,6 @@ use crate::base::config::ProtocolConfig;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange, Value};
 use crate::base::keyspace::KeyMode;
-use crate::base::per_thread::LocalArc;
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::driver::Driver;
@@ -516,12 +515,7 @@ impl RawClient {
             options: self.options,
         };
         let call_options = self.call_options.clone();
-        Scan::new(
-            LocalArc::new(self.driver.clone()),
-            source,
-            range.into(),
-            call_options,
-        )
+        Scan::new(self.driver.clone(), source, range.into(), call_options)
     }
 
     /// The regions of the cluster.

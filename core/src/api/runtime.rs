@@ -67,9 +67,9 @@ impl Runtime {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        let place = Arc::new(Mutex::new(JoinSlot::Running(None)));
+        let slot = Arc::new(Mutex::new(JoinSlot::Running(None)));
         let end = End {
-            place: place.clone(),
+            slot: slot.clone(),
             _driver: self.driver.clone(),
         };
         self.driver.spawn(Box::pin(async move {
@@ -81,7 +81,7 @@ impl Runtime {
                 }
             }
         }));
-        JoinHandle { place }
+        JoinHandle { slot }
     }
 
     /// Runs a task until it ends or the returned future is dropped.
@@ -116,18 +116,18 @@ enum JoinSlot<T> {
 
 /// Held by a task until it ends, however that happens.
 struct End<T> {
-    place: Arc<Mutex<JoinSlot<T>>>,
+    slot: Arc<Mutex<JoinSlot<T>>>,
     /// Background work ends with the last client of a driver; a task of the application goes on.
     _driver: Arc<dyn Driver>,
 }
 
 impl<T> End<T> {
     fn set(&self, end: JoinSlot<T>) {
-        let mut place = self.place.lock();
-        if let JoinSlot::Running(waker) = &mut *place {
+        let mut slot = self.slot.lock();
+        if let JoinSlot::Running(waker) = &mut *slot {
             let waker = waker.take();
-            *place = end;
-            drop(place);
+            *slot = end;
+            drop(slot);
             waker.into_iter().for_each(Waker::wake);
         }
     }
@@ -155,19 +155,19 @@ impl<T> Drop for End<T> {
 ///
 /// [`Error::Panicked`], or [`Error::Closed`] if the driver was closed before the task ended.
 pub struct JoinHandle<T> {
-    place: Arc<Mutex<JoinSlot<T>>>,
+    slot: Arc<Mutex<JoinSlot<T>>>,
 }
 
 impl<T> Future for JoinHandle<T> {
     type Output = Result<T>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<T>> {
-        let mut place = self.place.lock();
-        if let JoinSlot::Running(waker) = &mut *place {
+        let mut slot = self.slot.lock();
+        if let JoinSlot::Running(waker) = &mut *slot {
             *waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        match std::mem::replace(&mut *place, JoinSlot::Gone) {
+        match std::mem::replace(&mut *slot, JoinSlot::Gone) {
             JoinSlot::Ended(result) => Poll::Ready(Ok(result)),
             JoinSlot::Panicked(error) => Poll::Ready(Err(error)),
             JoinSlot::Running(_) | JoinSlot::Gone => Poll::Ready(Err(Error::Closed)),

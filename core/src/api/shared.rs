@@ -3,12 +3,9 @@
 use std::sync::Arc;
 
 use super::gc::Barriers;
-use crate::base::per_thread::{LocalArc, PerThread};
 use crate::base::time::Timestamp;
-use crate::call::CallOptions;
 use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
-use crate::driver::Driver;
 use crate::task::key_queue::KeyQueues;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
@@ -19,7 +16,7 @@ pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
     pub(super) resolver: Arc<LockResolver>,
     pub(super) safe_point: Arc<SafePoint>,
-    read_services: PerThread<Arc<ReadServices>>,
+    read_services: Arc<ReadServices>,
     pub(super) key_queues: Arc<KeyQueues>,
     /// Those of optimistic commits, if they are wanted.
     pub(super) latches: Option<Arc<Latches>>,
@@ -29,10 +26,15 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         let latches = cluster.call_options.config.txn.local_latches;
-        Shared {
+        let read_services = Arc::new(ReadServices {
+            cluster: cluster.clone(),
             resolver: Arc::new(LockResolver::new(cluster.clone())),
             safe_point: Arc::default(),
-            read_services: PerThread::default(),
+        });
+        Shared {
+            resolver: read_services.resolver.clone(),
+            safe_point: read_services.safe_point.clone(),
+            read_services,
             key_queues: Arc::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Barriers::default(),
@@ -42,39 +44,6 @@ impl Shared {
 
     /// Reads of this version.
     pub(super) fn reads(&self, version: Timestamp) -> SnapshotReader {
-        let services = self.read_services.get_or_init(|| {
-            Arc::new(ReadServices {
-                cluster: self.cluster.clone(),
-                resolver: self.resolver.clone(),
-                safe_point: self.safe_point.clone(),
-            })
-        });
-        SnapshotReader::new(services.clone(), version)
-    }
-}
-
-/// The references that snapshots and transactions clone. A client keeps them for each thread.
-pub(super) struct Handles {
-    pub(super) driver: LocalArc<dyn Driver>,
-    pub(super) shared: LocalArc<Shared>,
-    /// A copy of the call options with which the client connected.
-    call_options: Arc<CallOptions>,
-}
-
-impl Handles {
-    pub(super) fn new(driver: &Arc<dyn Driver>, shared: &Arc<Shared>) -> Self {
-        Handles {
-            driver: LocalArc::new(driver.clone()),
-            shared: LocalArc::new(shared.clone()),
-            call_options: Arc::new(shared.cluster.call_options.unshared()),
-        }
-    }
-
-    /// A clone of `call_options`: of this thread's copy, unless the options have been changed.
-    pub(super) fn call_options(&self, call_options: &Arc<CallOptions>) -> Arc<CallOptions> {
-        match Arc::ptr_eq(call_options, &self.shared.cluster.call_options) {
-            true => self.call_options.clone(),
-            false => call_options.clone(),
-        }
+        SnapshotReader::new(self.read_services.clone(), version)
     }
 }

@@ -1,5 +1,7 @@
 //! Transactions that are done again after a conflict.
 
+mod queue;
+
 use std::borrow::Cow;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -7,14 +9,15 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::transaction::{Mode, Transaction};
-use super::transaction_client::{TransactionClient, TransactionOptions};
+use self::queue::QueuePolicy;
+use super::transaction::{Transaction, TransactionOptions};
+use super::transaction_client::TransactionClient;
 use crate::base::error::{DeadlineExceeded, Error, Result};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Instant;
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::PendingCalls;
 use crate::driver::io::Io;
+use crate::plant;
 use crate::task::key_queue::Turn;
 use crate::task::singleflight::until;
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
@@ -23,7 +26,7 @@ use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 const TURN_MAX: Duration = Duration::from_secs(1);
 /// The pause after a conflict with another client is up to as long as the attempt took, but no longer than
 /// this. It does not grow: the one that has failed most often would be the slowest.
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_millis(20);
 
 /// How long after the deadline a pending call of the closure may take to return. It has the same deadline, so it only
 /// needs to be scheduled.
@@ -79,12 +82,12 @@ impl Conflicts {
     }
 
     /// Adds the last conflict to the error if the deadline passed after conflicts.
-    fn with_conflict(&self, error: Error) -> Error {
+    fn add_to_timeout(&self, error: Error) -> Error {
         match (error, &self.last) {
             (Error::DeadlineExceeded(exceeded), Some(conflict)) => {
                 let (waiting_for, attempts) = (exceeded.waiting_for, self.count + 1);
-                let blamed = DeadlineExceeded::new(waiting_for, attempts, Some(conflict.clone()));
-                Error::DeadlineExceeded(Box::new(blamed))
+                let exceeded = DeadlineExceeded::new(waiting_for, attempts, Some(conflict.clone()));
+                Error::DeadlineExceeded(Box::new(exceeded))
             }
             (error, _) => error,
         }
@@ -198,67 +201,43 @@ impl TransactionClient {
         Fut: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        if options.locks_conflict {
-            // The lock of a crashed client would be met again and again.
-            let message =
-                "`transact` resolves the locks that it meets: `resolve_locks` can't be off";
-            return Err(Error::invalid_argument(message).into());
-        }
-        if options.start_ts.is_some() {
-            // TiKV would take all attempts for one transaction.
-            let message =
-                "each attempt of `transact` needs a new timestamp: `start_ts` can't be set";
-            return Err(Error::invalid_argument(message).into());
-        }
-        let client = self.until(self.deadline());
+        options.check_for_transact()?;
+        let client = self.with_deadline(self.deadline());
         let io = self.io(LABEL);
         let mut conflicts = Conflicts::new(io.now());
-        let mut turn = None;
+        let ended = client.run_attempts(&io, &options, &mut body, &mut conflicts);
+        let ended = ended.await;
+        ended.map_err(|error| conflicts.add_to_timeout(error))?
+    }
+
+    /// Runs attempts until one ends without a conflict. The inner result is that of `body`.
+    async fn run_attempts<T, E, Fut: Future<Output = Result<T, E>>>(
+        &self,
+        io: &Io<'_>,
+        options: &TransactionOptions,
+        body: &mut impl FnMut(Transaction) -> Fut,
+        conflicts: &mut Conflicts,
+    ) -> Result<Result<T, E>> {
+        let mut queue = QueuePolicy::new(&self.shared().key_queues);
         loop {
-            let attempt = io.now();
-            let begun = client.begin_with(options.clone()).await;
-            let txn = begun
-                .map_err(|error| conflicts.with_conflict(error))?
-                .managed();
-            let ended = client.run_body(&io, body(txn.clone())).await;
-            let (failed, cause) = match ended {
-                Err(late) => {
-                    txn.abandon();
-                    return Err(conflicts.with_conflict(late).into());
-                }
-                Ok(Ok(output)) => {
-                    let busy = || {
-                        client
-                            .shared()
-                            .key_queues
-                            .first_busy(|key| txn.touches(key))
-                    };
-                    // Transactions of other modes have locks already, and others wait for them.
-                    if turn.is_none()
-                        && txn.mode() == Mode::Optimistic
-                        && let Some(key) = busy()
-                    {
-                        // Others have failed on this key and are being repeated.
-                        let place = client.shared().key_queues.enter(key);
-                        let first = take_turn(&io, place, client.deadline()).await;
-                        turn = Some(first.map_err(|error| conflicts.with_conflict(error))?);
+            let began = io.now();
+            let txn = self.begin_with(options.clone()).await?.managed();
+            let returned = self.run_body(io, body(txn.clone())).await;
+            let cause = match returned.inspect_err(|_| txn.abandon())? {
+                Ok(output) => {
+                    if let Some(turn) = queue.before_commit(txn.mode(), |key| txn.touches(key)) {
+                        wait_for_turn(io, turn, self.deadline()).await?;
                         continue;
                     }
                     match txn.commit_now().await {
-                        Ok(_) => return Ok(output),
-                        Err(error) => {
-                            let cause = error.is_retryable().then(|| error.clone());
-                            (E::from(conflicts.with_conflict(error)), cause)
-                        }
+                        Err(error) if error.is_retryable() => error,
+                        committed => return committed.map(|_| Ok(output)),
                     }
                 }
-                Ok(Err(failed)) => match end_failed(&txn, io.now()).await {
-                    Ok(cause) => (failed, cause),
-                    Err(error) => return Err(conflicts.with_conflict(error).into()),
+                Err(failed) => match end_failed(&txn, io.now()).await? {
+                    Some(cause) => cause,
+                    None => return Ok(Err(failed)),
                 },
-            };
-            let Some(cause) = cause else {
-                return Err(failed);
             };
             let key = match &cause {
                 Error::WriteConflict(conflict) => Some(conflict.key.clone()),
@@ -266,32 +245,15 @@ impl TransactionClient {
             };
             let events = conflicts.add(io.now(), cause);
             events.iter().for_each(|event| io.report(event));
-            // A place in the queue of another key is left before one is taken here: two calls that each
-            // hold two places could block each other.
-            let place = match key {
-                Some(key) => {
-                    let is_same = |turn: &Turn| *turn.key() == key && turn.is_queued();
-                    let own = turn.take().filter(is_same);
-                    Some(own.unwrap_or_else(|| client.shared().key_queues.enter(key)))
-                }
-                None => turn.take().filter(Turn::is_queued),
-            };
-            match place {
-                Some(place) if !place.is_first() => {
-                    let first = take_turn(&io, place, client.deadline()).await;
-                    turn = Some(first.map_err(|error| conflicts.with_conflict(error))?);
-                }
-                place => {
-                    turn = place;
-                    let paused = client.pause(&io, io.now() - attempt).await;
-                    paused.map_err(|error| conflicts.with_conflict(error))?;
-                }
+            match queue.after_conflict(key) {
+                Some(turn) => wait_for_turn(io, turn, self.deadline()).await?,
+                None => self.back_off(io, io.now() - began).await?,
             }
         }
     }
 
     /// The same client, all of whose calls end at `until` at the latest, and are counted while they are pending.
-    fn until(&self, until: Option<Instant>) -> Cow<'_, Self> {
+    fn with_deadline(&self, until: Option<Instant>) -> Cow<'_, Self> {
         let mut client = Cow::Borrowed(self);
         if until != self.call_options.until {
             let call_options = Arc::make_mut(&mut client.to_mut().call_options);
@@ -303,8 +265,8 @@ impl TransactionClient {
     /// Runs one attempt of the closure until the deadline.
     async fn run_body<F: Future>(&self, io: &Io<'_>, body: F) -> Result<F::Output> {
         let mut body = pin!(body);
-        let late = match until(io, self.deadline(), Why::Application, body.as_mut()).await {
-            Err(late @ Error::DeadlineExceeded(_)) => late,
+        let timeout = match until(io, self.deadline(), Why::Application, body.as_mut()).await {
+            Err(timeout @ Error::DeadlineExceeded(_)) => timeout,
             ended => return ended,
         };
         // The error of a pending call says which server it was waiting for.
@@ -316,12 +278,12 @@ impl TransactionClient {
         });
         let grace = Some(io.now() + PENDING_CALL_GRACE);
         let returned = until(io, grace, Why::Application, returned).await;
-        returned.ok().flatten().ok_or(late)
+        returned.ok().flatten().ok_or(timeout)
     }
 
     /// Waits a little after a conflict in an attempt that took so long.
-    async fn pause(&self, io: &Io<'_>, took: Duration) -> Result<()> {
-        let micros = took.min(PAUSE_MAX).as_micros() as u64;
+    async fn back_off(&self, io: &Io<'_>, took: Duration) -> Result<()> {
+        let micros = took.min(BACKOFF_MAX).as_micros() as u64;
         let micros = micros / 10 + self.random().below(micros.max(1));
         let why = Why::Backoff(BackoffKind::TxnLockFast);
         let end = io.now() + Duration::from_micros(micros);
@@ -336,7 +298,7 @@ impl TransactionClient {
 /// It is unknown whether the transaction had kept its locks.
 async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
     let cause = txn.retryable();
-    if cause.is_some() || !txn.is_pessimistic() || planted(Bug::TrustFailedBody) {
+    if cause.is_some() || !needs_lock_check(txn) {
         txn.abandon();
         return Ok(cause);
     }
@@ -353,20 +315,25 @@ async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
     }
 }
 
+/// Whether the error of a failed closure may come from a value that a lost lock did not protect.
+fn needs_lock_check(txn: &Transaction) -> bool {
+    plant!(TrustFailedBody => false);
+    txn.is_pessimistic()
+}
+
 /// Waits until the calls have ended that are before this one in its queue. One that takes too long is passed
 /// over.
-async fn take_turn(io: &Io<'_>, turn: Turn, deadline: Option<Instant>) -> Result<Turn> {
+async fn wait_for_turn(io: &Io<'_>, turn: &Turn, deadline: Option<Instant>) -> Result<()> {
     loop {
         let head = turn.head();
         let latest = io.now() + TURN_MAX;
         let is_last = deadline.is_some_and(|deadline| deadline <= latest);
         let latest = deadline.map_or(latest, |deadline| deadline.min(latest));
         match until(io, Some(latest), Why::Turn, turn.wait()).await {
-            Ok(()) => return Ok(turn),
             Err(Error::DeadlineExceeded(_)) if !is_last => {
                 head.into_iter().for_each(|head| turn.pass_over(head));
             }
-            Err(error) => return Err(error),
+            ended => return ended,
         }
     }
 }

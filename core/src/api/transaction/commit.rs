@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::BoxFuture;
 
 use super::{Mode, Transaction, TransactionInner};
+use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::committed::Committed;
 use crate::base::error::{Error, Result};
@@ -128,7 +129,7 @@ impl Transaction {
         if self.mode() != Mode::Optimistic {
             return Ok(None);
         }
-        let call = Call::new(io, &input.call_options, 0);
+        let call = Call::new(io, &input.call_options, budget::UNLIMITED);
         let (timer, keys) = (call.timer(), input.mutations.keys_to_commit());
         let acquired = latches.acquire(self.start_timestamp(), keys);
         let latched = call.wait(Why::Turn, acquired).await;
@@ -202,6 +203,10 @@ impl Transaction {
         };
         Ok(Some(CommitInput {
             purpose,
+            cluster: self.inner.shared.cluster.clone(),
+            resolver: self.inner.shared.resolver.clone(),
+            safe_point: self.inner.shared.safe_point.clone(),
+            start_ts: self.start_timestamp(),
             assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,
             flushed,

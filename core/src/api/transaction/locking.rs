@@ -6,18 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::lock_keys::LockKeys;
+use super::lock_keys::{LockKeys, LockedKeys};
 use super::{Mode, Transaction};
 use crate::api::read::point::batch_get;
 use crate::api::read::scan::Scan;
 use crate::backoff::budget;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
-use crate::base::planted_bug::{Bug, planted};
-use crate::base::time::Timestamp;
+use crate::base::time::{Instant, Timestamp};
 use crate::call::Call;
 use crate::commit::pipelined::LOCKS_IN_PIPELINE;
 use crate::driver::io::Io;
+use crate::plant;
 use crate::txn::buffer::FlagOp;
 use crate::txn::buffer::merge::{Overlay, unwritten};
 use crate::txn::pessimistic::{LockOptions, LockedKey};
@@ -32,23 +32,33 @@ impl Transaction {
         Box::pin(async move {
             let own = self.buffered(&keys)?;
             let has_own = own.iter().any(|own| *own != Overlay::Unknown);
-            let txn = self.with_deadline(self.deadline().filter(|_| has_own));
-            let ask = unwritten(&keys, &own);
-            let locked = txn.lock_permanently(ask).return_values().await?;
-            if planted(Bug::ReadBeforeLock) {
-                return self.batch_get(keys).await;
-            }
-            if has_own {
-                // Buffered keys are already locked, unless they were written through `buffer()`.
-                txn.lock_permanently(&keys).await?;
-            }
-            let visible = |(key, own)| match own {
-                Overlay::Value(value) => Some(value),
-                Overlay::Deleted => None,
-                Overlay::Unknown => locked.get(key)?.value.clone(),
-            };
-            Ok(keys.iter().zip(own).map(visible).collect())
+            let deadline = self.deadline().filter(|_| has_own);
+            let txn = self.with_deadline(deadline);
+            let locking = txn.lock_permanently(unwritten(&keys, &own));
+            let locked = locking.return_values().await?;
+            self.merge_locked(keys, own, locked, deadline).await
         })
+    }
+
+    /// Merges the transaction's `own` writes with the values of the keys that were just `locked`.
+    async fn merge_locked(
+        &self,
+        keys: Vec<Key>,
+        own: Vec<Overlay>,
+        locked: LockedKeys,
+        deadline: Option<Instant>,
+    ) -> Result<Vec<Option<Bytes>>> {
+        plant!(ReadBeforeLock => self.batch_get(keys).await);
+        if own.iter().any(|own| *own != Overlay::Unknown) {
+            // Buffered keys are already locked, unless they were written through `buffer()`.
+            self.with_deadline(deadline).lock_permanently(&keys).await?;
+        }
+        let visible = |(key, own)| match own {
+            Overlay::Value(value) => Some(value),
+            Overlay::Deleted => None,
+            Overlay::Unknown => locked.get(key)?.value.clone(),
+        };
+        Ok(keys.iter().zip(own).map(visible).collect())
     }
 
     /// A scan of what can be locked: the newest version, or that of the start if the transaction is optimistic.
@@ -63,10 +73,7 @@ impl Transaction {
         let _pending = call_options.enter();
         let mut call = Call::new(&io, &call_options, budget::TSO_MS);
         let oracle = &self.inner.shared.cluster.oracle;
-        let newest = self
-            .inner
-            .conflict
-            .note(oracle.timestamp(&mut call).await)?;
+        let newest = self.inner.errors.note(oracle.timestamp(&mut call).await)?;
         // What the scan sees is no conflict.
         locks.raise_for_update_ts(newest);
         let reads = Arc::new(self.inner.shared.reads(newest));
@@ -105,12 +112,12 @@ impl Transaction {
         let is_old = |at: Timestamp| at < self.start_timestamp();
         let mut locked = match options.for_update_ts.is_some_and(is_old) {
             true => locked?,
-            false => self.inner.conflict.note(locked)?,
+            false => self.inner.errors.note(locked)?,
         };
         if options.return_values && locked.values().any(|key| key.already_locked) {
             let txn = self.with_deadline(call_options.deadline(io.began()));
             let read = txn.read_locked(&mut locked, locks.for_update_ts()).await;
-            self.inner.conflict.note(read)?;
+            self.inner.errors.note(read)?;
         }
         Ok(locked)
     }

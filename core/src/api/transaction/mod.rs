@@ -4,6 +4,7 @@ mod commit;
 mod fair_locking;
 pub(crate) mod lock_keys;
 mod locking;
+mod options;
 pub(crate) mod scan_for_update;
 mod written;
 
@@ -15,19 +16,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_proto::kvrpcpb;
 
 pub use self::fair_locking::FairLocking;
+pub use self::options::{AssertionLevel, DiskFullPolicy, Mode, TransactionOptions};
 use self::written::WrittenState;
 use super::call_errors::CallErrors;
 use super::read::point::{batch_get, get};
 use super::read::scan::{Scan, ScanSource};
 use super::read::snapshot::Snapshot;
 use super::shared::Shared;
-use super::transaction_client::TransactionOptions;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange, Value};
-use crate::base::per_thread::LocalArc;
 use crate::base::sync::{Mutex, MutexGuard};
 use crate::base::time::{Instant, Timestamp};
 use crate::call::CallOptions;
@@ -102,8 +101,8 @@ pub struct Transaction {
 
 /// What the clones of a transaction share.
 struct TransactionInner {
-    driver: LocalArc<dyn Driver>,
-    shared: LocalArc<Shared>,
+    driver: Arc<dyn Driver>,
+    shared: Arc<Shared>,
     reads: Arc<SnapshotReader>,
     buffer: Arc<Mutex<MemBuffer>>,
     began: Instant,
@@ -112,52 +111,7 @@ struct TransactionInner {
     written: WrittenState,
     commit_after: Mutex<CommitAfter>,
     ended: AtomicBool,
-    conflict: CallErrors,
-}
-
-/// What a transaction is begun with.
-pub(super) struct Begin {
-    pub(super) shared: LocalArc<Shared>,
-    pub(super) start_ts: Timestamp,
-    pub(super) call_options: Arc<CallOptions>,
-    pub(super) options: TransactionOptions,
-}
-
-/// When a transaction locks the keys that it writes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum Mode {
-    /// When it commits.
-    #[default]
-    Optimistic,
-    /// Before each write.
-    Pessimistic,
-    /// When buffered writes are flushed to TiKV, while the transaction runs.
-    Pipelined,
-}
-
-/// How thoroughly a commit checks what a transaction [asserts](crate::txn::buffer::FlagOp) of its keys.
-/// (client-go: `kvrpcpb.AssertionLevel`)
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum AssertionLevel {
-    /// Not at all.
-    Off,
-    /// Where it costs no read: of keys with a pessimistic lock, and of those that TiKV reads anyway.
-    Fast,
-    /// Always.
-    #[default]
-    Strict,
-}
-
-impl From<AssertionLevel> for kvrpcpb::AssertionLevel {
-    fn from(level: AssertionLevel) -> Self {
-        match level {
-            AssertionLevel::Off => kvrpcpb::AssertionLevel::Off,
-            AssertionLevel::Fast => kvrpcpb::AssertionLevel::Fast,
-            AssertionLevel::Strict => kvrpcpb::AssertionLevel::Strict,
-        }
-    }
+    errors: CallErrors,
 }
 
 /// A point in a transaction to go back to.
@@ -179,13 +133,13 @@ pub struct Savepoint {
 }
 
 impl Transaction {
-    pub(super) fn new(driver: LocalArc<dyn Driver>, begin: Begin) -> Self {
-        let Begin {
-            shared,
-            start_ts,
-            call_options,
-            options,
-        } = begin;
+    pub(super) fn new(
+        driver: Arc<dyn Driver>,
+        shared: Arc<Shared>,
+        start_ts: Timestamp,
+        call_options: Arc<CallOptions>,
+        options: TransactionOptions,
+    ) -> Self {
         let mut buffer = MemBuffer::new();
         let config = &call_options.config;
         let max_bytes = match options.mode {
@@ -212,7 +166,7 @@ impl Transaction {
             options,
             commit_after: Mutex::default(),
             ended: AtomicBool::new(false),
-            conflict: CallErrors::default(),
+            errors: CallErrors::default(),
         };
         Transaction {
             inner: Arc::new(inner),
@@ -313,12 +267,12 @@ impl Transaction {
 
     /// The error because of which this transaction should be done again, if a read met one.
     pub(super) fn retryable(&self) -> Option<Error> {
-        self.inner.conflict.get()
+        self.inner.errors.get()
     }
 
     /// Whether the last call failed with a temporary error.
     pub(super) fn has_failed_temporarily(&self) -> bool {
-        self.inner.conflict.has_failed_temporarily()
+        self.inner.errors.has_failed_temporarily()
     }
 
     /// Whether a key is to be written or locked.
@@ -364,7 +318,7 @@ impl Transaction {
             Overlay::Deleted => Ok(None),
             Overlay::Unknown => {
                 let found = txn.read(key).await;
-                self.inner.conflict.note(found)
+                self.inner.errors.note(found)
             }
         }
     }
@@ -471,7 +425,7 @@ impl Transaction {
         )
         .await;
         // In the order asked, also if a key is there twice.
-        let mut read = self.inner.conflict.note(read)?.into_iter();
+        let mut read = self.inner.errors.note(read)?.into_iter();
         let visible = |own| match own {
             Overlay::Value(value) => Some(value),
             Overlay::Deleted => None,
@@ -498,7 +452,7 @@ impl Transaction {
             Mode::Optimistic | Mode::Pessimistic => ScanSource::Transaction {
                 reads,
                 buffer: self.inner.buffer.clone(),
-                conflict: self.inner.conflict.clone(),
+                errors: self.inner.errors.clone(),
                 locked_rows,
             },
         };

@@ -10,10 +10,10 @@ use crate::api::read::scan::{Scan, ScanPosition};
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange, KvPair};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Instant;
-use crate::txn::buffer::UndoMark;
+use crate::plant;
 use crate::txn::buffer::merge::Overlay;
+use crate::txn::buffer::{MemBuffer, UndoMark};
 
 /// How many rows are locked by one call, so that a caller who stops early has not locked many in vain.
 const ROWS_PER_CALL: usize = 32;
@@ -165,7 +165,7 @@ impl ScanForUpdate {
                 is_exhausted = self.found.is_empty();
                 match self.skip_locked {
                     _ if is_exhausted => {}
-                    true => self.lock_free(deadline).await?,
+                    true => self.lock_first_unlocked(deadline).await?,
                     false => self.lock_all(deadline).await?,
                 }
             }
@@ -179,7 +179,7 @@ impl ScanForUpdate {
             return false;
         };
         let buffer = self.txn.buffer();
-        if buffer.is_undone(mark) && !planted(Bug::LockScanKeepsOwnWrites) {
+        if is_outdated(&buffer, mark) {
             (self.scan, self.mark) = (None, None);
             self.found.clear();
             self.locked.clear();
@@ -255,7 +255,7 @@ impl ScanForUpdate {
     }
 
     /// Locks the first row that nobody has locked.
-    async fn lock_free(&mut self, deadline: Option<Instant>) -> Result<()> {
+    async fn lock_first_unlocked(&mut self, deadline: Option<Instant>) -> Result<()> {
         let txn = self.txn.with_deadline(deadline);
         while let Some(key) = self.found.front().cloned() {
             let own = txn.buffer().lookup(&key)?;
@@ -281,6 +281,12 @@ impl ScanForUpdate {
         }
         Ok(())
     }
+}
+
+/// Whether rows that were read ahead at `mark` may contain writes that were undone since.
+fn is_outdated(buffer: &MemBuffer, mark: UndoMark) -> bool {
+    plant!(LockScanKeepsOwnWrites => false);
+    buffer.is_undone(mark)
 }
 
 impl fmt::Debug for ScanForUpdate {

@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::super::shared::Shared;
-use super::{Mode, Transaction};
-use crate::api::transaction_client::TransactionOptions;
+use super::{Mode, Transaction, TransactionOptions};
+use crate::api::shared::Shared;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::Key;
@@ -135,7 +134,7 @@ impl Transaction {
         let (io, call_options) = (Io::unmeasured(&self.inner.driver, "get"), self.options());
         let _pending = call_options.enter();
         let flushed = boxed(pipeline.read(&io, &call_options, keys)).await;
-        let flushed = self.inner.conflict.note(flushed)?;
+        let flushed = self.inner.errors.note(flushed)?;
         let both = buffered
             .into_iter()
             .zip(flushed.into_iter().map(overlay_of_flushed));
@@ -181,7 +180,7 @@ impl Transaction {
         let (io, call_options) = (Io::new(&self.inner.driver, "flush"), self.options());
         let _pending = call_options.enter();
         let flushed = boxed(pipeline.flush_all(&io, &call_options)).await;
-        self.inner.conflict.note(flushed)
+        self.inner.errors.note(flushed)
     }
 
     /// Flushes the writes of a pipelined transaction if there are enough.
@@ -192,7 +191,7 @@ impl Transaction {
         let (io, call_options) = (Io::unmeasured(&self.inner.driver, "flush"), self.options());
         let _pending = call_options.enter();
         let flushed = boxed(pipeline.flush_if_needed(&io, &call_options)).await;
-        self.inner.conflict.note(flushed)
+        self.inner.errors.note(flushed)
     }
 
     /// Writes a value for a key that must not have one, which TiKV checks when it is sent.

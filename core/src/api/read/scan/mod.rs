@@ -24,7 +24,6 @@ use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange, KvPair};
-use crate::base::per_thread::LocalArc;
 use crate::base::sync::Mutex;
 use crate::base::time::Instant;
 use crate::call::{Call, CallOptions, PendingCall};
@@ -69,7 +68,7 @@ const UNPOLLED: Duration = Duration::from_millis(100);
 /// Ends the scan; a page request in flight is cancelled.
 #[must_use = "a scan reads nothing before rows are taken from it"]
 pub struct Scan {
-    driver: LocalArc<dyn Driver>,
+    driver: Arc<dyn Driver>,
     source: ScanSource,
     cursor: ScanCursor,
     left: usize,
@@ -153,7 +152,7 @@ pub(crate) enum ScanSource {
     Transaction {
         reads: Arc<SnapshotReader>,
         buffer: Arc<Mutex<MemBuffer>>,
-        conflict: CallErrors,
+        errors: CallErrors,
         locked_rows: LockedRows,
     },
     /// A pipelined transaction, which cannot scan its own writes.
@@ -167,7 +166,7 @@ pub(crate) enum ScanSource {
 
 impl Scan {
     pub(crate) fn new(
-        driver: LocalArc<dyn Driver>,
+        driver: Arc<dyn Driver>,
         source: ScanSource,
         range: KeyRange,
         call_options: Arc<CallOptions>,
@@ -502,7 +501,7 @@ impl Scan {
         let Poll::Ready(fetched) = fetch.result.as_mut().poll(cx) else {
             if is_new && is_prefetch {
                 // Without a task it would keep its `max_in_flight` slot, and count the caller's time as the store's.
-                let runtime = Runtime::new(Arc::clone(&self.driver));
+                let runtime = Runtime::new(self.driver.clone());
                 fetch.result = boxed(runtime.spawn_scoped(fetch.result));
             }
             self.fetch = Some(fetch);
@@ -594,12 +593,12 @@ impl ScanSource {
             ScanSource::Transaction {
                 reads,
                 buffer,
-                conflict,
+                errors,
                 locked_rows,
             } => {
                 let before = cursor.clone();
                 let page = reads.scan_page(call, &mut cursor, limit, *locked_rows);
-                let page = conflict.note(page.await)?;
+                let page = errors.note(page.await)?;
                 let fetched = page.len();
                 let visible;
                 (visible, mark) = overlay(buffer, &before, &mut cursor, page, wanted);

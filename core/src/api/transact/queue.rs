@@ -1,0 +1,67 @@
+//! Decides when a call of `transact` waits in the local queue of a key. No I/O, no clock.
+
+use std::sync::Arc;
+
+use crate::api::transaction::Mode;
+use crate::base::key::Key;
+use crate::task::key_queue::{KeyQueues, Turn};
+
+/// The queue policy of one call. A call is in at most one queue: two calls that are each in two
+/// could block each other.
+pub(super) struct QueuePolicy<'a> {
+    queues: &'a Arc<KeyQueues>,
+    turn: Option<Turn>,
+}
+
+impl<'a> QueuePolicy<'a> {
+    pub(super) fn new(queues: &'a Arc<KeyQueues>) -> Self {
+        QueuePolicy { queues, turn: None }
+    }
+
+    /// Returns a turn if the attempt must not commit, because other calls are retrying on a key
+    /// that it `touches`. The call then waits for that turn and begins a new attempt.
+    pub(super) fn before_commit(
+        &mut self,
+        mode: Mode,
+        touches: impl Fn(&Key) -> bool,
+    ) -> Option<&Turn> {
+        // Transactions of other modes already hold locks, and others wait for those.
+        if self.turn.is_some() || mode != Mode::Optimistic {
+            return None;
+        }
+        let key = self.queues.first_busy(touches)?;
+        Some(self.turn.insert(self.queues.enter(key)))
+    }
+
+    /// Joins the queue of the conflicting key, if that is known. Returns the turn to wait for, or
+    /// `None` if no local call is ahead, so that the call backs off instead.
+    pub(super) fn after_conflict(&mut self, key: Option<Key>) -> Option<&Turn> {
+        self.turn
+            .take_if(|turn| !turn.is_queued() || key.as_ref().is_some_and(|key| key != turn.key()));
+        if self.turn.is_none() {
+            self.turn = key.map(|key| self.queues.enter(key));
+        }
+        self.turn.as_ref().filter(|turn| !turn.is_first())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_waits_only_behind_calls_that_retry_on_its_key() {
+        let queues = Arc::default();
+        let [mut first, mut second] = [(); 2].map(|()| QueuePolicy::new(&queues));
+        assert!(first.after_conflict(Some("k".into())).is_none());
+        assert!(first.before_commit(Mode::Optimistic, |_| true).is_none());
+        assert!(second.before_commit(Mode::Optimistic, |_| false).is_none());
+        assert!(second.before_commit(Mode::Pessimistic, |_| true).is_none());
+        assert!(second.before_commit(Mode::Optimistic, |_| true).is_some());
+        // The head keeps its turn until it conflicts on another key.
+        for (key, waits) in [(Some("k"), true), (None, true), (Some("l"), false)] {
+            assert!(first.after_conflict(key.map(Key::from)).is_none());
+            assert_eq!(second.after_conflict(None).is_some(), waits, "{key:?}");
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! The options with which a transaction begins, and their validation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tikv_proto::kvrpcpb;
+
+use crate::base::error::{Error, Result};
+use crate::base::key::Key;
+use crate::base::time::Timestamp;
+use crate::call::CallOptions;
+use crate::commit::hooks::Hooks;
+use crate::commit::pipelined::PipelineOptions;
+use crate::txn::buffer::KeyFlags;
+
+/// How a transaction is begun and committed.
+///
+/// ```
+/// # use std::time::Duration;
+/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+/// # use tikv_core::{Mode, TransactionOptions};
+/// let options = TransactionOptions::pessimistic().lock_timeout(Duration::from_millis(200));
+/// let txn = client.begin_with(options).await?;
+/// assert_eq!(txn.mode(), Mode::Pessimistic);
+/// // Fails if another transaction holds the lock for more than 200 ms.
+/// txn.put("stock/7", "41").await?;
+/// txn.commit().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct TransactionOptions {
+    pub(crate) mode: Mode,
+    pub(crate) start_ts: Option<Timestamp>,
+    pub(super) assertions: AssertionLevel,
+    pub(super) async_commit: Option<bool>,
+    pub(super) one_pc: Option<bool>,
+    pub(super) causal_consistency: bool,
+    pub(super) lock_timeout: Option<Duration>,
+    pub(super) pipeline: PipelineOptions,
+    /// Whether a lock that a commit meets is a conflict.
+    pub(super) locks_conflict: bool,
+    disk_full: DiskFullPolicy,
+    txn_source: u64,
+    pub(super) hooks: Hooks,
+}
+
+/// Whether a transaction may write while disks of TiKV are almost full (client-go: `kvrpcpb.DiskFullOpt`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum DiskFullPolicy {
+    /// No: the commit waits for room, and fails with [`Error::Unavailable`] if there is none in time.
+    #[default]
+    NotAllowedOnFull,
+    /// Yes, up to the limit at which TiKV refuses all writes.
+    AllowedOnAlmostFull,
+}
+
+/// When a transaction locks the keys that it writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Mode {
+    /// When it commits.
+    #[default]
+    Optimistic,
+    /// Before each write.
+    Pessimistic,
+    /// When buffered writes are flushed to TiKV, while the transaction runs.
+    Pipelined,
+}
+
+/// How thoroughly a commit checks what a transaction [asserts](crate::txn::buffer::FlagOp) of its keys.
+/// (client-go: `kvrpcpb.AssertionLevel`)
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum AssertionLevel {
+    /// Not at all.
+    Off,
+    /// Where it costs no read: of keys with a pessimistic lock, and of those that TiKV reads anyway.
+    Fast,
+    /// Always.
+    #[default]
+    Strict,
+}
+
+impl From<AssertionLevel> for kvrpcpb::AssertionLevel {
+    fn from(level: AssertionLevel) -> Self {
+        match level {
+            AssertionLevel::Off => kvrpcpb::AssertionLevel::Off,
+            AssertionLevel::Fast => kvrpcpb::AssertionLevel::Fast,
+            AssertionLevel::Strict => kvrpcpb::AssertionLevel::Strict,
+        }
+    }
+}
+
+impl TransactionOptions {
+    /// Writes are checked for conflicts when the transaction commits.
+    pub fn optimistic() -> Self {
+        TransactionOptions::default()
+    }
+
+    /// Keys are locked when they are written or read for an update (client-go: `SetPessimistic`).
+    pub fn pessimistic() -> Self {
+        TransactionOptions {
+            mode: Mode::Pessimistic,
+            ..TransactionOptions::default()
+        }
+    }
+
+    /// Writes are sent to TiKV while the transaction runs, so it can be larger than the memory of this process: for
+    /// loads and changes of millions of rows. Writes wait when TiKV falls behind. The commit is atomic.
+    ///
+    /// Each key that was written is locked until the transaction ends. Other transactions that access these keys wait
+    /// or fail. A pipelined transaction reads its own writes by key, but cannot [scan](crate::Transaction::scan) them.
+    /// (client-go: `WithDefaultPipelinedTxn`)
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// # use tikv_core::TransactionOptions;
+    /// let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+    /// for row in 0..1_000_000_u32 {
+    ///     txn.put(row.to_be_bytes(), "a row").await?;
+    /// }
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn pipelined() -> Self {
+        TransactionOptions {
+            mode: Mode::Pipelined,
+            ..TransactionOptions::default()
+        }
+    }
+
+    /// How many requests a pipelined transaction may send at once to write its rows. Default 128
+    /// (client-go: `WithPipelinedTxn`).
+    pub fn flush_concurrency(mut self, requests: usize) -> Self {
+        self.pipeline.flush_concurrency = requests;
+        self
+    }
+
+    /// In how many regions the locks of a pipelined transaction are committed, or removed, at once. Default 8
+    /// (client-go: `WithPipelinedTxn`).
+    pub fn resolve_concurrency(mut self, regions: usize) -> Self {
+        self.pipeline.resolve_concurrency = regions;
+        self
+    }
+
+    /// The fraction of time in which a pipelined transaction flushes nothing, to limit the load on TiKV: from 0 to
+    /// below 1. Default 0 (client-go: `WithPipelinedTxn`).
+    pub fn write_throttle(mut self, ratio: f64) -> Self {
+        self.pipeline.write_throttle = ratio;
+        self
+    }
+
+    /// How long each call may wait for locks of other transactions; zero does not wait. For pessimistic
+    /// transactions. Default: [`TxnConfig::lock_timeout`](crate::config::TxnConfig::lock_timeout)
+    /// (client-go: `LockWaitTime`).
+    pub fn lock_timeout(mut self, wait: Duration) -> Self {
+        self.lock_timeout = Some(wait);
+        self
+    }
+
+    /// Begins at this timestamp instead of a new one. It must come from PD, and not be older than
+    /// what garbage collection has left.
+    ///
+    /// TiKV identifies a transaction by this timestamp: if two writing transactions have the same one, a commit can
+    /// succeed without writing its values.
+    /// So a writer needs its own [`current_timestamp`](crate::TransactionClient::current_timestamp).
+    /// Timestamps of snapshots and of the [`oracle`](crate::TransactionClient::oracle) are for reading only.
+    pub fn start_ts(mut self, start_ts: Timestamp) -> Self {
+        self.start_ts = Some(start_ts);
+        self
+    }
+
+    /// How thoroughly the assertions that are set through [`Transaction::buffer`](crate::Transaction::buffer) are checked.
+    /// Default [`AssertionLevel::Strict`] (client-go: `SetAssertionLevel`, off).
+    pub fn assertions(mut self, level: AssertionLevel) -> Self {
+        self.assertions = level;
+        self
+    }
+
+    /// Whether a small transaction may use async commit, which saves its caller a round trip. Default [`TxnConfig::async_commit`](crate::config::TxnConfig::async_commit)
+    /// (client-go: `SetEnableAsyncCommit`).
+    pub fn async_commit(mut self, on: bool) -> Self {
+        self.async_commit = Some(on);
+        self
+    }
+
+    /// Whether the transaction uses one-phase commit (1PC) if it fits into one request. Default
+    /// [`TxnConfig::one_pc`](crate::config::TxnConfig::one_pc) (client-go: `SetEnable1PC`).
+    pub fn one_pc(mut self, on: bool) -> Self {
+        self.one_pc = Some(on);
+        self
+    }
+
+    /// Skips the timestamp request before an async or one-phase commit. Transactions that do not
+    /// read or write what the other one wrote may then have commit timestamps in another order than they
+    /// were committed in, so that a snapshot can contain the later one only. Default off: commits are
+    /// ordered by real time (client-go: `SetCausalConsistency`).
+    pub fn causal_consistency(mut self, only: bool) -> Self {
+        self.causal_consistency = only;
+        self
+    }
+
+    /// Whether the commit waits for other transactions whose locks it meets, and removes the locks of those that
+    /// have ended. If not, each such lock is an [`Error::WriteConflict`]: the application can begin again without
+    /// delay, for example with a pessimistic transaction. Default on. It can't be off for pipelined transactions,
+    /// nor for [`transact`](crate::TransactionClient::transact), which would meet the lock of a crashed client again and
+    /// again (client-go: `SetPrewriteEncounterLockPolicy`).
+    pub fn resolve_locks(mut self, on: bool) -> Self {
+        self.locks_conflict = !on;
+        self
+    }
+
+    /// Whether the transaction may write while disks of TiKV are almost full. For transactions that make room.
+    /// Default [`DiskFullPolicy::NotAllowedOnFull`] (client-go: `SetDiskFullOpt`).
+    pub fn disk_full(mut self, policy: DiskFullPolicy) -> Self {
+        self.disk_full = policy;
+        self
+    }
+
+    /// A number that TiKV stores with each write. TiCDC can filter writes by this number, so that writes replicated
+    /// from another cluster are not sent back. Its bits are defined by TiKV. Default 0 (client-go: `SetTxnSource`).
+    pub fn txn_source(mut self, source: u64) -> Self {
+        self.txn_source = source;
+        self
+    }
+
+    /// Calls `check` to validate the commit timestamp before the commit, for databases whose leases or schema versions
+    /// expire. What it allows at one timestamp it must allow at every earlier one as well. The commit fails with the
+    /// error that `check` returns; [`Error::Restart`] has [`transact`](crate::TransactionClient::transact) begin again.
+    ///
+    /// An async or one-phase commit gets its timestamp from TiKV. So `check` is asked about the latest one that is
+    /// possible, which is [`safe_window`](crate::config::TxnConfig::safe_window) ahead of PD's time. If that is
+    /// refused, the transaction is committed in two phases, and `check` is asked again.
+    /// (client-go: `SetSchemaLeaseChecker`, `SetCommitTSUpperBoundCheck`)
+    ///
+    /// ```
+    /// # use tikv_core::{Error, Timestamp, TransactionOptions};
+    /// # fn example(lease_until: Timestamp) -> TransactionOptions {
+    /// TransactionOptions::optimistic().commit_check(move |commit_ts| match commit_ts < lease_until {
+    ///     true => Ok(()),
+    ///     false => Err(Error::Restart { message: "the lease has ended".into() }),
+    /// })
+    /// # }
+    /// ```
+    pub fn commit_check(
+        mut self,
+        check: impl Fn(Timestamp) -> Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        self.hooks.commit_check = Some(Arc::new(check));
+        self
+    }
+
+    /// Asks `is_sent` for each write, when the transaction commits, whether it is sent to TiKV: for databases that
+    /// know from the flags which writes change nothing. A deletion is passed as an empty value. Keys that are locked
+    /// stay locked until the commit. `is_sent` must not use the transaction. Not for pipelined transactions
+    /// (client-go: `SetKVFilter`, where `true` means that it is not sent).
+    ///
+    /// ```
+    /// # use tikv_core::TransactionOptions;
+    /// // The transaction can read its writes under `tmp/`, but does not commit them.
+    /// let options = TransactionOptions::optimistic()
+    ///     .mutation_filter(|key, _value, _flags| !key.starts_with(b"tmp/"));
+    /// ```
+    pub fn mutation_filter(
+        self,
+        is_sent: impl Fn(&Key, &[u8], KeyFlags) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.write_filter(move |key, value, flags| is_sent(key, value.unwrap_or_default(), flags))
+    }
+
+    /// As [`mutation_filter`](Self::mutation_filter), which it replaces, with `None` as the value of a deletion.
+    pub fn write_filter(
+        mut self,
+        is_sent: impl Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.hooks.mutation_filter = Some(Arc::new(is_sent));
+        self
+    }
+
+    /// Calls `hook` after each write call with the memory size of all buffered writes, in bytes. If it
+    /// returns an error, the call fails with it. What the call has written is kept: roll back, or
+    /// [go back to a savepoint](crate::Transaction::rollback_to) (client-go: `SetMemoryFootprintChangeHook`).
+    ///
+    /// Writes through [`Transaction::buffer`](crate::Transaction::buffer) are not reported. Code that makes them can ask
+    /// [`memory`](crate::txn::buffer::MemBuffer::memory) itself.
+    ///
+    /// ```
+    /// # use tikv_core::{Error, TransactionOptions};
+    /// let options = TransactionOptions::optimistic().memory_hook(|bytes| {
+    ///     if bytes > 64 * 1024 * 1024 {
+    ///         return Err(Error::invalid_argument("the writes use more than 64 MiB"));
+    ///     }
+    ///     Ok(())
+    /// });
+    /// ```
+    pub fn memory_hook(
+        mut self,
+        hook: impl Fn(usize) -> Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        self.hooks.memory = Some(Arc::new(hook));
+        self
+    }
+
+    /// Checks that the options make sense together.
+    pub(crate) fn check(&self) -> Result<()> {
+        let (mode, pipeline) = (self.mode, self.pipeline);
+        let problem = if self.start_ts == Some(Timestamp::ZERO) {
+            "`start_ts` is zero: pass a timestamp from PD"
+        } else if mode != Mode::Pessimistic && self.lock_timeout.is_some() {
+            "`lock_timeout` has an effect in pessimistic transactions only"
+        } else if mode != Mode::Pipelined && pipeline != PipelineOptions::default() {
+            "`flush_concurrency`, `resolve_concurrency` and `write_throttle` have an effect in pipelined \
+             transactions only"
+        } else if mode == Mode::Pipelined && self.locks_conflict {
+            "a pipelined transaction resolves the locks that it meets: `resolve_locks` can't be off"
+        } else if mode == Mode::Pipelined && self.hooks.mutation_filter.is_some() {
+            "a pipelined transaction can't have a `mutation_filter`: it may have sent an earlier value of the key"
+        } else if pipeline.flush_concurrency == 0 || pipeline.resolve_concurrency == 0 {
+            "`flush_concurrency` and `resolve_concurrency` must not be zero"
+        } else if !(0.0..1.0).contains(&pipeline.write_throttle) {
+            "`write_throttle` must be at least 0 and below 1"
+        } else {
+            return Ok(());
+        };
+        Err(Error::invalid_argument(problem))
+    }
+
+    /// Checks that the options allow several attempts.
+    pub(crate) fn check_for_transact(&self) -> Result<()> {
+        let problem = if self.locks_conflict {
+            // Every attempt would meet the lock of a crashed client.
+            "`transact` resolves the locks that it meets: `resolve_locks` can't be off"
+        } else if self.start_ts.is_some() {
+            // TiKV would treat all attempts as one transaction.
+            "each attempt of `transact` needs a new timestamp: `start_ts` can't be set"
+        } else {
+            return Ok(());
+        };
+        Err(Error::invalid_argument(problem))
+    }
+
+    /// What all requests of the transaction say of it.
+    pub(crate) fn set_context(&self, call_options: &mut Arc<CallOptions>) {
+        let disk_full = match self.disk_full {
+            DiskFullPolicy::NotAllowedOnFull => kvrpcpb::DiskFullOpt::NotAllowedOnFull,
+            DiskFullPolicy::AllowedOnAlmostFull => kvrpcpb::DiskFullOpt::AllowedOnAlmostFull,
+        };
+        if self.txn_source == 0 && disk_full == kvrpcpb::DiskFullOpt::default() {
+            return;
+        }
+        Arc::make_mut(call_options).set_context(|context| {
+            context.txn_source = self.txn_source;
+            context.disk_full_opt = disk_full.into();
+        });
+    }
+}
