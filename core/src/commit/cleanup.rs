@@ -13,17 +13,17 @@ use crate::base::error::Result;
 use crate::base::key::Key;
 use crate::base::time::Timestamp;
 use crate::call::{Call, CallOptions};
+use crate::cluster::Cluster;
 use crate::dispatch::{KeyWork, Kind, Policy, SendOptions, fan_out, key_of, to_bytes};
 use crate::driver::io::Io;
 use crate::task::key_queue::Turn;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::verdict::TxnOutcome;
-use crate::txn::snapshot::ReadServices;
 use crate::txn::unattended;
 
 /// The locks that are left of a transaction.
 pub(super) struct RemainingLocks {
-    pub(super) services: Arc<ReadServices>,
+    pub(super) cluster: Arc<Cluster>,
     pub(super) call_options: Arc<CallOptions>,
     pub(super) start_ts: Timestamp,
     pub(super) primary: Key,
@@ -42,11 +42,11 @@ impl RemainingLocks {
             TxnOutcome::Committed(_) => "commit_secondaries",
             TxnOutcome::RolledBack => "roll_back",
         };
-        let running = self.services.cluster.background.enter();
+        let running = self.cluster.background.enter();
         io.spawn(label, move |io| async move {
             let _running = running;
             let work = std::pin::pin!(self.run(&io));
-            let removed = unattended::limit(&io, &self.services.cluster, work).await;
+            let removed = unattended::limit(&io, &self.cluster, work).await;
             io.report_cleanup(self.start_ts, removed.and_then(|removed| removed));
         });
     }
@@ -54,7 +54,7 @@ impl RemainingLocks {
     /// Sends all batches at once; but a rollback begins with the primary's batch, whose error stops the others. Any
     /// other error stops only its own batch.
     async fn run(&self, io: &Io<'_>) -> Result<()> {
-        let (cluster, config) = (&self.services.cluster, &self.call_options.config.txn);
+        let (cluster, config) = (&self.cluster, &self.call_options.config.txn);
         if let Some(locks) = &self.flushed {
             return locks
                 .end(io, cluster, &self.call_options, self.outcome)

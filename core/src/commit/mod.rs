@@ -25,7 +25,7 @@ mod mode;
 mod mutation;
 mod phase;
 pub(crate) mod pipelined;
-pub(crate) mod point;
+mod point;
 mod prewrite;
 mod safe_point_check;
 

@@ -1,46 +1,65 @@
-//! Checks the GC safe point right before each prewrite that may commit its transaction.
+//! Checks the GC safe point for a commit.
 //!
-//! If a key was deleted and GC has removed its records, a prewrite finds no conflict, and TiKV does not recognize a
-//! repeated one. Either would restore the deleted value. The check at the start of the commit does not rule that out:
-//! the waits for PD, for locks and for busy stores come after it.
+//! If a key was deleted and GC has removed its records, a prewrite finds no conflict, and TiKV does
+//! not recognize a repeated one. Either would restore the deleted value. The check at the start of
+//! the commit does not rule that out, since the waits for PD, locks and busy stores come after it.
+//! So a prewrite that may commit is checked again if it is a resend or its transaction is old.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::point::PrewriteCheck;
+use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
-use crate::base::time::Instant;
+use crate::base::time::{Instant, Timestamp};
 use crate::call::Call;
-use crate::txn::snapshot::SnapshotReader;
+use crate::cluster::Cluster;
+use crate::txn::safe_point::SafePoint;
 
-/// A younger transaction may send a prewrite even if PD does not respond. GC waits 100 s after advancing the safe point, which
-/// leaves 40 s for the prewrite to reach TiKV.
+/// A younger transaction may send a prewrite even if PD does not respond. GC waits 100 s after
+/// advancing the safe point, which leaves 40 s for the prewrite to reach TiKV.
 const AGE_WITHOUT_PD_MAX: Duration = Duration::from_secs(60);
-/// How long such a transaction waits for PD.
+/// The time for which such a transaction waits for PD.
 const PD_TIMEOUT: Duration = Duration::from_millis(250);
 
-impl SnapshotReader {
-    fn is_old(&self, now: Instant) -> bool {
-        self.shared.cluster.oracle.age_of(self.version, now) > AGE_WITHOUT_PD_MAX
-    }
+/// The safe point check of one transaction.
+pub(super) struct SafePointCheck {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) safe_point: Arc<SafePoint>,
+    pub(super) start_ts: Timestamp,
 }
 
-impl PrewriteCheck for SnapshotReader {
-    fn is_due(&self, now: Instant, is_resend: bool) -> bool {
-        is_resend || self.is_old(now)
+impl SafePointCheck {
+    /// Checks that the transaction may commit. The safe point must be below its start, not at it:
+    /// rollback records have the start timestamp, and once the primary's is collected, a late
+    /// prewrite succeeds although other keys are rolled back.
+    pub(super) async fn run(&self, call: &Call<'_>) -> Result<()> {
+        let (start_ts, below) = (self.start_ts, self.start_ts.previous());
+        match self.safe_point.check(call, &self.cluster, below).await {
+            Err(Error::SnapshotTooOld { safe_point, .. }) => Err(Error::SnapshotTooOld {
+                start_ts,
+                safe_point,
+            }),
+            checked => checked.map(drop),
+        }
     }
 
-    fn check<'a>(&'a self, call: &'a Call<'_>) -> BoxFuture<'a, Result<()>> {
+    pub(super) fn is_old(&self, now: Instant) -> bool {
+        self.cluster.oracle.age_of(self.start_ts, now) > AGE_WITHOUT_PD_MAX
+    }
+
+    /// As [`run`](Self::run), but a young transaction passes if PD does not respond in time.
+    pub(super) fn before_prewrite<'a>(&'a self, call: &'a Call<'_>) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let now = call.now();
             if self.is_old(now) {
-                return self.check_safe_point_for_commit(call).await;
+                return self.run(call).await;
             }
             let deadline = call.deadline().into_iter().chain([now + PD_TIMEOUT]).min();
-            let call = call.step(0).with_deadline(deadline);
-            match self.check_safe_point_for_commit(&call).await {
+            let call = call.step(budget::UNLIMITED).with_deadline(deadline);
+            match self.run(&call).await {
                 Err(error @ Error::SnapshotTooOld { .. }) => Err(error),
                 _ => Ok(()),
             }

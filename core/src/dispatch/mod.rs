@@ -36,4 +36,4 @@ pub(crate) use sent_items::SentItems;
 pub(crate) use split::{presplit, split, until_scattered};
 pub(crate) use storage_check::{CheckedStore, Need, require};
 pub(crate) use to_key::{Failed, send_to};
-pub(crate) use to_region::{Kind, SendOptions, SendOutcome, response_to, send};
+pub(crate) use to_region::{CommitGuard, CommitParts, Kind, SendOptions, SendOutcome, response_to, send};

@@ -4,20 +4,23 @@
 //! carried out. What sending to the same region again can't solve is returned to the caller, who
 //! locates the region anew. (client-go: `RegionRequestSender`)
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use smallvec::SmallVec;
 use tikv_proto::errorpb;
 
 use crate::base::boxed::boxed;
 use crate::base::config::RequestConfig;
 use crate::base::error::{Error, Result, TransportError};
-use crate::base::planted_bug::{Bug, planted};
+use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
-use crate::commit::point::CommitParts;
 use crate::driver::action::Rpc;
+use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
 use crate::routing::store::Liveness;
 use crate::routing::{CachedRegion, Effect, RegionError, RegionVerdict, RetryDecision};
@@ -39,6 +42,10 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    fn is_read(self) -> bool {
+        matches!(self, Kind::Get | Kind::Scan)
+    }
+
     /// How long one attempt may take.
     fn timeout(self, config: &RequestConfig) -> Duration {
         match self {
@@ -73,8 +80,34 @@ pub(crate) struct SendOptions {
     pub(crate) resolved_locks: Vec<u64>,
     /// Transactions whose locks hold what it is to read.
     pub(crate) committed_locks: Vec<u64>,
-    /// What it contributes to the commit of a transaction, if that may be the last thing needed.
-    pub(crate) commits: Option<CommitParts>,
+    /// The guard of the commit that the request may complete, and the request's parts of it.
+    pub(crate) commits: Option<(Arc<dyn CommitGuard>, CommitParts)>,
+}
+
+/// Permits and records the attempts of requests that may commit a transaction. All requests of a
+/// commit share one guard.
+pub(crate) trait CommitGuard: Debug + Send + Sync {
+    /// Returns the check that the next attempt must pass, if any.
+    fn before_send<'a>(
+        &'a self,
+        parts: &CommitParts,
+        call: &'a Call<'_>,
+        now: Instant,
+    ) -> Option<BoxFuture<'a, Result<()>>>;
+
+    /// Records an attempt to `store`. Returns `false` if it must not be sent.
+    fn try_start(&self, parts: &CommitParts, store: u64) -> bool;
+
+    /// Records that the last attempt failed or was rejected.
+    fn on_failure(&self, parts: &CommitParts, may_be_applied: bool);
+}
+
+/// The parts of a commit that one request executes. Only the [`CommitGuard`] reads the fields.
+#[derive(Clone, Debug)]
+pub(crate) struct CommitParts {
+    pub(crate) indexes: SmallVec<[usize; 2]>,
+    /// Zero in a prewrite.
+    pub(crate) commit_ts: Timestamp,
 }
 
 impl SendOptions {
@@ -93,7 +126,8 @@ impl SendOptions {
 
     /// Whether it must not be sent again once an attempt may have been executed.
     pub(crate) fn is_once(&self) -> bool {
-        self.kind == Kind::WriteOnce && !planted(Bug::RepeatSwaps)
+        plant!(RepeatSwaps => false);
+        self.kind == Kind::WriteOnce
     }
 }
 
@@ -196,13 +230,29 @@ struct Attempts<'a> {
     /// The replica that a read was sent to first.
     first_read: Option<ReadTarget>,
     /// What went wrong last.
-    last: Option<Error>,
+    last_error: Option<Error>,
 }
 
 /// Why an attempt brought no answer.
 enum AttemptFailure {
     Region(Box<errorpb::Error>),
     Transport(TransportError),
+}
+
+/// Fails an attempt with its region error.
+fn reject(error: errorpb::Error) -> Result<(), AttemptFailure> {
+    plant!(NotReadyIsEmpty => match error.data_is_not_ready {
+        Some(_) => Ok(()),
+        None => Err(AttemptFailure::Region(Box::new(error))),
+    });
+    Err(AttemptFailure::Region(Box::new(error)))
+}
+
+/// Whether an attempt is sent as a stale read. A leader may serve one above its safe timestamp
+/// without raising its `max_ts`, so that a later async commit could appear below the read.
+fn is_stale_read(target: &SelectedReplica<'_>, is_leader: bool) -> bool {
+    plant!(StaleReadToLeader => target.stale_read);
+    target.stale_read && !is_leader
 }
 
 /// The region error of a store whose time for a request is over.
@@ -254,7 +304,7 @@ impl<'a> Attempts<'a> {
             may_be_applied: false,
             sends: 0,
             first_read: None,
-            last: None,
+            last_error: None,
         }
     }
 
@@ -266,7 +316,7 @@ impl<'a> Attempts<'a> {
         loop {
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
-                if self.sends > 0 && !planted(Bug::NeverPatient) {
+                if self.has_sent() {
                     call.end_attempt_timeout();
                 }
                 if let Some(pause) = self.selector.last_pause() {
@@ -282,70 +332,10 @@ impl<'a> Attempts<'a> {
                 checks.await?;
                 now = call.now();
             }
-            let mut units = None;
-            if call.options().resource_group.is_some() {
-                let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
-                let replicas = region.peers().len() + region.other_peers().len();
-                units = boxed(groups.acquire(call, command, replicas)).await?;
-                now = call.now();
-            }
-            // After all other waits, so that the result still holds when the request is sent.
-            if let Some(commits) = &self.options.commits
-                && let Some(check) = commits.prewrite_check(now)
-            {
-                check.check(call).await?;
-                now = call.now();
-            }
-            let timeout = self.timeout(call);
-            let deadline = call.request_deadline(now, timeout)?;
-            let limit = call.config().stores.max_in_flight;
-            let limit = limit.filter(|_| !command.ignores_limit());
-            let in_flight = limit.map(|limit| target.store.count_in_flight(limit));
-            let in_flight = in_flight.transpose()?;
-            if let Some(commits) = &self.options.commits
-                && !commits.try_start(target.store.id())
-            {
-                return Err(call.deadline_exceeded(Why::CallerDeadline, self.last.take()));
-            }
-            self.sends += 1;
-            let sent = {
-                let mut context = self.context(call, &target, deadline.since(now));
-                let mut rpc = Rpc::new(&target.endpoint, command, deadline);
-                if let (Some(units), Some(of)) = (&mut units, &call.options().resource_group) {
-                    let (of, used) = units.send(target.store.id(), of);
-                    call.record(&used.into());
-                    rpc.priority = of.override_priority.try_into().unwrap_or_default();
-                    context.attempt.resource_control_context = Some(Box::new(of));
-                }
-                rpc.via = target.via.as_ref().map(|via| &via.endpoint);
-                if let Some(progress) = call.io().progress() {
-                    progress.on_request(target.store.id(), call.now());
-                }
-                let sent = call.send(rpc.with_context(&context)).await;
-                if let Some(progress) = call.io().progress() {
-                    progress.on_request_ended(target.store.id());
-                }
-                if let (Some(units), Ok(response)) = (&units, &sent) {
-                    let more = units.settle(call.ended_at(), target.store.id(), response);
-                    call.record(&more.into());
-                }
-                sent
-            };
-            drop(in_flight);
-            let time = call.ended_at().since(now);
-            self.selector.spent(time);
-            self.selector.record_latency(time);
+            let sent = self.attempt(call, &target, command, now).await?;
             let failure = match sent {
-                Ok(mut response) => match self.accept(&target, command, &mut response) {
-                    Ok(()) => {
-                        if call.io().progress().is_some() {
-                            target
-                                .store
-                                .health()
-                                .on_unattended_response(call.ended_at());
-                        }
-                        return Ok(SendOutcome::Answer(response));
-                    }
+                Ok(mut response) => match self.accept(call, &target, command, &mut response) {
+                    Ok(()) => return Ok(SendOutcome::Answer(response)),
                     Err(failure) => failure,
                 },
                 Err(error) => AttemptFailure::Transport(error),
@@ -356,9 +346,80 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Whether any attempt was sent.
+    fn has_sent(&self) -> bool {
+        plant!(NeverPatient => false);
+        self.sends > 0
+    }
+
+    /// Sends one attempt, once resource control, the limits and the commit guard permit it.
+    async fn attempt(
+        &mut self,
+        call: &mut Call<'_>,
+        target: &SelectedReplica<'_>,
+        command: &Command,
+        mut now: Instant,
+    ) -> Result<Result<Response, TransportError>> {
+        let mut units = None;
+        if call.options().resource_group.is_some() {
+            let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
+            let replicas = region.peers().len() + region.other_peers().len();
+            units = boxed(groups.acquire(call, command, replicas)).await?;
+            now = call.now();
+        }
+        // After all other waits, so that the result still holds when the request is sent.
+        if let Some((guard, parts)) = &self.options.commits
+            && let Some(check) = guard.before_send(parts, call, now)
+        {
+            check.await?;
+            now = call.now();
+        }
+        let timeout = self.timeout(call);
+        let deadline = call.request_deadline(now, timeout)?;
+        let limit = call.config().stores.max_in_flight;
+        let limit = limit.filter(|_| !command.ignores_limit());
+        let in_flight = limit.map(|limit| target.store.count_in_flight(limit));
+        let in_flight = in_flight.transpose()?;
+        if let Some((guard, parts)) = &self.options.commits
+            && !guard.try_start(parts, target.store.id())
+        {
+            return Err(call.deadline_exceeded(Why::CallerDeadline, self.last_error.take()));
+        }
+        self.sends += 1;
+        let sent = {
+            let mut context = self.context(call, target, deadline.since(now));
+            let mut rpc = Rpc::new(&target.endpoint, command, deadline);
+            if let (Some(units), Some(of)) = (&mut units, &call.options().resource_group) {
+                let (of, used) = units.send(target.store.id(), of);
+                call.record(&used.into());
+                rpc.priority = of.override_priority.try_into().unwrap_or_default();
+                context.attempt.resource_control_context = Some(Box::new(of));
+            }
+            rpc.via = target.via.as_ref().map(|via| &via.endpoint);
+            if let Some(progress) = call.io().progress() {
+                progress.on_request(target.store.id(), call.now());
+            }
+            let sent = call.send(rpc.with_context(&context)).await;
+            if let Some(progress) = call.io().progress() {
+                progress.on_request_ended(target.store.id());
+            }
+            if let (Some(units), Ok(response)) = (&units, &sent) {
+                let more = units.settle(call.ended_at(), target.store.id(), response);
+                call.record(&more.into());
+            }
+            sent
+        };
+        drop(in_flight);
+        let time = call.ended_at().since(now);
+        self.selector.spent(time);
+        self.selector.record_latency(time);
+        Ok(sent)
+    }
+
     /// Checks that a response is the region's answer to `command`, and makes its keys the caller's.
     fn accept(
         &mut self,
+        call: &Call<'_>,
         target: &SelectedReplica<'_>,
         command: &Command,
         response: &mut Response,
@@ -378,8 +439,11 @@ impl<'a> Attempts<'a> {
                 return Err(AttemptFailure::Region(Box::new(deadline_exceeded())));
             }
             None => self.selector.on_success(),
-            Some(error) if error.data_is_not_ready.is_some() && planted(Bug::NotReadyIsEmpty) => {}
-            Some(error) => return Err(AttemptFailure::Region(Box::new(error))),
+            Some(error) => reject(error)?,
+        }
+        if call.io().progress().is_some() {
+            let health = target.store.health();
+            health.on_unattended_response(call.ended_at());
         }
         Ok(())
     }
@@ -387,10 +451,7 @@ impl<'a> Attempts<'a> {
     /// How long the next attempt may take.
     fn timeout(&self, call: &Call<'_>) -> Duration {
         let kind = self.options.kind;
-        let own = match kind {
-            Kind::Get | Kind::Scan => call.attempt_timeout(),
-            Kind::Write | Kind::WriteOnce => None,
-        };
+        let own = call.attempt_timeout().filter(|_| kind.is_read());
         own.unwrap_or_else(|| kind.timeout(&call.config().requests))
     }
 
@@ -436,9 +497,7 @@ impl<'a> Attempts<'a> {
             request_source,
             resource_control_context: None,
             replica_read: target.replica_read,
-            // A leader may serve a stale read above its safe timestamp without noting the version, and a later
-            // async commit could then appear below it. An ordinary read is noted.
-            stale_read: target.stale_read && (!is_leader || planted(Bug::StaleReadToLeader)),
+            stale_read: is_stale_read(target, is_leader),
             busy_threshold_ms: target.busy_threshold_ms,
             is_retry_request: options.is_retry || self.sends > 1,
             max_execution_duration_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
@@ -450,10 +509,10 @@ impl<'a> Attempts<'a> {
     }
 
     /// Notes whether the failed attempt may have been executed.
-    fn failed(&mut self, may_be_applied: bool) {
+    fn record_failure(&mut self, may_be_applied: bool) {
         self.may_be_applied |= may_be_applied;
-        if let Some(commits) = &self.options.commits {
-            commits.on_failure(may_be_applied);
+        if let Some((guard, parts)) = &self.options.commits {
+            guard.on_failure(parts, may_be_applied);
         }
     }
 
@@ -462,16 +521,15 @@ impl<'a> Attempts<'a> {
         let Some(source) = &call.options().source else {
             return String::new();
         };
-        match self.options.kind {
-            Kind::Get | Kind::Scan => {}
-            Kind::Write | Kind::WriteOnce => return String::new(),
+        if !self.options.kind.is_read() {
+            return String::new();
         }
-        let asked = ReadTarget {
+        let current = ReadTarget {
             is_leader: target.is_leader,
             is_stale: target.stale_read,
         };
-        let first = *self.first_read.get_or_insert(asked);
-        label_of_read(source, first, (self.sends > 1).then_some(asked))
+        let first = *self.first_read.get_or_insert(current);
+        label_of_read(source, first, (self.sends > 1).then_some(current))
     }
 
     async fn on_region_error(
@@ -482,10 +540,10 @@ impl<'a> Attempts<'a> {
     ) -> Result<Option<Relocate>> {
         let error = RegionError::classify(error);
         let verdict = self.selector.on_region_error(&error, call.now());
-        let has_new_regions = self.carry_out(call, target, &verdict, &error);
+        let has_new_regions = self.apply_effects(call, target, &verdict, &error);
         let cause = error.to_error(self.selector.region().id(), target.store.id());
-        self.last = Some(cause.clone());
-        self.failed(error.may_be_applied());
+        self.last_error = Some(cause.clone());
+        self.record_failure(error.may_be_applied());
         if self.options.is_once() && self.may_be_applied {
             return Err(cause);
         }
@@ -510,14 +568,14 @@ impl<'a> Attempts<'a> {
         target: &SelectedReplica<'_>,
         error: TransportError,
     ) -> Result<()> {
-        self.failed(error.may_have_been_sent());
+        self.record_failure(error.may_have_been_sent());
         let verdict = self.selector.on_transport_error(&error, call.now());
         let mut error = target.contacted().failure(error);
         if let Error::Transport(failure) = &mut error {
             failure.region = Some(self.selector.region().id());
         }
         let is_last = self.options.is_once() && self.may_be_applied;
-        self.last = Some(error.clone());
+        self.last_error = Some(error.clone());
         match verdict.then {
             // The store is probed all the same, or the next request would go there, too.
             then if is_last && then != RetryDecision::Probe => return Err(error),
@@ -551,7 +609,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Does what the selector leaves to the sender. Returns whether regions were cached that replace this one.
-    fn carry_out(
+    fn apply_effects(
         &self,
         call: &Call<'_>,
         target: &SelectedReplica<'_>,
@@ -599,7 +657,7 @@ impl<'a> Attempts<'a> {
     fn out_of_replicas(&self) -> Relocate {
         let region = self.selector.region();
         // What the other peers say, such as that they do not lead, explains less.
-        let cause = region.leader_loss().or_else(|| self.last.clone());
+        let cause = region.leader_loss().or_else(|| self.last_error.clone());
         let mut cause = cause.or_else(|| region.loss());
         if let Some(Error::Transport(failure)) = &mut cause {
             failure.region = Some(region.id());

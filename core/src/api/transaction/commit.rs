@@ -1,4 +1,4 @@
-//! How a transaction ends.
+//! Ends a transaction: `commit` and `rollback`. The protocol itself is in `crate::commit`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +22,7 @@ use crate::telemetry::metrics::Measure;
 use crate::txn::pessimistic::HandedOver;
 
 impl Transaction {
-    /// Commits the writes, all or none.
+    /// Commits all writes atomically.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -41,26 +41,28 @@ impl Transaction {
     /// # }
     /// ```
     ///
-    /// A commit that waits for another transaction's lock can fail with a retryable error after a few seconds, so that its
-    /// own locks do not block others for long.
+    /// A commit that waits for another transaction's lock can fail with a retryable error after a
+    /// few seconds, so that its own locks do not block others for long.
     ///
     /// # Errors
     ///
-    /// - [retryable](Error::is_retryable): another transaction was in the way; begin again;
-    /// - [undetermined](Error::is_undetermined): it may be committed now, later or never. The response was lost, or
-    ///   the timeout passed or the client was closed while the commit was being decided. A read right afterwards does
-    ///   not settle it, because the commit continues in the background. To retry safely, store a request id with the
-    ///   writes, and read it with [`get_for_update`](Self::get_for_update) first;
-    /// - [`Error::TransactionEnded`]: it has ended already. A clone may have committed it, or be committing it;
-    /// - [`Error::InvalidArgument`] inside [`transact`](crate::TransactionClient::transact), which commits the
-    ///   transaction itself if its closure returns `Ok`;
+    /// - [retryable](Error::is_retryable): it conflicted with another transaction; run it again;
+    /// - [undetermined](Error::is_undetermined): it may be committed now, later or never. The
+    ///   response was lost, or the timeout expired or the client was closed while the commit was
+    ///   being decided. A read right afterwards does not reveal the outcome, because the commit
+    ///   continues in the background. To retry safely, store a request id with the writes, and read
+    ///   it with [`get_for_update`](Self::get_for_update) first;
+    /// - [`Error::TransactionEnded`]: it has already ended. A clone may have committed it, or be
+    ///   committing it;
+    /// - [`Error::InvalidArgument`] inside [`transact`](crate::TransactionClient::transact), which
+    ///   commits the transaction itself if its closure returns `Ok`;
     /// - any other: it is not committed, and will not be.
     ///
     /// # Dropping the future
     ///
-    /// The commit normally continues, and may succeed. But if it is still waiting for a lock call, a flush or a local latch, the
-    /// transaction is rolled back. It stops after `txn.lock_ttl` without progress, or sooner if `txn.max_stalled_tasks`
-    /// is reached.
+    /// The commit normally continues, and may succeed. But if it is still waiting for a lock call,
+    /// a flush or a local latch, the transaction is rolled back. It stops after `txn.lock_ttl`
+    /// without progress, or sooner if `txn.max_stalled_tasks` is reached.
     pub async fn commit(self) -> Result<Committed> {
         self.check_unmanaged()?;
         self.commit_now().await
@@ -75,17 +77,17 @@ impl Transaction {
         }
     }
 
-    /// Commits, also if `transact` manages the transaction.
+    /// Commits, even if `transact` manages the transaction.
     pub(crate) fn commit_now(&self) -> BoxFuture<'_, Result<Committed>> {
         boxed(self.end(Purpose::Commit))
     }
 
-    /// Ends a pessimistic transaction without writing anything.
+    /// Rolls back a pessimistic transaction, and checks that it still held its locks.
     ///
     /// # Errors
     ///
-    /// A [retryable](Error::is_retryable) one if another transaction may have written a key while this one relied on
-    /// its lock. Otherwise as [`commit`](Self::commit).
+    /// A [retryable](Error::is_retryable) error if another transaction may have written a key while
+    /// this one relied on its lock. Otherwise as [`commit`](Self::commit).
     pub(crate) fn roll_back_checked(&self) -> BoxFuture<'_, Result<()>> {
         boxed(async { self.end(Purpose::CheckLocks).await.map(drop) })
     }
@@ -102,7 +104,7 @@ impl Transaction {
         let dropped = RollBackOnDrop(Some(&self.inner));
         let input = self.commit_input(&io, purpose).await;
         dropped.disarm();
-        // A commit takes care of the locks from here on. Without one they are not needed.
+        // From here on the commit owns the locks. Without a commit they are released.
         match input {
             Ok(Some(input)) => {
                 // Only optimistic transactions wait here, which have no locks yet.
@@ -114,14 +116,16 @@ impl Transaction {
                 Ok(Committed::default())
             }
             Err(error) => {
-                // This may be the last handle of a closed client, which has no background any more.
+                // This may be the last handle of a closed client, whose background tasks stop with
+                // it.
                 self.inner.roll_back(&io).await;
                 Err(error)
             }
         }
     }
 
-    /// Waits for other commits of this client that write the same keys, if that is wanted.
+    /// Waits for other commits of this client that write the same keys, if local latches are
+    /// enabled.
     async fn latch(&self, io: &Io<'_>, input: &CommitInput) -> Result<Option<Latched>> {
         let Some(latches) = &self.inner.shared.latches else {
             return Ok(None);
@@ -137,7 +141,8 @@ impl Transaction {
         latched?.map(Some)
     }
 
-    /// What there is to commit, if anything.
+    /// Collects the mutations and settings of the commit. Returns `None` if there is nothing to
+    /// commit.
     async fn commit_input(&self, io: &Io<'_>, purpose: Purpose) -> Result<Option<CommitInput>> {
         let (call_options, options) = (self.options(), &self.inner.options);
         let flushed = match self.inner.written.pipeline() {
@@ -156,7 +161,7 @@ impl Transaction {
             }
             None => None,
         };
-        // Without any lock, all that was written came through `buffer()`, and is checked for conflicts.
+        // Without any lock, all writes came through `buffer()`, and is checked for conflicts.
         let primary = locks.and_then(|locks| locks.primary());
         let (mutations, flushed) = match flushed {
             Some(all) => (Some(Mutations::of_primary(all.primary)), Some(all.locks)),
@@ -224,8 +229,10 @@ impl Transaction {
         }))
     }
 
-    /// Ends the transaction without writing anything, and waits until its locks are removed, but no longer
-    /// than its timeout says, or than `txn.lock_ttl` without progress. Locks that can't be removed expire.
+    /// Discards the writes, and waits until the transaction's locks are removed.
+    ///
+    /// The wait ends at the transaction's timeout, or after `txn.lock_ttl` without progress. Locks
+    /// that cannot be removed expire.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -239,7 +246,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// The transaction has ended already, perhaps by a commit through a clone; or `transact` manages it.
+    /// The transaction has already ended, perhaps by a commit through a clone; or `transact`
+    /// manages it.
     ///
     /// # Dropping the future
     ///
@@ -254,7 +262,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Ends the transaction, also if `transact` manages it. Its locks are removed in the background.
+    /// Ends the transaction, even if `transact` manages it. Its locks are removed in the
+    /// background.
     pub(crate) fn abandon(&self) {
         self.inner.ended.store(true, Ordering::Release);
         self.inner.roll_back_later();
@@ -279,7 +288,8 @@ impl Drop for RollBackOnDrop<'_> {
 }
 
 impl TransactionInner {
-    /// Removes the locks, unless a commit or a rollback does, and waits for that until the call's timeout.
+    /// Removes the locks, unless a commit or a rollback already does so, and waits until the call's
+    /// timeout.
     fn roll_back<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, ()> {
         boxed(async move {
             let call_options = self.call_options.lock().clone();
@@ -303,7 +313,7 @@ impl TransactionInner {
         })
     }
 
-    /// Removes the locks in the background, unless a commit or a rollback does.
+    /// Removes the locks in the background, unless a commit or a rollback already does so.
     pub(super) fn roll_back_later(&self) {
         if let Some(removal) = self.written.roll_back(&self.call_options.lock()) {
             spawn(&self.driver, "rollback", removal);

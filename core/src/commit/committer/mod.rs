@@ -24,8 +24,9 @@ use super::lock_wait::LockWaits;
 use super::mode::AllowedModes;
 use super::mutation::Mutations;
 use super::phase::{self, CommitEvent, Phase, Proof, Step};
-use super::point::CommitPoint;
+use super::point::{self, CommitPoint};
 use super::prewrite::PrewriteParams;
+use super::safe_point_check::SafePointCheck;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::committed::{CommitMode, Committed};
@@ -48,6 +49,7 @@ use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, k
 use crate::txn::lock::ttl::lock_ttl_ms;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::LockResolver;
+use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::SnapshotReader;
 use crate::txn::unattended::{self, Abandoned};
 use crate::wire::support::has_shared_lock;
@@ -55,6 +57,10 @@ use crate::wire::support::has_shared_lock;
 /// What a commit is given.
 pub(crate) struct CommitInput {
     pub(crate) purpose: Purpose,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) resolver: Arc<LockResolver>,
+    pub(crate) safe_point: Arc<SafePoint>,
+    pub(crate) start_ts: Timestamp,
     pub(crate) call_options: Arc<CallOptions>,
     /// What is to be committed; only the primary if all was flushed.
     pub(crate) mutations: Mutations,
@@ -90,12 +96,12 @@ pub(crate) enum Purpose {
 }
 
 impl CommitInput {
-    fn cluster(&self) -> &Arc<Cluster> {
-        &self.reads.services().cluster
-    }
-
-    fn resolver(&self) -> &Arc<LockResolver> {
-        &self.reads.services().resolver
+    fn safe_point_check(&self) -> SafePointCheck {
+        SafePointCheck {
+            cluster: self.cluster.clone(),
+            safe_point: self.safe_point.clone(),
+            start_ts: self.start_ts,
+        }
     }
 }
 
@@ -117,17 +123,17 @@ pub(crate) async fn commit(
     input: CommitInput,
     latched: Option<Latched>,
 ) -> Result<Committed> {
-    let background = &input.cluster().background;
+    let background = &input.cluster.background;
     if input.for_update_ts.is_zero() && input.flushed.is_none() {
         background.admit_transaction()?;
     }
     let running = background.begin().ok_or(Error::Closed)?;
     let queued = background.queue(input.mutations.size());
-    let start_ts = input.reads.version();
+    let start_ts = input.start_ts;
     let deadline = input.call_options.deadline(io.began());
-    let point = Arc::new(CommitPoint::new(input.reads.clone()));
-    let reads = input.reads.clone();
-    let stores = &reads.services().cluster.stores.table;
+    let point = Arc::new(CommitPoint::new(Some(input.safe_point_check())));
+    let cluster = input.cluster.clone();
+    let stores = &cluster.stores.table;
     let committer = Arc::new(Committer {
         sent: SentItems::none_of(input.mutations.len()),
         abandoned: Abandoned::default(),
@@ -207,7 +213,7 @@ impl Committer {
     async fn execute_within_limits(&self, io: &Io<'_>) -> Result<Committed> {
         let ended = {
             let (abandoned, work) = (self.abandoned.wait(), pin!(self.execute(io)));
-            unattended::limit_after(io, self.input.cluster(), abandoned, work).await
+            unattended::limit_after(io, &self.input.cluster, abandoned, work).await
         };
         ended.unwrap_or_else(|stopped| match self.point.forbid() {
             Ok(()) => {
@@ -228,12 +234,12 @@ impl Committer {
         let (mutations, config) = (&self.input.mutations, &call.config().txn);
         if has_shared_lock(mutations.items()) {
             // Before any batch is sent.
-            let stores = &self.input.cluster().stores;
+            let stores = &self.input.cluster.stores;
             let checked = boxed(stores.require(&call, Feature::SharedLocks)).await;
             checked.map_err(|error| self.fail_before_prewrites(io, error))?;
         }
         if self.input.flushed.is_none() {
-            let (cluster, items) = (self.input.cluster(), mutations.items());
+            let (cluster, items) = (&self.input.cluster, mutations.items());
             presplit(cluster, &call, items, |item| &item.key, Mutations::weight).await;
         }
         let mut modes = self.choose_modes(&call).await;
@@ -243,7 +249,7 @@ impl Committer {
             let least = least.map_err(|error| self.fail_before_prewrites(io, error))?;
             min_commit_ts = min_commit_ts.max(least);
         }
-        let (oracle, began) = (&self.input.cluster().oracle, self.input.began);
+        let (oracle, began) = (&self.input.cluster.oracle, self.input.began);
         let elapsed = oracle.txn_age(self.start_ts, began, io.now());
         let mut params = PrewriteParams {
             start_ts: self.start_ts,
@@ -271,7 +277,7 @@ impl Committer {
         drop(self.input.heartbeats.lock().take());
         let alive = async {
             let may_send = || self.lock_waits.lock().allow_heartbeat(io.now());
-            keep_alive(&call, self.input.cluster(), primary, due, may_send).await;
+            keep_alive(&call, &self.input.cluster, primary, due, may_send).await;
             pending().await
         };
         match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {
@@ -296,7 +302,7 @@ impl Committer {
             let (first, mut step) = (first.key.clone().into(), call.step(budget::PREWRITE_MS));
             let region = self
                 .input
-                .cluster()
+                .cluster
                 .regions
                 .locate(&mut step, LookupKey::At(&first));
             modes.one_phase = region.await.is_ok_and(|region| region.contains(&last.key));
@@ -343,17 +349,13 @@ impl Committer {
     /// This must be a new one, so that everybody who has seen an earlier commit, or its acknowledgement,
     /// finds that one ordered before this one.
     async fn before_commit_by_prewrites(&self, call: &Call<'_>) -> Result<Timestamp> {
-        let (oracle, for_update_ts) = (&self.input.cluster().oracle, self.input.for_update_ts);
+        let (oracle, for_update_ts) = (&self.input.cluster.oracle, self.input.for_update_ts);
         let is_free = self.input.causal_consistency
             && self.input.commit_after.commit_ts.is_zero()
             && oracle.has_reached(for_update_ts);
         if is_free || planted(Bug::PrewriteWithoutTimestamp) {
-            self.input.reads.check_safe_point_for_commit(call).await?;
-            let age = self
-                .input
-                .cluster()
-                .oracle
-                .age_of(self.start_ts, call.now());
+            self.input.safe_point_check().run(call).await?;
+            let age = self.input.cluster.oracle.age_of(self.start_ts, call.now());
             self.check_age(call, age)?;
             return Ok(self.start_ts.next());
         }
@@ -506,7 +508,7 @@ impl Committer {
         let mut call = call.step(budget::TSO_MS.max(max_lag));
         // Of a newer commit that was garbage before the prewrite, such as a deletion, no conflict was
         // reported. Nor was that a prewrite without an answer had committed this transaction.
-        let checked = self.input.reads.check_safe_point_for_commit(&call).await;
+        let checked = self.input.safe_point_check().run(&call).await;
         checked.map_err(|error| match self.point.has_lost_prewrites() {
             true => {
                 let undetermined = Undetermined::new(self.start_ts, Timestamp::ZERO, error);
@@ -519,7 +521,7 @@ impl Committer {
         // The locks require a commit timestamp above `for_update_ts`, which may be ahead of PD.
         let above = above.max(after.commit_ts).max(self.input.for_update_ts);
         loop {
-            let ts = self.input.cluster().oracle.timestamp(&mut call).await?;
+            let ts = self.input.cluster.oracle.timestamp(&mut call).await?;
             after.check_lag(ts)?;
             let age_ms = ts.physical_ms().saturating_sub(self.start_ts.physical_ms());
             self.check_age(&call, Duration::from_millis(age_ms))?;
@@ -555,9 +557,9 @@ impl Committer {
     ) -> (CommitEvent, &'a [usize]) {
         // The caller's deadline ends this only as long as nothing may be committed.
         let mut call = call.step(budget::COMMIT_PRIMARY_MS).with_deadline(None);
-        let commits = self.point.primary(commit_ts);
+        let part = point::primary(commit_ts);
         let options = SendOptions {
-            commits: Some(commits.clone()),
+            commits: Some((self.point.clone(), part.clone())),
             ..SendOptions::new(Kind::Write)
         };
         let (io, limit) = (call.io(), call.config().txn.commit_batch_bytes);
@@ -569,7 +571,7 @@ impl Committer {
                 let keys = batch.iter().map(|item| mutations[*item].key.clone());
                 commit_request(keys.collect(), primary.clone(), self.start_ts, commit_ts)
             };
-            let (cluster, place) = (self.input.cluster(), LookupKey::At(&primary));
+            let (cluster, place) = (&self.input.cluster, LookupKey::At(&primary));
             let mut sending = pin!(send_to(cluster, &mut call, place, &options, request));
             match until(io, self.deadline, Why::CallerDeadline, sending.as_mut()).await {
                 Ok(sent) => Ok(sent),
@@ -597,7 +599,7 @@ impl Committer {
             return (CommitEvent::PrimaryCommitted, batch);
         };
         let is_settled = match phase::proof(&error) {
-            _ if !commits.may_be_applied() => true,
+            _ if !self.point.may_be_applied(&part) => true,
             Proof::NotCommitted => true,
             Proof::NoRecord => !boxed(self.may_be_garbage(&call, commit_ts)).await,
             Proof::None => false,
@@ -606,14 +608,14 @@ impl Committer {
         if !is_settled {
             return unanswered(refusal.into_error(), true);
         }
-        commits.prove_missing();
+        self.point.prove_missing(&part);
         (CommitEvent::PrimaryRefused(refusal), &[])
     }
 
     /// Whether the record of a commit at `commit_ts`, or later, may have been collected as garbage.
     async fn may_be_garbage(&self, call: &Call<'_>, commit_ts: Timestamp) -> bool {
         let mut call = call.step(budget::TSO_MS);
-        let state = self.input.cluster().pd.gc_state(&mut call).await;
+        let state = self.input.cluster.pd.gc_state(&mut call).await;
         !state.is_ok_and(|state| commit_ts > state.txn_safe_point)
     }
 
@@ -643,7 +645,7 @@ impl Committer {
             return;
         }
         let cleanup = RemainingLocks {
-            services: self.input.reads.services().clone(),
+            cluster: self.input.cluster.clone(),
             call_options: self.input.call_options.clone(),
             start_ts: self.start_ts,
             primary: mutations.primary_key(),

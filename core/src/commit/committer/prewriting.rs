@@ -15,10 +15,11 @@ use crate::commit::lock_wait::{Rule, WaitingCommit};
 use crate::commit::mode::{Achieved, AllowedModes, PrewriteProgress};
 use crate::commit::mutation::Mutations;
 use crate::commit::phase::CommitEvent;
-use crate::commit::point::CommitParts;
-use crate::commit::prewrite;
 use crate::commit::prewrite::{LockConflicts, PrewriteParams, PrewriteVerdict};
-use crate::dispatch::{Batch, BatchOutcome, BatchWork, Kind, Policy, SendOptions, fan_out};
+use crate::commit::{point, prewrite};
+use crate::dispatch::{
+    Batch, BatchOutcome, BatchWork, CommitGuard, Kind, Policy, SendOptions, fan_out,
+};
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::unattended;
@@ -51,7 +52,7 @@ impl Committer {
                 failed_assertion: Mutex::default(),
             };
             let all = (0..self.input.mutations.len()).collect();
-            let ended = fan_out(self.input.cluster(), &mut call, &work, all, policy).await;
+            let ended = fan_out(&self.input.cluster, &mut call, &work, all, policy).await;
             let progress = work.progress.into_inner();
             let failed = ended.err().map(|failed| failed.error);
             let asserted = work.failed_assertion.into_inner();
@@ -85,7 +86,7 @@ impl Committer {
             }
             Achieved::LockedOrCommitted => {
                 let (resolver, primary) =
-                    (self.input.resolver(), self.input.mutations.primary_key());
+                    (&self.input.resolver, self.input.mutations.primary_key());
                 let status = resolver.commit_ts_of(&mut call, &primary, self.start_ts);
                 let event = match boxed(status).await {
                     Ok(Some(commit_ts)) => CommitEvent::CommittedByPrewrites(commit_ts),
@@ -111,7 +112,7 @@ impl Committer {
     /// Waits until the transaction of a lock has ended. A new attempt before that would only give up again.
     pub(super) async fn wait_until_gone(&self, call: &Call<'_>, lock: TxnLock) -> Result<()> {
         let (mut call, start_ts) = (call.step(budget::PREWRITE_MS), self.start_ts);
-        let (resolver, mut cleared) = (self.input.resolver(), Vec::new());
+        let (resolver, mut cleared) = (&self.input.resolver, Vec::new());
         while cleared.is_empty() {
             let (caller, locks) = (LockCaller::Writer { start_ts }, vec![lock.clone()]);
             resolver
@@ -129,7 +130,7 @@ impl Committer {
             matches!(error, Error::Restart { .. }).then(|| self.input.mutations.primary_key());
         let outcome = match prewrite::refused_key(&error).or(primary.as_ref()) {
             Some(key) => {
-                let (resolver, mut call) = (self.input.resolver(), call.step(budget::CLEANUP_MS));
+                let (resolver, mut call) = (&self.input.resolver, call.step(budget::CLEANUP_MS));
                 let outcome = resolver.outcome_on(&mut call, key, self.start_ts).await;
                 outcome.unwrap_or(None)
             }
@@ -197,14 +198,6 @@ impl Prewrite<'_> {
         }
         Ok(())
     }
-
-    /// What a request for this batch contributes to the commit, if prewrites may commit the transaction.
-    fn commits(&self, batch: &Batch<Blocked>) -> Option<CommitParts> {
-        let point = &self.committer.point;
-        self.modes
-            .by_prewrites()
-            .then(|| point.prewrites(&batch.items))
-    }
 }
 
 impl BatchWork for Prewrite<'_> {
@@ -231,9 +224,15 @@ impl BatchWork for Prewrite<'_> {
     }
 
     fn options(&self, batch: &mut Batch<Blocked>) -> SendOptions {
+        let commits = || {
+            (
+                self.committer.point.clone() as _,
+                point::prewrites(&batch.items),
+            )
+        };
         SendOptions {
             is_retry: self.is_again || batch.is_retry,
-            commits: self.commits(batch),
+            commits: self.modes.by_prewrites().then(commits),
             ..SendOptions::new(Kind::Write)
         }
     }
@@ -267,8 +266,9 @@ impl BatchWork for Prewrite<'_> {
             }
             return Ok(BatchOutcome::Done);
         }
-        if let Some(commits) = self.commits(batch) {
-            commits.on_failure(false);
+        if self.modes.by_prewrites() {
+            let parts = point::prewrites(&batch.items);
+            self.committer.point.on_failure(&parts, false);
         }
         match verdict {
             PrewriteVerdict::Fail(error @ Error::AssertionFailed(_)) if !is_optimistic => {
@@ -297,7 +297,7 @@ impl BatchWork for Prewrite<'_> {
     ) -> BoxFuture<'a, Result<()>> {
         let start_ts = self.params.start_ts;
         let (resolver, caller) = (
-            self.committer.input.resolver(),
+            &self.committer.input.resolver,
             LockCaller::Writer { start_ts },
         );
         boxed(async move {
