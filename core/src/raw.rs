@@ -1,7 +1,7 @@
-//! Raw key-value: single keys and batches without transactions.
+//! The requests of the raw key-value API, which has no transactions.
 //!
-//! One request for one key, one for each region of a scan, many at once for a batch. A raw client
-//! sees no versions and takes no locks. (client-go: `rawkv.Client`)
+//! A single key takes one request, a scan one per page, and a batch several concurrent ones. A raw
+//! client sees no versions and takes no locks. (client-go: `rawkv.Client`)
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,20 +29,20 @@ use crate::routing::CachedRegion;
 use crate::txn::key_error::KeyFailure;
 use crate::wire::command::{Command, Response};
 
-/// How many keys travel in one batch request (client-go: `rawBatchPairCount`).
+/// The maximum number of keys in one batch request (client-go: `rawBatchPairCount`).
 const BATCH_KEYS: usize = 512;
-/// From how many bytes on a batch of pairs is sent (client-go: `rawBatchPutSize`).
+/// The size in bytes at which a batch of pairs is full (client-go: `rawBatchPutSize`).
 const BATCH_BYTES: usize = 16 * 1024;
-/// The most rows of one request of a scan (client-go: `MaxRawKVScanLimit`).
+/// The maximum number of rows in one scan request (client-go: `MaxRawKVScanLimit`).
 const PAGE_MAX: u32 = 10_240;
 
 /// The result of a compare-and-swap or compare-and-delete.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Swap {
-    /// Whether the key held what was expected, and has been written or deleted.
+    /// Whether the key held the expected value, and has been written or deleted.
     pub swapped: bool,
-    /// What the key held before, `None` if it was not there.
+    /// The previous value, or `None` if the key did not exist.
     pub previous: Option<Bytes>,
 }
 
@@ -56,34 +56,34 @@ impl fmt::Debug for Swap {
     }
 }
 
-/// How long a raw value will live (client-go: `GetKeyTTL`).
+/// The remaining time to live of a raw value (client-go: `GetKeyTTL`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ttl {
-    /// It does not expire.
+    /// The value does not expire.
     Never,
-    /// It expires after this time, or up to a second earlier: TiKV counts whole seconds.
+    /// The value expires after this time, or up to a second earlier: TiKV counts whole seconds.
     In(Duration),
 }
 
 /// The checksum of the raw pairs in a range (client-go: `RawChecksum`).
 ///
-/// The checksums of ranges without a common key add up to that of all of them, by `+=`.
+/// Adding the checksums of disjoint ranges with `+=` gives the checksum of their union.
 ///
-/// In a [keyspace](crate::Keyspace), TiKV counts and sums up its prefix as a part of each key, so equal data has
-/// another checksum elsewhere.
+/// In a [keyspace](crate::Keyspace), TiKV includes the keyspace prefix in each key's size and
+/// checksum, so equal data has a different checksum in another keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Checksum {
     /// The CRC-64/XZ of each key followed by its value, all combined by XOR.
     pub crc64_xor: u64,
-    /// How many keys there are.
+    /// The number of keys.
     pub keys: u64,
-    /// Bytes of all keys and values.
+    /// The total size of the keys and values, in bytes.
     pub bytes: u64,
 }
 
 impl Checksum {
-    /// What a region answered.
+    /// Converts the response of one region.
     pub(crate) fn of(response: kvrpcpb::RawChecksumResponse) -> Result<Self> {
         refused(&response.error)?;
         Ok(Checksum {
@@ -105,8 +105,9 @@ impl AddAssign for Checksum {
 
 /// A column family of TiKV (client-go: `SetColumnFamily`).
 ///
-/// **Do not write new data to `Lock` or `Write`.** TiKV decodes their entries as records of transactions. A single raw
-/// entry there makes scans of transactions or of locks fail, including those that TiKV runs in the background.
+/// **Do not write new data to `Lock` or `Write`.** TiKV decodes their entries as records of
+/// transactions. A single raw entry there makes scans of transactions or of locks fail, including
+/// those that TiKV runs in the background.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ColumnFamily {
@@ -120,7 +121,7 @@ pub enum ColumnFamily {
 }
 
 impl ColumnFamily {
-    /// As requests carry it.
+    /// The name in requests.
     pub(crate) fn name(self) -> String {
         match self {
             ColumnFamily::Default => String::new(),
@@ -130,11 +131,11 @@ impl ColumnFamily {
     }
 }
 
-/// What of a raw call is the caller's choice.
+/// The options of raw calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct RawOptions {
     pub(crate) column_family: ColumnFamily,
-    /// Whether writes are to be atomic with compare-and-swap.
+    /// Whether writes are atomic with respect to compare-and-swap.
     pub(crate) atomic: bool,
 }
 
@@ -204,13 +205,13 @@ impl Raw<'_> {
         refused(&response.error)
     }
 
-    /// Counts a write of so many bytes against `requests.max_queued_bytes`.
+    /// Counts the bytes of a write against `requests.max_queued_bytes`.
     fn admit(&self, bytes: usize) -> Result<Counted> {
         self.cluster.background.admit_write(bytes)
     }
 
-    /// Atomic writes are sent once: repeated after a lost response, they could overwrite what a
-    /// compare-and-swap has written since.
+    /// Atomic writes are sent once: a retry after a lost response could overwrite a later
+    /// compare-and-swap.
     fn write_options(&self) -> SendOptions {
         SendOptions::new(match self.options.atomic {
             true => Kind::WriteOnce,
@@ -225,11 +226,12 @@ impl Raw<'_> {
         }
     }
 
-    /// How long a key will live, `None` if it is not there.
+    /// Returns the time to live of a key, or `None` if it does not exist.
     pub(crate) async fn ttl(&self, call: &mut Call<'_>, key: &Key) -> Result<Option<Ttl>> {
         require(self.cluster, call, Need::Ttl, CheckedStore::LeaderOf(key)).await?;
         let ttl = self.reported_ttl(call, key).await?;
-        // API v2 keeps a tombstone for a deleted key, which TiKV reports as a value that never expires.
+        // API v2 keeps a tombstone for a deleted key, which TiKV reports as a value that never
+        // expires.
         let has_tombstones = self.cluster.pd.codec().keyspace().is_some();
         if ttl != Some(Ttl::Never) || !has_tombstones {
             return Ok(ttl);
@@ -258,8 +260,8 @@ impl Raw<'_> {
         Ok((!response.not_found).then_some(ttl))
     }
 
-    /// Writes the value `new` for so many seconds, for ever if zero, if the key holds `previous`. Deletes the key if
-    /// there is no new value.
+    /// If the key holds `previous`, writes `new`, or deletes the key if that is `None`. A
+    /// `ttl_secs` of zero never expires.
     pub(crate) async fn swap(
         &self,
         call: &mut Call<'_>,
@@ -280,7 +282,8 @@ impl Raw<'_> {
         let _queued = self.admit(key.len() + previous_value.len() + new_len)?;
         let request = |_: &CachedRegion| kvrpcpb::RawCasRequest {
             key: key.as_bytes().clone(),
-            // Development builds that predate `delete` write the value instead: let it be what is there.
+            // Development builds that predate `delete` write the value instead, so send the current
+            // one.
             value: new
                 .as_ref()
                 .map_or(&previous_value, Value::as_bytes)
@@ -302,7 +305,7 @@ impl Raw<'_> {
         })
     }
 
-    /// The value of each of the `keys`, which are sorted and distinct.
+    /// Reads the value of each of the `keys`, which are sorted and distinct.
     pub(crate) async fn batch_get(
         &self,
         call: &mut Call<'_>,
@@ -336,8 +339,7 @@ impl Raw<'_> {
         Ok(found.into_inner())
     }
 
-    /// Writes many pairs; of several for one key the last wins. Each region's part is applied or
-    /// not by itself.
+    /// Writes many pairs. The last value of a key wins. Each region's part is applied separately.
     pub(crate) async fn batch_put(&self, call: &mut Call<'_>, pairs: Vec<Pair>) -> Result<()> {
         pairs
             .iter()
@@ -363,7 +365,7 @@ impl Raw<'_> {
         done.map_err(|failed| self.write_failed(failed))
     }
 
-    /// Deletes many keys. Each region's part is applied or not by itself.
+    /// Deletes many keys. Each region's part is applied separately.
     pub(crate) async fn batch_delete(&self, call: &mut Call<'_>, mut keys: Vec<Key>) -> Result<()> {
         keys.iter()
             .try_for_each(|key| check_key(call.config(), key))?;
@@ -387,7 +389,7 @@ impl Raw<'_> {
         done.map_err(|failed| self.write_failed(failed))
     }
 
-    /// Sends the batches, some at once. The first error stops what has not been sent.
+    /// Sends the batches, several at a time. The first error stops those that have not been sent.
     async fn in_batches(
         &self,
         call: &mut Call<'_>,
@@ -404,7 +406,7 @@ impl Raw<'_> {
         fan_out(self.cluster, call, work, (0..items).collect(), policy).await
     }
 
-    /// The next rows of a scan, `limit` at most; moves the cursor past them. A page may be empty
+    /// Fetches at most `limit` rows of a scan, and moves the cursor past them. A page may be empty
     /// although the scan is not done.
     pub(crate) async fn scan_page(
         &self,
@@ -451,7 +453,7 @@ impl Raw<'_> {
     }
 }
 
-/// TiKV refuses longer keys with a text that names no setting.
+/// Checks the key's length: TiKV rejects long keys with a message that names no setting.
 fn check_key(config: &ProtocolConfig, key: &Key) -> Result<()> {
     let (size, limit) = (key.len(), config.requests.max_key_bytes);
     match size > limit {
@@ -460,10 +462,11 @@ fn check_key(config: &ProtocolConfig, key: &Key) -> Result<()> {
     }
 }
 
-/// The range to delete, with bounds that TiKV accepts, and a last key that needs a deletion of its own.
+/// Returns the range to delete, with bounds that TiKV accepts, and a last key that needs a deletion
+/// of its own.
 ///
-/// An excluded start and an included end are kept as their key and a zero byte. For the longest keys, that is one byte
-/// more than TiKV accepts as a bound.
+/// An excluded start and an included end are kept as their key and a zero byte. For the longest
+/// keys, that is one byte more than TiKV accepts as a bound.
 pub(crate) fn split_delete_range(
     config: &ProtocolConfig,
     range: KeyRange,
@@ -485,7 +488,7 @@ pub(crate) fn split_delete_range(
     Ok((KeyRange::new(start, end), last))
 }
 
-/// The time to live as TiKV takes it, which counts in seconds and reads zero as "for ever".
+/// Rounds a time to live up to whole seconds. Rejects zero, which TiKV reads as "never expires".
 pub(crate) fn whole_seconds(ttl: Duration) -> Result<u64> {
     if ttl.is_zero() {
         let message = "the time to live is zero; for a value that never expires, use the call without `_with_ttl`";
@@ -495,7 +498,7 @@ pub(crate) fn whole_seconds(ttl: Duration) -> Result<u64> {
     Ok(ttl.as_secs().saturating_add(begun))
 }
 
-/// The error of a raw operation of which nobody knows whether it took effect.
+/// The error of a raw operation that may or may not have been applied.
 fn undetermined(cause: Error) -> Error {
     let nothing = Timestamp::ZERO;
     Error::Undetermined(Box::new(Undetermined::new(nothing, nothing, cause)))
@@ -505,7 +508,7 @@ fn undetermined(cause: Error) -> Error {
 pub(crate) struct Pair {
     pub(crate) key: Key,
     pub(crate) value: Value,
-    /// How long it will live, for ever if zero.
+    /// The time to live; zero never expires.
     pub(crate) ttl_secs: u64,
 }
 

@@ -1,17 +1,17 @@
-//! The errors of a transaction's calls that decide what `transact` does after its closure has failed.
+//! The errors of a transaction's calls that decide what `transact` does after its closure has
+//! failed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::base::error::{Error, Result};
 
-/// What the calls of a transaction have returned, its scans included.
+/// A record of the errors that the calls of a transaction have returned, including its scans.
 #[derive(Clone, Default)]
-pub(crate) struct CallErrors(Arc<Noted>);
+pub(crate) struct CallErrors(Arc<RecordedErrors>);
 
 #[derive(Default)]
-struct Noted {
-    /// The first retryable error.
+struct RecordedErrors {
     retryable: OnceLock<Error>,
     has_failed_temporarily: AtomicBool,
 }
@@ -29,7 +29,8 @@ impl CallErrors {
         result
     }
 
-    pub(super) fn get(&self) -> Option<Error> {
+    /// The first retryable error, if any.
+    pub(super) fn retryable(&self) -> Option<Error> {
         self.0.retryable.get().cloned()
     }
 

@@ -1,32 +1,34 @@
-//! The call options that every handle has, each defined once: `with_x` of clients and snapshots returns a
-//! changed clone, `set_x` changes a running transaction, and `x` is set on a request.
+//! The call options that every handle has, each defined once: `with_x` of clients and snapshots
+//! returns a changed clone, `set_x` changes a running transaction, and `x` is set on a request.
 //!
-//! `timeout` is defined by each handle, since it means something else for each.
+//! `timeout` is defined by each handle, since it has a different meaning for each.
 
 macro_rules! call_options {
     ($form:ident $Handle:ident) => {
         call_options! { @$form $Handle
-            /// a priority for its requests, by which they queue in this process and in TiKV
-            /// (client-go: `SetPriority`).
+            /// a priority for its requests, which decides their order in the queues in this process
+            /// and in TiKV (client-go: `SetPriority`).
             with_priority set_priority priority
             (to: crate::base::config::Priority) call_options => call_options.set_priority(to);
 
-            /// a source for its requests: a name, such as `"ddl"`, by which TiKV's metrics tell them
-            /// apart. For reads the metrics also say which replica was asked, and whether for the first
-            /// time (client-go: `SetRequestSourceType`).
+            /// a source for its requests: a name, such as `"ddl"`, that labels them in TiKV's
+            /// metrics. For reads the label also has the type of replica, and whether the request
+            /// is a retry (client-go: `SetRequestSourceType`).
             with_request_source set_request_source request_source
             (source: impl Into<crate::call::RequestSource>) call_options => call_options.set_source(&source.into());
 
-            /// the resource group whose request units its requests use (client-go: `SetResourceGroupName`).
+            /// the resource group whose request units its requests use
+            /// (client-go: `SetResourceGroupName`).
             ///
-            /// Requests wait while the group has none, and fail with
-            /// [`Error::Throttled`](crate::Error::Throttled) if that would take too long. A group that PD does not
-            /// have is an error of the first call. An empty name ends it.
+            /// Requests wait while the group has no request units left, and fail with
+            /// [`Error::Throttled`](crate::Error::Throttled) if that would take too long. If PD
+            /// does not know the group, the first call fails. An empty name turns this off.
             with_resource_group set_resource_group resource_group
             (name: impl Into<String>) call_options => call_options.set_resource_group(name.into());
 
-            /// a tag for its requests, by which TiKV sums up in its top statements what they cost: any
-            /// bytes, such as the digest of a statement (client-go: `SetResourceGroupTag`).
+            /// a resource tag for its requests, by which TiKV aggregates their cost in its top
+            /// statements. It can be any bytes, such as the digest of a statement
+            /// (client-go: `SetResourceGroupTag`).
             with_resource_tag set_resource_tag resource_tag
             (tag: impl Into<bytes::Bytes>) call_options => {
                 let tag = tag.into();
@@ -40,23 +42,24 @@ macro_rules! call_options {
                 context.trace_control_flags = trace.flags;
             });
 
-            /// another factor for the time that its calls may spend on retries than the client's
-            /// [`backoff_weight`](crate::ProtocolConfig::backoff_weight) (client-go: `Variables.BackOffWeight`).
+            /// a multiplier of the backoff budget of its calls, which overrides the client's
+            /// [`backoff_weight`](crate::ProtocolConfig::backoff_weight)
+            /// (client-go: `Variables.BackOffWeight`).
             with_backoff_weight set_backoff_weight backoff_weight
             (weight: std::num::NonZeroU32) call_options => {
                 std::sync::Arc::make_mut(&mut call_options.config).backoff_weight = weight;
             };
 
-            /// one more [`Interceptor`](crate::interceptor::Interceptor) of its requests. It is the
-            /// innermost: it sees requests after those that are there already, and responses before them
-            /// (client-go: `AddRPCInterceptor`).
+            /// an additional [`Interceptor`](crate::interceptor::Interceptor) of its requests. It
+            /// is the innermost: it sees requests after the existing interceptors, and responses
+            /// before them (client-go: `AddRPCInterceptor`).
             with_interceptor set_interceptor interceptor
             (interceptor: impl crate::interceptor::Interceptor) call_options => {
                 call_options.set_observers(|observers| observers.add_interceptor(interceptor));
             };
 
-            /// [`Stats`](crate::stats::Stats) that sum up what its calls cost, instead of those that it may
-            /// have already (client-go: `SetRuntimeStats`).
+            /// [`Stats`](crate::stats::Stats) that collect the cost of its calls, and replace any
+            /// earlier ones (client-go: `SetRuntimeStats`).
             with_stats set_stats stats
             (stats: &crate::telemetry::stats::Stats) call_options => {
                 call_options.set_observers(|observers| observers.set_stats(stats));
@@ -83,7 +86,7 @@ macro_rules! call_options {
         #[doc = $first:literal] $(#[$rest:meta])*
         $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $call_options:ident => $change:expr;
     )*) => {
-        /// Options of the requests that calls send from now on, the commit included.
+        /// Options of the requests that later calls send, including the commit.
         impl $Handle {$(
             #[doc = concat!(" Sets", $first)]
             $(#[$rest])*
@@ -98,7 +101,8 @@ macro_rules! call_options {
         #[doc = $first:literal] $(#[$rest:meta])*
         $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $call_options:ident => $change:expr;
     )*) => {
-        /// Options. Fields set in the message's context take precedence, except for `max_execution_duration_ms`.
+        /// Options. Fields set in the message's context take precedence, except for
+        /// `max_execution_duration_ms`.
         impl<M: TikvRequest> $Handle<M> {$(
             #[doc = concat!(" Sets", $first)]
             $(#[$rest])*
@@ -164,7 +168,7 @@ mod tests {
         });
     }
 
-    /// What a get, a batch get and a scan of a transaction say of themselves.
+    /// The request contexts of a get, a batch get and a scan of a transaction.
     fn contexts_of_reads(set: impl Fn(&Transaction)) -> Vec<kvrpcpb::Context> {
         let driver = TestDriver::new(|command| match command {
             Command::BatchGet(_) => Response::BatchGet(Default::default()),

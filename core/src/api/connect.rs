@@ -1,4 +1,4 @@
-//! How a client begins and ends: connecting, waiting for the whole cluster, closing.
+//! The life cycle of both clients: connecting, waiting until the cluster is ready, closing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
 use crate::routing::store::{Engine, Liveness};
 use crate::task::singleflight::until;
 
-/// What a new client knows of its cluster, once a member of PD has answered.
+/// Connects to PD, enters the keyspace, and starts refreshing the list of stores.
 pub(super) fn connect(
     driver: &Arc<dyn Driver>,
     pd: Endpoints,
@@ -66,8 +66,8 @@ pub(super) fn connect(
     })
 }
 
-/// Refuses a cluster that is too old. If PD can't list the stores now, as before the first one has started, each
-/// request checks the stores that are known by then.
+/// Rejects a cluster that is too old. If PD cannot list the stores now, as before the first one has
+/// started, each request checks the stores that are known by then.
 async fn check_versions(io: &Io<'_>, cluster: &Cluster, deadline: Instant) -> Result<()> {
     let listed = cluster.stores.list_once(io);
     let _ = until(io, Some(deadline), Why::Connect, listed).await;
@@ -75,7 +75,7 @@ async fn check_versions(io: &Io<'_>, cluster: &Cluster, deadline: Instant) -> Re
     refusal.map_or(Ok(()), Err)
 }
 
-/// The options of a client in a keyspace.
+/// Returns the call options of a client in a keyspace.
 fn in_keyspace(
     call_options: &CallOptions,
     codec: KeyCodec,
@@ -97,7 +97,7 @@ fn in_keyspace(
     call_options
 }
 
-/// Asks PD's members for their leader until one is known.
+/// Queries PD's members until their leader is known.
 async fn find_leader(
     io: &Io<'_>,
     pd: &Arc<PdClient>,
@@ -128,7 +128,7 @@ async fn find_leader(
                 }
             }
             Err(Error::Closed) => return Err(Error::Closed),
-            // The endpoints are named: a wrong address is the likely cause.
+            // The error names the endpoints: a wrong address is the likely cause.
             Err(_) => {
                 let cause = last.unwrap_or_else(|| pd.no_answer().at(None));
                 return Err(call.deadline_exceeded(Why::Connect, Some(cause)));
@@ -137,8 +137,8 @@ async fn find_leader(
     }
 }
 
-/// Says what to check if connecting has timed out on connections that were closed before any request. PD closes those that lack TLS or a
-/// client certificate, often without a message.
+/// Adds a hint about TLS if connecting timed out because connections were closed before any
+/// request. PD closes those that lack TLS or a client certificate, often without a message.
 fn with_tls_hint(mut error: Error, tls: bool) -> Error {
     if let Error::DeadlineExceeded(exceeded) = &mut error
         && let Some(Error::Transport(failure)) = &mut exceeded.last
@@ -157,7 +157,7 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
     error
 }
 
-/// Waits until PD gives timestamps and every store that sends PD heartbeats answers.
+/// Waits until PD returns timestamps and every store that sends heartbeats to PD responds.
 pub(super) async fn ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant) -> Result<()> {
     let mut call =
         Call::new(io, &cluster.call_options, budget::UNLIMITED).with_deadline(Some(deadline));
@@ -190,7 +190,7 @@ pub(super) async fn ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant
     }
 }
 
-/// The stores that still sent heartbeats at the time of the newest one; PD counts others as
+/// Returns the stores that still sent heartbeats at the time of the newest one; PD counts others as
 /// disconnected.
 fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
     let newest = listed.iter().map(|store| store.last_heartbeat).max();
@@ -199,10 +199,10 @@ fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
     listed.iter().filter(connected).map(|store| store.id)
 }
 
-/// After so long without a heartbeat PD counts a store as disconnected.
+/// The time without a heartbeat after which PD counts a store as disconnected.
 const DISCONNECTED_NANOS: i64 = 20_000_000_000;
 
-/// Lets nothing new begin and waits up to `grace` for the work in the background.
+/// Rejects new calls, and waits up to `grace` for background tasks.
 pub(super) fn close<'a>(
     io: &'a Io<'_>,
     cluster: &'a Arc<Cluster>,

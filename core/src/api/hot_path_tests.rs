@@ -1,4 +1,4 @@
-//! What calls to a cached region may cost. A change that needs more must say why.
+//! Limits on the cost of a get from a cached region. A change that raises one must say why.
 
 use allocation_counter::measure;
 
@@ -7,16 +7,16 @@ use crate::base::time::Timestamp;
 use crate::driver::test_driver::TestDriver;
 use crate::txn::snapshot::ValueRequest;
 
-/// One of them is the decoded response of this driver, which has no network.
+/// Includes the decoded response of the test driver, which has no network.
 const ALLOCATIONS_MAX: u64 = 5;
-/// It is a part of its caller's future, and a batch keeps many.
+/// The future is embedded in its caller's future, and a batch holds many of them.
 const FUTURE_BYTES_MAX: usize = 2048;
 
 #[test]
 fn a_cached_point_get_stays_below_its_ceilings() {
     let driver = TestDriver::with_one_region();
     let client = connect(&driver);
-    // One that remembers what it has read, and one that can't.
+    // The first snapshot caches the values that it reads; the second cannot.
     let snapshot = driver.block_on(client.snapshot()).unwrap();
     for snapshot in [snapshot.clone(), client.snapshot_at(Timestamp::MAX)] {
         let version = snapshot.timestamp();

@@ -1,8 +1,25 @@
-//! What applications hold: clients, transactions, snapshots, scans. The driver is chosen where a
-//! client connects, so the same program runs on a real cluster and under simulation.
+//! The types that applications hold: clients, transactions, snapshots and scans. A client gets its
+//! driver when it connects, so the same program runs on a real cluster and under simulation.
 //!
-//! Nothing is decided here: each call runs an async function of the protocol below. Its future is boxed, so
-//! that the protocol is compiled once, and tasks of applications stay small.
+//! A call checks its arguments and runs an async function of the layers below. Most such futures
+//! are boxed, so that the protocol is compiled once and the tasks of applications stay small.
+//!
+//! | To add or change | Go to |
+//! |---|---|
+//! | a read option (replicas, isolation) | `read/options.rs` |
+//! | a transaction option (mode, commit protocol, hooks) | `transaction/options.rs` |
+//! | a call option of every type (priority, resource group) | `call_options.rs` |
+//! | an admin call (regions, locks, timestamps, PD) | `admin/`, with its context in `handle.rs` |
+//! | a get or a scan | `read/` |
+//! | a call of a transaction | `transaction/` |
+//! | the retry loop of transactions | `transact/`, `call_errors.rs` |
+//! | the start of a transaction or a snapshot | `transaction_client.rs`, `shared.rs` |
+//! | a raw call | `raw_client.rs`, with its request in `crate::raw` |
+//! | arbitrary requests to TiKV | `send/` |
+//! | garbage collection | `gc/` |
+//! | connecting, readiness, closing | `connect.rs`, `endpoints/` |
+//! | timers and tasks for applications | `runtime.rs` |
+//! | the cost limits of a get | `hot_path_tests.rs` |
 
 #[macro_use]
 mod call_options;
@@ -47,11 +64,11 @@ pub use transaction::{
 };
 pub use transaction_client::TransactionClient;
 
-/// What closing a client left undone.
+/// The result of closing a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Closed {
-    /// How many background commits and rollbacks had not finished, or were stopped meanwhile for lack of progress. Their
-    /// locks are resolved by the next transactions that meet them.
+    /// The number of background commits and rollbacks that had not finished, or were stopped during
+    /// the wait for lack of progress. The next transactions that meet their locks resolve them.
     pub left: usize,
 }

@@ -1,4 +1,4 @@
-//! The client of raw data.
+//! The raw key-value client. Its requests are built in `crate::raw`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,12 +32,13 @@ use crate::raw::{
 use crate::txn::resolver::LockResolver;
 use crate::wire::command::TikvRequest;
 
-/// A client of raw key-value (client-go: `rawkv.Client`).
+/// A client for TiKV's raw key-value API (client-go: `rawkv.Client`).
 ///
-/// Every operation stands by itself; there are no transactions. Cheap to clone.
+/// Each operation is independent; there are no transactions. Cheap to clone.
 ///
-/// Only [keyspaces](crate::Keyspace) separate raw from transactional data. With API v1, a cluster must hold just one of
-/// the two: range deletions of either kind remove data of the other kind, too.
+/// Only [keyspaces](crate::Keyspace) separate raw from transactional data. With API v1, a cluster
+/// must hold just one of the two: range deletions of either kind remove data of the other kind,
+/// too.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -65,13 +66,13 @@ pub struct RawClient {
 }
 
 impl RawClient {
-    /// Connects to a cluster through a driver. Applications mostly use `connect_raw` of the driver's
-    /// crate instead. Clients that are given the same driver share its connections.
+    /// Connects to a cluster through a driver. Most applications use `connect_raw` of the driver's
+    /// crate instead. Clients with the same driver share its connections.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// # use tikv_core::{ProtocolConfig, RawClient};
-    /// // Shares the connections of a transaction client. Both kinds of data in one cluster need keyspaces.
+    /// // Shares the connections of a transaction client. Keyspaces separate their data.
     /// let mut config = ProtocolConfig::default();
     /// config.keyspace = Some("cache".into());
     /// let raw = RawClient::connect_on(client.driver(), "pd0:2379", config).await?;
@@ -81,11 +82,11 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// No endpoint is valid, or PD did not answer within [`ProtocolConfig::connect_timeout`].
+    /// No endpoint is valid, or PD did not respond within [`ProtocolConfig::connect_timeout`].
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn connect_on(
         driver: Arc<dyn Driver>,
         pd: impl Into<Endpoints>,
@@ -100,21 +101,21 @@ impl RawClient {
         })
     }
 
-    /// A client of this column family. TiKV has them only with API version 1. See the warning at [`ColumnFamily`].
-    /// (client-go: `SetColumnFamily`)
+    /// Returns a client that uses this column family. TiKV supports them only with API version 1.
+    /// See the warning at [`ColumnFamily`]. (client-go: `SetColumnFamily`)
     pub fn with_column_family(&self, family: ColumnFamily) -> Self {
         let mut client = self.clone();
         client.options.column_family = family;
         client
     }
 
-    /// A client whose writes are atomic with compare-and-swap of the same keys. Do not mix atomic and non-atomic
-    /// writers on one key.
+    /// Returns a client whose writes are atomic with respect to compare-and-swap on the same keys.
+    /// Do not mix atomic and non-atomic writers on one key.
     ///
-    /// Its writes are sent once: repeated after a lost response, they could overwrite what a
-    /// compare-and-swap has written since. They fail as
-    /// [undetermined](crate::Error::is_undetermined) instead. (client-go repeats them.) The exception is
-    /// [`delete_range`](Self::delete_range), which is not atomic, and is repeated.
+    /// Its writes are sent once: a retry after a lost response could overwrite a later
+    /// compare-and-swap. They fail as [undetermined](crate::Error::is_undetermined) instead.
+    /// (client-go retries them.) The exception is [`delete_range`](Self::delete_range), which is
+    /// not atomic, and is retried.
     pub fn with_atomic(&self) -> Self {
         let mut client = self.clone();
         client.options.atomic = true;
@@ -128,40 +129,42 @@ impl RawClient {
         client
     }
 
-    /// Sleeps, tasks and a clock, for applications that run under simulation, too.
+    /// Returns the driver's timers, tasks and clock, for code that also runs under simulation.
     pub fn runtime(&self) -> Runtime {
         Runtime::new(self.driver.clone())
     }
 
-    /// The driver. Another client that is connected on it shares the connections of this one.
+    /// Returns the driver. Clients that connect on it share the connections of this one.
     pub fn driver(&self) -> Arc<dyn Driver> {
         self.driver.clone()
     }
 
-    /// The value of a key, `None` if the key is not there. An empty value is a value.
+    /// Reads the value of a key. Returns `None` if the key does not exist; a key with an empty
+    /// value exists.
     ///
     /// # Errors
     ///
-    /// The region was not available within the budget, or refused.
+    /// The region was unavailable until the backoff budget ran out, or TiKV rejected the request.
     ///
     /// # Dropping the future
     ///
-    /// Harmless, as for every read.
+    /// Safe at any time: the call changes no data.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         self.get_key(key.into()).await
     }
 
-    /// The values of many keys, in the order asked; the same key may be asked for twice.
+    /// Reads the values of many keys, in the order of `keys`, which may contain duplicates.
     ///
-    /// The values of one region share a buffer, and each keeps all of it in memory. Copy those that you keep for long.
+    /// The values of one region share a buffer, and each keeps the whole buffer in memory. Copy
+    /// values that you keep for a long time.
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get); one failure fails all.
+    /// As [`get`](Self::get); if one key fails, the whole call fails.
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -170,11 +173,13 @@ impl RawClient {
         self.get_keys(keys).await
     }
 
-    /// How long a key will live, `None` if it is not there (client-go: `GetKeyTTL`).
+    /// Returns the remaining time to live (TTL) of a key, or `None` if it does not exist
+    /// (client-go: `GetKeyTTL`).
     ///
-    /// The first call sends two requests: TiKV panics if TTL is not enabled, so the client checks that first.
-    /// In a keyspace, TiKV reports a deleted key as one that never expires, so the client confirms that result with
-    /// two more requests. It can still be wrong for a key that is written and deleted during the call.
+    /// The first call sends two requests: TiKV panics if TTL is not enabled, so the client checks
+    /// that first. In a keyspace, TiKV reports a deleted key as one that never expires, so the
+    /// client confirms that result with two more requests. It can still be wrong for a key that is
+    /// written and deleted during the call.
     ///
     /// ```
     /// # use tikv_core::{RawClient, Result, Ttl};
@@ -190,25 +195,26 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// TTL is not enabled in TiKV (see [`put_with_ttl`](Self::put_with_ttl)); else as [`get`](Self::get).
+    /// TTL is not enabled in TiKV (see [`put_with_ttl`](Self::put_with_ttl)); otherwise as
+    /// [`get`](Self::get).
     ///
     /// # Dropping the future
     ///
-    /// Harmless, as for every read.
+    /// Safe at any time: the call changes no data.
     pub async fn ttl(&self, key: impl Into<Key>) -> Result<Option<Ttl>> {
         self.ttl_of(key.into()).await
     }
 
     /// Writes a value, which may be empty.
     ///
-    /// A write whose response is late or lost is sent again. If a proxy or the store has delayed the first attempt, that can
-    /// be applied after this call has succeeded, and undo a newer write. This holds for all raw writes except
-    /// compare-and-swap. Transactions are not affected.
+    /// A write whose response is late or lost is sent again. If a proxy or the store has delayed
+    /// the first attempt, that can be applied after this call has succeeded, and undo a newer
+    /// write. This holds for all raw writes except compare-and-swap. Transactions are not affected.
     ///
     /// # Errors
     ///
-    /// The key is too long: nothing was sent. Or the region was not available within the budget, or
-    /// refused; the value may be written all the same.
+    /// The key is too long: nothing was sent. Or the region was unavailable until the backoff
+    /// budget ran out, or TiKV rejected the request; the value may still have been written.
     ///
     /// # Dropping the future
     ///
@@ -217,11 +223,12 @@ impl RawClient {
         self.put_for(key.into(), value.into(), 0).await
     }
 
-    /// Writes a value that disappears after a time. TiKV refuses it unless it runs with `storage.enable-ttl`, or with
-    /// API version 2.
+    /// Writes a value that expires after `ttl`. TiKV rejects it unless it runs with
+    /// `storage.enable-ttl`, or with API version 2.
     ///
-    /// **The value can expire up to a second early.** The client rounds `ttl` up to whole seconds, but TiKV adds it to
-    /// its clock rounded down. Add a second if the value must last for the whole time.
+    /// **The value can expire up to a second early.** The client rounds `ttl` up to whole seconds,
+    /// but TiKV adds it to its clock rounded down. Add a second if the value must last for the
+    /// whole time.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -234,11 +241,11 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// The time is zero, or TTL is not enabled; else as [`put`](Self::put).
+    /// `ttl` is zero, or TTL is not enabled; otherwise as [`put`](Self::put).
     ///
     /// # Dropping the future
     ///
-    /// The write may be executed or not.
+    /// The write may or may not be applied.
     pub async fn put_with_ttl(
         &self,
         key: impl Into<Key>,
@@ -249,8 +256,8 @@ impl RawClient {
         self.put_for(key.into(), value.into(), ttl_secs).await
     }
 
-    /// Writes many values; of several for one key the last wins. Not atomic: each region's part
-    /// is written by itself.
+    /// Writes many values. If a key occurs several times, the last value wins. Not atomic: each
+    /// region's part is written separately.
     ///
     /// # Errors
     ///
@@ -258,7 +265,7 @@ impl RawClient {
     ///
     /// # Dropping the future
     ///
-    /// Each write may be executed or not.
+    /// Each write may or may not be applied.
     pub async fn batch_put<K: Into<Key>, V: Into<Value>>(
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
@@ -274,8 +281,8 @@ impl RawClient {
         self.put_pairs(pairs).await
     }
 
-    /// Writes many values that each disappear after a time of their own
-    /// (client-go: `BatchPutWithTTL`). Each can expire up to a second early; see [`put_with_ttl`](Self::put_with_ttl).
+    /// Writes many values that each expire after their own TTL (client-go: `BatchPutWithTTL`). Each
+    /// can expire up to a second early; see [`put_with_ttl`](Self::put_with_ttl).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -289,8 +296,8 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// A time is zero: nothing was sent. Else as [`put_with_ttl`](Self::put_with_ttl); some may be written
-    /// after an error.
+    /// A TTL is zero: nothing was sent. Otherwise as [`put_with_ttl`](Self::put_with_ttl); some may
+    /// be written after an error.
     ///
     /// # Dropping the future
     ///
@@ -310,11 +317,14 @@ impl RawClient {
         self.put_pairs(pairs?).await
     }
 
-    /// Writes a value if the key holds `previous` at that moment; `None` means that the key must not exist. A key with
-    /// an empty value exists. The new value has no time to live, even if the old one had; see
-    /// [`compare_and_swap_with_ttl`](Self::compare_and_swap_with_ttl). (client-go: `CompareAndSwap`)
+    /// Writes a value atomically if the key holds `previous`.
     ///
-    /// Only atomic writers may change such keys: the client must be one of
+    /// `None` means that the key must not exist. A key with an empty value exists. The new value
+    /// has no time to live, even if the old one had; see
+    /// [`compare_and_swap_with_ttl`](Self::compare_and_swap_with_ttl).
+    /// (client-go: `CompareAndSwap`)
+    ///
+    /// Only atomic writers may change such keys: the client must come from
     /// [`with_atomic`](Self::with_atomic).
     ///
     /// ```
@@ -331,9 +341,9 @@ impl RawClient {
     /// # Errors
     ///
     /// - the client is not atomic: nothing was sent;
-    /// - [undetermined](crate::Error::is_undetermined): the answer was lost, and whether the value was
-    ///   written is not known. A swap is never sent again after that: it might find its own value, or
-    ///   happen twice. (client-go sends it again.)
+    /// - [undetermined](crate::Error::is_undetermined): the response was lost, and the value may or
+    ///   may not have been written. A swap is never sent again after that: it might find its own
+    ///   value, or be applied twice. (client-go sends it again.)
     /// - as [`get`](Self::get).
     ///
     /// # Dropping the future
@@ -349,11 +359,14 @@ impl RawClient {
         self.swap(key.into(), previous, value, 0).await
     }
 
-    /// As [`compare_and_swap`](Self::compare_and_swap), but the new value disappears after `ttl`, which makes it a
-    /// lease. An expired value counts as absent. A swap that fails leaves the old value and its time to live.
+    /// Writes a value like [`compare_and_swap`](Self::compare_and_swap), but the new value expires
+    /// after `ttl`, which makes it a lease.
     ///
-    /// **The value can expire up to a second early**; see [`put_with_ttl`](Self::put_with_ttl). So the holder of a lease
-    /// must stop relying on it a second before `ttl` has passed since the call began.
+    /// An expired value counts as absent. A failed swap leaves the old value and its TTL.
+    ///
+    /// **The value can expire up to a second early**; see [`put_with_ttl`](Self::put_with_ttl). So
+    /// the holder of a lease must stop relying on it a second before `ttl` has passed since the
+    /// call began.
     ///
     /// ```
     /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -368,7 +381,8 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// The time is zero, or TTL is not enabled; else as [`compare_and_swap`](Self::compare_and_swap).
+    /// `ttl` is zero, or TTL is not enabled; otherwise as
+    /// [`compare_and_swap`](Self::compare_and_swap).
     ///
     /// # Dropping the future
     ///
@@ -385,14 +399,14 @@ impl RawClient {
         self.swap(key.into(), previous, value, ttl_secs).await
     }
 
-    /// Deletes a key if it holds `previous` at that moment. Otherwise as
+    /// Deletes a key atomically if it holds `previous`. Otherwise as
     /// [`compare_and_swap`](Self::compare_and_swap).
     ///
     /// It needs TiKV `master` on all stores: no release of 8.5 has it.
     ///
     /// ```
     /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
-    /// // Not if another one leads by now.
+    /// // Deletes nothing if another process has become the leader.
     /// raw.with_atomic().compare_and_delete("leader", "me").await?;
     /// # Ok(())
     /// # }
@@ -400,8 +414,8 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// As [`compare_and_swap`](Self::compare_and_swap); [`Error::Unsupported`] if a store runs an older TiKV:
-    /// nothing was sent.
+    /// As [`compare_and_swap`](Self::compare_and_swap); [`Error::Unsupported`] if a store runs an
+    /// older TiKV: nothing was sent.
     ///
     /// # Dropping the future
     ///
@@ -414,7 +428,7 @@ impl RawClient {
         self.swap(key.into(), Some(previous.into()), None, 0).await
     }
 
-    /// Deletes a key, whether it is there or not.
+    /// Deletes a key, whether or not it exists.
     ///
     /// # Errors
     ///
@@ -422,12 +436,12 @@ impl RawClient {
     ///
     /// # Dropping the future
     ///
-    /// The write may be executed or not.
+    /// The write may or may not be applied.
     pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
         self.delete_key(key.into()).await
     }
 
-    /// Deletes many keys. Not atomic: each region's part is deleted by itself.
+    /// Deletes many keys. Not atomic: each region's part is deleted separately.
     ///
     /// # Errors
     ///
@@ -435,7 +449,7 @@ impl RawClient {
     ///
     /// # Dropping the future
     ///
-    /// Each write may be executed or not.
+    /// Each write may or may not be applied.
     pub async fn batch_delete<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -445,12 +459,12 @@ impl RawClient {
     }
 
     /// Deletes every key of a range, several regions at once
-    /// ([`raw_concurrency`](crate::config::RequestConfig::raw_concurrency)). Not atomic, also not with
-    /// compare-and-swap.
+    /// ([`raw_concurrency`](crate::config::RequestConfig::raw_concurrency)). Not atomic, not even
+    /// with respect to compare-and-swap.
     ///
-    /// **`KeyRange::prefix("")` and `KeyRange::default()` delete all keys**, so check a prefix that comes from a variable.
-    /// `"a"..""` deletes nothing; write `"a"..` for a range without an end. With API v1, it can also remove values of
-    /// transactions that are stored in the range.
+    /// **`KeyRange::prefix("")` and `KeyRange::default()` delete all keys**, so check a prefix that
+    /// comes from a variable. `"a"..""` deletes nothing; write `"a"..` for a range without an end.
+    /// With API v1, it can also remove values of transactions that are stored in the range.
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -463,19 +477,21 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put). A part may be deleted after an error; the same call deletes the rest.
+    /// As [`put`](Self::put). Part of the range may be deleted after an error; repeating the call
+    /// deletes the rest.
     ///
     /// # Dropping the future
     ///
-    /// A part may be deleted.
+    /// Part of the range may be deleted.
     pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<()> {
         self.delete_all(range.into()).await
     }
 
-    /// Calculates the checksum of a range, several regions at once. TiKV reads all of it, each region at a different
-    /// time: compare checksums of data that nobody changes. (client-go: `Checksum`)
+    /// Calculates the checksum of a range, several regions at once. TiKV reads all of it, each
+    /// region at a different time: compare checksums of data that is not being changed.
+    /// (client-go: `Checksum`)
     ///
-    /// A large range can be summed up in parts, so that an error costs one part:
+    /// A large range can be checksummed in parts, so that an error costs one part:
     ///
     /// ```
     /// # use tikv_core::{Checksum, KeyRange, RawClient, Result};
@@ -491,17 +507,17 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get). TiKV only sums up the column family `default`; a client of another one gets an
-    /// error, and nothing is sent.
+    /// As [`get`](Self::get). TiKV calculates checksums only for the column family `default`; a
+    /// client of another one gets an error, and nothing is sent.
     ///
     /// # Dropping the future
     ///
-    /// Harmless, as for every read.
+    /// Safe at any time: the call changes no data.
     pub async fn checksum(&self, range: impl Into<KeyRange>) -> Result<Checksum> {
         self.checksum_range(range.into()).await
     }
 
-    /// The rows of a range, in order: a stream that fetches page by page.
+    /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -518,18 +534,19 @@ impl RawClient {
         Scan::new(self.driver.clone(), source, range.into(), call_options)
     }
 
-    /// The regions of the cluster.
+    /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
         let (driver, cluster) = (self.driver.clone(), self.cluster.clone());
         Regions::new(driver, cluster, self.call_options.clone())
     }
 
-    /// PD, which manages the cluster.
+    /// Returns the API of PD, which manages the cluster.
     pub fn pd(&self) -> Pd {
         Pd::new(self.regions())
     }
 
-    /// Prepares any request to TiKV, such as a [`RawCoprocessorRequest`](tikv_proto::kvrpcpb::RawCoprocessorRequest).
+    /// Prepares an arbitrary request to TiKV, such as a
+    /// [`RawCoprocessorRequest`](tikv_proto::kvrpcpb::RawCoprocessorRequest).
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -557,7 +574,7 @@ impl RawClient {
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn ready(&self, timeout: Duration) -> Result<()> {
         self.until_ready(timeout).await
     }
@@ -567,7 +584,8 @@ impl RawClient {
     ///
     /// # Dropping the future
     ///
-    /// Once it was polled the client is closed. Background work goes on until the last client is dropped.
+    /// The first poll closes the client. Background work continues until the last client is
+    /// dropped.
     pub async fn close(self, grace: Duration) -> Closed {
         close(&Io::new(&self.driver, "close"), &self.cluster, grace).await
     }
@@ -575,7 +593,7 @@ impl RawClient {
 
 call_options!(clone RawClient);
 
-/// The calls themselves, without type parameters: compiled once.
+/// The non-generic parts of the calls, which are compiled once.
 impl RawClient {
     fn begin(&self, label: &'static str) -> Result<(Io<'_>, Raw<'_>)> {
         let raw = Raw {
@@ -615,7 +633,7 @@ impl RawClient {
         })
     }
 
-    /// Writes a value for so many seconds, for ever if zero.
+    /// Writes a value that expires after `ttl_secs`, or never if that is zero.
     fn put_for(&self, key: Key, value: Value, ttl_secs: u64) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_put")?;
@@ -699,7 +717,7 @@ impl RawClient {
         })
     }
 
-    /// A client whose calls share one timeout, which begins now.
+    /// Returns a client whose calls share one timeout, which begins now.
     fn with_one_deadline(&self) -> Self {
         let mut client = self.clone();
         Arc::make_mut(&mut client.call_options).until =

@@ -1,5 +1,5 @@
-//! Time and tasks for applications, as their driver has them: an application that takes both from here runs
-//! under simulation, too.
+//! The driver's clock and tasks, for applications. An application that uses only these also runs
+//! under simulation.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -19,7 +19,7 @@ use crate::driver::contract::Driver;
 use crate::driver::io::Io;
 use crate::task::shared_load::AbortOnDrop;
 
-/// Sleeps, tasks and a clock: tokio's in production, virtual ones under simulation. Cheap to clone.
+/// Timers, tasks and a clock: tokio's in production, virtual ones under simulation. Cheap to clone.
 ///
 /// ```
 /// use std::time::Duration;
@@ -44,25 +44,25 @@ pub struct Runtime {
 }
 
 impl Runtime {
-    /// The runtime of a driver. Applications get it from their client.
+    /// Creates the runtime of a driver. Applications get it from their client.
     pub fn new(driver: Arc<dyn Driver>) -> Self {
         Runtime { driver }
     }
 
-    /// Sleeps for `time`. Dropping the future cancels the sleep. It returns at once if the driver is closed, so a loop
-    /// must end on [`Closed`](crate::Error::Closed).
+    /// Sleeps for `time`. Dropping the future cancels the sleep. It returns at once if the driver
+    /// is closed, so a loop must end on [`Closed`](crate::Error::Closed).
     pub async fn sleep(&self, time: Duration) {
         let io = Io::unmeasured(&self.driver, "sleep");
         io.sleep_until(io.now() + time, Why::Application).await;
     }
 
-    /// The time since the driver was made. It never goes back.
+    /// Returns the time since the driver was created. It is monotonic.
     pub fn now(&self) -> Instant {
         self.driver.now()
     }
 
-    /// Runs a task. It goes on when the handle or the client is dropped, until it ends or the driver is
-    /// closed.
+    /// Spawns a task. It keeps running when the handle or the client is dropped, until it ends or
+    /// the driver is closed.
     pub fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
@@ -106,7 +106,7 @@ impl fmt::Debug for Runtime {
 }
 
 enum JoinSlot<T> {
-    /// With the task that waits.
+    /// Holds the waker of the task that awaits the result.
     Running(Option<Waker>),
     Ended(T),
     Panicked(Error),
@@ -117,7 +117,7 @@ enum JoinSlot<T> {
 /// Held by a task until it ends, however that happens.
 struct End<T> {
     slot: Arc<Mutex<JoinSlot<T>>>,
-    /// Background work ends with the last client of a driver; a task of the application goes on.
+    /// Background work ends with the last client of a driver; a task of the application continues.
     _driver: Arc<dyn Driver>,
 }
 
@@ -139,7 +139,7 @@ impl<T> Drop for End<T> {
     }
 }
 
-/// A [spawned](Runtime::spawn) task. Await it for the result.
+/// A handle to a [spawned](Runtime::spawn) task. Await it for the result.
 ///
 /// ```
 /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {

@@ -1,4 +1,4 @@
-//! What everything that a client begins has in common.
+//! The state that the transactions and snapshots of a client share.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
 
-/// What all transactions of a client share.
+/// The services and local queues of one client and its clones.
 pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
     pub(super) resolver: Arc<LockResolver>,
     pub(super) safe_point: Arc<SafePoint>,
     read_services: Arc<ReadServices>,
     pub(super) key_queues: Arc<KeyQueues>,
-    /// Those of optimistic commits, if they are wanted.
+    /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Barriers,
 }
@@ -42,7 +42,7 @@ impl Shared {
         }
     }
 
-    /// Reads of this version.
+    /// Creates a reader at `version`.
     pub(super) fn reads(&self, version: Timestamp) -> SnapshotReader {
         SnapshotReader::new(self.read_services.clone(), version)
     }

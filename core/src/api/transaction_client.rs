@@ -1,4 +1,4 @@
-//! The client of transactional data: begins transactions and snapshots.
+//! The transactional client, which begins transactions and snapshots.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,10 +32,11 @@ use crate::driver::io::Io;
 use crate::plant;
 use crate::wire::command::TikvRequest;
 
-/// A client of TiKV's transactions (client-go: `txnkv.Client`, `KVStore`).
+/// A client for TiKV's transactional API (client-go: `txnkv.Client`, `KVStore`).
 ///
-/// Cheap to clone; clones share everything but their `with_*` options. Background work stops when the last clone,
-/// snapshot, scan and transaction, and the driver, are dropped; [`close`](Self::close) first waits for it.
+/// Cheap to clone; clones share everything but their `with_*` options. Background work stops when
+/// the last clone, snapshot, scan and transaction, and the driver, are dropped;
+/// [`close`](Self::close) first waits for it.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -61,13 +62,13 @@ pub struct TransactionClient {
 }
 
 impl TransactionClient {
-    /// Connects to a cluster through a driver. Applications mostly use `connect` of the driver's crate
-    /// instead. Clients that are given the same driver share its connections.
+    /// Connects to a cluster through a driver. Most applications use `connect` of the driver's
+    /// crate instead. Clients with the same driver share its connections.
     ///
     /// ```
     /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
     /// # use tikv_core::{ProtocolConfig, TransactionClient};
-    /// // Shares the connections of a raw client. Both kinds of data in one cluster need keyspaces.
+    /// // Shares the connections of a raw client. Keyspaces separate their data.
     /// let mut config = ProtocolConfig::default();
     /// config.keyspace = Some("orders".into());
     /// let client = TransactionClient::connect_on(raw.driver(), "pd0:2379", config).await?;
@@ -77,11 +78,11 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// No endpoint is valid, or PD did not answer within [`ProtocolConfig::connect_timeout`].
+    /// No endpoint is valid, or PD did not respond within [`ProtocolConfig::connect_timeout`].
     ///
     /// # Dropping the future
     ///
-    /// No client is left behind.
+    /// No client is created.
     pub async fn connect_on(
         driver: Arc<dyn Driver>,
         pd: impl Into<Endpoints>,
@@ -96,21 +97,21 @@ impl TransactionClient {
     }
 
     /// Returns a client whose calls fail if they take longer than `timeout`. For
-    /// [`transact`](Self::transact) the timeout covers all attempts together. If it passes during a
-    /// commit that may have taken effect, the call fails as [undetermined](Error::is_undetermined) and the commit
-    /// continues in the background.
+    /// [`transact`](Self::transact) the timeout covers all attempts together. If it expires during
+    /// a commit that may have taken effect, the call fails as
+    /// [undetermined](Error::is_undetermined) and the commit continues in the background.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let mut client = self.clone();
         Arc::make_mut(&mut client.call_options).timeout = Some(timeout);
         client
     }
 
-    /// Sleeps, tasks and a clock, for applications that run under simulation, too.
+    /// Returns the driver's timers, tasks and clock, for code that also runs under simulation.
     pub fn runtime(&self) -> Runtime {
         Runtime::new(self.driver.clone())
     }
 
-    /// The driver. Another client that is connected on it shares the connections of this one.
+    /// Returns the driver. Clients that connect on it share the connections of this one.
     pub fn driver(&self) -> Arc<dyn Driver> {
         self.driver.clone()
     }
@@ -142,18 +143,18 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// PD gave no timestamp in time.
+    /// PD returned no timestamp in time.
     ///
     /// # Dropping the future
     ///
-    /// Nothing was begun.
+    /// No transaction begins.
     pub async fn begin(&self) -> Result<Transaction> {
         self.begin_with(TransactionOptions::optimistic()).await
     }
 
-    /// Begins a pessimistic transaction: each write locks its key first, so that no other transaction can
-    /// write it until this one ends. Use it where conflicts are frequent, or where a commit that fails is
-    /// expensive. See [`Transaction`]. (client-go: `SetPessimistic`)
+    /// Begins a pessimistic transaction: each write locks its key first, so that no other
+    /// transaction can write it until this one ends. Use it where conflicts are frequent, or where
+    /// a failed commit is expensive. See [`Transaction`]. (client-go: `SetPessimistic`)
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -170,16 +171,16 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// PD gave no timestamp in time.
+    /// PD returned no timestamp in time.
     ///
     /// # Dropping the future
     ///
-    /// Nothing was begun.
+    /// No transaction begins.
     pub async fn begin_pessimistic(&self) -> Result<Transaction> {
         self.begin_with(TransactionOptions::pessimistic()).await
     }
 
-    /// Begins a transaction.
+    /// Begins a transaction with the given options.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -193,13 +194,14 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// PD gave no timestamp in time, or the client is closed. [`Error::InvalidArgument`]: an option has no effect in this
-    /// kind of transaction, or the start timestamp is zero or in the future. [`Error::Unsupported`]: it is pipelined,
-    /// and a store is too old for that.
+    /// PD returned no timestamp in time, or the client is closed. [`Error::InvalidArgument`]: an
+    /// option has no effect in this transaction mode, or the start timestamp is zero or in the
+    /// future. [`Error::Unsupported`]: the transaction is pipelined, and a store is too old to
+    /// support that.
     ///
     /// # Dropping the future
     ///
-    /// Nothing was begun.
+    /// No transaction begins.
     pub async fn begin_with(&self, options: TransactionOptions) -> Result<Transaction> {
         self.check_open()?;
         options.check()?;
@@ -209,7 +211,7 @@ impl TransactionClient {
             None => self.current_timestamp().await?,
         };
         let oracle = &self.shared.cluster.oracle;
-        // TiKV does not survive locks from the future.
+        // A lock with a timestamp in the future can crash TiKV.
         let only_reads = options.mode == Mode::Optimistic && start_ts == Timestamp::MAX;
         if !only_reads && !oracle.has_reached(start_ts) {
             let io = self.io("begin");
@@ -228,7 +230,7 @@ impl TransactionClient {
         ))
     }
 
-    /// The start timestamp of a pipelined transaction, if all stores support those.
+    /// Checks that all stores support pipelined transactions, and returns the start timestamp.
     fn start_of_pipelined(&self, given: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
             let (io, cluster) = (self.io("begin"), &self.shared.cluster);
@@ -244,23 +246,25 @@ impl TransactionClient {
         })
     }
 
-    /// A view of the data as it is now.
+    /// Returns a snapshot of the current data, at a new timestamp from PD.
     ///
     /// # Errors
     ///
-    /// PD gave no timestamp in time.
+    /// PD returned no timestamp in time.
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn snapshot(&self) -> Result<Snapshot> {
         let version = self.current_timestamp().await?;
         Ok(self.snapshot_at(version))
     }
 
-    /// A view of the data as it was at `version`; [`Timestamp::MAX`] reads whatever is newest,
-    /// each key by itself. Reads of a version that PD's time has not reached are
-    /// [invalid](Error::InvalidArgument): they could not be repeated.
+    /// Returns a snapshot of the data at `version`.
+    ///
+    /// [`Timestamp::MAX`] reads the newest value of each key separately. Reads at any other
+    /// timestamp that PD's clock has not reached are [invalid](Error::InvalidArgument), because
+    /// they would not be repeatable.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -277,15 +281,18 @@ impl TransactionClient {
         Snapshot::new(self.driver.clone(), reads, self.call_options.clone())
     }
 
-    /// A view of the data as it was `age` ago, read from any replica that has it, without contacting the leader. This
-    /// call usually sends no request: the timestamp is derived from a recent one from PD
+    /// Returns a snapshot of the data as it was `age` ago, for stale reads: any replica that has
+    /// the data serves it without contacting the leader.
+    ///
+    /// This call usually sends no request: the timestamp is derived from a recent one from PD
     /// (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`).
     ///
     /// The safe timestamp of each replica advances every few seconds. An `age` of 5 s is enough in
-    /// most clusters; if it is not, the leader answers.
+    /// most clusters; if it is not, the leader serves the read.
     ///
-    /// If the snapshot is newer than that, a replica that has just become leader can miss an async commit that is in progress and
-    /// ends up below the snapshot. TiKV does not report this. Snapshots up to
+    /// If the snapshot is newer than a replica's safe timestamp, a replica that has just become
+    /// leader can miss an async commit that is in progress and whose commit timestamp is below the
+    /// snapshot. TiKV does not report this. Snapshots up to
     /// [`Oracle::safe_timestamp`](crate::Oracle::safe_timestamp) are not affected.
     ///
     /// ```
@@ -302,26 +309,26 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// PD gave no timestamp in time, or `age` goes back to before all timestamps.
+    /// PD returned no timestamp in time, or `age` reaches back before the first timestamp.
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn stale_snapshot(&self, age: Duration) -> Result<Snapshot> {
         self.check_open()?;
         let version = self.timestamp_of_past(age).await?;
         Ok(self.snapshot_at(version).with_stale_read(true))
     }
 
-    /// A new timestamp from PD, greater than all that were given out before.
+    /// Fetches a new timestamp from PD, which is greater than all earlier ones.
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
         self.check_open()?;
         let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
@@ -329,23 +336,23 @@ impl TransactionClient {
         new_timestamp(oracle, &mut call).await
     }
 
-    /// The regions of the cluster.
+    /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
         let cluster = self.shared.cluster.clone();
         Regions::new(self.driver.clone(), cluster, self.call_options.clone())
     }
 
-    /// The timestamp oracle: low-resolution, safe and external timestamps.
+    /// Returns the timestamp oracle, for low-resolution, safe and external timestamps.
     pub fn oracle(&self) -> Oracle {
         Oracle::new(self.regions())
     }
 
-    /// PD, which manages the cluster.
+    /// Returns the API of PD, which manages the cluster.
     pub fn pd(&self) -> Pd {
         Pd::new(self.regions())
     }
 
-    /// The locks in the cluster.
+    /// Returns the API that scans and resolves the locks in the cluster.
     pub fn locks(&self) -> Locks {
         Locks::new(self.regions(), self.shared.resolver.clone())
     }
@@ -355,8 +362,8 @@ impl TransactionClient {
         Gc::new(self)
     }
 
-    /// Prepares any request to TiKV or TiFlash, such as a coprocessor request. See [`Request`].
-    /// (client-go: `SendReq`)
+    /// Prepares an arbitrary request to TiKV or TiFlash, such as a coprocessor request. See
+    /// [`Request`]. (client-go: `SendReq`)
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -385,27 +392,30 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// PD or a store did not respond within `timeout`; the error names the last failure. Or the client is closed.
+    /// PD or a store did not respond within `timeout`; the error names the last failure. Or the
+    /// client is closed.
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn ready(&self, timeout: Duration) -> Result<()> {
         self.until_ready(timeout).await
     }
 
     /// Closes this client and all its clones: later reads and commits fail with [`Error::Closed`],
-    /// also those of open transactions and snapshots. Waits up to `grace` for the commits, lock calls and
-    /// rollbacks that are still running, and returns how many had not finished. A call of
-    /// [`transact`](Self::transact) that is still running fails: let those end before.
+    /// also those of open transactions and snapshots. Waits up to `grace` for the commits, lock
+    /// calls and rollbacks that are still running, and returns how many had not finished. A running
+    /// [`transact`](Self::transact) fails, so wait for those calls first.
     ///
-    /// Open transactions are neither rolled back nor counted; [`Transaction::rollback`] still works. Requests in
-    /// progress are not interrupted: during an outage they retry until their timeout or budget ends, unless they are
-    /// dropped. Lock waits, scans and `ready` fail at their next step.
+    /// Open transactions are neither rolled back nor counted; [`Transaction::rollback`] still
+    /// works. Requests in flight are not interrupted: during an outage they retry until their
+    /// timeout or backoff budget ends, unless they are dropped. Lock waits, scans and `ready` fail
+    /// at their next step.
     ///
     /// # Dropping the future
     ///
-    /// Once it was polled the client is closed. Background work goes on until the last client is dropped.
+    /// The first poll closes the client. Background work continues until the last client is
+    /// dropped.
     pub async fn close(self, grace: Duration) -> Closed {
         close(&self.io("close"), &self.shared.cluster, grace).await
     }
@@ -413,9 +423,10 @@ impl TransactionClient {
 
 call_options!(clone TransactionClient);
 
-/// The calls themselves, without type parameters: compiled once.
+/// The non-generic parts of the calls, which are compiled once.
 impl TransactionClient {
-    /// The timestamp of `age` ago by PD's clock, which is estimated if that is certain to be in the past.
+    /// Returns the timestamp of `age` ago by PD's clock. Uses an estimate if that is certainly in
+    /// the past.
     fn timestamp_of_past(&self, age: Duration) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
             let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
@@ -427,7 +438,7 @@ impl TransactionClient {
             let estimate = before(now, age)?;
             match oracle.has_reached(estimate) {
                 true => Ok(estimate),
-                // After a change of its leader, PD's clock may stand still for seconds.
+                // After a leader change, PD's clock may stand still for seconds.
                 false => before(oracle.timestamp(&mut call).await?, age),
             }
         })

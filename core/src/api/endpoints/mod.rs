@@ -1,4 +1,4 @@
-//! Where a client begins to look for its cluster.
+//! The PD addresses with which a client connects. `syntax` parses them.
 
 mod syntax;
 
@@ -7,18 +7,20 @@ use std::fmt;
 use crate::base::error::{Error, Result};
 use crate::base::keyspace::Keyspace;
 
-/// The members of PD to begin with. One that answers is enough. (client-go: `ParsePath`)
+/// The addresses of the PD members that a client contacts first. One reachable member is enough.
+/// (client-go: `ParsePath`)
 ///
-/// Each is `host:port`, optionally after `tikv://`, `http://` or `https://`. An IPv6 address is in brackets. Commas
-/// or spaces separate them, and empty entries are ignored. Parameters follow a `?`, as in
-/// `tikv://pd0:2379,pd1:2379?keyspace=shop`:
+/// Each is `host:port`, optionally after `tikv://`, `http://` or `https://`. An IPv6 address is in
+/// brackets. Commas or spaces separate them, and empty entries are ignored. Parameters follow a
+/// `?`, as in `tikv://pd0:2379,pd1:2379?keyspace=shop`:
 ///
-/// - `keyspace` or `keyspaceName` names the [keyspace](crate::ProtocolConfig::keyspace). An empty `keyspaceName` names
-///   none.
-/// - `disableGC` is `true` or `false`, and has no effect: a client collects garbage only through [`Gc`](crate::Gc).
+/// - `keyspace` or `keyspaceName` names the [keyspace](crate::ProtocolConfig::keyspace). An empty
+///   `keyspaceName` names none.
+/// - `disableGC` is `true` or `false`, and has no effect: a client collects garbage only through
+///   [`Gc`](crate::Gc).
 ///
-/// With anything else, connecting fails with [`Error::InvalidArgument`], which names the wrong part. Neither that error
-/// nor `Debug` shows a password or the value of an unknown parameter.
+/// With anything else, connecting fails with [`Error::InvalidArgument`], which names the wrong
+/// part. Neither that error nor `Debug` shows a password or the value of an unknown parameter.
 ///
 /// ```
 /// # use tikv_core::Endpoints;
@@ -33,17 +35,17 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Whether the driver encrypts connections. Applications do not call this: `Config::connect` of
-    /// the driver's crate does.
+    /// Sets whether the driver encrypts connections. Applications do not call this:
+    /// `Config::connect` of the driver's crate does.
     pub fn with_tls(mut self, tls: bool) -> Self {
         self.tls = tls;
         self
     }
 
-    /// The addresses without their parameters, and the keyspace that these name.
+    /// Returns the addresses without their parameters, and the keyspace that these name.
     pub(super) fn parse(self) -> Result<(Vec<String>, Option<Keyspace>)> {
         let list = syntax::parse(&self.urls)?;
-        // Plain text where encryption was asked for would be worse than an error.
+        // Plain text where encryption was requested would be worse than an error.
         let needs_tls = |address: &&String| !self.tls && address.starts_with(syntax::HTTPS);
         match list.addresses.iter().find(needs_tls) {
             Some(address) => Err(Error::invalid_argument(format!(
@@ -68,7 +70,7 @@ impl fmt::Debug for Endpoints {
     }
 }
 
-/// The keyspace that is given here or there, or in both places.
+/// Merges two optional keyspaces. Fails if they differ.
 pub(super) fn one_of(a: Option<Keyspace>, b: Option<Keyspace>) -> Result<Option<Keyspace>> {
     match (a, b) {
         (Some(a), Some(b)) if a != b => Err(Error::invalid_argument(format!(

@@ -1,7 +1,9 @@
-//! The syntax of a list of PD's addresses. Its table tests are the specification. (client-go: `ParsePath`)
+//! The syntax of a list of PD's addresses. Its table tests are the specification.
+//! (client-go: `ParsePath`)
 //!
-//! Any part of a malformed address may be a password. So an error repeats only a well-formed host and port, and a
-//! scheme, path or parameter name that is plain. It never repeats the value of a parameter that it refuses.
+//! Any part of a malformed address may be a password. So an error repeats only a well-formed host
+//! and port, and a scheme, path or parameter name that is plain. It never repeats the value of a
+//! parameter that it rejects.
 
 use core::net::Ipv6Addr;
 
@@ -12,7 +14,7 @@ use crate::base::keyspace::Keyspace;
 /// A well-formed list of addresses.
 #[derive(Debug, Default)]
 pub(super) struct AddressList {
-    /// Each is `host:port`, after `https://` if it asks for TLS.
+    /// Each is `host:port`, after `https://` if it requires TLS.
     pub(super) addresses: Vec<String>,
     pub(super) keyspace: Option<Keyspace>,
 }
@@ -90,8 +92,8 @@ fn end_of_user(text: &str) -> Option<usize> {
     })
 }
 
-/// Splits a text without commas at the spaces that have a well-formed address on one side. Other spaces, and those
-/// around the punctuation of an address, stay within an entry.
+/// Splits a text without commas at the spaces that have a well-formed address on one side. Other
+/// spaces, and those around the punctuation of an address, stay within an entry.
 fn split_at_spaces(text: &str) -> Vec<&str> {
     let is_address = |text: &str| {
         let text = text.split(['?', '#']).next().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The keys of a batch get, copied into one buffer. Keeping an allocation for each would cost more than the copy.
+//! The keys of a batch get, copied into one buffer. Keeping an allocation for each would cost more
+//! than the copy.
 
 use std::ops::Range;
 
@@ -29,7 +30,8 @@ impl<K: AsRef<[u8]>> FromIterator<K> for KeyList {
 
 /// A key while the list is sorted.
 struct SortedKey {
-    /// The eight bytes after the prefix that all keys share, big-endian. Most comparisons need no more.
+    /// The eight bytes after the prefix that all keys share, big-endian. Most comparisons need no
+    /// more.
     head: u64,
     /// Its index in the list.
     at: usize,
@@ -71,7 +73,8 @@ impl KeyList {
     }
 }
 
-/// Turns the values of the distinct keys into one for each input key. See [`KeyList::into_distinct`].
+/// Turns the values of the distinct keys into one for each input key. See
+/// [`KeyList::into_distinct`].
 pub(crate) fn in_caller_order<T: Clone>(
     mut values: Vec<Option<T>>,
     indexes: Vec<usize>,
@@ -102,7 +105,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Suffix bytes are 0 or 1, which produces duplicates, equal heads, and keys that differ only by trailing zeros.
+        /// Suffix bytes are 0 or 1, which produces duplicates, equal heads, and keys that differ
+        /// only by trailing zeros.
         #[test]
         fn keys_are_sorted_and_found_again(prefix in vec(any::<u8>(), 0..20), tails in vec(vec(0..2u8, 0..12), 0..60)) {
             let keys: Vec<Key> = tails.iter().map(|tail| [&prefix[..], tail].concat().into()).collect();

@@ -1,4 +1,4 @@
-//! Reads of single keys, for snapshots and for transactions.
+//! Point reads and batch gets, shared by snapshots and transactions.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::driver::Driver;
 use crate::driver::io::Io;
 use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 
-/// Not boxed: allocators are slow to hand out as much as this future takes.
+/// Reads one key. Not boxed: allocators are slow for blocks as large as this future.
 #[expect(clippy::manual_async_fn, reason = "it would keep the arguments twice")]
 pub(crate) fn get<'a>(
     driver: &'a Arc<dyn Driver>,
@@ -30,7 +30,7 @@ pub(crate) fn get<'a>(
     }
 }
 
-/// The values of `keys` in their order.
+/// Reads the values of `keys`, in their order.
 pub(crate) fn batch_get<'a>(
     io: Io<'a>,
     reads: &'a SnapshotReader,

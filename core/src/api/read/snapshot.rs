@@ -1,4 +1,4 @@
-//! A view of the data at one version.
+//! `Snapshot` and its reads. Its read options are in `options`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::driver::Driver;
 use crate::driver::io::Io;
 use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 
-/// A view of the data at one version (client-go: `KVSnapshot`).
+/// A consistent, read-only view of the data at one timestamp (client-go: `KVSnapshot`).
 ///
-/// Cheap to clone. Reads of one snapshot may run at the same time; what one learns about locks in
-/// the way helps the others.
+/// Cheap to clone. Reads of one snapshot may run concurrently, and share the status of the locks
+/// that they meet.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -55,28 +55,28 @@ impl Snapshot {
         }
     }
 
-    /// The timestamp at which this snapshot reads.
+    /// Returns the timestamp at which this snapshot reads.
     pub fn timestamp(&self) -> Timestamp {
         self.reads.version()
     }
 
-    /// The value of a key, `None` if it has none.
+    /// Reads the value of a key. Returns `None` if the key does not exist.
     ///
     /// # Errors
     ///
-    /// The region was not available within the budget, a lock could not be resolved, or the options
-    /// of the snapshot can't work together. The timestamp is in the future, or below the GC safe point
-    /// ([`SnapshotTooOld`](crate::Error::SnapshotTooOld)).
+    /// The region was unavailable until the backoff budget ran out, a lock could not be resolved,
+    /// or the options of the snapshot are incompatible. Or the timestamp is in the future, or below
+    /// the GC safe point ([`SnapshotTooOld`](crate::Error::SnapshotTooOld)).
     ///
     /// # Dropping the future
     ///
-    /// Harmless, as for every read.
+    /// Safe at any time: the call changes no data.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         let found = self.get_key(key.into(), ValueRequest::Value).await?;
         Ok(found.map(|found| found.value))
     }
 
-    /// The value of a key, and when it was committed (client-go: `WithReturnCommitTS`).
+    /// Reads the value of a key and its commit timestamp (client-go: `WithReturnCommitTS`).
     ///
     /// ```
     /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
@@ -90,12 +90,12 @@ impl Snapshot {
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get); [`Error::Unsupported`](crate::Error::Unsupported) if TiKV is too old to return
-    /// commit timestamps.
+    /// As [`get`](Self::get); [`Error::Unsupported`](crate::Error::Unsupported) if TiKV is too old
+    /// to return commit timestamps.
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn get_with_commit_ts(
         &self,
         key: impl Into<Key>,
@@ -112,7 +112,7 @@ impl Snapshot {
         get(&self.driver, &self.reads, &self.call_options, key, wanted)
     }
 
-    /// Whether a key has a value.
+    /// Returns whether a key exists.
     ///
     /// # Errors
     ///
@@ -120,22 +120,23 @@ impl Snapshot {
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn key_exists(&self, key: impl Into<Key>) -> Result<bool> {
         Ok(self.get(key).await?.is_some())
     }
 
-    /// The values of many keys, in the order asked; the same key may be asked for twice.
+    /// Reads the values of many keys, in the order of `keys`, which may contain duplicates.
     ///
-    /// The values of one region share a buffer, and each keeps all of it in memory. Copy those that you keep for long.
+    /// The values of one region share a buffer, and each keeps the whole buffer in memory. Copy
+    /// values that you keep for a long time.
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get); one failure fails all.
+    /// As [`get`](Self::get); if one key fails, the whole call fails.
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -146,7 +147,7 @@ impl Snapshot {
         Ok(found.into_iter().map(|found| found.map(value)).collect())
     }
 
-    /// The values of many keys, and when each was committed, in the order asked.
+    /// Reads the values of many keys and their commit timestamps, in the order of `keys`.
     ///
     /// ```
     /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
@@ -158,11 +159,11 @@ impl Snapshot {
     ///
     /// # Errors
     ///
-    /// As [`get_with_commit_ts`](Self::get_with_commit_ts); one failure fails all.
+    /// As [`get_with_commit_ts`](Self::get_with_commit_ts); if one key fails, the whole call fails.
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn batch_get_with_commit_ts<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -182,7 +183,7 @@ impl Snapshot {
         batch_get(io, &self.reads, &self.call_options, keys, wanted)
     }
 
-    /// The rows of a range, in order: a stream that fetches page by page.
+    /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         let source = ScanSource::Snapshot(self.reads.clone());
         let call_options = self.call_options.clone();
@@ -237,7 +238,7 @@ mod tests {
         assert_eq!(plain.busy_threshold_ms, 0);
     }
 
-    /// A snapshot of a cluster in which "k1" to "k3" have a value. It answers the first read with the lock
+    /// A snapshot of a cluster in which "k1" to "k3" have a value. The first read returns the lock
     /// of a transaction that was rolled back, instead of any row.
     fn locked_at_first() -> (Arc<TestDriver>, Snapshot) {
         let mut is_locked = true;

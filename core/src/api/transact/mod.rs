@@ -1,4 +1,5 @@
-//! Transactions that are done again after a conflict.
+//! `transact`: the loop that retries a transaction after conflicts. `queue` decides when an attempt
+//! waits for other calls of the same client.
 
 mod queue;
 
@@ -22,17 +23,19 @@ use crate::task::key_queue::Turn;
 use crate::task::singleflight::until;
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 
-/// How long a call may stay at the head of a queue while others wait: it may be waiting for something else.
+/// The longest time that a call may block others at the head of a queue. It may be waiting for
+/// something else.
 const TURN_MAX: Duration = Duration::from_secs(1);
-/// The pause after a conflict with another client is up to as long as the attempt took, but no longer than
-/// this. It does not grow: the one that has failed most often would be the slowest.
+/// The backoff after a conflict with another client is random, and scales with the duration of the
+/// attempt up to this limit. It does not grow with the number of attempts: that would starve the
+/// call that has failed most often.
 const BACKOFF_MAX: Duration = Duration::from_millis(20);
 
-/// How long after the deadline a pending call of the closure may take to return. It has the same deadline, so it only
-/// needs to be scheduled.
+/// The time after the deadline in which a pending call of the closure may return. It has the same
+/// deadline, so it only needs to be scheduled.
 const PENDING_CALL_GRACE: Duration = Duration::from_millis(20);
 
-/// How long the check of a failed closure's locks may take after a temporary error.
+/// The time limit for checking a failed closure's locks after a temporary error.
 const CHECK_IN_OUTAGE_MAX: Duration = Duration::from_secs(1);
 
 const LABEL: &str = "transact";
@@ -55,7 +58,7 @@ impl Conflicts {
         }
     }
 
-    /// Counts another one. Returns what is to be logged of it.
+    /// Records a conflict, and returns the events to report.
     fn add(&mut self, now: Instant, cause: Error) -> Vec<Event> {
         self.count += 1;
         self.last = Some(cause.clone());
@@ -95,25 +98,28 @@ impl Conflicts {
 }
 
 impl TransactionClient {
-    /// Runs `body` in an optimistic transaction and commits it. Retries the whole transaction after a conflict, until
-    /// it commits, `body` fails for another reason, or the client's [timeout](Self::with_timeout) has passed since the
-    /// beginning.
+    /// Runs `body` in an optimistic transaction and commits it.
     ///
-    /// A conflict is recognised whatever type of error `body` turns it into. Since `body` may run
-    /// several times, its side effects must be safe to repeat. A commit of
-    /// [unknown outcome](Error::is_undetermined) is never repeated. The commit starts when `body`
-    /// returns: it does not include what a task that `body` has spawned writes after that.
+    /// Retries the whole transaction after a conflict, until it commits, `body` fails for another
+    /// reason, or the client's [timeout](Self::with_timeout) expires. The timeout covers all
+    /// attempts.
     ///
-    /// If nothing else says which error `body` returns, end it with `Ok::<_, tikv::Error>(())`.
+    /// A conflict is detected even if `body` converts it to another error type. Since `body` may
+    /// run several times, its side effects must be safe to repeat. An
+    /// [undetermined](Error::is_undetermined) commit is never retried. The commit starts when
+    /// `body` returns: it does not include later writes of tasks that `body` has spawned.
     ///
-    /// The future of `body` cannot borrow from `body` itself. So an `async` closure that changes a variable, or an
-    /// `async move` closure that uses an owned value, "does not implement `FnMut`". Write
-    /// `|txn| { let key = key.clone(); async move { .. } }` instead. Give a wrapper of this function the same bounds:
-    /// with `AsyncFn(&Transaction)`, its future cannot be spawned.
+    /// If the compiler cannot infer the error type, end `body` with `Ok::<_, tikv::Error>(())`.
     ///
-    /// Optimistic calls of one client that conflict on a key take turns, so that they do not starve each other. So
-    /// `body` can run again even after it returned `Ok` without a conflict, if other calls are waiting for one of its
-    /// keys. Pessimistic transactions do not wait for these turns and can starve them: use one mode for a busy key.
+    /// The future of `body` cannot borrow from `body` itself. So an `async` closure that changes a
+    /// variable, or an `async move` closure that uses an owned value, "does not implement `FnMut`".
+    /// Write `|txn| { let key = key.clone(); async move { .. } }` instead. Give a wrapper of this
+    /// function the same bounds: with `AsyncFn(&Transaction)`, its future cannot be spawned.
+    ///
+    /// Optimistic calls of one client that conflict on a key wait in a local queue, so that they do
+    /// not starve each other. So `body` can run again even after it returned `Ok` without a
+    /// conflict, if other calls are waiting for one of its keys. Pessimistic transactions do not
+    /// wait in these queues and can starve them: use one mode for a busy key.
     ///
     /// ```
     /// # use tikv_core::TransactionClient;
@@ -139,13 +145,13 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// The error of [`begin`](Self::begin), of `body` or of the commit. [`Error::DeadlineExceeded`] if the timeout
-    /// passes: a call of the transaction that `body` waits for returns that error. If `body` waits for anything else, it is
-    /// dropped.
+    /// The error of [`begin`](Self::begin), of `body` or of the commit. [`Error::DeadlineExceeded`]
+    /// if the timeout expires. If `body` is then waiting for a call of the transaction, that call
+    /// returns the error. If it is waiting for anything else, it is dropped.
     ///
     /// # Dropping the future
     ///
-    /// A commit that has begun goes on.
+    /// A commit that has begun continues.
     pub async fn transact<T, E, F, Fut>(&self, body: F) -> Result<T, E>
     where
         F: FnMut(Transaction) -> Fut,
@@ -156,15 +162,21 @@ impl TransactionClient {
             .await
     }
 
-    /// As [`transact`](Self::transact), in any kind of transaction. A pessimistic one is repeated after a
-    /// deadlock, and if its locks were lost. That is also checked if `body` fails, since its error may come from a
-    /// value that a lost lock did not protect: the locked keys are prewritten and rolled back, which takes one more round
-    /// trip, and in an outage as long as a commit. If the check itself fails, its error is returned
-    /// instead, unless the last call of `body` had failed with a [temporary](Error::is_temporary) error. The locks that a dropped
-    /// [statement](crate::FairLocking) has released are not checked: finish it before you return an error that depends on them.
+    /// Runs `body` like [`transact`](Self::transact), in a transaction with the given options.
     ///
-    /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every value that the
-    /// decisions of `body` depend on, such as whether an earlier call has done the work already.
+    /// A pessimistic transaction is retried after a deadlock, and if it has lost its locks. The
+    /// locks are also checked if `body` fails, since its error may come from a value that a lost
+    /// lock did not protect. The check prewrites the locked keys and rolls them back. That takes
+    /// one more round trip, and in an outage as long as a commit.
+    ///
+    /// If the check itself fails, its error is returned instead, unless the last call of `body` had
+    /// failed with a [temporary](Error::is_temporary) error. Locks that a dropped
+    /// [statement](crate::FairLocking) has released are not checked: finish the statement before
+    /// you return an error that depends on them.
+    ///
+    /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every
+    /// value that the decisions of `body` depend on, such as whether an earlier call has done the
+    /// work already.
     ///
     /// ```
     /// # use tikv_core::{Result, TransactionClient, TransactionOptions};
@@ -184,7 +196,8 @@ impl TransactionClient {
     /// # Errors
     ///
     /// As [`transact`](Self::transact). [`Error::InvalidArgument`]: the options set
-    /// [`start_ts`](TransactionOptions::start_ts), or turn [`resolve_locks`](TransactionOptions::resolve_locks) off.
+    /// [`start_ts`](TransactionOptions::start_ts), or turn
+    /// [`resolve_locks`](TransactionOptions::resolve_locks) off.
     ///
     /// # Dropping the future
     ///
@@ -196,7 +209,7 @@ impl TransactionClient {
     ) -> Result<T, E>
     where
         // Not an `AsyncFnMut` of a reference: its future could not be spawned
-        // (rust-lang/rust#96865). An `async |txn| { .. }` is such a function all the same.
+        // (rust-lang/rust#96865). An `async |txn| { .. }` satisfies this bound too.
         F: FnMut(Transaction) -> Fut,
         Fut: Future<Output = Result<T, E>>,
         E: From<Error>,
@@ -252,7 +265,7 @@ impl TransactionClient {
         }
     }
 
-    /// The same client, all of whose calls end at `until` at the latest, and are counted while they are pending.
+    /// Returns a client whose calls end at `until` at the latest, and are counted while pending.
     fn with_deadline(&self, until: Option<Instant>) -> Cow<'_, Self> {
         let mut client = Cow::Borrowed(self);
         if until != self.call_options.until {
@@ -281,7 +294,7 @@ impl TransactionClient {
         returned.ok().flatten().ok_or(timeout)
     }
 
-    /// Waits a little after a conflict in an attempt that took so long.
+    /// Backs off after a conflict. `took` is the duration of the attempt.
     async fn back_off(&self, io: &Io<'_>, took: Duration) -> Result<()> {
         let micros = took.min(BACKOFF_MAX).as_micros() as u64;
         let micros = micros / 10 + self.random().below(micros.max(1));
@@ -291,23 +304,23 @@ impl TransactionClient {
     }
 }
 
-/// Ends an attempt whose closure has failed. Returns the error for which it is to be repeated, if any.
+/// Ends an attempt whose closure has failed. Returns the cause for a retry, if any.
 ///
 /// # Errors
 ///
 /// It is unknown whether the transaction had kept its locks.
 async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
-    let cause = txn.retryable();
+    let cause = txn.errors().retryable();
     if cause.is_some() || !needs_lock_check(txn) {
         txn.abandon();
         return Ok(cause);
     }
-    let is_outage = txn.has_failed_temporarily();
+    let is_outage = txn.errors().has_failed_temporarily();
     let txn = txn.with_deadline(is_outage.then(|| now + CHECK_IN_OUTAGE_MAX));
     match txn.roll_back_checked().await {
         Ok(()) => Ok(None),
         Err(error) if error.is_retryable() => Ok(Some(error)),
-        // The closure has probably returned the first error of the same outage, which says more.
+        // The closure has probably returned the first error of the same outage. Keep that one.
         Err(_) if is_outage => Ok(None),
         // The closure has left a statement open.
         Err(Error::InvalidArgument { .. }) => Ok(None),
@@ -321,8 +334,7 @@ fn needs_lock_check(txn: &Transaction) -> bool {
     txn.is_pessimistic()
 }
 
-/// Waits until the calls have ended that are before this one in its queue. One that takes too long is passed
-/// over.
+/// Waits until `turn` is at the head of its queue. Skips a head that takes too long.
 async fn wait_for_turn(io: &Io<'_>, turn: &Turn, deadline: Option<Instant>) -> Result<()> {
     loop {
         let head = turn.head();

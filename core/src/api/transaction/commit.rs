@@ -34,7 +34,7 @@ impl Transaction {
     ///         eprintln!("order 7 may be paid, now or later");
     ///         return Err(error);
     ///     }
-    ///     // Nothing is written. `transact` would begin again after a conflict.
+    ///     // Nothing is written. `transact` would retry after a conflict.
     ///     Err(error) => return Err(error),
     /// }
     /// # Ok(())
@@ -149,10 +149,8 @@ impl Transaction {
             Some(pipeline) => pipeline.finish(io, &call_options).await?,
             None => None,
         };
-        let (locks, deadline) = (
-            self.inner.written.locks(),
-            call_options.deadline(io.began()),
-        );
+        let locks = self.inner.written.locks();
+        let deadline = call_options.deadline(io.began());
         let turn = match locks {
             Some(locks) => {
                 let turn = locks.enter(io, deadline).await?;
@@ -302,13 +300,8 @@ impl TransactionInner {
                     }
                     removal(io)
                 });
-                let _ = until(
-                    io,
-                    call_options.deadline(io.began()),
-                    Why::Response,
-                    removed,
-                )
-                .await;
+                let deadline = call_options.deadline(io.began());
+                let _ = until(io, deadline, Why::Response, removed).await;
             }
         })
     }

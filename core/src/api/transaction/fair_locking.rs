@@ -1,4 +1,4 @@
-//! Statements that are run again with their locks kept.
+//! Fair locking: statements that keep their locks when they are retried.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,14 +9,15 @@ use crate::base::error::{Error, Result};
 use crate::driver::io::Io;
 use crate::txn::pessimistic::TxnLocks;
 
-/// A statement of a pessimistic transaction with fair locking, from [`Transaction::fair_locking`]. For builders of
-/// databases. (client-go: `StartAggressiveLocking`)
+/// A statement of a pessimistic transaction with fair locking, from [`Transaction::fair_locking`].
+/// For authors of databases. (client-go: `StartAggressiveLocking`)
 ///
-/// A statement reads rows at [`for_update_timestamp`](Transaction::for_update_timestamp), and locks those that it
-/// changes by [`lock_keys`](Transaction::lock_keys). If another transaction has written one of them since, the statement
-/// has to be run again with newer data. Without fair locking, a third transaction may lock the row in the meantime, again
-/// and again. With it, the row is locked all the same, [`max_conflict_ts`](crate::LockedKeys::max_conflict_ts) says
-/// that it was written, and the lock is kept while the statement is run again.
+/// A statement reads rows at [`for_update_timestamp`](Transaction::for_update_timestamp), and locks
+/// those that it changes with [`lock_keys`](Transaction::lock_keys). If another transaction has
+/// written one of them since, the statement must be retried with newer data. Without fair locking,
+/// a third transaction may lock the row before each retry. With it, the row is locked despite the
+/// conflict, [`max_conflict_ts`](crate::LockedKeys::max_conflict_ts) reports the conflict, and the
+/// lock is kept during the retry.
 ///
 /// ```
 /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -40,16 +41,17 @@ use crate::txn::pessimistic::TxnLocks;
 /// # }
 /// ```
 ///
-/// The locks of the statement are those that `lock_keys` takes one at a time and exclusively. What `lock_keys` locks
-/// together with other keys or in share mode, and what the transaction writes or reads for an update by its other
-/// methods, stays locked until the transaction ends.
+/// The statement owns the exclusive locks that `lock_keys` takes on a single key. All other locks
+/// are held until the transaction ends: those that `lock_keys` takes on several keys or in share
+/// mode, and those of writes and of reads for update.
 ///
 /// # Dropping
 ///
-/// A statement that is dropped has failed: its locks are released in the background. First undo what it has written
-/// through [`buffer`](Transaction::buffer), such as by [`rollback_to`](Transaction::rollback_to): without their locks, the
-/// commit does not check these keys for conflicts. If a lock call of the statement is still waiting at TiKV, the next lock
-/// call and the commit wait for it to end, which takes up to about a second.
+/// A dropped statement counts as failed: its locks are released in the background. First undo its
+/// writes through [`buffer`](Transaction::buffer), for example with
+/// [`rollback_to`](Transaction::rollback_to): without their locks, the commit does not check these
+/// keys for conflicts. If a lock call of the statement is still waiting at TiKV, the next lock call
+/// and the commit wait for it to end, which takes up to about a second.
 #[must_use = "dropped, it releases its locks"]
 pub struct FairLocking {
     txn: Transaction,
@@ -58,8 +60,10 @@ pub struct FairLocking {
 }
 
 impl Transaction {
-    /// Begins a statement that keeps its locks when it is run again. One at a time. [Finish](FairLocking::finish) or
-    /// drop it before the commit: while it holds locks, the commit fails and the transaction is rolled back.
+    /// Begins a statement that keeps its locks when it is retried.
+    ///
+    /// Only one statement can run at a time. [Finish](FairLocking::finish) or drop it before the
+    /// commit: while it holds locks, the commit fails and the transaction is rolled back.
     /// (client-go: `StartAggressiveLocking`)
     ///
     /// # Errors
@@ -91,30 +95,33 @@ impl FairLocking {
     /// Begins the next attempt, which reads at a new timestamp:
     /// [`for_update_timestamp`](Transaction::for_update_timestamp) returns it from now on.
     ///
-    /// A key that is locked again costs no request, unless the first key that the new attempt locks is another one than
-    /// before. Keys that are not locked again are released by the next call of this method, or when the statement ends.
-    /// First undo what the attempt has written through [`buffer`](Transaction::buffer).
+    /// Locking a key again costs no request, unless the new attempt locks a different key first.
+    /// Keys that are not locked again are released by the next call of this method, or when the
+    /// statement ends. First undo the attempt's writes through [`buffer`](Transaction::buffer).
     /// (client-go: `RetryAggressiveLocking`)
     ///
     /// # Errors
     ///
-    /// PD granted no timestamp in time, or the transaction has ended. The attempt goes on.
+    /// PD returned no timestamp in time, or the transaction has ended. The current attempt
+    /// continues.
     ///
     /// # Dropping the future
     ///
-    /// As after an error, or the next attempt has begun.
+    /// Either the current attempt continues, or the next one has begun.
     pub async fn retry(&self) -> Result<()> {
         let (io, call_options) = (self.io(), self.txn.options());
         let _pending = call_options.enter();
         boxed(self.locks.retry_statement(&io, &call_options)).await
     }
 
-    /// Ends the statement. What its last attempt has locked stays locked until the transaction ends, and the other
-    /// locks are released in the background. (client-go: `DoneAggressiveLocking`)
+    /// Ends the statement. The keys that its last attempt locked stay locked until the transaction
+    /// ends, and the other locks are released in the background.
+    /// (client-go: `DoneAggressiveLocking`)
     ///
     /// # Errors
     ///
-    /// The timeout passed while a lock call was running, or the transaction has ended. The statement is cancelled.
+    /// The timeout expired while a lock call was running, or the transaction has ended. The
+    /// statement is cancelled.
     ///
     /// # Dropping the future
     ///

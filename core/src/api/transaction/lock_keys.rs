@@ -1,4 +1,4 @@
-//! Locking keys without writing them.
+//! `LockKeys`, a call that locks keys without writing them, and its result.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,16 +15,17 @@ use crate::base::key::Key;
 use crate::base::time::Timestamp;
 use crate::txn::pessimistic::{LockOptions, LockedKey};
 
-/// A call that locks keys, from [`Transaction::lock_keys`]. It begins when it is awaited, and returns what is
-/// known of the keys. (client-go: `kv.LockCtx`)
+/// A call that locks keys, from [`Transaction::lock_keys`]. It runs when it is awaited, and returns
+/// [`LockedKeys`]. (client-go: `kv.LockCtx`)
 ///
-/// In a pessimistic transaction the keys are locked in TiKV until the transaction ends. Keys that it has
-/// locked already cost no request, unless their values are wanted. In an optimistic one nothing is sent, and
-/// the options below are refused: the commit fails if another transaction writes one of the keys in the
-/// meantime.
+/// In a pessimistic transaction the keys are locked in TiKV until the transaction ends. Keys that
+/// it has already locked cost no request, unless their values are requested. In an optimistic one
+/// nothing is sent, and the options below are rejected: the commit fails if another transaction
+/// writes one of the keys in the meantime.
 ///
-/// The lock calls of a transaction and its clones run one after the other. Only the transaction's timeout limits
-/// the wait for earlier calls; [`no_wait`](Self::no_wait) and [`lock_timeout`](Self::lock_timeout) do not.
+/// The lock calls of a transaction and its clones run one after the other. Only the transaction's
+/// timeout limits the wait for earlier calls; [`no_wait`](Self::no_wait) and
+/// [`lock_timeout`](Self::lock_timeout) do not.
 ///
 /// ```
 /// # use tikv_core::{Error, Result, Transaction};
@@ -32,7 +33,7 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// match txn.lock_keys(["seat/12a"]).no_wait().await {
 ///     Ok(_) => txn.put("seat/12a", "Ada").await?,
 ///     Err(Error::Locked(lock)) => {
-///         println!("somebody else is about to take it: {}", lock.held_by);
+///         println!("another transaction has locked it: {}", lock.held_by);
 ///         return Ok(false);
 ///     }
 ///     Err(error) => return Err(error),
@@ -43,19 +44,20 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 ///
 /// # Errors
 ///
-/// After an error, the locks that this call took are removed in the background, and the transaction may go on.
+/// After an error, the locks that this call took are removed in the background, and the transaction
+/// may continue.
 ///
 /// - [`Error::Locked`]: another transaction held a lock for longer than this call may wait;
-/// - [`Error::Deadlock`]: the holder of a lock waits for this transaction, with the cycle. One of them has to
-///   begin again. TiKV finds cycles of pessimistic transactions only: with an optimistic one that commits, the
-///   wait ends by its time limit;
-/// - [`Error::WriteConflict`]: a key is newer than [`for_update_ts`](Self::for_update_ts), or was written again
-///   and again for as long as this call may wait;
+/// - [`Error::Deadlock`]: the lock holder waits for this transaction; the error contains the cycle.
+///   One of the transactions must restart. TiKV detects only cycles of pessimistic transactions: in
+///   a cycle with a committing optimistic one, the wait ends at its timeout;
+/// - [`Error::WriteConflict`]: a key is newer than [`for_update_ts`](Self::for_update_ts), or was
+///   written repeatedly for as long as this call may wait;
 /// - [`Error::KeyExists`]: a key that was inserted through the buffer has a value;
-/// - [`Error::Restart`]: the transaction has lost its locks. Begin again;
-/// - [`Error::InvalidArgument`]: the key is locked in share mode, and would have to be locked exclusively; or options do
-///   not fit together;
-/// - a region was not available within the budget, or the transaction has ended.
+/// - [`Error::Restart`]: the transaction has lost its locks and must restart;
+/// - [`Error::InvalidArgument`]: the key is locked in share mode, and would have to be locked
+///   exclusively; or the options are incompatible;
+/// - a region was unavailable until the backoff budget ran out, or the transaction has ended.
 ///
 /// # Dropping the future
 ///
@@ -65,11 +67,11 @@ pub struct LockKeys {
     txn: Transaction,
     keys: Vec<Key>,
     options: LockOptions,
-    /// An option that only pessimistic transactions have.
+    /// The name of an option that was set and needs a pessimistic transaction.
     needs_pessimistic: Option<&'static str>,
 }
 
-/// What a call found out about the keys that it locked.
+/// The result of [`Transaction::lock_keys`], for each key.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -110,8 +112,8 @@ impl LockKeys {
         self.with("no_wait", |options| options.timeout = Duration::ZERO)
     }
 
-    /// How long the call may wait for other transactions, instead of what the
-    /// [transaction](crate::TransactionOptions::lock_timeout) says. Zero does not wait.
+    /// Sets how long the call may wait for other transactions, instead of the [transaction's
+    /// limit](crate::TransactionOptions::lock_timeout). Zero does not wait.
     /// (client-go: `LockWaitTime`)
     pub fn lock_timeout(self, wait: Duration) -> Self {
         self.with("lock_timeout", |options| options.timeout = wait)
@@ -122,11 +124,12 @@ impl LockKeys {
         self.with("return_values", |options| options.return_values = true)
     }
 
-    /// Locks only keys that have a value, and reads the values. If the transaction has no locks yet,
-    /// pass a single key. (client-go: `LockOnlyIfExists`)
+    /// Locks only keys that have a value, and reads the values. If the transaction has no locks
+    /// yet, pass a single key. (client-go: `LockOnlyIfExists`)
     ///
-    /// Can fail with [`Error::WriteConflict`] if another transaction has inserted one of the keys, and an earlier lock
-    /// request of this one was lost or had a higher [`for_update_ts`](Self::for_update_ts).
+    /// Can fail with [`Error::WriteConflict`] if another transaction has inserted one of the keys,
+    /// and an earlier lock request of this one was lost or had a higher
+    /// [`for_update_ts`](Self::for_update_ts).
     pub fn only_if_exists(self) -> Self {
         self.with("only_if_exists", |options| {
             options.only_if_exists = true;
@@ -134,12 +137,15 @@ impl LockKeys {
         })
     }
 
-    /// Shares the locks with other transactions that ask for this. Until all of them have ended, nobody can write the
-    /// keys or lock them exclusively, this transaction included. For rows that a write depends on, such as those that
-    /// a foreign key names. (client-go: `InShareMode`)
+    /// Takes shared locks, which other transactions can also take.
     ///
-    /// The transaction must have locked another key before, as each write does. It is committed in two phases.
-    /// All stores need TiKV 8.5.6; otherwise the call fails with [`Error::Unsupported`].
+    /// Until all holders have ended, no transaction can write the keys or lock them exclusively,
+    /// not even this one. For rows that a write depends on, such as those that a foreign key
+    /// references. (client-go: `InShareMode`)
+    ///
+    /// The transaction must already have locked another key, as each write does. It then uses
+    /// two-phase commit. All stores need TiKV 8.5.6; otherwise the call fails with
+    /// [`Error::Unsupported`].
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -157,19 +163,22 @@ impl LockKeys {
         })
     }
 
-    /// Fails with [`Error::WriteConflict`] if a key was written after `at`, for callers that have read at this
-    /// timestamp. By default the newest version is locked, whatever its age. (client-go: `ForUpdateTS`)
+    /// Fails with [`Error::WriteConflict`] if a key was written after `at`, for callers that have
+    /// read at this timestamp. By default the newest version is locked, regardless of its
+    /// timestamp. (client-go: `ForUpdateTS`)
     ///
-    /// Keys that the transaction has locked already are not checked, so call this before writing them. With fair
-    /// locking, [`max_conflict_ts`](LockedKeys::max_conflict_ts) reports the conflict instead.
+    /// Keys that the transaction has already locked are not checked, so call this before writing
+    /// them. With fair locking, [`max_conflict_ts`](LockedKeys::max_conflict_ts) reports the
+    /// conflict instead.
     ///
-    /// After a failed lock call, use a new timestamp. With the old one, other clients may remove the new locks together
-    /// with those of the failed call, and the commit may fail.
+    /// After a failed lock call, use a new timestamp. With the old one, other clients may remove
+    /// the new locks together with those of the failed call, and the commit may fail.
     pub fn for_update_ts(self, at: Timestamp) -> Self {
         self.with("for_update_ts", |options| options.for_update_ts = Some(at))
     }
 
-    /// Keeps the locks until the transaction ends, even if a statement with fair locking is running.
+    /// Keeps the locks until the transaction ends, even if a statement with fair locking is
+    /// running.
     pub(crate) fn permanent(mut self) -> Self {
         self.options.is_permanent = true;
         self
@@ -206,18 +215,20 @@ impl IntoFuture for LockKeys {
 }
 
 impl LockedKeys {
-    /// What was found out about a key. `None` if it was not asked for, or the transaction is optimistic.
+    /// Returns the result for a key. `None` if the key was not in the call, or the transaction is
+    /// optimistic.
     pub fn get(&self, key: impl Into<Key>) -> Option<&LockedKey> {
         self.0.get(&key.into())
     }
 
-    /// The newest commit to these keys after the timestamp at which the statement reads. `None`: there is none. For
-    /// statements with [fair locking](crate::FairLocking). (client-go: `MaxLockedWithConflictTS`)
+    /// Returns the newest commit timestamp of these keys that is above the statement's read
+    /// timestamp, or `None` if there was no conflict. For statements with [fair
+    /// locking](crate::FairLocking). (client-go: `MaxLockedWithConflictTS`)
     pub fn max_conflict_ts(&self) -> Option<Timestamp> {
         self.0.values().filter_map(|key| key.conflict_ts).max()
     }
 
-    /// The newest value of a key, if values were asked for and it has one.
+    /// Returns the newest value of a key, if values were requested and the key exists.
     pub fn into_value(mut self, key: impl Into<Key>) -> Option<Bytes> {
         self.0.remove(&key.into())?.value
     }

@@ -1,4 +1,4 @@
-//! How a transaction locks keys, and reads the keys that it locks.
+//! The internal steps by which a transaction locks keys and reads the locked values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 use crate::txn::snapshot::{LockedRows, ValueRequest};
 
 impl Transaction {
-    /// The newest versions of keys, which are locked then.
+    /// Locks keys and reads their newest values.
     pub(super) fn lock_and_read(
         &self,
         keys: Vec<Key>,
@@ -61,28 +61,27 @@ impl Transaction {
         Ok(keys.iter().zip(own).map(visible).collect())
     }
 
-    /// A scan of what can be locked: the newest version, or that of the start if the transaction is optimistic.
+    /// Scans the rows that can be locked: at the newest version, or at the start timestamp if the
+    /// transaction is optimistic.
     pub(crate) async fn scan_newest(&self, range: KeyRange) -> Result<Scan> {
         let Some(locks) = self.inner.written.locks() else {
             return Ok(self.scan(range));
         };
-        let (io, call_options) = (
-            Io::unmeasured(&self.inner.driver, "scan_for_update"),
-            self.options(),
-        );
+        let io = Io::unmeasured(&self.inner.driver, "scan_for_update");
+        let call_options = self.options();
         let _pending = call_options.enter();
         let mut call = Call::new(&io, &call_options, budget::TSO_MS);
         let oracle = &self.inner.shared.cluster.oracle;
-        let newest = self.inner.errors.note(oracle.timestamp(&mut call).await)?;
-        // What the scan sees is no conflict.
+        let newest = self.errors().note(oracle.timestamp(&mut call).await)?;
+        // The versions that the scan reads must not count as conflicts.
         locks.raise_for_update_ts(newest);
         let reads = Arc::new(self.inner.shared.reads(newest));
         // Lock requests do the waiting: `lock_timeout` and the deadlock detector apply to them.
         Ok(self.scan_of(reads, range, LockedRows::ReturnKeys))
     }
 
-    /// As [`lock_keys`](Self::lock_keys), for what the transaction writes or has shown to its caller: the locks do
-    /// not belong to a statement with fair locking.
+    /// Locks keys that the transaction writes or has returned to its caller. Unlike those of
+    /// [`lock_keys`](Self::lock_keys), the locks never belong to a statement with fair locking.
     pub(crate) fn lock_permanently<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -108,22 +107,22 @@ impl Transaction {
         let (io, call_options) = (Io::new(&self.inner.driver, "lock_keys"), self.options());
         let _pending = call_options.enter();
         let locked = locks.lock(&io, &call_options, keys, options).await;
-        // After a read before the transaction, another attempt would only fail again.
+        // If the caller read before the transaction began, a retry would only fail again.
         let is_old = |at: Timestamp| at < self.start_timestamp();
         let mut locked = match options.for_update_ts.is_some_and(is_old) {
             true => locked?,
-            false => self.inner.errors.note(locked)?,
+            false => self.errors().note(locked)?,
         };
         if options.return_values && locked.values().any(|key| key.already_locked) {
             let txn = self.with_deadline(call_options.deadline(io.began()));
             let read = txn.read_locked(&mut locked, locks.for_update_ts()).await;
-            self.inner.errors.note(read)?;
+            self.errors().note(read)?;
         }
         Ok(locked)
     }
 
-    /// Reads the values of keys that were locked before. They are not locked again, which would hide from the
-    /// commit that a lock was lost.
+    /// Reads the values of keys that were locked before. They are not locked again, which would
+    /// hide from the commit that a lock was lost.
     async fn read_locked(
         &self,
         locked: &mut BTreeMap<Key, LockedKey>,
@@ -133,14 +132,8 @@ impl Transaction {
         let keys: Vec<Key> = keys.map(|(key, _)| key.clone()).collect();
         let (reads, call_options) = (self.inner.shared.reads(at), self.options());
         let io = Io::unmeasured(&self.inner.driver, "lock_keys");
-        let found = batch_get(
-            io,
-            &reads,
-            &call_options,
-            keys.iter().collect(),
-            ValueRequest::Value,
-        )
-        .await?;
+        let list = keys.iter().collect();
+        let found = batch_get(io, &reads, &call_options, list, ValueRequest::Value).await?;
         for (key, found) in keys.iter().zip(found) {
             if let Some(locked) = locked.get_mut(key) {
                 locked.value = found.map(|found| found.value);

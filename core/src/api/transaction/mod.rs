@@ -1,4 +1,12 @@
-//! A transaction, as applications hold it.
+//! `Transaction`, with its reads and writes.
+//!
+//! | File | Contents |
+//! |---|---|
+//! | `options` | `TransactionOptions` and its enums |
+//! | `commit` | `commit` and `rollback` |
+//! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
+//! | `locking` | the steps that those share |
+//! | `written` | the pessimistic locks or flushed writes of an open transaction |
 
 mod commit;
 mod fair_locking;
@@ -10,7 +18,7 @@ mod written;
 
 use std::borrow::Cow;
 use std::fmt;
-use std::ops::{Deref, DerefMut};
+use std::ops::DerefMut;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -41,15 +49,17 @@ use scan_for_update::ScanForUpdate;
 
 /// A transaction (client-go: `KVTxn`).
 ///
-/// Reads see the data as it was when the transaction began, and its own writes. Writes become visible to others at
-/// the [`commit`](Self::commit). Reads of one transaction may run at the same time.
+/// Reads see the data at the transaction's start timestamp, and its own writes. Writes become
+/// visible to other transactions at the [`commit`](Self::commit). Reads of one transaction may run
+/// concurrently.
 ///
-/// An optimistic transaction takes no locks before it commits. The commit fails if another transaction has
-/// committed a write to one of the keys since this one began.
+/// An optimistic transaction takes no locks before it commits. The commit fails if another
+/// transaction has committed a write to one of the keys since this one began.
 ///
-/// A pessimistic one locks a key before it writes it, whatever has been written there since it began. What a
-/// write depends on has to be read by [`get_for_update`](Self::get_for_update), which reads the newest version
-/// and locks it: [`get`](Self::get) may return an older one.
+/// A pessimistic transaction locks each key before writing it, even if another transaction has
+/// written the key since this one began. Read every value that a write depends on with
+/// [`get_for_update`](Self::get_for_update), which locks the key and reads its newest version:
+/// [`get`](Self::get) may return an older one.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -84,11 +94,12 @@ use scan_for_update::ScanForUpdate;
 ///
 /// # Dropping
 ///
-/// Clones share one transaction. If it is open when the last of them is dropped, it is rolled back, and its locks
-/// are removed in the background. A [`LockKeys`] or a [`ScanForUpdate`](crate::ScanForUpdate) holds a clone.
-/// If the transaction outlives its client and the driver ends with it, the locks stay until they expire; await
-/// [`rollback`](Self::rollback) then. Clones of an ended transaction cannot write; they can read
-/// unless it is pipelined.
+/// Clones share one transaction. If it is open when the last of them is dropped, it is rolled back,
+/// and its locks are removed in the background. A [`LockKeys`] or a
+/// [`ScanForUpdate`](crate::ScanForUpdate) holds a clone. If the transaction outlives its client
+/// and the driver ends with it, the locks stay until they expire; await
+/// [`rollback`](Self::rollback) in that case. Clones of an ended transaction cannot write; they can
+/// read unless it is pipelined.
 #[must_use = "a transaction that is not committed writes nothing"]
 #[derive(Clone)]
 pub struct Transaction {
@@ -99,7 +110,7 @@ pub struct Transaction {
     until: Option<Instant>,
 }
 
-/// What the clones of a transaction share.
+/// The state that the clones of a transaction share.
 struct TransactionInner {
     driver: Arc<dyn Driver>,
     shared: Arc<Shared>,
@@ -114,7 +125,7 @@ struct TransactionInner {
     errors: CallErrors,
 }
 
-/// A point in a transaction to go back to.
+/// A point in a transaction that it can [roll back to](Transaction::rollback_to).
 ///
 /// ```
 /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -175,25 +186,27 @@ impl Transaction {
         }
     }
 
-    /// The same transaction, of which `transact` gives a clone to its closure.
+    /// Marks the transaction as one that `transact` ends.
     pub(super) fn managed(mut self) -> Self {
         self.managed = true;
         self
     }
 
-    /// The start timestamp, which identifies the transaction and is the version that it reads.
+    /// Returns the start timestamp: the transaction's id, and the version that it reads.
     pub fn start_timestamp(&self) -> Timestamp {
         self.inner.reads.version()
     }
 
-    /// When it locks the keys that it writes (client-go: `IsPessimistic`).
+    /// Returns the mode: optimistic, pessimistic or pipelined (client-go: `IsPessimistic`).
     pub fn mode(&self) -> Mode {
         self.inner.options.mode
     }
 
-    /// The newest version that the locks of a pessimistic transaction have seen; without locks, the start
-    /// timestamp. What [`get_for_update`](Self::get_for_update) has returned is in the snapshot of this timestamp.
-    /// (client-go: `forUpdateTS`)
+    /// Returns the `for_update_ts` of a pessimistic transaction: the newest version that its locks
+    /// have seen. Without locks, it is the start timestamp.
+    ///
+    /// The values that [`get_for_update`](Self::get_for_update) has returned are visible at this
+    /// timestamp. (client-go: `forUpdateTS`)
     pub fn for_update_timestamp(&self) -> Timestamp {
         let locks = self.inner.written.locks();
         locks.map_or(self.start_timestamp(), |locks| locks.for_update_ts())
@@ -203,22 +216,22 @@ impl Transaction {
         self.mode() == Mode::Pessimistic
     }
 
-    /// How long each call may wait for the locks of others.
+    /// The time that each call may wait for the locks of other transactions.
     pub(super) fn lock_timeout(&self) -> Duration {
         let own = self.inner.options.lock_timeout;
         own.unwrap_or_else(|| self.options().config.txn.lock_timeout)
     }
 
-    /// From now on, calls fail if they take longer than `timeout`.
+    /// Sets the timeout of each later call.
     pub fn set_timeout(&self, timeout: Duration) {
         let mut call_options = self.inner.call_options.lock();
         Arc::make_mut(&mut call_options).timeout = Some(timeout);
     }
 
-    /// Requires a commit timestamp above `commit_ts`, such as that of a transaction in another cluster. The commit
-    /// waits until PD's clock has passed it, and fails at once if PD is more than `max_lag` behind. After several
-    /// calls, the highest `commit_ts` and the last `max_lag` apply.
-    /// (client-go: `SetCommitWaitUntilTSO`, `SetCommitWaitUntilTSOTimeout`)
+    /// Requires a commit timestamp above `commit_ts`, such as that of a transaction in another
+    /// cluster. The commit waits until PD's clock has passed it, and fails at once if PD is more
+    /// than `max_lag` behind. After several calls, the highest `commit_ts` and the last `max_lag`
+    /// apply. (client-go: `SetCommitWaitUntilTSO`, `SetCommitWaitUntilTSOTimeout`)
     pub fn set_commit_after(&self, commit_ts: Timestamp, max_lag: Duration) {
         let mut after = self.inner.commit_after.lock();
         let commit_ts = commit_ts.max(after.commit_ts);
@@ -236,15 +249,12 @@ impl Transaction {
 
     /// The deadline of a call that begins now.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let own = self
-            .inner
-            .call_options
-            .lock()
-            .deadline(self.inner.driver.now());
+        let now = self.inner.driver.now();
+        let own = self.inner.call_options.lock().deadline(now);
         own.into_iter().chain(self.until).min()
     }
 
-    /// A handle for the parts of one call, which share its deadline.
+    /// Returns a handle for the parts of one call, which share its deadline.
     pub(super) fn with_deadline(&self, until: Option<Instant>) -> Cow<'_, Self> {
         let mut txn = Cow::Borrowed(self);
         if until.is_some() {
@@ -253,7 +263,8 @@ impl Transaction {
         txn
     }
 
-    /// As [`with_deadline`](Self::with_deadline), for a call that only has several parts if the transaction is pipelined.
+    /// As [`with_deadline`](Self::with_deadline), for a call that only has several parts if the
+    /// transaction is pipelined.
     fn with_deadline_if_pipelined(&self) -> Cow<'_, Self> {
         self.with_deadline(self.inner.written.pipeline().and_then(|_| self.deadline()))
     }
@@ -265,17 +276,12 @@ impl Transaction {
         Ok(found.map(|found| found.value))
     }
 
-    /// The error because of which this transaction should be done again, if a read met one.
-    pub(super) fn retryable(&self) -> Option<Error> {
-        self.inner.errors.get()
+    /// The errors that its calls have returned.
+    pub(super) fn errors(&self) -> &CallErrors {
+        &self.inner.errors
     }
 
-    /// Whether the last call failed with a temporary error.
-    pub(super) fn has_failed_temporarily(&self) -> bool {
-        self.inner.errors.has_failed_temporarily()
-    }
-
-    /// Whether a key is to be written or locked.
+    /// Whether the transaction writes or locks a key.
     pub(super) fn touches(&self, key: &Key) -> bool {
         self.lock().flags(key).is_some()
     }
@@ -284,32 +290,35 @@ impl Transaction {
         self.inner.buffer.lock()
     }
 
-    /// The data as it was when the transaction began, without its own writes. For reads with other
-    /// options than the transaction has, such as from replicas (client-go: `GetSnapshot`).
+    /// Returns a snapshot at the start timestamp, without the transaction's own writes. Use it for
+    /// reads with other options, such as replica reads (client-go: `GetSnapshot`).
     pub fn snapshot(&self) -> Snapshot {
         let (driver, reads) = (self.inner.driver.clone(), self.inner.reads.clone());
         Snapshot::new(driver, reads, self.options())
     }
 
-    /// The writes in memory. For builders of databases: nothing here locks or sends by itself. A pessimistic
-    /// transaction does not notice conflicts on keys that are written here and not
+    /// Returns the write buffer.
+    ///
+    /// For authors of databases: its methods take no locks in TiKV and send no requests. A
+    /// pessimistic transaction does not detect conflicts on keys that are written here and not
     /// [locked](Self::lock_keys).
     ///
     /// The returned guard blocks all other calls of this transaction; do not hold it across an
     /// `await`.
     pub fn buffer(&self) -> impl DerefMut<Target = MemBuffer> + '_ {
-        BufferGuard(self.lock())
+        self.lock()
     }
 
-    /// The value of a key, `None` if it has none.
+    /// Reads the value of a key. Returns `None` if the key does not exist.
     ///
     /// # Errors
     ///
-    /// The region was not available within the budget, or a lock could not be resolved.
+    /// The region was unavailable until the backoff budget ran out, or a lock could not be
+    /// resolved.
     ///
     /// # Dropping the future
     ///
-    /// Harmless, as for every read.
+    /// Safe at any time: the call changes no data.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         let key = key.into();
         let txn = self.with_deadline_if_pipelined();
@@ -318,16 +327,16 @@ impl Transaction {
             Overlay::Deleted => Ok(None),
             Overlay::Unknown => {
                 let found = txn.read(key).await;
-                self.inner.errors.note(found)
+                self.errors().note(found)
             }
         }
     }
 
     /// Reads a key and protects it against concurrent writes, like `SELECT FOR UPDATE`.
     ///
-    /// A pessimistic transaction locks the key, and reads its newest version in the same request. An
-    /// optimistic one reads the version of its start, and its commit fails if another transaction has written
-    /// the key since.
+    /// A pessimistic transaction locks the key, and reads its newest version in the same request.
+    /// An optimistic one reads at its start timestamp, and its commit fails if another transaction
+    /// has written the key since.
     ///
     /// # Errors
     ///
@@ -347,8 +356,8 @@ impl Transaction {
         }
     }
 
-    /// [`get_for_update`](Self::get_for_update) for many keys, in the order asked; the same key may be asked
-    /// for twice.
+    /// Reads many keys like [`get_for_update`](Self::get_for_update), in the order of `keys`, which
+    /// may contain duplicates.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -363,7 +372,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// As [`get_for_update`](Self::get_for_update); one failure fails all.
+    /// As [`get_for_update`](Self::get_for_update); if one key fails, the whole call fails.
     ///
     /// # Dropping the future
     ///
@@ -382,7 +391,7 @@ impl Transaction {
         }
     }
 
-    /// Whether a key has a value.
+    /// Returns whether a key exists.
     ///
     /// # Errors
     ///
@@ -390,20 +399,23 @@ impl Transaction {
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn key_exists(&self, key: impl Into<Key>) -> Result<bool> {
         Ok(self.get(key).await?.is_some())
     }
 
-    /// The values of many keys, in the order asked; the same key may be asked for twice.
+    /// Reads the values of many keys, in the order of `keys`, which may contain duplicates.
+    ///
+    /// The values of one region share a buffer, and each keeps the whole buffer in memory. Copy
+    /// values that you keep for a long time.
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get); one failure fails all.
+    /// As [`get`](Self::get); if one key fails, the whole call fails.
     ///
     /// # Dropping the future
     ///
-    /// Harmless.
+    /// Safe at any time: the call changes no data.
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -416,16 +428,10 @@ impl Transaction {
         let unknown = unknown.collect();
         let (inner, call_options) = (&self.inner, txn.options());
         let io = Io::new(&inner.driver, "batch_get");
-        let read = batch_get(
-            io,
-            &inner.reads,
-            &call_options,
-            unknown,
-            ValueRequest::Value,
-        )
-        .await;
-        // In the order asked, also if a key is there twice.
-        let mut read = self.inner.errors.note(read)?.into_iter();
+        let wanted = ValueRequest::Value;
+        let read = batch_get(io, &inner.reads, &call_options, unknown, wanted).await;
+        // `read` is in the caller's order, including duplicates.
+        let mut read = self.errors().note(read)?.into_iter();
         let visible = |own| match own {
             Overlay::Value(value) => Some(value),
             Overlay::Deleted => None,
@@ -434,9 +440,11 @@ impl Transaction {
         Ok(own.into_iter().map(visible).collect())
     }
 
-    /// The rows of a range, in order: a stream that fetches page by page. Writes that the transaction makes during the
-    /// scan are visible only in pages that have not been fetched yet. A write that was [undone](Self::rollback_to) is not
-    /// returned. In a pipelined transaction the scan fails.
+    /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
+    ///
+    /// Writes that the transaction makes during the scan are visible only in pages that have not
+    /// been fetched yet. A write that was [undone](Self::rollback_to) is not returned. In a
+    /// pipelined transaction the scan fails.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         self.scan_of(self.inner.reads.clone(), range.into(), LockedRows::Wait)
     }
@@ -456,27 +464,28 @@ impl Transaction {
                 locked_rows,
             },
         };
-        // Not `self.call options()`: the scan outlives the call that makes it.
+        // Not `self.options()`: the scan outlives the call that makes it.
         let call_options = self.inner.call_options.lock().clone();
         Scan::new(self.inner.driver.clone(), source, range, call_options)
     }
 
-    /// The rows of a range that this transaction is about to change. See [`ScanForUpdate`], also for job queues.
+    /// Returns a scan that locks its rows, for example for job queues. See [`ScanForUpdate`].
     pub fn scan_for_update(&self, range: impl Into<KeyRange>) -> ScanForUpdate {
         ScanForUpdate::new(self.clone(), range.into())
     }
 
-    /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it is
-    /// locked already.
+    /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it
+    /// is already locked.
     ///
-    /// The value may be empty, unless the transaction is pipelined. Point reads of client-go report a key with an empty
-    /// value as missing.
+    /// The value may be empty, unless the transaction is pipelined. Point reads of client-go report
+    /// a key with an empty value as missing.
     ///
     /// # Errors
     ///
     /// The value is too large; the transaction is too large, or has ended. If it is pessimistic, as
-    /// [`LockKeys`]: nothing is written then. If it is pipelined, the call may wait for a flush, and returns the
-    /// error of an earlier one, as [`flush`](Self::flush); an empty value is [`Error::EmptyValue`].
+    /// [`LockKeys`]: nothing is written then. If it is pipelined, the call may wait for a flush,
+    /// and returns the error of an earlier one, as [`flush`](Self::flush); an empty value is
+    /// [`Error::EmptyValue`].
     ///
     /// # Dropping the future
     ///
@@ -491,12 +500,12 @@ impl Transaction {
         self.write(|buffer| buffer.try_put_shared(&key, value.as_bytes(), &[]))
     }
 
-    /// Writes many values. A pessimistic transaction locks all keys first, by one request for each region.
+    /// Writes many values. A pessimistic transaction first locks all keys, in a request per region.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put). After an error none of the values is written, unless it is one of a
-    /// [`memory_hook`](TransactionOptions::memory_hook).
+    /// As [`put`](Self::put). After an error none of the values is written, unless the error comes
+    /// from a [`memory_hook`](TransactionOptions::memory_hook).
     ///
     /// # Dropping the future
     ///
@@ -528,13 +537,13 @@ impl Transaction {
         })
     }
 
-    /// Writes a value for a key that must not have one.
+    /// Writes a value for a key that must not exist yet.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put); [`Error::KeyExists`] here if the transaction is pessimistic, or wrote the key
-    /// itself, else by the commit. A pipelined transaction may report it for any later call, and can't be
-    /// committed then.
+    /// As [`put`](Self::put); [`Error::KeyExists`] if the key exists. This call returns it if the
+    /// transaction is pessimistic or wrote the key itself; otherwise the commit does. A pipelined
+    /// transaction may return it from any later call, and cannot be committed after that.
     ///
     /// # Dropping the future
     ///
@@ -561,11 +570,12 @@ impl Transaction {
         txn.insert_unlocked(&key, value.as_bytes()).await
     }
 
-    /// Deletes a key, whether it has a value or not. A pessimistic transaction locks it first.
+    /// Deletes a key, whether or not it exists. A pessimistic transaction locks it first.
     ///
     /// # Errors
     ///
-    /// The transaction is too large, or has ended. If it is pessimistic or pipelined, as [`put`](Self::put).
+    /// The transaction is too large, or has ended. If it is pessimistic or pipelined, as
+    /// [`put`](Self::put).
     ///
     /// # Dropping the future
     ///
@@ -574,12 +584,12 @@ impl Transaction {
         self.batch_delete([key]).await
     }
 
-    /// Deletes many keys. A pessimistic transaction locks all of them first, by one request for each region.
+    /// Deletes many keys. A pessimistic transaction first locks all keys, in a request per region.
     ///
     /// # Errors
     ///
-    /// As [`delete`](Self::delete). If a key can't be locked, nothing is deleted. If a limit is exceeded, the keys
-    /// before that one are.
+    /// As [`delete`](Self::delete). If a key cannot be locked, nothing is deleted. If a limit is
+    /// exceeded, the keys before the failing one are deleted.
     ///
     /// # Dropping the future
     ///
@@ -596,8 +606,8 @@ impl Transaction {
         self.write(|buffer| keys.iter().try_for_each(|key| buffer.try_delete(key)))
     }
 
-    /// Locks keys without writing them. In an optimistic transaction, the commit fails if another transaction
-    /// writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
+    /// Locks keys without writing them. In an optimistic transaction, the commit fails if another
+    /// transaction writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
     pub fn lock_keys<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> LockKeys {
         LockKeys::new(self.clone(), keys.into_iter().map(Into::into).collect())
     }
@@ -616,12 +626,12 @@ impl Transaction {
 
     fn change(&self, change: impl FnOnce(&mut MemBuffer) -> Result<()>) -> Result<()> {
         let mut buffer = self.lock();
-        // Only now: a commit that has begun since would not see the change.
+        // Checked under the lock: a commit that has begun in the meantime would miss the change.
         self.check_open()?;
         change(&mut buffer)
     }
 
-    /// Asks the application whether the writes may take as much memory as they do.
+    /// Calls the memory hook, if there is one.
     fn check_memory(&self) -> Result<()> {
         let Some(hook) = &self.inner.options.hooks.memory else {
             return Ok(());
@@ -633,7 +643,7 @@ impl Transaction {
         hook(memory)
     }
 
-    /// Marks a point to [go back to](Self::rollback_to). Costs nothing.
+    /// Creates a savepoint to [roll back to](Self::rollback_to). Costs nothing.
     pub fn savepoint(&self) -> Savepoint {
         Savepoint {
             start_ts: self.start_timestamp(),
@@ -641,12 +651,12 @@ impl Transaction {
         }
     }
 
-    /// Undoes the writes since a savepoint; it and those before it stay usable. Keys stay locked.
+    /// Undoes the writes since a savepoint, which stays valid like earlier ones. Keys stay locked.
     ///
     /// # Errors
     ///
-    /// The savepoint belongs to another transaction, or was invalidated by a rollback to an earlier one; or the
-    /// transaction has ended, or is pipelined and has written to TiKV since.
+    /// The savepoint belongs to another transaction, or was invalidated by a rollback to an earlier
+    /// one; or the transaction has ended, or is pipelined and has written to TiKV since.
     pub fn rollback_to(&self, savepoint: Savepoint) -> Result<()> {
         if savepoint.start_ts != self.start_timestamp() {
             return Err(Error::invalid_argument(
@@ -654,12 +664,6 @@ impl Transaction {
             ));
         }
         self.change(|buffer| buffer.revert_to(savepoint.checkpoint))
-    }
-
-    /// How many times its writes were flushed.
-    fn generation(&self) -> u64 {
-        let pipeline = self.inner.written.pipeline();
-        pipeline.map_or(0, |pipeline| pipeline.generation())
     }
 }
 
@@ -673,22 +677,6 @@ impl Drop for TransactionInner {
 }
 
 call_options!(transaction Transaction);
-
-/// Keeps the kind of lock out of the public API.
-struct BufferGuard<'a>(MutexGuard<'a, MemBuffer>);
-
-impl Deref for BufferGuard<'_> {
-    type Target = MemBuffer;
-    fn deref(&self) -> &MemBuffer {
-        &self.0
-    }
-}
-
-impl DerefMut for BufferGuard<'_> {
-    fn deref_mut(&mut self) -> &mut MemBuffer {
-        &mut self.0
-    }
-}
 
 impl fmt::Debug for Transaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

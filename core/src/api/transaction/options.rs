@@ -13,7 +13,7 @@ use crate::commit::hooks::Hooks;
 use crate::commit::pipelined::PipelineOptions;
 use crate::txn::buffer::KeyFlags;
 
-/// How a transaction is begun and committed.
+/// The options of a transaction: its mode, commit protocol, limits and hooks.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -39,47 +39,48 @@ pub struct TransactionOptions {
     pub(super) causal_consistency: bool,
     pub(super) lock_timeout: Option<Duration>,
     pub(super) pipeline: PipelineOptions,
-    /// Whether a lock that a commit meets is a conflict.
+    /// Whether a commit treats another transaction's lock as a write conflict.
     pub(super) locks_conflict: bool,
     disk_full: DiskFullPolicy,
     txn_source: u64,
     pub(super) hooks: Hooks,
 }
 
-/// Whether a transaction may write while disks of TiKV are almost full (client-go: `kvrpcpb.DiskFullOpt`).
+/// The policy for writes while TiKV's disks are almost full (client-go: `kvrpcpb.DiskFullOpt`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum DiskFullPolicy {
-    /// No: the commit waits for room, and fails with [`Error::Unavailable`] if there is none in time.
+    /// The commit waits for free space, and fails with [`Error::Unavailable`] if none comes.
     #[default]
     NotAllowedOnFull,
-    /// Yes, up to the limit at which TiKV refuses all writes.
+    /// Writes are allowed, up to the limit at which TiKV rejects all writes.
     AllowedOnAlmostFull,
 }
 
-/// When a transaction locks the keys that it writes.
+/// The mode of a transaction, which determines when it locks the keys that it writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Mode {
-    /// When it commits.
+    /// Locks keys during the commit.
     #[default]
     Optimistic,
-    /// Before each write.
+    /// Locks each key before writing it.
     Pessimistic,
-    /// When buffered writes are flushed to TiKV, while the transaction runs.
+    /// Locks keys when it flushes buffered writes to TiKV, while the transaction runs.
     Pipelined,
 }
 
-/// How thoroughly a commit checks what a transaction [asserts](crate::txn::buffer::FlagOp) of its keys.
-/// (client-go: `kvrpcpb.AssertionLevel`)
+/// The level at which a commit checks the transaction's [assertions](crate::txn::buffer::FlagOp)
+/// about its keys. (client-go: `kvrpcpb.AssertionLevel`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum AssertionLevel {
-    /// Not at all.
+    /// Checks no assertions.
     Off,
-    /// Where it costs no read: of keys with a pessimistic lock, and of those that TiKV reads anyway.
+    /// Checks assertions that cost no extra read: those on keys with a pessimistic lock, and on
+    /// keys that TiKV reads anyway.
     Fast,
-    /// Always.
+    /// Checks all assertions.
     #[default]
     Strict,
 }
@@ -95,12 +96,13 @@ impl From<AssertionLevel> for kvrpcpb::AssertionLevel {
 }
 
 impl TransactionOptions {
-    /// Writes are checked for conflicts when the transaction commits.
+    /// Selects an optimistic transaction, which checks for conflicts when it commits.
     pub fn optimistic() -> Self {
         TransactionOptions::default()
     }
 
-    /// Keys are locked when they are written or read for an update (client-go: `SetPessimistic`).
+    /// Selects a pessimistic transaction, which locks keys when it writes them or reads them for
+    /// update (client-go: `SetPessimistic`).
     pub fn pessimistic() -> Self {
         TransactionOptions {
             mode: Mode::Pessimistic,
@@ -108,12 +110,14 @@ impl TransactionOptions {
         }
     }
 
-    /// Writes are sent to TiKV while the transaction runs, so it can be larger than the memory of this process: for
-    /// loads and changes of millions of rows. Writes wait when TiKV falls behind. The commit is atomic.
+    /// Selects a pipelined transaction, which sends its writes to TiKV while it runs.
     ///
-    /// Each key that was written is locked until the transaction ends. Other transactions that access these keys wait
-    /// or fail. A pipelined transaction reads its own writes by key, but cannot [scan](crate::Transaction::scan) them.
-    /// (client-go: `WithDefaultPipelinedTxn`)
+    /// The transaction can be larger than the memory of this process. Use it to load or change
+    /// millions of rows. Writes wait when TiKV falls behind. The commit is atomic.
+    ///
+    /// Each written key is locked until the transaction ends. Other transactions that access these
+    /// keys wait or fail. A pipelined transaction reads its own writes by key, but cannot
+    /// [scan](crate::Transaction::scan) them. (client-go: `WithDefaultPipelinedTxn`)
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -133,114 +137,122 @@ impl TransactionOptions {
         }
     }
 
-    /// How many requests a pipelined transaction may send at once to write its rows. Default 128
+    /// Sets the maximum number of concurrent flush requests of a pipelined transaction. Default 128
     /// (client-go: `WithPipelinedTxn`).
     pub fn flush_concurrency(mut self, requests: usize) -> Self {
         self.pipeline.flush_concurrency = requests;
         self
     }
 
-    /// In how many regions the locks of a pipelined transaction are committed, or removed, at once. Default 8
-    /// (client-go: `WithPipelinedTxn`).
+    /// Sets the number of regions in which a pipelined transaction commits or removes its locks
+    /// concurrently. Default 8 (client-go: `WithPipelinedTxn`).
     pub fn resolve_concurrency(mut self, regions: usize) -> Self {
         self.pipeline.resolve_concurrency = regions;
         self
     }
 
-    /// The fraction of time in which a pipelined transaction flushes nothing, to limit the load on TiKV: from 0 to
-    /// below 1. Default 0 (client-go: `WithPipelinedTxn`).
+    /// Sets the fraction of time in which a pipelined transaction flushes nothing, to limit the
+    /// load on TiKV: from 0 to below 1. Default 0 (client-go: `WithPipelinedTxn`).
     pub fn write_throttle(mut self, ratio: f64) -> Self {
         self.pipeline.write_throttle = ratio;
         self
     }
 
-    /// How long each call may wait for locks of other transactions; zero does not wait. For pessimistic
-    /// transactions. Default: [`TxnConfig::lock_timeout`](crate::config::TxnConfig::lock_timeout)
+    /// Sets how long each call may wait for locks of other transactions; zero does not wait. For
+    /// pessimistic transactions. Default:
+    /// [`TxnConfig::lock_timeout`](crate::config::TxnConfig::lock_timeout)
     /// (client-go: `LockWaitTime`).
     pub fn lock_timeout(mut self, wait: Duration) -> Self {
         self.lock_timeout = Some(wait);
         self
     }
 
-    /// Begins at this timestamp instead of a new one. It must come from PD, and not be older than
-    /// what garbage collection has left.
+    /// Sets the start timestamp instead of fetching a new one. It must come from PD, and must not
+    /// be below the GC safe point.
     ///
-    /// TiKV identifies a transaction by this timestamp: if two writing transactions have the same one, a commit can
-    /// succeed without writing its values.
-    /// So a writer needs its own [`current_timestamp`](crate::TransactionClient::current_timestamp).
-    /// Timestamps of snapshots and of the [`oracle`](crate::TransactionClient::oracle) are for reading only.
+    /// TiKV identifies a transaction by this timestamp: if two writing transactions have the same
+    /// one, a commit can succeed without writing its values. So a writer needs its own
+    /// [`current_timestamp`](crate::TransactionClient::current_timestamp). Timestamps of snapshots
+    /// and of the [`oracle`](crate::TransactionClient::oracle) are for reading only.
     pub fn start_ts(mut self, start_ts: Timestamp) -> Self {
         self.start_ts = Some(start_ts);
         self
     }
 
-    /// How thoroughly the assertions that are set through [`Transaction::buffer`](crate::Transaction::buffer) are checked.
-    /// Default [`AssertionLevel::Strict`] (client-go: `SetAssertionLevel`, off).
+    /// Sets the level of checks for the assertions that are set through
+    /// [`Transaction::buffer`](crate::Transaction::buffer). Default [`AssertionLevel::Strict`]
+    /// (client-go: `SetAssertionLevel`, off).
     pub fn assertions(mut self, level: AssertionLevel) -> Self {
         self.assertions = level;
         self
     }
 
-    /// Whether a small transaction may use async commit, which saves its caller a round trip. Default [`TxnConfig::async_commit`](crate::config::TxnConfig::async_commit)
+    /// Sets whether a small transaction may use async commit, which saves its caller a round trip.
+    /// Default [`TxnConfig::async_commit`](crate::config::TxnConfig::async_commit)
     /// (client-go: `SetEnableAsyncCommit`).
     pub fn async_commit(mut self, on: bool) -> Self {
         self.async_commit = Some(on);
         self
     }
 
-    /// Whether the transaction uses one-phase commit (1PC) if it fits into one request. Default
-    /// [`TxnConfig::one_pc`](crate::config::TxnConfig::one_pc) (client-go: `SetEnable1PC`).
+    /// Sets whether the transaction uses one-phase commit (1PC) if it fits into one request.
+    /// Default [`TxnConfig::one_pc`](crate::config::TxnConfig::one_pc) (client-go: `SetEnable1PC`).
     pub fn one_pc(mut self, on: bool) -> Self {
         self.one_pc = Some(on);
         self
     }
 
-    /// Skips the timestamp request before an async or one-phase commit. Transactions that do not
-    /// read or write what the other one wrote may then have commit timestamps in another order than they
-    /// were committed in, so that a snapshot can contain the later one only. Default off: commits are
-    /// ordered by real time (client-go: `SetCausalConsistency`).
+    /// Skips the timestamp request before an async or one-phase commit. Two transactions of which
+    /// neither reads or writes what the other wrote may then get commit timestamps in the opposite
+    /// order of their commits, so a snapshot may contain the later one without the earlier one.
+    /// Default off: commits are ordered by real time (client-go: `SetCausalConsistency`).
     pub fn causal_consistency(mut self, only: bool) -> Self {
         self.causal_consistency = only;
         self
     }
 
-    /// Whether the commit waits for other transactions whose locks it meets, and removes the locks of those that
-    /// have ended. If not, each such lock is an [`Error::WriteConflict`]: the application can begin again without
-    /// delay, for example with a pessimistic transaction. Default on. It can't be off for pipelined transactions,
-    /// nor for [`transact`](crate::TransactionClient::transact), which would meet the lock of a crashed client again and
-    /// again (client-go: `SetPrewriteEncounterLockPolicy`).
+    /// Sets whether the commit waits for the locks of other transactions, and resolves those of
+    /// transactions that have ended.
+    ///
+    /// If off, each such lock is an [`Error::WriteConflict`]: the application can retry without
+    /// delay, for example with a pessimistic transaction. Default on. It cannot be off for
+    /// pipelined transactions, nor for [`transact`](crate::TransactionClient::transact), which
+    /// would meet the lock of a crashed client in every attempt
+    /// (client-go: `SetPrewriteEncounterLockPolicy`).
     pub fn resolve_locks(mut self, on: bool) -> Self {
         self.locks_conflict = !on;
         self
     }
 
-    /// Whether the transaction may write while disks of TiKV are almost full. For transactions that make room.
-    /// Default [`DiskFullPolicy::NotAllowedOnFull`] (client-go: `SetDiskFullOpt`).
+    /// Sets whether the transaction may write while TiKV's disks are almost full. For transactions
+    /// that free space. Default [`DiskFullPolicy::NotAllowedOnFull`] (client-go: `SetDiskFullOpt`).
     pub fn disk_full(mut self, policy: DiskFullPolicy) -> Self {
         self.disk_full = policy;
         self
     }
 
-    /// A number that TiKV stores with each write. TiCDC can filter writes by this number, so that writes replicated
-    /// from another cluster are not sent back. Its bits are defined by TiKV. Default 0 (client-go: `SetTxnSource`).
+    /// Sets a number that TiKV stores with each write. TiCDC can filter writes by this number, so
+    /// that writes replicated from another cluster are not sent back. Its bits are defined by TiKV.
+    /// Default 0 (client-go: `SetTxnSource`).
     pub fn txn_source(mut self, source: u64) -> Self {
         self.txn_source = source;
         self
     }
 
-    /// Calls `check` to validate the commit timestamp before the commit, for databases whose leases or schema versions
-    /// expire. What it allows at one timestamp it must allow at every earlier one as well. The commit fails with the
-    /// error that `check` returns; [`Error::Restart`] has [`transact`](crate::TransactionClient::transact) begin again.
+    /// Calls `check` to validate the commit timestamp before the commit, for databases whose leases
+    /// or schema versions expire. If it accepts a timestamp, it must also accept every earlier one.
+    /// The commit fails with the error that `check` returns; [`Error::Restart`] makes
+    /// [`transact`](crate::TransactionClient::transact) retry.
     ///
-    /// An async or one-phase commit gets its timestamp from TiKV. So `check` is asked about the latest one that is
-    /// possible, which is [`safe_window`](crate::config::TxnConfig::safe_window) ahead of PD's time. If that is
-    /// refused, the transaction is committed in two phases, and `check` is asked again.
-    /// (client-go: `SetSchemaLeaseChecker`, `SetCommitTSUpperBoundCheck`)
+    /// An async or one-phase commit gets its timestamp from TiKV. So `check` is called with the
+    /// latest possible one, which is [`safe_window`](crate::config::TxnConfig::safe_window) ahead
+    /// of PD's time. If it rejects that, the transaction uses two-phase commit, and `check` is
+    /// called again. (client-go: `SetSchemaLeaseChecker`, `SetCommitTSUpperBoundCheck`)
     ///
     /// ```
     /// # use tikv_core::{Error, Timestamp, TransactionOptions};
     /// # fn example(lease_until: Timestamp) -> TransactionOptions {
-    /// TransactionOptions::optimistic().commit_check(move |commit_ts| match commit_ts < lease_until {
+    /// TransactionOptions::optimistic().commit_check(move |ts| match ts < lease_until {
     ///     true => Ok(()),
     ///     false => Err(Error::Restart { message: "the lease has ended".into() }),
     /// })
@@ -254,10 +266,12 @@ impl TransactionOptions {
         self
     }
 
-    /// Asks `is_sent` for each write, when the transaction commits, whether it is sent to TiKV: for databases that
-    /// know from the flags which writes change nothing. A deletion is passed as an empty value. Keys that are locked
-    /// stay locked until the commit. `is_sent` must not use the transaction. Not for pipelined transactions
-    /// (client-go: `SetKVFilter`, where `true` means that it is not sent).
+    /// Calls `is_sent` during the commit to decide whether each write is sent to TiKV.
+    ///
+    /// For databases that know from the flags which writes change nothing. A deletion is passed as
+    /// an empty value. Locked keys stay locked until the commit. `is_sent` must not use the
+    /// transaction. Not for pipelined transactions (client-go: `SetKVFilter`, where `true` means
+    /// that the write is not sent).
     ///
     /// ```
     /// # use tikv_core::TransactionOptions;
@@ -272,7 +286,8 @@ impl TransactionOptions {
         self.write_filter(move |key, value, flags| is_sent(key, value.unwrap_or_default(), flags))
     }
 
-    /// As [`mutation_filter`](Self::mutation_filter), which it replaces, with `None` as the value of a deletion.
+    /// Sets a filter like [`mutation_filter`](Self::mutation_filter), which it replaces, but passes
+    /// a deletion as `None`.
     pub fn write_filter(
         mut self,
         is_sent: impl Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync + 'static,
@@ -281,12 +296,13 @@ impl TransactionOptions {
         self
     }
 
-    /// Calls `hook` after each write call with the memory size of all buffered writes, in bytes. If it
-    /// returns an error, the call fails with it. What the call has written is kept: roll back, or
-    /// [go back to a savepoint](crate::Transaction::rollback_to) (client-go: `SetMemoryFootprintChangeHook`).
+    /// Calls `hook` after each write call with the memory size of all buffered writes, in bytes. If
+    /// it returns an error, the call fails with it. The call's writes stay in the buffer: roll
+    /// back, or [roll back to a savepoint](crate::Transaction::rollback_to)
+    /// (client-go: `SetMemoryFootprintChangeHook`).
     ///
-    /// Writes through [`Transaction::buffer`](crate::Transaction::buffer) are not reported. Code that makes them can ask
-    /// [`memory`](crate::txn::buffer::MemBuffer::memory) itself.
+    /// Writes through [`Transaction::buffer`](crate::Transaction::buffer) are not reported. Code
+    /// that makes them can call [`memory`](crate::txn::buffer::MemBuffer::memory) itself.
     ///
     /// ```
     /// # use tikv_core::{Error, TransactionOptions};
@@ -305,7 +321,7 @@ impl TransactionOptions {
         self
     }
 
-    /// Checks that the options make sense together.
+    /// Checks that the options are valid and compatible.
     pub(crate) fn check(&self) -> Result<()> {
         let (mode, pipeline) = (self.mode, self.pipeline);
         let problem = if self.start_ts == Some(Timestamp::ZERO) {
@@ -343,7 +359,7 @@ impl TransactionOptions {
         Err(Error::invalid_argument(problem))
     }
 
-    /// What all requests of the transaction say of it.
+    /// Sets the context fields that all requests of the transaction carry.
     pub(crate) fn set_context(&self, call_options: &mut Arc<CallOptions>) {
         let disk_full = match self.disk_full {
             DiskFullPolicy::NotAllowedOnFull => kvrpcpb::DiskFullOpt::NotAllowedOnFull,

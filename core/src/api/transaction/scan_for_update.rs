@@ -1,4 +1,4 @@
-//! Reads rows of a range in order to change them.
+//! `ScanForUpdate`, a scan that locks the rows that it returns.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,17 +15,19 @@ use crate::plant;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{MemBuffer, UndoMark};
 
-/// How many rows are locked by one call, so that a caller who stops early has not locked many in vain.
+/// The most rows that one call locks, so that a caller that stops early holds few unneeded locks.
 const ROWS_PER_CALL: usize = 32;
 
-/// The rows of a range, which the transaction is about to change, from [`Transaction::scan_for_update`].
+/// A scan that locks the rows that it returns, from [`Transaction::scan_for_update`].
 ///
-/// A pessimistic transaction locks each row before it returns it, with the newest value. An optimistic one
-/// returns the rows as of its start, and its commit fails if another transaction has written one of them since.
-/// Gaps between rows are not locked: other transactions may add rows to the range.
+/// A pessimistic transaction locks each row before it returns it, with the newest value. An
+/// optimistic one returns the rows at its start timestamp, and its commit fails if another
+/// transaction has written one of them since. Gaps between rows are not locked: other transactions
+/// may add rows to the range.
 ///
-/// A job queue takes the first jobs that nobody else is working on. Each worker tries the rows that the others hold,
-/// so many workers should take several jobs at once, or use separate prefixes.
+/// A job queue takes the first jobs that no other worker has locked. Each worker tries the rows
+/// that the others hold, so many workers should take several jobs at once, or use separate
+/// prefixes.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -41,8 +43,9 @@ const ROWS_PER_CALL: usize = 32;
 /// # }
 /// ```
 ///
-/// Without rows, all remaining jobs may be locked: poll again. A job that takes longer than GC keeps versions needs
-/// a [`Barrier`](crate::Barrier). Even then, its lock expires after `Config::txn.max_lock_ttl`.
+/// If no row is returned, other workers may have locked all remaining jobs: poll again. A job that
+/// takes longer than GC keeps versions needs a [`Barrier`](crate::Barrier). Even then, its lock
+/// expires after `Config::txn.max_lock_ttl`.
 #[must_use = "nothing is read before rows are taken from it"]
 pub struct ScanForUpdate {
     txn: Transaction,
@@ -50,13 +53,13 @@ pub struct ScanForUpdate {
     left: usize,
     reverse: bool,
     skip_locked: bool,
-    /// Begins with the first row, at the newest version.
+    /// Created for the first row, at the newest version.
     scan: Option<Scan>,
     /// The last key of `scan`; `None` once it has ended.
     scanned: Option<Key>,
     /// Keys that may have a row, and are not locked.
     found: VecDeque<Key>,
-    /// Rows to be returned.
+    /// Locked rows that have not been returned yet.
     locked: VecDeque<KvPair>,
     /// The transaction's writes that `found` and `locked` depend on.
     mark: Option<UndoMark>,
@@ -78,8 +81,8 @@ impl ScanForUpdate {
         }
     }
 
-    /// Returns no more rows than this. Only those rows are locked, plus any that are deleted during the scan, or
-    /// whose insertion fails during it.
+    /// Returns at most `rows` rows. Only those rows are locked, plus any that are deleted during
+    /// the scan, or whose insertion fails during it.
     pub fn limit(mut self, rows: usize) -> Self {
         self.left = rows;
         self
@@ -91,31 +94,32 @@ impl ScanForUpdate {
         self
     }
 
-    /// Leaves out rows that another transaction has locked, instead of waiting for it. For pessimistic
+    /// Skips rows that another transaction has locked, instead of waiting for them. For pessimistic
     /// transactions.
     ///
-    /// An async commit is waited for up to 250 ms after its prewrite. If its locks stay longer, its rows are left out, even
-    /// if its `commit` has returned.
+    /// The scan waits for an async commit up to 250 ms after its prewrite. If its locks stay
+    /// longer, its rows are skipped, even if its `commit` has returned.
     pub fn skip_locked(mut self) -> Self {
         self.skip_locked = true;
         self
     }
 
-    /// The next row; `None` after the last one. A timeout covers the whole call, however many rows it skips.
+    /// Returns the next row, or `None` after the last one. A timeout covers the whole call, however
+    /// many rows it skips.
     ///
     /// # Errors
     ///
-    /// As [`Scan::try_next`], and as [`LockKeys`](crate::api::LockKeys). The call may be made again, and no row is
-    /// left out.
+    /// As [`Scan::try_next`], and as [`LockKeys`](crate::api::LockKeys). The call can be retried,
+    /// and no row is lost.
     ///
     /// # Dropping the future
     ///
-    /// As after an error. Rows may be locked already.
+    /// As after an error. Rows may already be locked.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
         self.next(self.txn.deadline()).await
     }
 
-    /// All rows that are left. This is one call: a timeout covers all rows.
+    /// Collects all remaining rows. This is one call: a timeout covers all rows.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -152,11 +156,11 @@ impl ScanForUpdate {
                     return Ok(Some(row));
                 }
                 if is_exhausted && !is_restarted {
-                    // A scan that has ended stays so.
+                    // A finished scan stays finished.
                     self.left = 0;
                     break;
                 }
-                // What is read below may be written, and undone, by concurrent calls.
+                // Concurrent calls may write the rows that are read below, and undo those writes.
                 let now = self.txn.buffer().undo_mark(&KeyRange::empty());
                 self.mark = Some(now.with_later_writes());
                 if self.found.is_empty() {
@@ -173,7 +177,8 @@ impl ScanForUpdate {
         })
     }
 
-    /// Discards what was read ahead if it may contain writes that were undone since. Returns whether it did.
+    /// Discards the rows that were read ahead if they may contain writes that were undone since.
+    /// Returns whether it did.
     fn restart_if_undone(&mut self) -> bool {
         let Some(mark) = self.mark else {
             return false;
@@ -201,7 +206,7 @@ impl ScanForUpdate {
         }
     }
 
-    /// The next row that is locked already.
+    /// Takes the next row that is already locked.
     fn take_locked(&mut self) -> Result<Option<KvPair>> {
         while let Some(row) = self.locked.pop_front() {
             let (key, value) = row.into_parts();
@@ -254,7 +259,7 @@ impl ScanForUpdate {
         Ok(())
     }
 
-    /// Locks the first row that nobody has locked.
+    /// Locks the first row that no other transaction has locked.
     async fn lock_first_unlocked(&mut self, deadline: Option<Instant>) -> Result<()> {
         let txn = self.txn.with_deadline(deadline);
         while let Some(key) = self.found.front().cloned() {

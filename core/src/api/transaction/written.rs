@@ -1,4 +1,4 @@
-//! What an open transaction has written to TiKV, by its mode.
+//! The state of an open transaction in TiKV, by mode: nothing, pessimistic locks or flushed writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -27,7 +27,7 @@ pub(super) enum WrittenState {
     Nothing,
     /// The locks of a pessimistic transaction.
     Locks(Arc<TxnLocks>),
-    /// What a pipelined transaction has flushed.
+    /// The flushed writes of a pipelined transaction.
     Pipeline(Arc<Pipeline>),
 }
 
@@ -35,7 +35,7 @@ pub(super) enum WrittenState {
 type Removal = Box<dyn FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send>;
 
 impl WrittenState {
-    /// That of a transaction that begins.
+    /// Creates the state of a new transaction.
     pub(super) fn begin(
         shared: &Shared,
         options: &TransactionOptions,
@@ -100,7 +100,8 @@ impl WrittenState {
         }
     }
 
-    /// Ends the transaction. `None`: there is nothing to remove, or a commit or a rollback does that.
+    /// Ends the transaction. Returns `None` if there are no locks to remove, or a commit or a
+    /// rollback already removes them.
     pub(super) fn roll_back(&self, call_options: &Arc<CallOptions>) -> Option<Removal> {
         match self {
             WrittenState::Nothing => None,
@@ -113,7 +114,7 @@ impl WrittenState {
 }
 
 impl Transaction {
-    /// What this transaction has written to a key.
+    /// Returns the transaction's own write to a key, buffered or flushed.
     pub(super) async fn own_write(&self, key: &Key) -> Result<Overlay> {
         let buffered = self.lock().lookup(key)?;
         match self.inner.written.pipeline() {
@@ -134,24 +135,21 @@ impl Transaction {
         let (io, call_options) = (Io::unmeasured(&self.inner.driver, "get"), self.options());
         let _pending = call_options.enter();
         let flushed = boxed(pipeline.read(&io, &call_options, keys)).await;
-        let flushed = self.inner.errors.note(flushed)?;
-        let both = buffered
-            .into_iter()
-            .zip(flushed.into_iter().map(overlay_of_flushed));
-        Ok(both
-            .map(|(buffered, flushed)| newest(buffered, flushed))
-            .collect())
+        let flushed = self.errors().note(flushed)?;
+        let merge = |(buffered, flushed)| newest(buffered, overlay_of_flushed(flushed));
+        Ok(buffered.into_iter().zip(flushed).map(merge).collect())
     }
 
-    /// What the buffer has of these keys.
+    /// Returns the buffered writes to these keys.
     pub(super) fn buffered(&self, keys: &[Key]) -> Result<Vec<Overlay>> {
         let buffer = self.lock();
         keys.iter().map(|key| buffer.lookup(key)).collect()
     }
 
-    /// Sends the writes of a pipelined transaction to TiKV now, and waits until they are locked there. Writes do
-    /// this by themselves when the buffer is large; an earlier flush shows conflicts earlier. In other transactions it
-    /// does nothing. (client-go: `Flush(true)`, `FlushWait`)
+    /// Sends the writes of a pipelined transaction to TiKV, and waits until they are locked there.
+    ///
+    /// Writes flush automatically when the buffer is large; an explicit flush detects conflicts
+    /// earlier. In other transaction modes it does nothing. (client-go: `Flush(true)`, `FlushWait`)
     ///
     /// If the future is dropped, a flush that has begun continues.
     ///
@@ -170,8 +168,9 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// [`Error::WriteConflict`], [`Error::KeyExists`] or another failure of this or an earlier flush: the transaction
-    /// cannot be committed. [`Error::InvalidArgument`] while a stage of the [buffer](Self::buffer) is open.
+    /// [`Error::WriteConflict`], [`Error::KeyExists`] or another failure of this or an earlier
+    /// flush: the transaction cannot be committed. [`Error::InvalidArgument`] while a stage of the
+    /// [buffer](Self::buffer) is open.
     pub async fn flush(&self) -> Result<()> {
         self.check_open()?;
         let Some(pipeline) = self.inner.written.pipeline() else {
@@ -180,10 +179,10 @@ impl Transaction {
         let (io, call_options) = (Io::new(&self.inner.driver, "flush"), self.options());
         let _pending = call_options.enter();
         let flushed = boxed(pipeline.flush_all(&io, &call_options)).await;
-        self.inner.errors.note(flushed)
+        self.errors().note(flushed)
     }
 
-    /// Flushes the writes of a pipelined transaction if there are enough.
+    /// Flushes the writes of a pipelined transaction if the buffer is large enough.
     pub(super) async fn flush_if_needed(&self) -> Result<()> {
         let Some(pipeline) = self.inner.written.pipeline() else {
             return Ok(());
@@ -191,28 +190,30 @@ impl Transaction {
         let (io, call_options) = (Io::unmeasured(&self.inner.driver, "flush"), self.options());
         let _pending = call_options.enter();
         let flushed = boxed(pipeline.flush_if_needed(&io, &call_options)).await;
-        self.inner.errors.note(flushed)
+        self.errors().note(flushed)
     }
 
-    /// Writes a value for a key that must not have one, which TiKV checks when it is sent.
+    /// Writes a value for a key that must not exist. TiKV checks that when it receives the write.
     pub(super) async fn insert_unlocked(&self, key: &Key, value: &Bytes) -> Result<()> {
         self.flush_if_needed().await?;
+        let pipeline = self.inner.written.pipeline();
+        let generation = || pipeline.map(|pipeline| pipeline.generation());
         loop {
-            let generation = self.generation();
-            let flushed = match self.inner.written.pipeline() {
-                // Of a value that was flushed TiKV knows. A deletion it would not take into account.
+            let before = generation();
+            let flushed = match pipeline {
+                // TiKV detects a flushed value itself, but ignores a flushed deletion.
                 Some(pipeline) if pipeline.has_deletions() => self.own_write(key).await?,
                 _ => Overlay::Unknown,
             };
             let mut buffer = self.lock();
             self.check_open()?;
-            if self.generation() != generation {
-                // What was written meanwhile may have been flushed.
+            if generation() != before {
+                // Concurrent writes may have been flushed.
                 continue;
             }
             match newest(buffer.lookup(key)?, flushed) {
                 Overlay::Value(_) => return Err(Error::KeyExists { key: key.clone() }),
-                // Whatever the cluster has of the key, this transaction has deleted it.
+                // The transaction has deleted the key, so a committed value is no conflict.
                 Overlay::Deleted => buffer.try_put_shared(key, value, &[])?,
                 Overlay::Unknown => {
                     buffer.try_put_shared(key, value, &[FlagOp::SetPresumeKeyNotExists])?;

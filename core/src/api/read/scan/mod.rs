@@ -1,5 +1,5 @@
-//! The rows of a range as a stream: the next page is fetched when the last row of the one before
-//! has been taken, or ahead of that.
+//! `Scan`, a stream of rows that fetches each page on demand or ahead of it. `page_size` sizes the
+//! requests, and `own_writes` merges a transaction's writes into the pages.
 
 mod own_writes;
 mod page_size;
@@ -38,14 +38,15 @@ use crate::txn::snapshot::{LockedRows, SnapshotReader};
 /// A stream that is polled this long after its deadline was not being awaited.
 const UNPOLLED: Duration = Duration::from_millis(100);
 
-/// The rows of a range.
+/// A scan over the rows of a key range.
 ///
-/// A [`Stream`] of rows; alternatively, call [`try_next`](Scan::try_next), [`next_page`](Scan::next_page) or
-/// [`into_vec`](Scan::into_vec). Set options before reading the first row.
-/// The stream ends after an error that is not [temporary](Error::is_temporary).
+/// A [`Stream`] of rows; alternatively, call [`try_next`](Scan::try_next),
+/// [`next_page`](Scan::next_page) or [`into_vec`](Scan::into_vec). Set options before reading the
+/// first row. The stream ends after an error that is not [temporary](Error::is_temporary).
 ///
-/// The stream can't tell when its consumer stops waiting, so the timeout of its next row runs from the first poll. It
-/// starts again only if the stream is next polled more than 100 ms after the deadline. With `select!`, prefer `try_next`.
+/// The stream cannot tell when its consumer stops waiting, so the timeout of its next row runs from
+/// the first poll. It starts again only if the stream is next polled more than 100 ms after the
+/// deadline. With `select!`, prefer `try_next`.
 ///
 /// ```
 /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
@@ -73,12 +74,12 @@ pub struct Scan {
     cursor: ScanCursor,
     left: usize,
     page_size: PageSize,
-    /// How many pages may be read ahead.
+    /// The maximum number of prefetched pages.
     pages_ahead: usize,
     call_options: Arc<CallOptions>,
     /// The start time of the current call, for its deadline.
     began: Option<Instant>,
-    /// How long dropped calls have waited for the next row.
+    /// The time that dropped calls have waited for the next row.
     dropped_wait: Duration,
     /// The deadline of the call that the current one is part of.
     until: Option<Instant>,
@@ -86,10 +87,10 @@ pub struct Scan {
     is_one_call: bool,
     /// The rows that are fetched and not yet taken. No page is empty.
     pages: VecDeque<Page>,
-    /// How many rows those are.
+    /// The number of rows in `pages`.
     buffered: usize,
     fetch: Option<Fetch>,
-    /// Why the last prefetch failed. It is not tried again before the rows are needed.
+    /// The error of the last prefetch, which is not retried before the rows are needed.
     prefetch_error: Option<Box<Error>>,
     /// Whether the stream has returned an error that would only be repeated.
     has_failed: bool,
@@ -128,27 +129,28 @@ impl Drop for ScanCall<'_> {
 struct Fetch {
     /// Whether it was begun before its rows were needed.
     is_prefetch: bool,
-    /// Whether it has the deadline of an earlier call, which was dropped, and is repeated if that passes.
+    /// Whether it has the deadline of an earlier call, which was dropped, and is retried if that
+    /// deadline passes.
     is_abandoned: bool,
     result: BoxFuture<'static, Result<Fetched>>,
 }
 
 struct Fetched {
     page: Page,
-    /// Where the scan stands after the page.
+    /// The position after the page.
     cursor: ScanCursor,
-    /// How many more rows the transaction's deletions have hidden.
+    /// The net number of rows that the transaction's deletions have hidden.
     hidden: usize,
     /// Set if writes of the transaction were merged into the page.
     mark: Option<UndoMark>,
 }
 
-/// Where rows come from.
+/// The source of a scan's rows.
 #[derive(Clone)]
 pub(crate) enum ScanSource {
     /// A snapshot.
     Snapshot(Arc<SnapshotReader>),
-    /// A snapshot, under the writes of a transaction.
+    /// A snapshot, merged with the writes of a transaction.
     Transaction {
         reads: Arc<SnapshotReader>,
         buffer: Arc<Mutex<MemBuffer>>,
@@ -200,52 +202,58 @@ impl Scan {
         self
     }
 
-    /// From the last key to the first.
+    /// Returns the rows in descending key order.
     pub fn reverse(mut self) -> Self {
         self.cursor.reverse = true;
         self
     }
 
-    /// Without the values, which come back empty.
+    /// Fetches only the keys. The values of the rows are empty.
     pub fn keys_only(mut self) -> Self {
         self.cursor.keys_only = true;
         self
     }
 
-    /// Sets the number of rows per page, up to 65,536. Default: the configured number for the first page
-    /// ([`page_size`](crate::config::RequestConfig::page_size)), and twice as many after each full page, up to 16 times as many, unless the rows are large.
+    /// Sets the number of rows per page, up to 65,536.
     ///
-    /// TiKV does not limit the bytes of a page. Set a small number if rows have hundreds of KiB or more.
+    /// By default the first page has the configured
+    /// [`page_size`](crate::config::RequestConfig::page_size). The size doubles after each full
+    /// page, up to 16 times the first, unless the rows are large.
+    ///
+    /// TiKV does not limit the bytes of a page. Set a small number if rows have hundreds of KiB or
+    /// more.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.page_size.set(rows);
         self
     }
 
-    /// Reads up to `pages` pages ahead in the background, while the caller processes rows. Default 0: a page is fetched
-    /// when the last row of the one before has been taken.
+    /// Reads up to `pages` pages ahead in the background, while the caller processes rows. Default
+    /// 0: a page is fetched when the last row of the previous page has been taken.
     ///
-    /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is at most one page ahead.
-    /// A page whose prefetch fails is fetched again when its rows are needed: without a timeout, an outage can take twice
-    /// as long to be reported. A transaction's writes during the scan may be missing from prefetched pages.
-    /// [`into_vec`](Self::into_vec) and [`count`](Self::count) do not prefetch.
+    /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is
+    /// at most one page ahead. A page whose prefetch fails is fetched again when its rows are
+    /// needed: without a timeout, an outage can take twice as long to be reported. A transaction's
+    /// writes during the scan may be missing from prefetched pages. [`into_vec`](Self::into_vec)
+    /// and [`count`](Self::count) do not prefetch.
     pub fn prefetch(mut self, pages: usize) -> Self {
         self.pages_ahead = pages;
         self
     }
 
-    /// Returns approximately every `step`-th row, for statistics. TiKV restarts the count for each page, and
-    /// returns locked rows regardless of the step. Only for scans of snapshots
+    /// Returns approximately every `step`-th row, for statistics. TiKV restarts the count for each
+    /// page, and returns locked rows regardless of the step. Only for scans of snapshots
     /// (client-go: `SetSampleStep`).
     pub fn sample(mut self, step: u32) -> Self {
         self.cursor.sample_step = step;
         self
     }
 
-    /// The range that has not been returned yet. To resume, even in another process, scan it at the same version.
-    /// A [`limit`](Self::limit) does not count here.
+    /// Returns the range that has not been returned yet. To resume, even in another process, scan
+    /// it at the same version. A [`limit`](Self::limit) does not affect it.
     ///
     /// To store it, save [`start`](KeyRange::start) and [`end`](KeyRange::end). Do not save
-    /// [`wire_end`](KeyRange::wire_end): the empty range of a finished scan would become the range of all keys.
+    /// [`wire_end`](KeyRange::wire_end): the empty range of a finished scan would become the range
+    /// of all keys.
     ///
     /// ```
     /// # use tikv_core::{Result, Snapshot};
@@ -274,18 +282,19 @@ impl Scan {
         }
     }
 
-    /// The next row, `None` after the last.
+    /// Returns the next row, or `None` after the last one.
     ///
     /// # Errors
     ///
-    /// The region was not available within the budget, or a lock could not be resolved. The scan
-    /// keeps its position, and the call can be retried. Retrying does not help if the timestamp is in the future or
-    /// below the GC safe point ([`Error::SnapshotTooOld`]), or if the client is closed.
+    /// The region was unavailable until the backoff budget ran out, or a lock could not be
+    /// resolved. The scan keeps its position, and the call can be retried. Retrying does not help
+    /// if the timestamp is in the future or below the GC safe point ([`Error::SnapshotTooOld`]), or
+    /// if the client is closed.
     ///
     /// # Dropping the future
     ///
-    /// Loses no row. The next call has a new timeout, unless dropped calls have together waited that long for the row:
-    /// a loop around `select!` still notices an outage.
+    /// Loses no row. The next call has a new timeout, unless dropped calls have together waited
+    /// that long for the row: a loop around `select!` still detects an outage.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
         self.begin_call();
         let call = ScanCall::new(self);
@@ -298,7 +307,7 @@ impl Scan {
         self.try_next().await
     }
 
-    /// Starts a new timeout, also if the last call was dropped.
+    /// Starts a new timeout, even if the last call was dropped.
     #[inline]
     fn begin_call(&mut self) {
         if self.began.take().is_none() {
@@ -311,11 +320,13 @@ impl Scan {
         }
     }
 
-    /// The next rows, `None` after the last. This is the fastest way to read many rows: see [`Page`].
+    /// Returns the next page of rows, or `None` after the last one. This is the fastest way to read
+    /// many rows: see [`Page`].
     ///
-    /// The page has the rows of one response, except those that [`try_next`](Self::try_next) has already returned.
-    /// It may have fewer rows than [`page_size`](Self::page_size) although more follow, or more if the transaction has
-    /// written keys in its range. A timeout applies to each page.
+    /// The page has the rows of one response, except those that [`try_next`](Self::try_next) has
+    /// already returned. It may have fewer rows than [`page_size`](Self::page_size) although more
+    /// follow, or more if the transaction has written keys in its range. A timeout applies to each
+    /// page.
     ///
     /// # Errors
     ///
@@ -332,8 +343,10 @@ impl Scan {
         poll_fn(|cx| call.scan.poll_take(cx, Scan::take_page)).await
     }
 
-    /// All rows. This is one call: a timeout covers all pages. A [`limit`](Self::limit) of up to four default
-    /// pages takes one request for each region, unless the transaction has deleted some of the rows.
+    /// Collects all rows. This is one call: a timeout covers all pages.
+    ///
+    /// A [`limit`](Self::limit) of up to four default pages takes one request for each region,
+    /// unless the transaction has deleted some of the rows.
     ///
     /// # Errors
     ///
@@ -355,7 +368,8 @@ impl Scan {
         Ok(rows)
     }
 
-    /// How many rows there are. Fetches keys alone. This is one call, as [`into_vec`](Self::into_vec).
+    /// Counts the rows, fetching only their keys. This is one call, like
+    /// [`into_vec`](Self::into_vec).
     ///
     /// # Errors
     ///
@@ -400,7 +414,7 @@ impl Scan {
         }
         let taken = take(self);
         if taken.is_none() {
-            // A scan that has ended stays so.
+            // A finished scan stays finished.
             self.rewind = None;
         }
         if self.wants_prefetch() {
@@ -418,12 +432,12 @@ impl Scan {
             (self.buffered, self.fetch) = (0, None);
             self.cursor.rest = rewind.position.rest(self.cursor.reverse);
             self.cursor.done = self.cursor.rest.is_empty();
-            // The next undo may come as soon.
+            // Another undo may follow soon, so keep the pages small.
             self.page_size.on_error();
         }
     }
 
-    /// Notes that the next page has writes of the transaction.
+    /// Records that the next page has writes of the transaction.
     fn watch_undos(&mut self, mark: UndoMark) {
         match &mut self.rewind {
             // An undo that came first is still to be handled.
@@ -466,7 +480,8 @@ impl Scan {
         Some(page)
     }
 
-    /// The request for the next page. It works on a copy of the cursor, so an error leaves the scan where it was.
+    /// Creates the request for the next page. It works on a copy of the cursor, so an error leaves
+    /// the scan where it was.
     fn next_fetch(&self) -> BoxFuture<'static, Result<Fetched>> {
         let began = self.began.unwrap_or_else(|| self.driver.now());
         let deadline = self.until.or_else(|| self.call_options.deadline(began));
@@ -481,7 +496,8 @@ impl Scan {
         })
     }
 
-    /// Whether to fetch the next page before it is needed. `into_vec` and `count` gain nothing from that.
+    /// Whether to fetch the next page before it is needed. `into_vec` and `count` gain nothing from
+    /// that.
     fn wants_prefetch(&self) -> bool {
         let rows = self.page_size.rows() as usize;
         self.pages_ahead > 0
@@ -489,8 +505,8 @@ impl Scan {
             && !(self.cursor.done || self.prefetch_error.is_some() || self.is_one_call)
     }
 
-    /// Fetches a page. A failed prefetch is repeated: its error may be outdated, and its deadline is earlier than the
-    /// caller's.
+    /// Fetches a page. A failed prefetch is retried: its error may be outdated, and its deadline is
+    /// earlier than the caller's.
     fn poll_fetch(&mut self, cx: &mut Context<'_>, is_prefetch: bool) -> Poll<Result<()>> {
         let is_new = self.fetch.is_none();
         let mut fetch = self.fetch.take().unwrap_or_else(|| Fetch {
@@ -500,7 +516,8 @@ impl Scan {
         });
         let Poll::Ready(fetched) = fetch.result.as_mut().poll(cx) else {
             if is_new && is_prefetch {
-                // Without a task it would keep its `max_in_flight` slot, and count the caller's time as the store's.
+                // Without a task it would keep its `max_in_flight` slot, and count the caller's
+                // time as the store's.
                 let runtime = Runtime::new(self.driver.clone());
                 fetch.result = boxed(runtime.spawn_scoped(fetch.result));
             }
@@ -508,22 +525,7 @@ impl Scan {
             return Poll::Pending;
         };
         match fetched {
-            Ok(Fetched {
-                page,
-                cursor,
-                hidden,
-                mark,
-            }) => {
-                if let Some(mark) = mark {
-                    self.watch_undos(mark);
-                }
-                self.cursor = cursor;
-                self.prefetch_error = None;
-                self.page_size.on_page(page.len(), page.size());
-                self.page_size.on_hidden(hidden);
-                self.buffered += page.len();
-                self.pages.extend((!page.is_empty()).then_some(page));
-            }
+            Ok(fetched) => self.add_page(fetched),
             Err(Error::DeadlineExceeded(_)) if fetch.is_abandoned => {}
             Err(error) if fetch.is_prefetch => {
                 self.page_size.on_error();
@@ -532,7 +534,7 @@ impl Scan {
             Err(error) => {
                 self.page_size.on_error();
                 self.began = None;
-                // The prefetch knows the cause if it has left no time for another attempt.
+                // If the prefetch left no time for another attempt, its error is the cause.
                 let has_no_cause =
                     matches!(&error, Error::DeadlineExceeded(it) if it.last.is_none());
                 let earlier = self.prefetch_error.take();
@@ -542,6 +544,19 @@ impl Scan {
             }
         }
         Poll::Ready(Ok(()))
+    }
+
+    fn add_page(&mut self, fetched: Fetched) {
+        if let Some(mark) = fetched.mark {
+            self.watch_undos(mark);
+        }
+        let page = fetched.page;
+        self.cursor = fetched.cursor;
+        self.prefetch_error = None;
+        self.page_size.on_page(page.len(), page.size());
+        self.page_size.on_hidden(fetched.hidden);
+        self.buffered += page.len();
+        self.pages.extend((!page.is_empty()).then_some(page));
     }
 }
 
@@ -561,7 +576,7 @@ impl ScanSource {
         matches!(self, ScanSource::Transaction { buffer, .. } if buffer.lock().is_undone(mark))
     }
 
-    /// The next rows: at most `limit` from TiKV, and `wanted` in all.
+    /// Fetches the next page: at most `limit` rows from TiKV, and `wanted` in total.
     async fn page(
         &self,
         call: &mut Call<'_>,
@@ -618,7 +633,7 @@ impl ScanSource {
     }
 }
 
-/// Nothing in a scan is ever pinned in place: the one future in it is boxed.
+/// The only future in a scan is boxed, so nothing is pinned in place.
 impl Unpin for Scan {}
 
 impl Stream for Scan {
@@ -628,7 +643,8 @@ impl Stream for Scan {
         if self.has_failed {
             return Poll::Ready(None);
         }
-        // A stream can't see that its consumer has stopped waiting. Once for each row, so that the wait has a bound.
+        // A stream cannot see that its consumer has stopped waiting. Restart the timeout once per
+        // row, so that the wait has a bound.
         let deadline = self
             .began
             .and_then(|began| self.call_options.deadline(began));

@@ -6,14 +6,14 @@ use crate::dispatch::{Page, ScanCursor};
 use crate::txn::buffer::merge::merge_writes;
 use crate::txn::buffer::{Direction, Entry, MemBuffer, UndoMark};
 
-/// Where to scan again if writes are undone that were merged into fetched pages.
+/// The position from which to scan again if writes that were merged into fetched pages are undone.
 pub(super) struct Rewind {
     /// The writes that were merged.
     pub(super) mark: UndoMark,
     pub(super) position: ScanPosition,
 }
 
-/// How far a scan has returned its range.
+/// The progress of a scan: its range and the last returned key.
 #[derive(Debug)]
 pub(crate) struct ScanPosition {
     pub(crate) range: KeyRange,
@@ -36,7 +36,8 @@ impl ScanPosition {
     }
 }
 
-/// Merges the transaction's buffered writes into a page. Also returns a mark of the buffer if there were any.
+/// Merges the transaction's buffered writes into a page. Also returns a mark of the buffer if there
+/// were any.
 pub(super) fn overlay(
     buffer: &Mutex<MemBuffer>,
     before: &ScanCursor,
@@ -83,35 +84,14 @@ mod tests {
     #[test]
     fn a_page_covers_what_it_took_off_the_rest() {
         let before = |reverse| ScanCursor::new(KeyRange::from("b".."y"), reverse, false);
-        let after = |rest: KeyRange, reverse, done| ScanCursor {
-            rest,
-            done,
-            ..before(reverse)
-        };
         for (reverse, rest, done, expected) in [
-            (
-                false,
-                KeyRange::from("m".."y"),
-                false,
-                KeyRange::from("b".."m"),
-            ),
-            (
-                true,
-                KeyRange::from("b".."m"),
-                false,
-                KeyRange::from("m".."y"),
-            ),
-            (
-                false,
-                KeyRange::from("y".."y"),
-                true,
-                KeyRange::from("b".."y"),
-            ),
+            (false, "m".."y", false, "b".."m"),
+            (true, "b".."m", false, "m".."y"),
+            (false, "y".."y", true, "b".."y"),
         ] {
-            assert_eq!(
-                covered(&before(reverse), &after(rest, reverse, done)),
-                expected
-            );
+            let mut after = before(reverse);
+            (after.rest, after.done) = (rest.into(), done);
+            assert_eq!(covered(&before(reverse), &after), expected.into());
         }
     }
 }

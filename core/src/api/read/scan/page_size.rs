@@ -1,10 +1,10 @@
-//! How many rows each request of a scan asks for. No I/O.
+//! Decides the row limit of each request of a scan. No I/O.
 
-/// TiKV allocates room for all rows that a request asks for.
+/// TiKV allocates memory for the whole row limit of a request.
 const PAGE_ROWS_MAX: u32 = 65_536;
-/// A limit of up to so many first pages is read by one request.
+/// One request reads a limit of up to this many first pages.
 const PAGES_AT_ONCE: u32 = 4;
-/// How often the size of a page doubles.
+/// The maximum number of times that the page size doubles.
 const DOUBLINGS_MAX: u32 = 4;
 /// Pages with more bytes do not grow.
 const GROWING_PAGE_BYTES: usize = 512 * 1024;
@@ -18,7 +18,7 @@ pub(super) struct PageSize {
     doublings: u32,
     /// Whether any page so far exceeded [`GROWING_PAGE_BYTES`].
     had_large_page: bool,
-    /// How many rows the transaction's deletions have hidden so far.
+    /// The number of rows that the transaction's deletions have hidden so far.
     hidden: usize,
 }
 
@@ -55,7 +55,7 @@ impl PageSize {
             && left <= few
         {
             true => left,
-            // As many more as were hidden, so that requests double while deleted rows are skipped.
+            // Adds the hidden rows, so that requests double while deleted rows are skipped.
             false => left
                 .saturating_add(u32::try_from(self.hidden).unwrap_or(u32::MAX))
                 .min(self.rows()),
@@ -75,7 +75,7 @@ impl PageSize {
         self.hidden = self.hidden.saturating_add(rows);
     }
 
-    /// The rows may have become too large for one response.
+    /// Resets the size: the rows may have become too large for one response.
     pub(super) fn on_error(&mut self) {
         self.doublings = 0;
     }
