@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tikv_core::{Error, KeyRange, Result, Timestamp, TransactionClient, TransactionOptions};
+use tikv_core::{Error, KeyRange, Timestamp, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::{Latency, Sim};
 
-use crate::{Requests, WAY, calm, lock_on, two_phase, writing};
+use crate::{Requests, WAY, calm, lock_on, put, writing};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -19,12 +19,6 @@ fn safe_points(sim: &Sim) -> (Timestamp, Timestamp) {
         let state = cluster.pd().gc();
         (state.txn_safe_point.into(), state.gc_safe_point.into())
     })
-}
-
-async fn put(client: &TransactionClient, value: &'static str) -> Result<Timestamp> {
-    let txn = client.begin_with(two_phase()).await?;
-    txn.put("k", value).await?;
-    Ok(txn.commit().await?.commit_ts.expect("it has written"))
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! What clients do in situations that are made on purpose, one subject a file. Nearly all of it happens
-//! in the simulator, in virtual time.
+//! What clients do in situations that are made on purpose, one subject a file. Nearly all of it
+//! happens in the simulator, in virtual time.
 
 mod closing;
 mod commits;
@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::{
-    ProtocolConfig, Result, Transaction, TransactionClient, TransactionOptions, codec,
+    ProtocolConfig, Result, Timestamp, Transaction, TransactionClient, TransactionOptions, codec,
 };
 use tikv_mock::Failure;
 use tikv_mock::cluster::ClusterState;
@@ -132,6 +132,13 @@ async fn writing(client: &TransactionClient, keys: &[&str]) -> Result<Transactio
         txn.put(*key, "1").await?;
     }
     Ok(txn)
+}
+
+/// Commits a value of the key `k` in two phases.
+async fn put(client: &TransactionClient, value: &'static str) -> Result<Timestamp> {
+    let txn = client.begin_with(two_phase()).await?;
+    txn.put("k", value).await?;
+    Ok(txn.commit().await?.commit_ts.expect("it has written"))
 }
 
 /// Splits the region of the first key at all keys, without a heartbeat to PD.

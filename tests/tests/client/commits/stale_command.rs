@@ -5,19 +5,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::TransactionOptions;
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::region::errors::stale_command;
 use tikv_mock::cluster::region::{RegionId, StoreId};
 use tikv_mock::cluster::store::{CrashKind, CrashPoint};
 use tikv_mock::sim::{Sim, Simulation};
 
-/// Only the commit of its primary commits the transaction.
-fn two_phase() -> TransactionOptions {
-    TransactionOptions::optimistic()
-        .async_commit(false)
-        .one_pc(false)
-}
+use crate::two_phase;
 
 /// Has every request of this name called stale, and commits with less patience than that takes.
 async fn commit_under(sim: &Sim, command: &'static str) -> tikv_core::Error {

@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv_core::error::{Feature, Unsupported};
-use tikv_core::{Error, Result, Timestamp, TransactionClient};
+use tikv_core::{Error, Result};
 use tikv_mock::sim::Sim;
 
-use crate::two_phase;
+use crate::put;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -30,12 +30,6 @@ fn refusal<T: Debug>(result: Result<T>, feature: Feature) -> Unsupported {
         Err(Error::Unsupported(unsupported)) if unsupported.feature == feature => *unsupported,
         other => panic!("{feature:?} was not refused: {other:?}"),
     }
-}
-
-async fn put(client: &TransactionClient, value: &'static str) -> Result<Timestamp> {
-    let txn = client.begin_with(two_phase()).await?;
-    txn.put("k", value).await?;
-    Ok(txn.commit().await?.commit_ts.expect("it has written"))
 }
 
 /// The numbers of requests that have arrived at servers, by name. It replaces the cluster's request hook.
