@@ -1,4 +1,4 @@
-//! What the transaction's buffer costs: writes, reads, scans, stages.
+//! The cost of the transaction's buffer: writes, reads, scans, stages.
 //!
 //! The shapes are those of client-go's `memdb_bench_test.go`: keys of 16 bytes and values of 128,
 //! in order and at random; keys with a shared prefix as a SQL table has them; long keys.

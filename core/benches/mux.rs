@@ -1,4 +1,4 @@
-//! What a request costs on its way through one connection, apart from sockets and wake-ups.
+//! The cost of a request on its way through one connection, apart from sockets and wake-ups.
 //!
 //! The first three groups are work of different tasks: the caller encodes its part, the stream's
 //! task writes and splits frames. The last one is what happens under the multiplexer's lock,

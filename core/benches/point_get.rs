@@ -1,5 +1,5 @@
-//! What the core itself costs: a point get of a cached region through an in-memory driver that
-//! answers by a function call.
+//! The cost of the core alone: a point get of a cached region through an in-memory driver that
+//! responds by a function call.
 
 use std::future::Future;
 use std::hint::black_box;
@@ -13,7 +13,7 @@ use tikv_core::wire::{Command, Response};
 use tikv_core::{ProtocolConfig, Timestamp, TransactionClient};
 use tikv_proto::{kvrpcpb, metapb, pdpb};
 
-/// Answers every action at once.
+/// Completes every action at once.
 #[derive(Default)]
 struct InMemory {
     /// Whether something has begun to sleep.
@@ -35,7 +35,7 @@ fn store() -> metapb::Store {
     }
 }
 
-fn answer(command: &Command) -> Response {
+fn respond(command: &Command) -> Response {
     match command {
         Command::Get(_) => Response::Get(kvrpcpb::GetResponse {
             value: "value".into(),
@@ -100,7 +100,7 @@ fn answer(command: &Command) -> Response {
 impl Driver for InMemory {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
         reply.complete(match action {
-            Action::Send(rpc) => Reply::response(Ok(answer(rpc.command))),
+            Action::Send(rpc) => Reply::response(Ok(respond(rpc.command))),
             Action::Timestamp(_) => Reply::Timestamp(Ok(Timestamp::new(1, 1))),
             _ => {
                 self.sleeps.store(true, Ordering::Relaxed);
@@ -143,7 +143,7 @@ fn point_get(c: &mut Criterion) {
     let driver = Arc::new(InMemory::default());
     let connecting = TransactionClient::connect_on(driver, "pd:1", ProtocolConfig::default());
     let client = block_on(connecting).expect("PD answers");
-    // Of the newest version nothing is remembered: each read is a request.
+    // Reads of the latest version are not cached: each one is a request.
     let snapshot = client.snapshot_at(Timestamp::MAX);
     assert_eq!(
         block_on(snapshot.get("key")).unwrap().as_deref(),
@@ -156,7 +156,7 @@ fn point_get(c: &mut Criterion) {
     });
     let command = Command::from(kvrpcpb::GetRequest::default());
     group.bench_function("the driver's share of it", |b| {
-        b.iter(|| answer(black_box(&command)));
+        b.iter(|| respond(black_box(&command)));
     });
     group.finish();
 }

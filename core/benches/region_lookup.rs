@@ -1,10 +1,14 @@
-//! What it costs to find the region of a key, and to take in a split.
+//! The cost of finding the region of a key, with a `BTreeMap` as the baseline, and of a split.
 //!
 //! Keys are those of a SQL table (`t`, table id, `_r`, row id), in few large tables and in many
-//! small ones, and short ones. Every look-up is of another key, drawn evenly from the whole cache.
+//! small ones, and short ones. Every lookup is of another key, drawn evenly from the whole cache.
 
+use std::collections::BTreeMap;
 use std::hint::black_box;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::{Arc, RwLock};
 
+use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, criterion_group, criterion_main};
 use oorandom::Rand64;
 use tikv_core::Key;
@@ -41,11 +45,11 @@ impl Shape {
                 return &buf[..8];
             }
         };
-        let (table, place) = (region / per_table, region % per_table);
+        let (table, index) = (region / per_table, region % per_table);
         buf[0] = b't';
         buf[1..9].copy_from_slice(&((table + 100) | SIGN).to_be_bytes());
         buf[9..11].copy_from_slice(b"_r");
-        buf[11..].copy_from_slice(&((place * ROWS_PER_REGION + row) | SIGN).to_be_bytes());
+        buf[11..].copy_from_slice(&((index * ROWS_PER_REGION + row) | SIGN).to_be_bytes());
         buf
     }
 
@@ -56,11 +60,30 @@ impl Shape {
     }
 }
 
-fn lookup(c: &mut Criterion) {
-    let mut group = c.benchmark_group("region_lookup");
+/// The baseline: the end of each region by its start, behind a lock and an `Arc` as in the cache.
+/// It does less than the cache, which also checks the region's TTL.
+fn btree_map(cuts: &[Key]) -> impl Fn(&[u8]) -> bool + use<> {
+    let bytes = |key: &Key| Bytes::copy_from_slice(key);
+    let entry = |index: usize| {
+        (
+            bytes(&cuts[index]),
+            Arc::new(cuts.get(index + 1).map(bytes)),
+        )
+    };
+    let map = RwLock::new((0..cuts.len()).map(entry).collect::<BTreeMap<_, _>>());
+    move |key: &[u8]| {
+        let map = map.read().unwrap();
+        let found = map.range::<[u8], _>((Unbounded, Included(key))).next_back();
+        let end = found.map(|(_, end)| Arc::clone(end));
+        end.is_some_and(|end| Option::as_ref(&end).is_none_or(|end| key < &end[..]))
+    }
+}
+
+fn bench_lookups<F: Fn(&[u8]) -> bool>(c: &mut Criterion, name: &str, build: fn(&[Key]) -> F) {
+    let mut group = c.benchmark_group(name);
     for (name, shape) in Shape::ALL {
         for regions in SIZES {
-            let table = RegionTable::new(&shape.cuts(regions));
+            let is_cached = build(&shape.cuts(regions));
             let mut rng = Rand64::new(7);
             let mut buf = [0; 19];
             group.bench_function(BenchmarkId::new(name, regions), |b| {
@@ -68,12 +91,20 @@ fn lookup(c: &mut Criterion) {
                     let drawn = rng.rand_u64();
                     let region = ((u128::from(drawn) * u128::from(regions)) >> 64) as u64;
                     let key = shape.key(region, drawn % ROWS_PER_REGION, regions, &mut buf);
-                    assert!(table.lookup(black_box(key)));
+                    assert!(is_cached(black_box(key)));
                 });
             });
         }
     }
     group.finish();
+}
+
+fn lookup(c: &mut Criterion) {
+    bench_lookups(c, "region_lookup", |cuts| {
+        let table = RegionTable::new(cuts);
+        move |key: &[u8]| table.lookup(key)
+    });
+    bench_lookups(c, "region_lookup_btree_map", btree_map);
 }
 
 fn split(c: &mut Criterion) {

@@ -1,4 +1,11 @@
-use super::*;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use super::backoffer::*;
+use crate::base::error::{Error, Locked, Result, TransportError};
+use crate::base::random::Random;
+use crate::base::time::Instant;
+use crate::base::wait_reason::{BackoffKind, Why};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -1,20 +1,21 @@
-//! Locks as the standard library has them, without poisoning: nothing in this crate leaves data half
-//! changed when it panics. Tests count how often they are taken.
+//! The standard library's locks without poisoning, and a shared counter.
+//!
+//! Nothing in this crate leaves data half changed when it panics.
 
 use std::fmt;
-use std::sync::{Mutex as StdMutex, PoisonError, RwLock as StdRwLock};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex as StdMutex, PoisonError, RwLock as StdRwLock};
 pub(crate) use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 
 #[derive(Default)]
-pub(crate) struct Mutex<T>(StdMutex<T>, Counter);
+pub(crate) struct Mutex<T>(StdMutex<T>);
 
 impl<T> Mutex<T> {
     pub(crate) const fn new(value: T) -> Self {
-        Mutex(StdMutex::new(value), Counter::new())
+        Mutex(StdMutex::new(value))
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
-        self.1.count();
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -30,20 +31,18 @@ impl<T: fmt::Debug> fmt::Debug for Mutex<T> {
 }
 
 #[derive(Default)]
-pub(crate) struct RwLock<T>(StdRwLock<T>, Counter);
+pub(crate) struct RwLock<T>(StdRwLock<T>);
 
 impl<T> RwLock<T> {
     pub(crate) const fn new(value: T) -> Self {
-        RwLock(StdRwLock::new(value), Counter::new())
+        RwLock(StdRwLock::new(value))
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.1.count();
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, T> {
-        self.1.count();
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -54,65 +53,34 @@ impl<T: fmt::Debug> fmt::Debug for RwLock<T> {
     }
 }
 
-#[cfg(not(test))]
-#[derive(Default)]
-struct Counter;
+/// A count of tasks, requests or bytes in progress. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Gauge(Arc<AtomicUsize>);
 
-#[cfg(not(test))]
-impl Counter {
-    const fn new() -> Self {
-        Counter
+/// A part of a [`Gauge`], which is subtracted when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Counted(Gauge, usize);
+
+impl Gauge {
+    pub(crate) fn count(&self) -> usize {
+        self.0.load(Relaxed)
     }
 
-    fn count(&self) {}
+    pub(crate) fn add(&self, amount: usize) -> Counted {
+        self.0.fetch_add(amount, Relaxed);
+        Counted(self.clone(), amount)
+    }
+
+    /// Adds one, unless the count has reached `limit`.
+    pub(crate) fn try_increment(&self, limit: usize) -> Option<Counted> {
+        let increment = |count| (count < limit).then(|| count + 1);
+        self.0.fetch_update(Relaxed, Relaxed, increment).ok()?;
+        Some(Counted(self.clone(), 1))
+    }
 }
 
-#[cfg(test)]
-use counted::Counter;
-
-#[cfg(test)]
-pub(crate) mod counted {
-    use std::cell::Cell;
-    use std::sync::atomic::{AtomicU8, Ordering};
-
-    thread_local! {
-        static THREAD: Cell<u8> = const { Cell::new(NO_THREAD) };
-        static TAKEN: Cell<Locks> = const { Cell::new(Locks { all: 0, shared: 0 }) };
-    }
-
-    const NO_THREAD: u8 = 0;
-
-    /// How often locks were taken.
-    #[derive(Clone, Copy, Default)]
-    pub(crate) struct Locks {
-        pub(crate) all: usize,
-        /// Of locks that another thread has taken, too.
-        pub(crate) shared: usize,
-    }
-
-    /// One bit for each thread that has taken a lock.
-    #[derive(Default)]
-    pub(super) struct Counter(AtomicU8);
-
-    impl Counter {
-        pub(super) const fn new() -> Self {
-            Counter(AtomicU8::new(NO_THREAD))
-        }
-
-        pub(super) fn count(&self) {
-            let (thread, mut taken) = (THREAD.get(), TAKEN.get());
-            taken.all += 1;
-            taken.shared += usize::from(self.0.fetch_or(thread, Ordering::Relaxed) & !thread != 0);
-            TAKEN.set(taken);
-        }
-    }
-
-    /// The locks that `act` takes, counted as those of thread number `thread`, which is below 8.
-    pub(crate) fn locks_taken(thread: usize, act: impl FnOnce()) -> Locks {
-        THREAD.set(1 << thread);
-        TAKEN.take();
-        act();
-        THREAD.set(NO_THREAD);
-        TAKEN.take()
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(self.1, Relaxed);
     }
 }

@@ -11,12 +11,12 @@ use super::StoreMonitor;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Feature, Result};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Instant;
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
 use crate::driver::io::Io;
 use crate::pd::is_final;
+use crate::plant;
 use crate::wire::command::Command;
 
 impl StoreMonitor {
@@ -51,11 +51,13 @@ impl StoreMonitor {
     }
 
     fn may_lack(&self, feature: Feature) -> bool {
-        let is_skipped = feature == Feature::SharedLocks && planted(Bug::SharedLockToOldStore);
-        self.table.missing().contains(feature) && !is_skipped
+        plant!(SharedLockToOldStore =>
+            feature != Feature::SharedLocks && self.table.missing().contains(feature));
+        self.table.missing().contains(feature)
     }
 
-    /// Lists the stores before it refuses: the last one may have been upgraded or removed since the last list.
+    /// Lists the stores before refusing: the last old one may have been upgraded or removed since
+    /// the last list.
     fn list_and_require<'a>(
         self: &'a Arc<Self>,
         call: &'a Call<'_>,
@@ -83,7 +85,10 @@ impl StoreMonitor {
     pub(crate) async fn list_once(self: &Arc<Self>, io: &Io<'_>) -> Result<Instant> {
         let stores = self.clone();
         let list = self.lists.join(io, "list_stores", (), async move |io| {
-            let (mut call, requested_at) = (Call::new(&io, &stores.call_options, 0), io.now());
+            let (mut call, requested_at) = (
+                Call::new(&io, &stores.call_options, budget::UNLIMITED),
+                io.now(),
+            );
             let listed = stores.pd.stores_once(&mut call).await?;
             stores.resolve(&io, stores.table.update(&listed)).await;
             Ok(requested_at)

@@ -1,17 +1,17 @@
-//! What a client knows of its cluster, and how it finds out more.
+//! The client's view of its cluster, and the loads from PD that keep it current.
 //!
-//! | file | holds |
+//! | file | contents |
 //! |---|---|
-//! | `regions` | which region holds a key |
-//! | `stores` | addresses of stores, and whether they respond |
-//! | `features` | whether all stores have a feature |
+//! | `region_loader` | locating regions, from the cache or from PD |
+//! | `store_monitor` | resolving and probing stores |
+//! | `features` | the check that all stores have a feature |
 //! | `preflight` | the checks before each request to a store |
-//! | `oracle` | timestamps |
-//! | `safe_timestamps` | up to which time all replicas are complete |
-//! | `resource_groups` | request units, and who waits for them |
+//! | `oracle` | timestamps, and estimates of PD's clock |
+//! | `safe_timestamps` | the timestamp up to which all replicas are complete |
+//! | `resource_control` | the request units of resource groups |
 //! | `background` | the work that closing waits for, and its limits |
 //!
-//! Each asks PD when it must, once for all callers that need the same. (client-go: `KVStore`)
+//! Concurrent callers that need the same data share one load. (client-go: `KVStore`)
 
 mod background;
 mod features;
@@ -27,10 +27,11 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::call::{CallOptions, PendingCalls};
+use crate::base::sync::Gauge;
+use crate::call::CallOptions;
 use crate::pd::PdClient;
 
-pub(crate) use background::{Background, BackgroundTask, Counted};
+pub(crate) use background::{Background, BackgroundTask};
 pub(crate) use oracle::TimestampSource;
 pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
 pub(crate) use resource_control::controller::ResourceGroups;
@@ -49,13 +50,13 @@ pub(crate) struct Cluster {
     pub(crate) resource_groups: Arc<ResourceGroups>,
     pub(crate) background: Arc<Background>,
     /// The lock requests that are kept open after they have timed out.
-    pub(crate) late_requests: PendingCalls,
-    /// Whether a store has shown that it keeps the TTLs of raw values.
-    pub(crate) keeps_ttls: AtomicBool,
+    pub(crate) late_requests: Gauge,
+    /// Whether a store has confirmed that it supports TTLs for raw values.
+    pub(crate) supports_ttl: AtomicBool,
 }
 
 impl Cluster {
-    /// The cluster of this PD, which knows the client's keyspace already.
+    /// Creates the cluster of `pd`, which must have loaded the client's keyspace.
     pub(crate) fn new(pd: Arc<PdClient>, call_options: Arc<CallOptions>) -> Self {
         let stores = Arc::new(StoreMonitor::new(pd.clone(), call_options.clone()));
         let safe_timestamps = SafeTimestamps::new(stores.clone(), call_options.clone());
@@ -69,8 +70,8 @@ impl Cluster {
             )),
             resource_groups: Arc::new(ResourceGroups::new(pd.clone(), call_options.clone())),
             background: Arc::new(Background::new(&call_options.config)),
-            late_requests: PendingCalls::default(),
-            keeps_ttls: AtomicBool::new(false),
+            late_requests: Gauge::default(),
+            supports_ttl: AtomicBool::new(false),
             pd,
             stores,
             call_options,

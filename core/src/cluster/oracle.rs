@@ -1,11 +1,11 @@
-//! Timestamps: new ones from PD, and estimates by the newest that it granted.
+//! Timestamps: new ones from PD, and estimates of PD's clock from the newest one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::base::error::{Error, Result};
-use crate::base::sync::{Mutex, MutexGuard};
+use crate::base::sync::Mutex;
 use crate::base::time::{Instant, Timestamp};
 use crate::call::Call;
 use crate::pd::PdClient;
@@ -13,11 +13,11 @@ use crate::pd::PdClient;
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
     pd: Arc<PdClient>,
-    /// The newest timestamp that PD granted, and when it came.
+    /// The newest timestamp that PD granted, and its time of arrival.
     granted: Mutex<(Timestamp, Instant)>,
     /// The same timestamp, to be read without the lock.
     newest: AtomicU64,
-    /// PD's clock minus the driver's when it came, in microseconds and wrapping.
+    /// PD's clock minus the driver's at that time, in microseconds and wrapping.
     clock_offset: AtomicU64,
 }
 
@@ -31,10 +31,6 @@ impl TimestampSource {
         }
     }
 
-    fn granted(&self) -> MutexGuard<'_, (Timestamp, Instant)> {
-        self.granted.lock()
-    }
-
     fn newest(&self) -> Timestamp {
         self.newest.load(Ordering::Acquire).into()
     }
@@ -43,8 +39,8 @@ impl TimestampSource {
     ///
     /// # Errors
     ///
-    /// PD did not answer, or granted a timestamp that is not above all that it had granted before:
-    /// what has been read or written at those can't be relied on then.
+    /// PD did not respond, or granted a timestamp that is not above all earlier ones, which makes
+    /// reads and writes at those unreliable.
     pub(crate) async fn timestamp(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         let before = self.newest();
         let ts = self.pd.timestamp(call).await?;
@@ -55,7 +51,7 @@ impl TimestampSource {
         }
         // Another caller of the same batch may have recorded a newer one, and then the lock is not needed.
         if ts > self.newest()
-            && let mut granted = self.granted()
+            && let mut granted = self.granted.lock()
             && ts > granted.0
         {
             *granted = (ts, call.ended_at());
@@ -67,10 +63,10 @@ impl TimestampSource {
         Ok(ts)
     }
 
-    /// A timestamp that PD granted not long ago. The age of locks is measured by it: it lags, so
-    /// a lock may be found expired late, but never early. (client-go: `GetLowResolutionTimestamp`)
+    /// A recent timestamp, for the age of locks. It lags, so a lock may be found expired late, but
+    /// never early. (client-go: `GetLowResolutionTimestamp`)
     pub(crate) async fn low_resolution(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let (ts, at) = *self.granted();
+        let (ts, at) = *self.granted.lock();
         let interval = call.config().oracle.low_resolution_interval;
         if !ts.is_zero() && call.now().since(at) < interval {
             return Ok(ts);
@@ -83,13 +79,13 @@ impl TimestampSource {
         version <= self.newest()
     }
 
-    /// Checks that PD's time has reached `version`. What is read at a later one can still change: a
-    /// transaction that begins after the read may commit below it. And TiKV crashes if it learns of such a
-    /// version. (client-go: `ValidateReadTS`)
+    /// Checks that PD's time has reached `version`. A read at a later one is not repeatable: a
+    /// transaction that begins after the read may commit below it. TiKV also crashes if it receives
+    /// such a version. (client-go: `ValidateReadTS`)
     ///
     /// # Errors
     ///
-    /// It has not, or PD did not answer.
+    /// It has not, or PD did not respond.
     pub(crate) async fn check_reached(
         &self,
         call: &mut Call<'_>,
@@ -104,13 +100,14 @@ impl TimestampSource {
         }
     }
 
-    /// By how much the newest timestamp known lags behind PD's clock, if that goes as fast as the
+    /// The lag of the newest known timestamp behind PD's clock, if that runs as fast as the
     /// driver's.
     pub(crate) fn lag(&self, now: Instant) -> Duration {
-        now.since(self.granted().1)
+        now.since(self.granted.lock().1)
     }
 
-    /// How old a version is, by an estimate of PD's clock. Infinitely if nothing is known of that.
+    /// The age of a version by an estimate of PD's clock; `Duration::MAX` before the first
+    /// timestamp.
     pub(crate) fn age_of(&self, version: Timestamp, now: Instant) -> Duration {
         if self.newest().is_zero() {
             return Duration::MAX;
@@ -120,7 +117,8 @@ impl TimestampSource {
         pd_time.saturating_sub(Duration::from_millis(version.physical_ms()))
     }
 
-    /// How old a transaction is that began here at `began`. Its start timestamp may be older.
+    /// The age of a transaction that began in this client at `began`. Its start timestamp may be
+    /// older.
     pub(crate) fn txn_age(&self, start_ts: Timestamp, began: Instant, now: Instant) -> Duration {
         let here = now.since(began);
         match self.age_of(start_ts, now) {

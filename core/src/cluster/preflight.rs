@@ -1,4 +1,4 @@
-//! The checks before each attempt of a request that could stop a store, or that it would misread.
+//! The checks before each attempt of a request that could crash a store, or that it would misread.
 
 use std::sync::Arc;
 

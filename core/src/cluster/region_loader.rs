@@ -1,5 +1,5 @@
-//! Regions: look-ups answer from the cache and go to PD when they must, once for all callers that miss
-//! the same at the same time. (client-go: `RegionCache`)
+//! Locates regions: from the cache, or from PD with one load for all concurrent callers that miss
+//! the same region. (client-go: `RegionCache`)
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,7 +16,7 @@ use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
 use crate::base::keyspace::KeyCodec;
-use crate::base::sync::Mutex;
+use crate::base::sync::{Gauge, Mutex};
 use crate::base::time::Instant;
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::{Call, CallOptions};
@@ -30,17 +30,17 @@ use crate::task::shared_load::{Loads, grace_period};
 use crate::task::singleflight::Dropped;
 use crate::telemetry::metrics::Measure;
 
-/// How many regions are asked for at once (client-go: `defaultRegionsPerBatch`).
+/// The most regions per request (client-go: `defaultRegionsPerBatch`).
 const PAGE: usize = 128;
-/// For how many keys regions are asked for at once. Several may be in one region.
+/// The most keys whose regions are requested at once. Several may be in one region.
 const KEYS_PER_SCAN: usize = 1024;
-/// Among how many keys those are looked for. All would be looked at again after each load.
+/// The most keys that are searched for those. Otherwise all would be searched after each load.
 const KEYS_PER_LOOK: usize = 16 * KEYS_PER_SCAN;
-/// For how many ranges regions are asked for at once (client-go: `16 * defaultRegionsPerBatch`).
+/// The most ranges per request (client-go: `16 * defaultRegionsPerBatch`).
 const RANGES_PER_SCAN: usize = 2048;
-/// How many loads go on after their last waiter has left.
+/// The most loads that continue after their last waiter has left.
 const UNATTENDED_LOADS_MAX: usize = 32;
-/// How many regions that can still be used are loaded again at the same time.
+/// The most concurrent reloads of regions that are still usable.
 const RELOADS_MAX: usize = 256;
 
 /// The regions of a cluster.
@@ -51,22 +51,21 @@ pub(crate) struct RegionLoader {
     codec: KeyCodec,
     call_options: Arc<CallOptions>,
     loads: Arc<Loads<LoadOf, Result<Arc<CachedRegion>>>>,
-    /// Each reload in flight holds a clone.
-    reloads: Arc<()>,
-    /// Up to where the cache has been swept.
+    reloads: Gauge,
+    /// The cursor of the cache sweep.
     swept: Mutex<Key>,
 }
 
-/// What a region is loaded for; equal ones are loaded once.
+/// The identity of a load; concurrent equal ones are shared.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LoadOf {
-    /// A part of the keys about which nothing usable is known.
+    /// Keys without a usable cached region.
     Part(RegionQuery),
-    /// The region that replaced one that must not be used any more.
+    /// The region that replaced an expired or invalid one.
     Successor(RegionVerId),
 }
 
-/// Which region.
+/// The region to load.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RegionQuery {
     /// The one that holds a key.
@@ -84,22 +83,22 @@ pub(crate) struct RangePart {
     pub(crate) regions: usize,
 }
 
-/// Regions that PD named.
+/// One page of regions from PD.
 struct RegionPage {
-    /// Those that can be used.
+    /// The usable ones.
     regions: Vec<Arc<CachedRegion>>,
-    /// How many there are.
+    /// The number of all of them.
     count: usize,
-    /// Where the last one ends, `None` being the end of all keys.
+    /// The end of the last one; `None` is the end of all keys.
     end: Option<Key>,
 }
 
-/// One end of a range: the region there is asked first.
+/// The key by which a region is located: the start or the end of a range.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LookupKey<'a> {
     /// The region that holds this key.
     At(&'a Key),
-    /// The region in which a range ends that ends before this key; the last region for `None`.
+    /// The last region of a range with this exclusive end; the last of all regions for `None`.
     Before(Option<&'a Key>),
 }
 
@@ -119,7 +118,7 @@ impl RegionLoader {
             cache: RegionCache::new(ttl),
             codec: pd.codec(),
             loads: Loads::new(&call_options.config, UNATTENDED_LOADS_MAX),
-            reloads: Arc::default(),
+            reloads: Gauge::default(),
             pd,
             stores,
             call_options,
@@ -127,27 +126,27 @@ impl RegionLoader {
         }
     }
 
-    /// How the client's keys are stored.
+    /// The encoding of the client's keys.
     pub(crate) fn codec(&self) -> KeyCodec {
         self.codec
     }
 
-    /// The region at a place.
+    /// Locates the region of a key.
     pub(crate) async fn locate(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        place: LookupKey<'_>,
+        at: LookupKey<'_>,
     ) -> Result<Arc<CachedRegion>> {
-        // How old a region may be is no matter of how long the call has waited.
-        match self.lookup(place, call.ended_at()) {
+        // The time of the call's last action is exact enough for the region's TTL.
+        match self.lookup(at, call.ended_at()) {
             Lookup::Hit(region) => Ok(region),
-            // Rare, and its future is large: the callers' stays small without it.
-            found => boxed(self.locate_anew(call, place, found)).await,
+            // Rare, and its future is large: boxing keeps the callers' futures small.
+            found => boxed(self.locate_anew(call, at, found)).await,
         }
     }
 
-    fn lookup(&self, place: LookupKey<'_>, now: Instant) -> Lookup {
-        match place {
+    fn lookup(&self, at: LookupKey<'_>, now: Instant) -> Lookup {
+        match at {
             LookupKey::At(key) => self.cache.lookup(key, now),
             LookupKey::Before(end) => self.cache.lookup_end(end.map(|end| &**end), now),
         }
@@ -156,10 +155,10 @@ impl RegionLoader {
     async fn locate_anew(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        place: LookupKey<'_>,
+        at: LookupKey<'_>,
         mut found: Lookup,
     ) -> Result<Arc<CachedRegion>> {
-        let wanted = match place {
+        let wanted = match at {
             LookupKey::At(key) => RegionQuery::Holding(key.clone()),
             LookupKey::Before(end) => RegionQuery::Ending(end.cloned()),
         };
@@ -171,7 +170,7 @@ impl RegionLoader {
                     region
                 }
                 Lookup::Miss(reason) => {
-                    let dead = match place {
+                    let dead = match at {
                         LookupKey::At(key) => self.cache.covering(key),
                         LookupKey::Before(_) => None,
                     };
@@ -186,14 +185,14 @@ impl RegionLoader {
                     loaded?
                 }
             };
-            // After a split, a shared load may return the region beside the one that is wanted. And PD
-            // is asked twice for the end of a range: a split or a merge may come in between.
-            let is_there = match place {
+            // After a split, a shared load may return a neighbour of the wanted region. And the end
+            // of a range takes two requests to PD, with perhaps a split or a merge in between.
+            let is_there = match at {
                 LookupKey::At(key) => region.contains(key),
                 LookupKey::Before(end) => region.contains_by_end(end.map(|end| &**end)),
             };
-            // A region that is older than the cached one was not put in. A store refuses it, and may name
-            // the current one. It is asked, but not without a pause.
+            // A region that is older than the cached one was not inserted. It is tried after a
+            // backoff: the store rejects it, and may name the current one.
             let is_current = self.cache.get(region.ver_id()).is_some();
             if is_there && is_current {
                 return Ok(region);
@@ -205,25 +204,24 @@ impl RegionLoader {
             // It may have been invalidated since, because its store is lost.
             let cause = region.loss().unwrap_or_else(unusable);
             call.back_off(BackoffKind::RegionMiss, cause).await?;
-            found = self.lookup(place, call.now());
+            found = self.lookup(at, call.now());
             if is_there && matches!(found, Lookup::Miss(_)) {
                 return Ok(region);
             }
         }
     }
 
-    /// Loads a region again that may be used until then, so that nobody waits for PD.
+    /// Reloads a region in the background. It stays in use until then, so no request waits for PD.
     fn reload_later(
         self: &Arc<Self>,
         io: &Io<'_>,
         wanted: RegionQuery,
         region: &Arc<CachedRegion>,
     ) {
-        let counted = self.reloads.clone();
-        if Arc::strong_count(&counted) - 1 > RELOADS_MAX {
-            // A later look-up tries again.
+        let Some(counted) = self.reloads.try_increment(RELOADS_MAX) else {
+            // A later lookup tries again.
             return region.set_flag(Flag::DelayedReady);
-        }
+        };
         let (regions, old) = (self.clone(), region.clone());
         io.spawn("reload_region", move |io| async move {
             let _counted = counted;
@@ -274,14 +272,14 @@ impl RegionLoader {
         wanted: RegionQuery,
     ) -> impl Future<Output = Result<Result<Arc<CachedRegion>>, Dropped>> + use<> {
         let regions = self.clone();
-        // A follower could return the very region that a store has just refused.
-        let asks_follower =
+        // A follower could return the very region that a store has just rejected.
+        let uses_follower =
             self.call_options.config.pd.follower_reads && matches!(of, LoadOf::Part(_));
         // Several callers wait for the load, so it has a budget of its own; the caller's deadline
         // bounds only the caller's wait.
         self.loads.join(io, "load_region", of, async move |io| {
             let mut call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
-            if asks_follower
+            if uses_follower
                 && let RegionQuery::Holding(key) = &wanted
                 && let Some(region) = regions.load_from_follower(&call, key).await
             {
@@ -306,7 +304,7 @@ impl RegionLoader {
                 RegionQuery::Holding(key) => self.pd.region_by_key(call, key, false).await?,
                 RegionQuery::WithBuckets(key) => {
                     let mut found = self.pd.region_by_key(call, key, true).await?;
-                    // PD knows of none: that is remembered, too.
+                    // An empty value records that PD has none.
                     found.buckets.get_or_insert_default();
                     found
                 }
@@ -330,7 +328,7 @@ impl RegionLoader {
         }
     }
 
-    /// Loads a region from one of PD's followers. `None`: the leader has to be asked.
+    /// Loads a region from one of PD's followers. `None`: query the leader instead.
     async fn load_from_follower(&self, call: &Call<'_>, key: &Key) -> Option<Arc<CachedRegion>> {
         let found = self.decode(self.pd.region_from_follower(call, key).await?)?;
         let mode = InsertMode {
@@ -361,7 +359,7 @@ impl RegionLoader {
         Ok(inserted)
     }
 
-    /// Asks PD about the stores of regions that are not known yet.
+    /// Resolves the unknown stores of regions.
     async fn resolve_stores(&self, call: &Call<'_>, regions: &[RegionData]) -> Result<()> {
         let table = &self.stores.table;
         let unknown = regions
@@ -377,8 +375,8 @@ impl RegionLoader {
         resolved.map_err(|error| error.or_last(|| self.pd.loss()))
     }
 
-    /// What PD said of a region, with the bounds that callers know. The range may be empty: such a region
-    /// holds none of the caller's keys. `None` if it lies outside of the keyspace.
+    /// Decodes the bounds of a region to the caller's keys. The range may be empty: such a region
+    /// holds none of the caller's keys. `None` if it lies outside the keyspace.
     fn decode(&self, found: PdRegion) -> Option<RegionData> {
         let codec = self.codec;
         // In the cache, a slice would keep the whole response in memory.
@@ -394,13 +392,12 @@ impl RegionLoader {
             meta: found.region,
             leader: found.leader,
             down: found.down,
-
             buckets: found.buckets.map(buckets),
         })
     }
 
-    /// A store refused a request that was made for older buckets, and named the current ones.
-    /// (client-go: `OnBucketVersionNotMatch`)
+    /// Caches the current buckets from a `BucketVersionNotMatch` error. (client-go:
+    /// `OnBucketVersionNotMatch`)
     pub(crate) fn on_bucket_version_not_match(
         &self,
         region: &CachedRegion,
@@ -411,9 +408,9 @@ impl RegionLoader {
         region.update_buckets(Arc::new(Buckets::new(version, keys)));
     }
 
-    /// A store answered that a region has buckets of this version. If they are newer than those that are
-    /// cached, they are loaded in the background, once for all who noticed.
-    /// (client-go: `UpdateBucketsIfNeeded`)
+    /// Loads a region's buckets in the background if `latest`, the version in a store's response,
+    /// is newer than the cached one. Concurrent callers share the load. (client-go:
+    /// `UpdateBucketsIfNeeded`)
     pub(crate) fn refresh_buckets(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -482,13 +479,12 @@ impl RegionLoader {
         self.cache.covering(key)
     }
 
-    /// Looks at the next few regions of the cache and throws out those that are of no more use.
-    /// Done whenever one is loaded.
+    /// Evicts the expired ones among the next few regions of the cache. Runs after each load.
     fn sweep(&self, now: Instant) {
         self.sweep_next(GC_REGIONS, now);
     }
 
-    /// As [`sweep`](Self::sweep), from time to time: regions that are to be loaded again are noticed here.
+    /// As [`sweep`](Self::sweep), periodically and for more regions. This advances pending reloads.
     pub(crate) fn sweep_many(&self, now: Instant) {
         self.sweep_next(10 * GC_REGIONS, now);
     }
@@ -499,14 +495,14 @@ impl RegionLoader {
         *swept = next;
     }
 
-    /// Sorted keys by region: each region with the places of its keys.
+    /// Groups sorted keys by region: each region with the indexes of its keys.
     pub(crate) async fn group<K: AsRef<[u8]>>(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         keys: &[K],
     ) -> Result<SmallVec<[(Arc<CachedRegion>, Range<usize>); 1]>> {
         let mut groups = SmallVec::new();
-        // Before the second place, no region was missing.
+        // Before index `looked`, no region was missing.
         let (mut done, mut looked) = (0, 0);
         loop {
             let cached = self.cache.group(&keys[done..], call.now());
@@ -517,15 +513,15 @@ impl RegionLoader {
                 return Ok(groups);
             };
             done += missing;
-            // The first one is loaded together with other callers; if more are missing, those of all
-            // other keys at once.
+            // The first missing region is a shared load; those of the other keys are loaded in one
+            // batch.
             let key = Key::from(keys[done].as_ref());
             let region = self.locate(call, LookupKey::At(&key)).await?;
             let held = keys[done..].iter();
             let end = done + held.take_while(|key| region.contains(key.as_ref())).count();
             groups.push((region, done..end));
             done = end;
-            // Each region that is to be loaded again leads here, also if none is missing.
+            // A region that is due for a reload leads here, too, even if none is missing.
             if done >= looked {
                 let end = keys.len().min(done + KEYS_PER_LOOK);
                 let missing = self.missing(&keys[done..end], call.now());
@@ -537,9 +533,10 @@ impl RegionLoader {
         }
     }
 
-    /// Ranges that hold keys of regions that are not cached: not all, but those of the first one.
+    /// One range for each key without a valid cached region, or for an even sample of
+    /// [`KEYS_PER_SCAN`] of them.
     fn missing<K: AsRef<[u8]>>(&self, keys: &[K], now: Instant) -> Vec<KeyRange> {
-        // A region that is to be loaded again can be used until then.
+        // A region that is due for a reload is used until then.
         let is_missing = |key: &&K| match self.cache.covering(key.as_ref()) {
             Some(region) => !region.is_valid(now),
             None => true,
@@ -593,8 +590,8 @@ impl RegionLoader {
         }
     }
 
-    /// The part of a range that lies in its first regions, `limit` at most, and what comes after it. PD is
-    /// asked, and the regions are cached. (client-go: `BatchLoadRegionsFromKey`)
+    /// Splits a range into the part in its first `limit` regions and the rest. Always queries PD,
+    /// and caches the regions. (client-go: `BatchLoadRegionsFromKey`)
     pub(crate) async fn first_part(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -613,8 +610,7 @@ impl RegionLoader {
         Ok((RangePart { range, regions }, rest))
     }
 
-    /// The region that was found as `ver_id` must not be used any more.
-    /// (client-go: `InvalidateCachedRegion`)
+    /// Invalidates the cached region with this id and epoch. (client-go: `InvalidateCachedRegion`)
     pub(crate) fn invalidate(&self, ver_id: RegionVerId, now: Instant) {
         if let Some(region) = self.cache.get(ver_id) {
             region.invalidate(InvalidReason::Other, now);
@@ -656,8 +652,8 @@ impl RegionLoader {
         })
     }
 
-    /// Loads the first regions of sorted, disjoint ranges, `limit` at most. Those that they replace are
-    /// not invalidated: requests under way go on.
+    /// Loads the first regions of sorted, disjoint ranges, `limit` at most. The regions that they
+    /// replace are not invalidated: requests in flight continue.
     async fn load_page(
         &self,
         call: &mut Call<'_>,
@@ -691,7 +687,7 @@ impl RegionLoader {
             let (mut regions, mut count) = (Vec::new(), 0);
             for data in found.into_iter().filter(|data| !data.range.is_empty()) {
                 count += 1;
-                // A region that can't be built is loaded when it is asked for.
+                // A region that can't be built is loaded when it is needed.
                 let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
                 regions.extend(inserted.map(|inserted| inserted.region().clone()));
             }
@@ -704,14 +700,14 @@ impl RegionLoader {
         }
     }
 
-    /// A store refused the epoch of `old` and named the regions that are there now. Returns whether one of them
-    /// replaces it.
+    /// Caches the current regions from an `EpochNotMatch` error for `old`. Returns whether one of
+    /// them replaces it.
     pub(crate) fn on_epoch_not_match(
         &self,
         io: &Io<'_>,
         old: &Arc<CachedRegion>,
         current: &[metapb::Region],
-        answered_by: u64,
+        from_store: u64,
     ) -> bool {
         let data = |region: &metapb::Region| RegionData {
             range: KeyRange::from_wire(region.start_key.clone(), region.end_key.clone()),
@@ -728,7 +724,7 @@ impl RegionLoader {
         self.stores.resolve_later(io, unknown);
         let cached = self
             .cache
-            .on_epoch_not_match(old, current, answered_by, table, io.now());
+            .on_epoch_not_match(old, current, from_store, table, io.now());
         let overlaps =
             |region: &Arc<CachedRegion>| !region.range().intersect(old.range()).is_empty();
         cached.iter().any(overlaps)

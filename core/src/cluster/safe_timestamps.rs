@@ -1,7 +1,7 @@
-//! Up to which time the replicas on the stores are complete: what each store says of its own, and the least
-//! of them. (client-go: `KVStore.updateSafeTS`)
+//! The safe timestamp of each store, up to which its replicas are complete, and their minimum.
+//! (client-go: `KVStore.updateSafeTS`)
 //!
-//! PD collects the same figures, but hands them out over HTTP only, which drivers do not speak.
+//! PD collects the same values, but serves them over HTTP only, which drivers do not support.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,14 +23,14 @@ use crate::routing::store::{Engine, StoreEntry};
 use crate::task::shared_load::Loads;
 use crate::wire::command::{Command, Response};
 
-/// How long the answers of the stores are used (client-go: `safeTSUpdateInterval`).
+/// The time for which the stores' responses are cached (client-go: `safeTSUpdateInterval`).
 const TTL: Duration = Duration::from_secs(2);
-/// How long a store may take to answer.
+/// The timeout of the request to a store.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The label that says where a store is (client-go: `DCLabelKey`).
+/// The label with the zone of a store (client-go: `DCLabelKey`).
 const ZONE: &str = "zone";
 
-/// The safe timestamps of all stores, as they were said not long ago.
+/// The cached safe timestamps of all stores.
 pub(crate) struct SafeTimestamps {
     stores: Arc<StoreMonitor>,
     call_options: Arc<CallOptions>,
@@ -40,18 +40,18 @@ pub(crate) struct SafeTimestamps {
 
 #[derive(Default)]
 struct KnownSafeTimestamps {
-    /// When the stores were asked last.
+    /// The time of the last refresh.
     at: Option<Instant>,
     stores: BTreeMap<u64, StoreSafeTs>,
-    /// The stores to ask while PD is down.
+    /// The stores to query while PD is down.
     listed: Vec<metapb::Store>,
 }
 
-/// How far the replicas on one store are complete.
+/// The safe timestamp of one store.
 #[derive(Clone, Debug, PartialEq)]
 struct StoreSafeTs {
     zone: Option<String>,
-    /// Zero if the store has no replica that is. An error if the store has never answered.
+    /// Zero if no replica has one. An error if the store has never responded.
     safe_ts: Result<Timestamp>,
 }
 
@@ -65,31 +65,31 @@ impl SafeTimestamps {
         }
     }
 
-    /// The least of the stores in a zone, or of all stores.
+    /// The minimum of the stores in a zone, or of all stores.
     ///
     /// # Errors
     ///
-    /// One of them has never answered, or there is none.
+    /// One of them has never responded, or there is none.
     pub(crate) async fn least(
         self: &Arc<Self>,
         call: &Call<'_>,
         zone: Option<&str>,
     ) -> Result<Timestamp> {
-        let asked_at = self.known.lock().at;
-        if asked_at.is_none_or(|at| call.now().since(at) >= TTL) {
+        let queried_at = self.known.lock().at;
+        if queried_at.is_none_or(|at| call.now().since(at) >= TTL) {
             let this = self.clone();
             let work = move |io: Arc<Io<'static>>| async move { this.refresh(&io).await };
             let refresh = self.refreshes.join(call.io(), "safe_timestamps", (), work);
-            let refreshed = call.wait(Why::Response, refresh).await;
-            // What was complete still is: without news, the last answers are used.
-            if asked_at.is_none() {
-                refreshed???;
+            let refreshed = call.wait(Why::Response, async { refresh.await? }).await;
+            // A safe timestamp stays safe: if the refresh fails, the cached ones are used.
+            if queried_at.is_none() {
+                refreshed??;
             }
         }
         least(self.known.lock().stores.values(), zone)
     }
 
-    /// Asks all stores.
+    /// Queries all stores.
     async fn refresh(&self, io: &Io<'_>) -> Result<()> {
         let is_first = self.known.lock().at.is_none();
         let mut call = Call::new(io, &self.call_options, budget::LOCATE_MS);
@@ -102,16 +102,16 @@ impl SafeTimestamps {
         };
         // These have no data.
         listed.retain(|store| self.store(store).engine() != Engine::TiflashCompute);
-        let answers = join_all(listed.iter().map(|store| self.ask(io, store))).await;
+        let responses = join_all(listed.iter().map(|store| self.query_store(io, store))).await;
 
         let mut known = self.known.lock();
         let mut before = std::mem::take(&mut known.stores);
-        for (store, answer) in listed.iter().zip(answers) {
+        for (store, response) in listed.iter().zip(responses) {
             let zone = store.labels.iter().find(|label| label.key == ZONE);
             let known_ts = before.remove(&store.id).map(|known| known.safe_ts);
             let progress = StoreSafeTs {
                 zone: zone.map(|label| label.value.clone()),
-                safe_ts: newest(known_ts, answer),
+                safe_ts: newest(known_ts, response),
             };
             known.stores.insert(store.id, progress);
         }
@@ -123,21 +123,21 @@ impl SafeTimestamps {
         self.stores.table.get_or_add(listed.id)
     }
 
-    async fn ask(&self, io: &Io<'_>, store: &metapb::Store) -> Result<Timestamp> {
+    async fn query_store(&self, io: &Io<'_>, store: &metapb::Store) -> Result<Timestamp> {
         let known = self.store(store);
         let endpoint = match known.endpoint() {
             Some(endpoint) if known.engine() == Engine::Tikv => endpoint,
-            // TiFlash answers this where it takes part in Raft.
+            // TiFlash serves this request at its Raft address.
             _ => Endpoint::store(store.id, store.peer_address.as_str()),
         };
         // Without bounds: all replicas of the store that have keys of the client's keyspace.
         let command = Command::GetStoreSafeTs(kvrpcpb::StoreSafeTsRequest {
             key_range: Some(kvrpcpb::KeyRange::default()),
         });
-        let mut call = Call::new(io, &self.call_options, 0);
+        let mut call = Call::new(io, &self.call_options, budget::UNLIMITED);
         let deadline = io.now() + TIMEOUT;
-        let answer = self.stores.send(&mut call, &endpoint, command, deadline);
-        match answer.await {
+        let response = self.stores.send(&mut call, &endpoint, command, deadline);
+        match response.await {
             Ok(Response::GetStoreSafeTs(reply)) if reply.safe_ts == u64::MAX => Ok(Timestamp::ZERO),
             Ok(Response::GetStoreSafeTs(reply)) => Ok(reply.safe_ts.into()),
             Ok(other) => Err(Error::protocol(format!(
@@ -154,16 +154,16 @@ impl SafeTimestamps {
     }
 }
 
-/// What is known of a store after an answer. It never goes back.
-fn newest(known: Option<Result<Timestamp>>, answer: Result<Timestamp>) -> Result<Timestamp> {
-    match (known, answer) {
-        (Some(Ok(known)), Ok(answer)) => Ok(known.max(answer)),
+/// The safe timestamp of a store after a response. It never decreases.
+fn newest(known: Option<Result<Timestamp>>, response: Result<Timestamp>) -> Result<Timestamp> {
+    match (known, response) {
+        (Some(Ok(known)), Ok(response)) => Ok(known.max(response)),
         (Some(Ok(known)), Err(_)) => Ok(known),
-        (Some(Err(_)) | None, answer) => answer,
+        (Some(Err(_)) | None, response) => response,
     }
 }
 
-/// The least of the stores in a zone, or of all. Those that say zero have no replica that counts; if all do,
+/// The minimum of the stores in a zone, or of all. Stores that report zero are ignored; if all do,
 /// the result is zero.
 fn least<'a>(
     stores: impl Iterator<Item = &'a StoreSafeTs>,

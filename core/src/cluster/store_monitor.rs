@@ -1,5 +1,5 @@
-//! Stores: where PD says they are, and whether they respond. A store that does not is watched for its
-//! return. (client-go: `storeCache`, `Store.requestLiveness`, `startHealthCheckLoopIfNeeded`)
+//! Resolves stores with PD and checks their liveness. An unreachable store is probed until it
+//! recovers. (client-go: `storeCache`, `Store.requestLiveness`, `startHealthCheckLoopIfNeeded`)
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,20 +20,20 @@ use crate::driver::io::Io;
 use crate::pd::PdClient;
 use crate::routing::store::{Liveness, Probed, ResolveState, StoreEntry, StoreTable};
 use crate::task::shared_load::Loads;
-use crate::task::singleflight::{Dropped, Flights};
+use crate::task::singleflight::Flights;
 use crate::telemetry::event::Event;
 use crate::wire::command::{Command, HealthCheckRequest, Response, ServingStatus};
 use crate::wire::context::{AttemptContext, RequestContext};
 
-/// How soon a store that does not answer is probed again. The pause doubles: a store that merely
+/// The first delay between probes of an unreachable store. It doubles, so a store that only
 /// restarts is found again soon.
-const WATCH_PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The longest pause (client-go: always so long).
-const WATCH_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long a store may take to answer when it is asked for its health.
+const PROBE_DELAY_MIN: Duration = Duration::from_millis(100);
+/// The longest delay (client-go: always this long).
+const PROBE_DELAY_MAX: Duration = Duration::from_secs(1);
+/// The timeout of a request for health feedback.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
-/// After so many probes PD is asked where the store is: in a container, it may have restarted with another
-/// address. (client-go: 30)
+/// The number of probes after which a store is resolved again: in a container, it may have
+/// restarted with another address. (client-go: 30)
 const PROBES_PER_RECHECK: u32 = 5;
 
 /// The stores of a cluster.
@@ -59,28 +59,29 @@ impl StoreMonitor {
         }
     }
 
-    /// Asks PD about stores, all at once. What can't be found out now is left for the next time.
+    /// Resolves stores concurrently. Failures are left for the next time.
     pub(crate) async fn resolve(self: &Arc<Self>, io: &Io<'_>, ids: Vec<u64>) {
         join_all(ids.into_iter().map(|id| self.resolve_one(io, id))).await;
     }
 
-    /// Starts to ask PD about a store, unless that is in flight. The future waits for the result.
+    /// Starts to resolve a store, unless that is in flight. The future waits for the result.
     fn resolve_one(
         self: &Arc<Self>,
         io: &Io<'_>,
         id: u64,
-    ) -> impl Future<Output = Result<Result<()>, Dropped>> + use<> {
+    ) -> impl Future<Output = Result<()>> + use<> {
         let stores = self.clone();
-        self.loads.join(io, "load_store", id, async move |io| {
+        let load = self.loads.join(io, "load_store", id, async move |io| {
             let mut call = Call::new(&io, &stores.call_options, budget::LOCATE_MS);
             let found = stores.pd.store(&mut call, id).await?;
             stores.table.resolve(id, found.as_ref());
             Ok(())
-        })
+        });
+        async { load.await? }
     }
 
-    /// Asks PD for all stores. Those that are not listed any more are asked about one by one, since only
-    /// then it is certain that they were removed.
+    /// Lists all stores. Known ones that are not listed are resolved one by one, since only that
+    /// confirms their removal.
     pub(crate) async fn list(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<metapb::Store>> {
         let listed = self.pd.stores(call).await?;
         let missing = self.table.update(&listed);
@@ -88,7 +89,7 @@ impl StoreMonitor {
         Ok(listed)
     }
 
-    /// Compares the health of the stores and lists them, again and again until the client is closed or
+    /// Periodically compares the health of the stores and lists them, until the client is closed or
     /// dropped. So new addresses and labels are known before a request fails. (client-go:
     /// `checkAndUpdateStoreHealthStatus`, `refreshStoreList`, and a call for each store every 15 s)
     pub(crate) fn keep_current(
@@ -107,35 +108,35 @@ impl StoreMonitor {
                     return;
                 };
                 for store in stores.table.compare_health(io.now()) {
-                    stores.ask_for_health(&io, store);
+                    stores.request_health_feedback(&io, store);
                 }
                 each_round(io.now());
-                let mut call = Call::new(&io, &stores.call_options, 0);
+                let mut call = Call::new(&io, &stores.call_options, budget::UNLIMITED);
                 call = call.with_deadline(Some(io.now() + interval));
-                // Without an answer the next round asks again.
+                // After a failure the next round tries again.
                 let _ = stores.list(&mut call).await;
             }
         });
     }
 
-    /// Asks a slow store for its health, without waiting for the answer. That comes with a slow score, and
-    /// tells by itself whether the store still takes long.
-    fn ask_for_health(self: &Arc<Self>, io: &Io<'_>, store: Arc<StoreEntry>) {
+    /// Requests health feedback from a slow store in the background. The response has a slow score,
+    /// and its latency shows whether the store is still slow.
+    fn request_health_feedback(self: &Arc<Self>, io: &Io<'_>, store: Arc<StoreEntry>) {
         let stores = self.clone();
         io.spawn("ask_for_health", move |io| async move {
             let Some(endpoint) = store.endpoint() else {
                 return;
             };
             let command = GetHealthFeedbackRequest::default().into();
-            let mut call = Call::new(&io, &stores.call_options, 0);
+            let mut call = Call::new(&io, &stores.call_options, budget::UNLIMITED);
             let deadline = io.now() + HEALTH_TIMEOUT;
             let _ = stores.send(&mut call, &endpoint, command, deadline).await;
             let now = call.ended_at();
-            store.health().on_asked(now.since(io.began()), now);
+            store.health().on_probe(now.since(io.began()), now);
         });
     }
 
-    /// Where requests to a store go.
+    /// The endpoint of a store, resolved if necessary.
     ///
     /// # Errors
     ///
@@ -147,10 +148,10 @@ impl StoreMonitor {
     ) -> Result<Arc<Endpoint>> {
         let store = self.table.get_or_add(id);
         if store.endpoint().is_none() {
-            let resolved = call.wait(Why::Response, self.resolve_one(call.io(), id));
-            resolved
-                .await
-                .map_err(|error| error.or_last(|| self.pd.loss()))???;
+            let resolved = call
+                .wait(Why::Response, self.resolve_one(call.io(), id))
+                .await;
+            resolved.map_err(|error| error.or_last(|| self.pd.loss()))??;
         }
         store.endpoint().ok_or_else(|| Error::Pd {
             call: "GetStore",
@@ -165,7 +166,7 @@ impl StoreMonitor {
     ///
     /// # Errors
     ///
-    /// No response came, or none that can be used.
+    /// There was no response, or an unusable one.
     pub(crate) async fn send(
         &self,
         call: &mut Call<'_>,
@@ -181,7 +182,7 @@ impl StoreMonitor {
         Ok(response)
     }
 
-    /// As [`send`](Self::send), for a request that is answered by a stream.
+    /// As [`send`](Self::send), for a request with a stream of responses.
     ///
     /// # Errors
     ///
@@ -206,7 +207,7 @@ impl StoreMonitor {
         })))
     }
 
-    /// A request to a store as the store gets it.
+    /// Adds the keyspace prefixes and the context to a request.
     fn prepare(&self, call: &Call<'_>, mut command: Command) -> (Command, Option<RequestContext>) {
         command.add_prefixes(self.pd.codec());
         let attempt = AttemptContext {
@@ -220,25 +221,25 @@ impl StoreMonitor {
         (command, context)
     }
 
-    /// Asks PD about stores without waiting for the answer.
+    /// Resolves stores in the background.
     pub(crate) fn resolve_later(self: &Arc<Self>, io: &Io<'_>, ids: Vec<u64>) {
         for id in ids {
             drop(self.resolve_one(io, id));
         }
     }
 
-    /// Asks PD again about stores that may have moved, without waiting for the answer.
+    /// Resolves the stores that may have moved again, in the background.
     pub(crate) fn recheck_later(self: &Arc<Self>, io: &Io<'_>) {
         let doubtful = self.table.need_check();
         self.resolve_later(io, doubtful.iter().map(|store| store.id()).collect());
     }
 
-    /// Probes a store, and has it watched if it does not answer. Requests that fail at the same time
-    /// share one probe.
+    /// Probes a store, and starts to watch it if it is not reachable. Requests that fail at the
+    /// same time share one probe.
     pub(crate) async fn probe(self: &Arc<Self>, io: &Io<'_>, store: &Arc<StoreEntry>) -> Liveness {
         let (stores, of) = (self.clone(), store.clone());
         let probe = move |io: Io<'static>| async move {
-            let (found, cause) = stores.ask(&io, &of).await;
+            let (found, cause) = stores.check_health(&io, &of).await;
             match of.on_probed(found, cause, io.now()) {
                 Probed::AsKnown => {}
                 Probed::Lost(cause) => {
@@ -258,8 +259,8 @@ impl StoreMonitor {
         found.unwrap_or(Liveness::Unknown)
     }
 
-    /// How the store is and, if it does not answer, why not.
-    async fn ask(&self, io: &Io<'_>, store: &StoreEntry) -> (Liveness, Option<Error>) {
+    /// Sends a health check. Returns the liveness, and the cause of a failure.
+    async fn check_health(&self, io: &Io<'_>, store: &StoreEntry) -> (Liveness, Option<Error>) {
         let failed = |error: TransportError| Some(store.failure(error));
         let Some(endpoint) = store.endpoint() else {
             return (Liveness::Unreachable, None);
@@ -271,7 +272,7 @@ impl StoreMonitor {
             })
         };
         let command = Command::HealthCheck(HealthCheckRequest::default());
-        let mut call = Call::new(io, &self.call_options, 0);
+        let mut call = Call::new(io, &self.call_options, budget::UNLIMITED);
         let deadline = call.now() + call.config().stores.liveness_timeout;
         match call.send(Rpc::new(&endpoint, &command, deadline)).await {
             Ok(Response::HealthCheck(reply)) => match reply.status() {
@@ -281,7 +282,7 @@ impl StoreMonitor {
                 }
                 status @ ServingStatus::NotServing => (Liveness::Unreachable, not_serving(status)),
             },
-            // A server that answers at all can be reached.
+            // A server that responds at all is reachable.
             Err(error) if error.is_unimplemented() => (Liveness::Reachable, None),
             Ok(_) => (Liveness::Unreachable, None),
             Err(error) => (Liveness::Unreachable, failed(error)),
@@ -289,19 +290,19 @@ impl StoreMonitor {
     }
 }
 
-/// Probes a store again and again until it answers, is gone for good, or the client is dropped.
+/// Probes a store until it responds, it is removed, or the client is dropped.
 fn watch(stores: Weak<StoreMonitor>, io: &Io<'_>, store: Arc<StoreEntry>) {
     io.spawn("watch_store", move |io| async move {
         let mut probes: u32 = 0;
-        let mut pause = WATCH_PAUSE_MIN;
+        let mut delay = PROBE_DELAY_MIN;
         while !store.end_watch() {
-            io.sleep_until(io.now() + pause, Why::StoreProbe).await;
-            pause = (pause * 2).min(WATCH_PAUSE_MAX);
+            io.sleep_until(io.now() + delay, Why::StoreProbe).await;
+            delay = (delay * 2).min(PROBE_DELAY_MAX);
             probes += 1;
             let Some(stores) = stores.upgrade() else {
                 return;
             };
-            // It may have moved. Probes do not wait for the answer: PD may be down, too.
+            // It may have moved. Probes do not wait for the result: PD may be down, too.
             if probes.is_multiple_of(PROBES_PER_RECHECK)
                 || store.resolve_state() == ResolveState::NeedCheck
             {

@@ -184,14 +184,14 @@ fn batch_load_limit_ranges() {
     assert_eq!((found.len(), *most.lock(), *asked.lock()), (5, 2048, 5));
 }
 
-/// No look-up invalidates a region that is valid, and each replaces one that is not.
+/// No lookup invalidates a region that is valid, and each replaces one that is not.
 #[test]
 fn region_cache_valid_after_loading() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
     let (b, range) = (Key::from("b"), KeyRange::from("a".."e"));
-    let look_up = |way: usize| {
+    let lookup = |way: usize| {
         let mut call = Call::new(&io, &cluster.call_options, 1_000);
         let regions = &cluster.regions;
         driver.block_on(async {
@@ -225,13 +225,13 @@ fn region_cache_valid_after_loading() {
     };
     for way in 0..5 {
         let region = cached();
-        look_up(way);
+        lookup(way);
         assert!(
             region.is_valid(io.now()) && Arc::ptr_eq(&cached(), &region),
             "{way}"
         );
         region.invalidate(InvalidReason::Other, io.now());
-        look_up(way);
+        lookup(way);
         assert!(
             !region.is_valid(io.now()) && cached().is_valid(io.now()),
             "{way}"

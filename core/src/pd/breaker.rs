@@ -1,20 +1,21 @@
-//! Holds back requests about regions while PD is overloaded. Off unless it is configured.
+//! The circuit breaker: refuses region requests while PD is overloaded. Off unless it is
+//! configured.
 //!
 //! | state | requests | ends |
 //! |---|---|---|
 //! | closed | are sent | after each window: too many of its requests failed → open |
 //! | open | fail at once | after the cool-down → half-open |
-//! | half-open | a few are sent, the others fail at once | all of them succeeded → closed; one failed → open |
+//! | half-open | a few are sent, the others fail at once | all succeed → closed; one fails → open |
 //!
 //! A state ends with the first request after its time, so no timer is needed. (PD Go client: `circuitbreaker`;
 //! TiKV RFC 115)
 
-use super::rate_limit::RESOURCE_EXHAUSTED;
 use crate::base::config::CircuitBreaker;
 use crate::base::error::{Error, TransportError};
+use crate::base::grpc_code::{DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNAVAILABLE};
 use crate::base::time::Instant;
 
-/// The state, and what became of the requests in it.
+/// The state, and the results of the requests in it.
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
     phase: BreakerState,
@@ -83,7 +84,7 @@ impl Breaker {
         }
     }
 
-    /// A request that was admitted with this number has ended.
+    /// Records the result of a request that was admitted with this number.
     pub(super) fn on_result(&mut self, number: u64, is_overloaded: bool) {
         if number == self.number {
             match is_overloaded {
@@ -94,10 +95,8 @@ impl Breaker {
     }
 }
 
-/// Whether an error means that PD has too much to do.
+/// Whether an error means that PD is overloaded.
 pub(super) fn is_overload(error: &Error) -> bool {
-    const DEADLINE_EXCEEDED: u32 = 4;
-    const UNAVAILABLE: u32 = 14;
     let Error::Transport(failure) = error else {
         return false;
     };

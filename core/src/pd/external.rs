@@ -1,4 +1,4 @@
-//! Timestamps that PD keeps or computes, besides those that it grants one after the other.
+//! The external timestamp that PD stores, and the minimum timestamp that it computes.
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ impl PdClient {
         call: &mut Call<'_>,
     ) -> Result<Timestamp> {
         let request = pdpb::GetExternalTimestampRequest::default();
-        Ok(self.ask(call, request).await?.timestamp.into())
+        Ok(self.request(call, request).await?.timestamp.into())
     }
 
-    /// Keeps a timestamp for everybody. PD refuses one that is below the last, or in the future.
+    /// Stores a timestamp for all clients. PD refuses one that is below the last, or in the future.
     pub(crate) async fn set_external_timestamp(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -30,23 +30,23 @@ impl PdClient {
             timestamp: at.as_u64(),
             ..Default::default()
         };
-        match self.ask_unless_refused(call, request).await {
-            // It is set already, maybe by an earlier attempt whose answer was lost.
+        match self.request_unless_refused(call, request).await {
+            // It is set already, maybe by an earlier attempt whose response was lost.
             Err(Error::Pd { .. }) if self.external_timestamp(call).await? == at => Ok(()),
             set => set.map(drop),
         }
     }
 
-    /// The least of the timestamps that the groups of keyspaces have come to.
+    /// The minimum of the current timestamps of all keyspace groups.
     pub(crate) async fn min_timestamp(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
         loop {
-            let reply = self.ask(call, pdpb::GetMinTsRequest::default()).await?;
+            let reply = self.request(call, pdpb::GetMinTsRequest::default()).await?;
             let ts = reply.timestamp.unwrap_or_default();
             let [physical, logical] = [ts.physical, ts.logical].map(i64::unsigned_abs);
             if physical != 0 {
                 return Ok(Timestamp::new(physical, logical));
             }
-            // PD answers like this, without an error, if a keyspace group has not answered.
+            // PD returns zero, without an error, if a keyspace group has not responded.
             let cause = Error::Pd {
                 call: "GetMinTS",
                 message: "not all keyspace groups have a timestamp".into(),

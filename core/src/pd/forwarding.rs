@@ -1,6 +1,50 @@
-//! The requests that a member of PD can take for the leader. (PD: `unaryMiddleware`)
+//! Decides when requests go through another member because PD's leader is unreachable, and which
+//! requests can. (PD: `unaryMiddleware`)
 
+use std::sync::Arc;
+
+use crate::base::error::{Error, TransportError};
+use crate::base::grpc_code::UNAVAILABLE;
 use crate::wire::command::Command;
+
+/// The route to the leader that a member has named.
+pub(super) enum LeaderRoute<'a> {
+    Direct,
+    /// Through that member.
+    Forwarded,
+    /// The leader is unreachable with this error, and forwarding is off.
+    Lost(&'a Error),
+}
+
+/// Chooses the route. `unreachable` has the servers that were queried before that member in vain.
+pub(super) fn leader_route<'a>(
+    leader: Option<&Arc<str>>,
+    unreachable: &'a [(&Arc<str>, Error)],
+    may_forward: bool,
+) -> LeaderRoute<'a> {
+    match unreachable.iter().find(|(url, _)| leader == Some(url)) {
+        None => LeaderRoute::Direct,
+        Some(_) if may_forward => LeaderRoute::Forwarded,
+        Some((_, cause)) => LeaderRoute::Lost(cause),
+    }
+}
+
+/// Whether a request got no response from its server. A proxy reports that as `UNAVAILABLE`.
+pub(super) fn is_unreachable(error: &Error) -> bool {
+    let Error::Transport(failure) = error else {
+        return false;
+    };
+    matches!(
+        failure.error,
+        TransportError::Connect { .. }
+            | TransportError::Deadline { .. }
+            | TransportError::Broken { .. }
+            | TransportError::Status {
+                code: UNAVAILABLE,
+                ..
+            }
+    )
+}
 
 /// Whether a request that can't reach the leader may go to another member, with `pd-forwarded-host`.
 ///
@@ -9,13 +53,13 @@ use crate::wire::command::Command;
 pub(super) fn is_forwarded(command: &Command) -> bool {
     matches!(
         command,
-        // The member answers these itself.
+        // The member serves these itself.
         Command::GetMembers(_)
             | Command::GetClusterInfo(_)
             | Command::EtcdRange(_)
             | Command::LoadGlobalConfig(_)
             | Command::StoreGlobalConfig(_)
-            // The leader answers these.
+            // The leader serves these.
             | Command::AllocId(_)
             | Command::BatchScanRegions(_)
             | Command::GetRegion(_)

@@ -7,35 +7,28 @@ use tikv_proto::keyspacepb::{
     get_all_keyspaces_request, keyspace_meta,
 };
 
-use super::{PdClient, is_final, says};
+use super::{KeyspaceFound, PdClient, has_message, is_final};
 use crate::base::error::{Error, Result};
 use crate::base::keyspace::{ID_MAX, Keyspace};
 use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
 
-/// How many keyspaces are listed at a time. PD reads them in one etcd transaction, which takes 128 keys at most.
+/// The most keyspaces per request. PD reads them in one etcd transaction, which takes 128 keys at
+/// most.
 const PAGE: u32 = 100;
 /// The name of the keyspace with the id 0.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
-/// PD's words for a keyspace that it does not have.
+/// PD's error message for a keyspace that it does not have.
 const MISSING: &str = "keyspace does not exist";
 
-/// A keyspace that can be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeyspaceFound {
-    pub(crate) id: u32,
-    pub(crate) name: String,
-    /// Whether it is configured to have its own safe points.
-    pub(super) has_own_gc: bool,
-}
-
 impl PdClient {
-    /// Looks up the keyspace of the client, and names regions by its keys from then on. If PD has not enabled a new
-    /// keyspace yet, this waits for it. By name, PD finds a keyspace only once its regions have been split.
+    /// Loads the keyspace of the client, whose prefix all later region lookups use. Waits if PD has
+    /// not enabled a new keyspace yet. By name, PD finds a keyspace only once its regions have been
+    /// split.
     ///
     /// # Errors
     ///
-    /// [`Error::KeyspaceNotFound`]; or the keyspace can't be used, or PD did not answer.
+    /// [`Error::KeyspaceNotFound`]; or the keyspace can't be used, or PD did not respond.
     pub(crate) async fn enter_keyspace(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -48,7 +41,7 @@ impl PdClient {
             };
             match judge(meta)? {
                 Some(found) => {
-                    // Nobody else does this.
+                    // This is the only writer.
                     let _ = self.keyspace.set(found.clone());
                     return Ok(found);
                 }
@@ -80,10 +73,10 @@ impl PdClient {
             name: name.to_string(),
             ..Default::default()
         };
-        let fails_for_good = |error: &Error| is_final(error) || says(error, MISSING);
-        match self.ask_until(call, request, fails_for_good).await {
+        let is_permanent = |error: &Error| is_final(error) || has_message(error, MISSING);
+        match self.request_until(call, request, is_permanent).await {
             Ok(reply) => Ok(reply.keyspace),
-            Err(error) if says(&error, MISSING) => Ok(None),
+            Err(error) if has_message(&error, MISSING) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -111,7 +104,8 @@ impl PdClient {
         Ok(all)
     }
 
-    /// Some keyspaces by id, from `start` on, and where the next ones begin, if there may be more.
+    /// One page of keyspaces from the id `start` on, and the start of the next page, if there may
+    /// be one.
     async fn list_keyspaces(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -123,7 +117,7 @@ impl PdClient {
             limit,
             ..Default::default()
         };
-        let page = self.ask(call, request).await?.keyspaces;
+        let page = self.request(call, request).await?.keyspaces;
         let last = page.last().filter(|_| page.len() >= limit as usize);
         let last = last.and_then(keyspace_id).filter(|last| *last >= start);
         let next = last.filter(|last| *last < ID_MAX).map(|last| last + 1);

@@ -1,20 +1,46 @@
-//! Look-ups of regions that share a request to PD. One request is under way at a time: a single look-up goes
-//! out at once, and those that come meanwhile go out together after it.
+//! Batches region lookups. One request to PD is in flight at a time: a single lookup is sent at
+//! once, and those that arrive meanwhile are sent together after it.
 //!
-//! Which look-ups are in which request, and which part of a response is whose, is decided here. Nothing here
-//! sends or waits. (PD Go client: `clients/router`)
+//! This file assigns lookups to requests, and parts of a response to lookups. Nothing here sends or
+//! waits. (PD Go client: `clients/router`)
 
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use tikv_proto::pdpb::{QueryRegionRequest, QueryRegionResponse};
+use tikv_proto::metapb;
+use tikv_proto::pdpb::{self, QueryRegionRequest, QueryRegionResponse};
 
-use super::PdRegion;
 use crate::base::error::{Error, Result};
 use crate::base::sync::Mutex;
 use crate::task::singleflight::Flight;
 
-/// Which region is looked up, by a key as PD has it.
+/// A region from PD, with its bounds in PD's encoding.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct PdRegion {
+    pub(crate) region: metapb::Region,
+    pub(crate) leader: Option<metapb::Peer>,
+    pub(crate) down: Vec<metapb::Peer>,
+    pub(crate) buckets: Option<metapb::Buckets>,
+}
+
+impl PdRegion {
+    /// Builds it from the fields of a response; `None` if there is no region.
+    pub(super) fn new(
+        region: Option<Box<metapb::Region>>,
+        leader: Option<metapb::Peer>,
+        down: Vec<pdpb::PeerStats>,
+        buckets: Option<Box<metapb::Buckets>>,
+    ) -> Option<Self> {
+        Some(PdRegion {
+            region: *region?,
+            leader: leader.filter(|leader| leader.id != 0),
+            down: down.into_iter().filter_map(|stats| stats.peer).collect(),
+            buckets: buckets.map(|buckets| *buckets),
+        })
+    }
+}
+
+/// A region lookup, with keys in PD's encoding.
 #[derive(Clone, Debug)]
 pub(super) enum Query {
     /// The one that holds the key.
@@ -25,24 +51,24 @@ pub(super) enum Query {
     Id(u64),
 }
 
-/// The look-ups of one client.
+/// The lookups of one client.
 #[derive(Default)]
 pub(super) struct Queries {
     last: Mutex<Weak<LookupBatch>>,
 }
 
-/// Look-ups that share a request.
+/// Lookups that share a request.
 pub(super) struct LookupBatch {
-    /// The response to the request before, which is to be waited for.
+    /// The response to the previous request, which this one waits for.
     pub(super) before: Option<BatchResponse>,
     /// `None` once it is sent.
     request: Mutex<Option<QueryRegionRequest>>,
-    pub(super) answer: BatchResponse,
+    pub(super) response: BatchResponse,
 }
 
 type BatchResponse = Arc<Flight<Result<Arc<QueryRegionResponse>>>>;
 
-/// Where a response says which region was found.
+/// The position of a lookup's result in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ResponseIndex {
     Key(usize),
@@ -51,7 +77,7 @@ pub(super) enum ResponseIndex {
 }
 
 impl Queries {
-    /// Adds a look-up to the request that is not sent yet, or to a new one. The caller has to send a new one,
+    /// Adds a lookup to the request that is not sent yet, or to a new one. The caller has to send a new one,
     /// for which the last value is `true`.
     pub(super) fn add(&self, query: Query) -> (Arc<LookupBatch>, ResponseIndex, bool) {
         let mut last = self.last.lock();
@@ -63,19 +89,19 @@ impl Queries {
             return (batch.clone(), put(request, query), false);
         }
         let mut request = QueryRegionRequest::default();
-        let place = put(&mut request, query);
+        let index = put(&mut request, query);
         let batch = Arc::new(LookupBatch {
-            before: before.map(|before| before.answer.clone()),
+            before: before.map(|before| before.response.clone()),
             request: Mutex::new(Some(request)),
-            answer: Arc::default(),
+            response: Arc::default(),
         });
         *last = Arc::downgrade(&batch);
-        (batch, place, true)
+        (batch, index, true)
     }
 }
 
 impl LookupBatch {
-    /// The request, which takes no more look-ups.
+    /// The request, which takes no more lookups.
     pub(super) fn take(&self) -> QueryRegionRequest {
         self.request.lock().take().unwrap_or_default()
     }
@@ -104,7 +130,7 @@ impl ResponseIndex {
     ///
     /// # Errors
     ///
-    /// The response leaves the look-up out.
+    /// The response leaves the lookup out.
     pub(super) fn region(self, response: &QueryRegionResponse) -> Result<Option<PdRegion>> {
         let id = match self {
             ResponseIndex::Key(index) => response.key_id_map.get(index),
@@ -119,11 +145,10 @@ impl ResponseIndex {
 /// The region with this id in a response.
 fn region_in(response: &QueryRegionResponse, id: u64) -> Option<PdRegion> {
     let found = response.regions_by_id.get(&id)?.clone();
-
     PdRegion::new(found.region, found.leader, found.down_peers, found.buckets)
 }
 
-/// The most look-ups in one request (PD Go client: `defaultMaxRouterRequestBatchSize`).
+/// The most lookups in one request (PD Go client: `defaultMaxRouterRequestBatchSize`).
 const BATCH_MAX: usize = 10_000;
 
 #[cfg(test)]
@@ -142,20 +167,23 @@ mod tests {
     #[test]
     fn look_ups_share_the_request_that_is_not_sent_yet() {
         let queries = Queries::default();
-        let (first, place, is_new) = queries.add(holding("a"));
-        assert!(is_new && first.before.is_none() && place == ResponseIndex::Key(0));
+        let (first, index, is_new) = queries.add(holding("a"));
+        assert!(is_new && first.before.is_none() && index == ResponseIndex::Key(0));
         assert_eq!(first.take().keys, ["a"]);
-        // The first one is under way.
-        let (second, place, is_new) = queries.add(holding("b"));
-        assert!(is_new && place == ResponseIndex::Key(0));
-        assert!(Arc::ptr_eq(second.before.as_ref().unwrap(), &first.answer));
+        // The first one is in flight.
+        let (second, index, is_new) = queries.add(holding("b"));
+        assert!(is_new && index == ResponseIndex::Key(0));
+        assert!(Arc::ptr_eq(
+            second.before.as_ref().unwrap(),
+            &first.response
+        ));
         for (query, expected) in [
             (Query::Before("c".into()), ResponseIndex::PrevKey(0)),
             (holding("d"), ResponseIndex::Key(1)),
             (Query::Before("e".into()), ResponseIndex::PrevKey(1)),
         ] {
-            let (batch, place, is_new) = queries.add(query);
-            assert!(Arc::ptr_eq(&batch, &second) && !is_new && place == expected);
+            let (batch, index, is_new) = queries.add(query);
+            assert!(Arc::ptr_eq(&batch, &second) && !is_new && index == expected);
         }
         let request = second.take();
         assert_eq!(
@@ -188,7 +216,7 @@ mod tests {
         let (full, ..) = queries.add(holding("a"));
         (1..BATCH_MAX).for_each(|_| assert!(!queries.add(holding("a")).2));
         let (next, _, is_new) = queries.add(holding("a"));
-        assert!(is_new && Arc::ptr_eq(next.before.as_ref().unwrap(), &full.answer));
+        assert!(is_new && Arc::ptr_eq(next.before.as_ref().unwrap(), &full.response));
     }
 
     #[test]
@@ -210,15 +238,15 @@ mod tests {
             regions_by_id: [found(7), found(8), (9, Default::default())].into(),
             ..Default::default()
         };
-        for (place, id) in [
+        for (index, id) in [
             (ResponseIndex::Key(0), Some(7)),
             (ResponseIndex::Key(1), None),
             (ResponseIndex::Key(2), Some(7)),
             (ResponseIndex::Key(3), None),
             (ResponseIndex::PrevKey(0), Some(8)),
         ] {
-            let found = place.region(&response).unwrap();
-            assert_eq!(found.map(|found| found.region.id), id, "{place:?}");
+            let found = index.region(&response).unwrap();
+            assert_eq!(found.map(|found| found.region.id), id, "{index:?}");
         }
         assert!(ResponseIndex::PrevKey(1).region(&response).is_err());
     }

@@ -1,7 +1,6 @@
-//! Who PD's members are, and which of them leads: a decision machine, fed with their own answers.
+//! The members of PD and their leader, as a state machine that is fed with their responses.
 //!
-//! No I/O and no clock. Who asks whom, and when, stands in `pd`.
-//! (PD Go client: `pdServiceDiscovery`)
+//! No I/O and no clock: `discovery` sends the requests. (PD Go client: `pdServiceDiscovery`)
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,10 +9,10 @@ use tikv_proto::pdpb;
 
 use crate::base::error::{Error, Result};
 
-/// What is known of PD.
+/// The known members of PD.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Members {
-    /// Zero until a member has told it.
+    /// Zero until a member has responded.
     cluster_id: u64,
     /// The members: the leader first, then in order of name, beginning with the one that forwards.
     urls: Vec<Arc<str>>,
@@ -74,7 +73,7 @@ impl Members {
         self.followers.get(index as usize).cloned()
     }
 
-    /// A follower has not answered. It is not chosen until the members are listed again.
+    /// Excludes a follower that has failed, until the members are listed again.
     pub(crate) fn skip_follower(&mut self, url: &Arc<str>) {
         self.followers.retain(|follower| follower != url);
     }
@@ -94,7 +93,7 @@ impl Members {
         !self.reached.contains(url) && !self.given.contains(url)
     }
 
-    /// A server has responded at this URL.
+    /// Records that a server has responded at this URL.
     pub(crate) fn on_reached(&mut self, url: &Arc<str>) {
         self.reached.insert(url.clone());
     }
@@ -104,7 +103,8 @@ impl Members {
         self.forwarder.as_ref()
     }
 
-    /// Sends requests through `url` until the members are listed again. It is asked first after the leader.
+    /// Sends requests through `url` until the members are listed again. It is queried first after
+    /// the leader.
     pub(crate) fn forward_through(&mut self, url: &Arc<str>) {
         self.forwarder = Some(url.clone());
         let followers = &mut self.urls[1..];
@@ -113,19 +113,20 @@ impl Members {
         }
     }
 
-    /// A request through `url` has failed. It is asked last, so that another follower takes over.
+    /// Moves `url` to the end after a request through it has failed, so that another follower takes
+    /// over.
     pub(crate) fn skip_forwarder(&mut self, url: &Arc<str>) {
         if self.urls.get(1) == Some(url) {
             self.urls[1..].rotate_left(1);
         }
     }
 
-    /// Takes in what the member at `from` says of all of them.
+    /// Applies the member list that the server at `from` returned.
     ///
     /// # Errors
     ///
     /// The member belongs to another cluster ([`Error::ClusterIdMismatch`], which is final), or
-    /// knows no leader (ask another).
+    /// knows no leader (try another).
     pub(crate) fn learn(
         &mut self,
         from: &Arc<str>,
@@ -172,8 +173,8 @@ impl Members {
         Ok(())
     }
 
-    /// A member's URL: the first that has the right scheme, else the first with the scheme put
-    /// right.
+    /// A member's URL: the first with the client's scheme, or else the first with its scheme
+    /// replaced.
     fn url_of(&self, member: &pdpb::Member) -> Option<Arc<str>> {
         let prefix = format!("{}://", self.scheme);
         let urls = &member.client_urls;
@@ -196,7 +197,7 @@ fn with_scheme(scheme: &str, endpoint: &str) -> Arc<str> {
     format!("{scheme}://{bare}").into()
 }
 
-/// Whether the words of an error mean that the asked member does not lead (any more).
+/// Whether an error message means that the member is not the leader.
 pub(crate) fn means_leader_changed(message: &str) -> bool {
     [
         "not leader",

@@ -1,4 +1,5 @@
-//! Look-ups of regions. Those of one client share requests (`queries`), and ranges are looked up together.
+//! Region lookups. Those of one client share requests (`lookup_batch`), and ranges are looked up
+//! together.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +9,16 @@ use tikv_proto::pdpb;
 
 use super::lookup_batch::{LookupBatch, Query};
 use super::{PdClient, PdRegion, is_final, read};
+use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
 use crate::driver::io::Io;
-use crate::task::singleflight::until;
+use crate::task::wait::until;
 
-/// Which member of PD is asked.
+/// The member of PD that gets a request.
 #[derive(Clone, Copy)]
 enum Member {
     Leader,
@@ -24,8 +26,8 @@ enum Member {
 }
 
 impl PdClient {
-    /// The region that holds a key. An answer without a region counts as a failure and is asked
-    /// for again: every key belongs to a region.
+    /// The region that holds a key. A response without a region is retried: every key belongs to
+    /// one.
     pub(crate) async fn region_by_key(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -100,8 +102,8 @@ impl PdClient {
         }
     }
 
-    /// PD finds a region by a key in it. No key is certain to be in the last region but the
-    /// largest one that can be; whatever is stored sorts below it.
+    /// PD finds a region only by a key in it, so this tries ever larger keys until the region has
+    /// no end.
     async fn last_region(self: &Arc<Self>, call: &mut Call<'_>) -> Result<PdRegion> {
         let mut largest = Bytes::from_static(&[0xFF; 64]);
         loop {
@@ -114,7 +116,7 @@ impl PdClient {
                 return Ok(found);
             }
             if found.region.end_key <= largest {
-                // Not the one that was asked for.
+                // PD returned another region than the key's.
                 call.back_off(BackoffKind::PdRpc, no_region()).await?;
             }
             largest = found.region.end_key.max(largest);
@@ -140,9 +142,9 @@ impl PdClient {
             let mut batched = None;
             // PD does not forward `QueryRegion`.
             if !self.support.lacks_query_region() && self.forwarder().is_none() {
-                let asked = self.query(call.io(), Member::Leader, query.clone());
-                let asked = call.wait(Why::Response, asked).await;
-                batched = Some(asked.map_err(|error| error.or_last(|| self.loss()))?);
+                let lookup = self.query(call.io(), Member::Leader, query.clone());
+                let lookup = call.wait(Why::Response, lookup).await;
+                batched = Some(lookup.map_err(|error| error.or_last(|| self.loss()))?);
             }
             let found = match batched {
                 None | Some(Err(Error::Unsupported(_))) => {
@@ -165,18 +167,18 @@ impl PdClient {
         to: Member,
         query: Query,
     ) -> Result<Option<PdRegion>> {
-        let (batch, place, is_new) = match to {
+        let (batch, index, is_new) = match to {
             Member::Leader => self.queries.add(query),
             Member::Follower => self.follower_queries.add(query),
         };
         if is_new {
             let (pd, batch) = (self.clone(), batch.clone());
-            let answer = batch.answer.clone();
-            answer.run(io, "query_regions", move |io| async move {
+            let response = batch.response.clone();
+            response.run(io, "query_regions", move |io| async move {
                 pd.send_queries(&io, to, &batch).await
             });
         }
-        place.region(&*batch.answer.wait().await??)
+        index.region(&*batch.response.wait().await??)
     }
 
     async fn send_queries(
@@ -186,32 +188,33 @@ impl PdClient {
         batch: &LookupBatch,
     ) -> Result<Arc<pdpb::QueryRegionResponse>> {
         if let Some(before) = &batch.before {
-            // Its result is for others. One that is lost must not hold up these.
-            let patience = io.now() + BEFORE_MAX;
-            let _ = until(io, Some(patience), Why::Response, before.wait()).await;
+            // Its result is for other callers. A lost request must not block this batch.
+            let deadline = io.now() + BEFORE_MAX;
+            let _ = until(io, Some(deadline), Why::Response, before.wait()).await;
         }
         // Each caller has a deadline of its own.
-        let mut call = Call::new(io, &self.call_options, 0).with_deadline(None);
+        let mut call = Call::new(io, &self.call_options, budget::UNLIMITED).with_deadline(None);
         let response = match to {
             Member::Leader => self.call_once(&mut call, batch.take()).await,
-            Member::Follower => self.ask_follower(&mut call, batch.take()).await,
+            Member::Follower => self.query_follower(&mut call, batch.take()).await,
         };
         response.map(Arc::new)
     }
 
-    async fn ask_follower(
+    async fn query_follower(
         &self,
         call: &mut Call<'_>,
         mut request: pdpb::QueryRegionRequest,
     ) -> Result<pdpb::QueryRegionResponse> {
         let url = self
             .members
-            .read(|members| members.follower(self.call_options.random().draw()));
+            .read()
+            .follower(self.call_options.random().draw());
         let url = url.ok_or_else(no_region)?;
         request.header = Some(self.header(self.cluster_id()));
         let sent = self.send_to_member(call, &url, request.into()).await;
         read::<pdpb::QueryRegionRequest>(
-            sent.inspect_err(|_| self.members.write(|members| members.skip_follower(&url)))?,
+            sent.inspect_err(|_| self.members.write().skip_follower(&url))?,
         )
     }
 
@@ -234,12 +237,12 @@ impl PdClient {
             limit: i32::try_from(limit).unwrap_or(i32::MAX),
             ..Default::default()
         };
-        let found = self.ask(call, request).await?.regions;
+        let found = self.request(call, request).await?.regions;
         Ok(found.into_iter().filter_map(region).collect())
     }
 }
 
-/// How long look-ups wait at most for the request before theirs.
+/// The longest wait of a batch for the previous request.
 const BEFORE_MAX: Duration = Duration::from_millis(100);
 
 fn no_region() -> Error {

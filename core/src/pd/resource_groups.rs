@@ -10,7 +10,7 @@ use tikv_proto::resource_manager::{
     keyspace_id_value,
 };
 
-use super::{PdClient, says};
+use super::{PdClient, has_message};
 use crate::base::error::{Error, Result};
 use crate::call::Call;
 use crate::wire::command::Command;
@@ -19,7 +19,7 @@ use crate::wire::command::Command;
 pub(crate) const DEFAULT_GROUP: &str = "default";
 
 impl PdClient {
-    /// Says which groups are meant: each keyspace has its own, and so has the cluster without one.
+    /// The scope of the groups: each keyspace has its own, and so has the cluster without one.
     fn groups_of(&self) -> Option<KeyspaceIdValue> {
         self.keyspace.get().map(|found| KeyspaceIdValue {
             keyspace: Some(keyspace_id_value::Keyspace::Value(found.id)),
@@ -35,7 +35,7 @@ impl PdClient {
             keyspace_id: self.groups_of(),
             ..Default::default()
         };
-        Ok(self.ask(call, request).await?.groups)
+        Ok(self.request(call, request).await?.groups)
     }
 
     /// Changes a group, or adds it.
@@ -70,7 +70,7 @@ impl PdClient {
             keyspace_id: self.groups_of(),
         };
         match self.send_checked(call, request.into()).await {
-            // PD says so of `default`, too, before a keyspace has other groups.
+            // PD reports `default` as missing, too, until a keyspace has other groups.
             Err(error) if is_missing_group(&error) && name != DEFAULT_GROUP => Ok(()),
             deleted => deleted.map(drop),
         }
@@ -98,7 +98,7 @@ impl PdClient {
             key: key.into(),
             ..Default::default()
         };
-        let found = self.ask(call, request).await?.kvs.into_iter().next();
+        let found = self.request(call, request).await?.kvs.into_iter().next();
         Ok(found.map(|it| it.value).unwrap_or_default())
     }
 }
@@ -106,5 +106,5 @@ impl PdClient {
 /// Whether a group does not exist, or its keyspace has none at all yet.
 fn is_missing_group(error: &Error) -> bool {
     const TEXTS: [&str; 2] = ["resource group does not exist", "keyspace does not exist"];
-    TEXTS.iter().any(|text| says(error, text))
+    TEXTS.iter().any(|text| has_message(error, text))
 }

@@ -10,14 +10,14 @@ use crate::base::error::{Error, Result};
 use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
 
-/// What PD calls the operator that scatters a region.
+/// The name of PD's operator that scatters a region.
 const SCATTER: &[u8] = b"scatter-region";
-/// PD's answer for a region with which it is not doing anything.
+/// PD's error message for a region without an operator.
 const NO_OPERATOR: &str = "Not Found";
 
 impl PdClient {
-    /// Has a region scattered, among the regions of `group` if that is not empty. PD leaves a region where
-    /// it is if it can't move it now.
+    /// Scatters a region, among the regions of `group` if that is not empty. PD leaves a region
+    /// where it is if it can't move it at that time.
     pub(crate) async fn scatter(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -29,7 +29,7 @@ impl PdClient {
             group: group.into(),
             ..Default::default()
         };
-        self.ask(call, request).await.map(drop)
+        self.request(call, request).await.map(drop)
     }
 
     /// Whether PD is still scattering a region.

@@ -4,11 +4,16 @@ use std::sync::{Arc, Mutex};
 
 use tikv_proto::{keyspacepb, metapb, pdpb, resource_manager};
 
+use super::errors::refusal;
 use super::*;
 use crate::base::config::ProtocolConfig;
-use crate::base::keyspace::Keyspace;
+use crate::base::error::{Error, TransportError};
+use crate::base::keyspace::{KeyMode, Keyspace};
+use crate::call::{Call, CallOptions};
 use crate::driver::Driver;
+use crate::driver::io::Io;
 use crate::driver::test_driver::TestDriver;
+use crate::wire::command::{Command, Response};
 
 fn pd() -> Arc<PdClient> {
     let endpoints = ["http://pd:1".to_owned()];
@@ -29,7 +34,8 @@ fn pd() -> Arc<PdClient> {
         ..Default::default()
     };
     pd.members
-        .write(|members| members.learn(&"http://pd:1".into(), &reply))
+        .write()
+        .learn(&"http://pd:1".into(), &reply)
         .unwrap();
     Arc::new(pd)
 }

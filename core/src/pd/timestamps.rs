@@ -1,12 +1,12 @@
 //! New timestamps: from PD's leader, or from the timestamp microservice while PD uses that.
 //!
-//! PD says which of the two it is, and a server of the microservice says which one is the primary of the client's
-//! keyspace group. Both are asked before the first timestamp, after each failure, and every few seconds: PD forwards
-//! requests to the microservice, but only to the default group.
-//! (PD Go client: `serviceModeKeeper`, `tsoServiceDiscovery`)
+//! PD reports which of the two applies, and a server of the microservice reports the primary of the
+//! client's keyspace group. Both are queried before the first timestamp, after each failure, and
+//! every few seconds: PD forwards requests to the microservice, but only to the default group. (PD
+//! Go client: `serviceModeKeeper`, `tsoServiceDiscovery`)
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tikv_proto::tsopb::{
@@ -15,59 +15,24 @@ use tikv_proto::tsopb::{
 };
 use tikv_proto::{pdpb, tsopb};
 
+use super::allocator::Allocator;
 use super::gc::NULL_KEYSPACE;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Advertiser, Error, Result};
-use crate::base::per_thread::ReadMostly;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
 use crate::driver::action::{TsoGroup, TsoRequest};
 use crate::driver::io::Io;
-use crate::task::singleflight::Flights;
 use crate::wire::command::{Command, Response};
 
-/// How long after it was asked PD is asked again who allocates timestamps (PD Go client:
-/// `serviceModeUpdateInterval`).
+/// The age at which the allocator is looked up again (PD Go client: `serviceModeUpdateInterval`).
 const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);
 
 /// The keyspace group of all clients without a keyspace, and of the stores.
 const DEFAULT_GROUP: u32 = 0;
-
-/// Who allocates timestamps, as far as known.
-#[derive(Default)]
-pub(super) struct Timestamps {
-    /// With the beginning of the look-up that found it. `None` before the first look-up.
-    allocator: ReadMostly<Option<(Allocator, Instant)>>,
-    look_ups: Arc<Flights<(), Result<Allocator>>>,
-    /// When the last look-up began, in nanoseconds on the driver's clock.
-    asked_at: AtomicU64,
-    /// The newest revision of the keyspace groups that a server has named. Servers that know only older ones
-    /// could name a group that the keyspace has left. Zero while there is no microservice.
-    revision: AtomicU64,
-    /// The newest timestamp of the default group, if the client is in another one.
-    of_default_group: AtomicU64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Allocator {
-    /// Whichever member leads PD, for a client without a keyspace.
-    PdLeader,
-    /// The member that has said that it allocates timestamps itself, for a client in a keyspace. Another member may
-    /// forward to the microservice.
-    Member(Arc<str>),
-    /// The primary of a keyspace group.
-    Primary(Arc<str>, TsoGroup),
-}
-
-impl Timestamps {
-    fn has_primary(&self) -> bool {
-        self.allocator
-            .read(|known| matches!(known, Some((Allocator::Primary(..), _))))
-    }
-}
 
 impl PdClient {
     /// A new timestamp.
@@ -86,7 +51,8 @@ impl PdClient {
                     return Err(mismatch);
                 }
             }
-            // It goes on without its future. Until it ends, the next attempt asks the same server.
+            // The lookup continues without its future. Until it ends, attempts go to the same
+            // server.
             drop(self.look_up_allocator(call.io()));
             call.back_off(BackoffKind::PdRpc, error).await?;
         }
@@ -96,9 +62,10 @@ impl PdClient {
     /// has a clock of its own.
     pub(crate) fn may_be_ahead_of_stores(&self, ts: Timestamp) -> bool {
         let timestamps = &self.timestamps;
-        let is_other_group = timestamps.allocator.read(|known| {
-            matches!(known, Some((Allocator::Primary(_, group), _)) if group.id != DEFAULT_GROUP)
-        });
+        let is_other_group = matches!(
+            &*timestamps.allocator.read(),
+            Some((Allocator::Primary(_, group), _)) if group.id != DEFAULT_GROUP
+        );
         is_other_group && ts.as_u64() > timestamps.of_default_group.load(Ordering::Relaxed)
     }
 
@@ -167,7 +134,7 @@ impl PdClient {
         let route = (&request.url, via.as_ref());
         let granted = granted.map_err(|error| self.failure(error, route, advertiser))?;
         if group.is_none() {
-            self.on_answer(call, &request.url, via.is_some());
+            self.on_response(call, &request.url, via.is_some());
         }
         if self.is_allocator_old(call) {
             self.on_reached(via.as_ref().unwrap_or(&request.url));
@@ -177,13 +144,13 @@ impl PdClient {
     }
 
     async fn allocator(self: &Arc<Self>, call: &Call<'_>) -> Result<Allocator> {
-        let known = self.timestamps.allocator.read(Clone::clone);
+        let known = self.timestamps.allocator.read().clone();
         if let Some((known, found_at)) = known {
             // By now, PD may forward to the microservice, whose default group does not have the keyspace.
             let is_doubtful = match &known {
                 Allocator::Member(url) => {
                     call.now() >= found_at + 2 * ALLOCATOR_MAX_AGE
-                        || self.members.read(|members| members.leader() != Some(url))
+                        || self.members.read().leader() != Some(url)
                 }
                 Allocator::PdLeader | Allocator::Primary(..) => false,
             };
@@ -191,34 +158,32 @@ impl PdClient {
                 return Ok(known);
             }
         }
-        let look_up = self.look_up_allocator(call.io());
-        let found = boxed(call.wait(Why::MemberRefresh, look_up)).await;
+        let lookup = self.look_up_allocator(call.io());
+        let found = boxed(call.wait(Why::MemberRefresh, lookup)).await;
         found.map_err(|error| error.or_last(|| self.loss()))?
     }
 
     fn is_allocator_old(&self, call: &Call<'_>) -> bool {
-        let asked_at = Instant::from_nanos(self.timestamps.asked_at.load(Ordering::Relaxed));
-        call.ended_at() >= asked_at + ALLOCATOR_MAX_AGE
+        let queried_at = Instant::from_nanos(self.timestamps.queried_at.load(Ordering::Relaxed));
+        call.ended_at() >= queried_at + ALLOCATOR_MAX_AGE
     }
 
-    /// Asks who allocates timestamps. One question is under way at a time. It goes on if the future is dropped;
-    /// if it fails, the allocator that is known remains in use.
+    /// Looks up the allocator, once for all concurrent callers. Continues if the future is dropped;
+    /// if it fails, the known allocator remains in use.
     fn look_up_allocator(
         self: &Arc<Self>,
         io: &Io<'_>,
     ) -> impl Future<Output = Result<Allocator>> + Send + use<> {
         let now = io.now();
-        let asked_at = &self.timestamps.asked_at;
-        asked_at.store(now.as_nanos(), Ordering::Relaxed);
+        let queried_at = &self.timestamps.queried_at;
+        queried_at.store(now.as_nanos(), Ordering::Relaxed);
         let pd = self.clone();
-        let look_ups = &self.timestamps.look_ups;
-        let found = look_ups.join(io, "timestamp_allocator", (), async move |io| {
+        let lookups = &self.timestamps.lookups;
+        let found = lookups.join(io, "timestamp_allocator", (), async move |io| {
             let found = pd
-                .find_allocator(&mut Call::new(&io, &pd.call_options, 0))
+                .find_allocator(&mut Call::new(&io, &pd.call_options, budget::UNLIMITED))
                 .await?;
-            pd.timestamps
-                .allocator
-                .write(|known| *known = Some((found.clone(), now)));
+            *pd.timestamps.allocator.write() = Some((found.clone(), now));
             Ok(found)
         });
         async { found.await? }
@@ -226,7 +191,7 @@ impl PdClient {
 
     async fn find_allocator(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Allocator> {
         let request = pdpb::GetClusterInfoRequest::default();
-        let asked = self.leader(call).await?;
+        let leader = self.leader(call).await?;
         let is_forwarded = self.forwarder().is_some();
         let info = self.call_once(call, request).await?;
         // If PD switches between the two by itself, only the leader knows that the microservice is in use. It would
@@ -242,7 +207,7 @@ impl PdClient {
             Some(pdpb::ServiceMode::PdSvcMode) => {
                 self.timestamps.revision.store(0, Ordering::Relaxed);
                 Ok(match self.codec().keyspace() {
-                    Some(_) => Allocator::Member(asked),
+                    Some(_) => Allocator::Member(leader),
                     None => Allocator::PdLeader,
                 })
             }
@@ -254,13 +219,13 @@ impl PdClient {
         }
     }
 
-    /// Asks the servers of the microservice for the primary of the client's group. Those that are not in the group
-    /// do not know it.
+    /// Queries the servers of the microservice for the primary of the client's group. Those that
+    /// are not in the group do not know it.
     async fn find_primary(&self, call: &mut Call<'_>, servers: &[String]) -> Result<Allocator> {
         let mut last = no_primary("no server of the timestamp microservice is known");
         for server in servers {
-            let url = self.members.read(|members| members.with_scheme(server));
-            match self.ask_for_primary(call, &url).await {
+            let url = self.members.read().with_scheme(server);
+            match self.query_primary(call, &url).await {
                 Err(Error::Closed) => return Err(Error::Closed),
                 Err(error) => last = error,
                 found => return found,
@@ -269,7 +234,7 @@ impl PdClient {
         Err(last)
     }
 
-    async fn ask_for_primary(&self, call: &mut Call<'_>, url: &Arc<str>) -> Result<Allocator> {
+    async fn query_primary(&self, call: &mut Call<'_>, url: &Arc<str>) -> Result<Allocator> {
         let keyspace_id = self.codec().keyspace().unwrap_or(NULL_KEYSPACE);
         let request = FindGroupByKeyspaceIdRequest {
             header: Some(RequestHeader {
@@ -293,7 +258,7 @@ impl PdClient {
         let (address, id) = primary(&reply)?;
         let revision = &self.timestamps.revision;
         revision.fetch_max(reply.mod_revision, Ordering::Relaxed);
-        let url = self.members.read(|members| members.with_scheme(address));
+        let url = self.members.read().with_scheme(address);
         Ok(Allocator::Primary(url, TsoGroup { id, keyspace_id }))
     }
 }

@@ -1,14 +1,15 @@
-//! Reaching a leader through another store, while this process can't connect to the leader's.
+//! Forwarding: reaches a leader through another store while this client can't connect to it.
 //! (client-go: `ReplicaSelectLeaderWithProxyStrategy`)
 
-use super::{ReplicaRead, Selector};
+use super::read_options::ReplicaRead;
+use super::selector::Selector;
 use crate::base::time::Instant;
 use crate::routing::store::Liveness;
 use crate::routing::{InvalidReason, ReplicaFlag};
 
 impl Selector<'_> {
-    /// Whether the leader must be asked through another store. If not, the next failure begins with the first
-    /// store again.
+    /// Whether requests to the leader must be forwarded. If not, the region's proxy is cleared, so
+    /// the next failure starts with the first store again.
     pub(super) fn is_cut_off(&self, leader: usize) -> bool {
         let store = &self.region.peers()[leader].store;
         let is_cut_off = store.liveness() != Liveness::Reachable
@@ -19,12 +20,12 @@ impl Selector<'_> {
         is_cut_off
     }
 
-    /// The store that forwarded the last request, or the first that this one has not tried. Without one the
-    /// request is over: the leader's store has failed, and the region has to be located again.
+    /// The store that forwarded the last request, or the first that this request has not tried. If
+    /// there is none, the leader's store counts as failed and the region is invalidated.
     pub(super) fn proxy_or_give_up(&self, now: Instant) -> Option<usize> {
-        let known = self.region.proxy_place();
-        let mut places = known.into_iter().chain(0..self.replicas.len());
-        let proxy = places.find(|place| self.is_proxy(*place));
+        let known = self.region.proxy_index();
+        let mut indexes = known.into_iter().chain(0..self.replicas.len());
+        let proxy = indexes.find(|index| self.is_proxy(*index));
         if proxy.is_none() {
             self.fail_store(self.region.leader_index(), now);
             self.region.invalidate(InvalidReason::Other, now);
@@ -32,15 +33,14 @@ impl Selector<'_> {
         proxy
     }
 
-    fn is_proxy(&self, place: usize) -> bool {
-        place != self.region.leader_index()
-            && self.replicas[place].attempts == 0
-            && self.region.peers()[place].store.liveness() == Liveness::Reachable
-            && !self.is_stale(place)
+    fn is_proxy(&self, index: usize) -> bool {
+        index != self.region.leader_index()
+            && self.replicas[index].attempts == 0
+            && self.region.peers()[index].store.liveness() == Liveness::Reachable
+            && !self.is_stale(index)
     }
 
-    /// Whether the next attempt can go through another store, after one failed that went straight to the
-    /// leader.
+    /// Whether the failed attempt went directly to the leader, and the next one can be forwarded.
     pub(super) fn can_forward(&self) -> bool {
         let leader = self.region.leader_index();
         self.options.forwarding
@@ -48,6 +48,6 @@ impl Selector<'_> {
             && self.replicas.len() > 1
             && self
                 .target
-                .is_some_and(|target| target.place == leader && target.proxy.is_none())
+                .is_some_and(|target| target.index == leader && target.proxy.is_none())
     }
 }

@@ -1,5 +1,4 @@
-//! The options of reads: which replicas they may go to, and how. Which options go together is
-//! decided here, before anything is sent.
+//! The options of reads, and the check of their combinations before any request is sent.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,16 +6,15 @@ use std::time::Duration;
 
 use tikv_proto::kvrpcpb::IsolationLevel;
 
-use super::SelectorOptions;
 use crate::base::error::{Error, Result};
 use crate::base::time::Timestamp;
 use crate::routing::store::Label;
 
-/// Which replicas of a region a read may go to (client-go: `kv.ReplicaReadType`).
+/// The replicas of a region that may serve a read (client-go: `kv.ReplicaReadType`).
 ///
-/// Whatever replica answers, a read of a version sees the same data: a follower or learner first asks
-/// its leader how far it has to be, which costs a round trip between stores. If the preferred
-/// replicas do not answer, others are asked. Writes always go to the leader.
+/// A read of a version returns the same data from every replica: a follower or learner first gets
+/// the read index from its leader, which costs a round trip between stores. If the preferred
+/// replicas do not respond, others are tried. Writes always go to the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ReplicaRead {
@@ -33,7 +31,7 @@ pub enum ReplicaRead {
     PreferLeader,
 }
 
-/// What a read does about transactions that are under way (client-go: `txnsnapshot.IsoLevel`).
+/// The isolation level of a read (client-go: `txnsnapshot.IsoLevel`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Isolation {
@@ -45,7 +43,7 @@ pub enum Isolation {
     /// reads of a key may differ.
     ReadCommitted,
     /// As `ReadCommitted`, but fails with [`Error::WriteConflict`] if the key is locked or has a
-    /// newer version. Only leaders can tell.
+    /// newer version. Only leaders can check this.
     ReadCommittedCheck,
 }
 
@@ -59,7 +57,7 @@ impl Isolation {
     }
 }
 
-/// How the replica of a read is chosen.
+/// The rule that chooses the [`ReplicaRead`] of a request.
 #[derive(Clone)]
 pub(crate) enum ReplicaChoice {
     Fixed(ReplicaRead),
@@ -82,7 +80,7 @@ impl fmt::Debug for ReplicaChoice {
     }
 }
 
-/// What the reads of a snapshot have in common.
+/// The options of all reads of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadOptions {
     pub(crate) replicas: ReplicaChoice,
@@ -124,7 +122,7 @@ impl ReadOptions {
         Err(Error::invalid_argument(wrong))
     }
 
-    /// Whether no option lets another replica than the leader answer.
+    /// Whether the options allow only the leader to serve reads.
     pub(crate) fn is_for_leaders(&self) -> bool {
         matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Leader))
             && !self.stale_read
@@ -143,8 +141,8 @@ impl ReadOptions {
         self.labels = labels.into_iter().map(label).collect();
     }
 
-    /// What one request wants that reads so many keys. A stale read that has `met_lock` goes on at the
-    /// leader, where the lock is resolved first.
+    /// The options for one request that reads `keys` keys. A stale read that has `met_lock`
+    /// continues at the leader, where the lock is resolved first.
     pub(crate) fn of_request(&self, keys: u32, met_lock: bool) -> SelectorOptions<'_> {
         let leader = SelectorOptions {
             is_read: true,
@@ -166,6 +164,29 @@ impl ReadOptions {
             ..leader
         }
     }
+}
+
+/// The replica options of one request. The default is a write, which only the leader can serve.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SelectorOptions<'a> {
+    pub(crate) read_type: ReplicaRead,
+    /// Whether it is a read command. Only these are sent as replica reads.
+    pub(crate) is_read: bool,
+    /// Whether it is a stale read. Used with [`ReplicaRead::Mixed`].
+    pub(crate) stale_read: bool,
+    /// Whether the caller set an attempt timeout, after which a read moves to another replica.
+    pub(crate) has_attempt_timeout: bool,
+    /// Whether it carries the coprocessor tasks of several regions.
+    pub(crate) is_batched: bool,
+    /// Whether only a leader may serve it. Followers are still tried, for their leader hints.
+    pub(crate) leader_only: bool,
+    /// Whether requests to an unreachable leader are forwarded through another store.
+    pub(crate) forwarding: bool,
+    /// Stores with all of these labels are preferred.
+    pub(crate) labels: &'a [Label],
+    /// A leader read moves to a replica with a shorter estimated wait if the leader's exceeds this.
+    /// Zero disables it.
+    pub(crate) busy_threshold_ms: u32,
 }
 
 const MILLISECOND: Duration = Duration::from_millis(1);

@@ -1,19 +1,19 @@
-//! The scoring pass: which replica suits a request best. Pure; the candidates are built by the
-//! selector, its table is the test below. (client-go: `ReplicaSelectMixedStrategy`)
+//! Scores a replica for a request. Pure: the selector builds the candidates, and the test below is
+//! the table of scores. (client-go: `ReplicaSelectMixedStrategy`)
 
 use std::time::Duration;
 
-/// One replica, as far as it matters.
+/// The properties of a replica that affect its score.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Candidate {
     pub(super) is_leader: bool,
     pub(super) is_learner: bool,
     /// Its store failed since the request began.
     pub(super) is_stale: bool,
-    /// Its store does not answer.
+    /// Its store is unreachable.
     pub(super) is_lost: bool,
     pub(super) is_slow: bool,
-    /// Its store has the labels wanted.
+    /// Its store has the preferred labels.
     pub(super) matches: bool,
     pub(super) attempts: u32,
     pub(super) data_not_ready: bool,
@@ -21,14 +21,14 @@ pub(super) struct Candidate {
     pub(super) estimated_wait: Duration,
 }
 
-/// What the request prefers.
+/// The preferences of a request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Criteria {
     pub(super) try_leader: bool,
     pub(super) prefer_leader: bool,
     pub(super) learner_only: bool,
     pub(super) has_labels: bool,
-    /// Only replicas other than the leader that would take it up within this time.
+    /// Admits only replicas other than the leader whose estimated wait is at most this.
     pub(super) idle_within: Option<Duration>,
 }
 
@@ -42,7 +42,8 @@ impl Criteria {
 }
 
 impl Candidate {
-    /// How well it suits, `None` if it does not at all. Higher wins, bit by bit.
+    /// The score, or `None` if the replica is not eligible. The highest wins; each bit outweighs
+    /// all lower ones.
     pub(super) fn score(&self, criteria: &Criteria) -> Option<u8> {
         if !self.is_candidate(criteria) {
             return None;

@@ -1,4 +1,4 @@
-//! The region cache as a benchmark sees it: many regions in, one look-up out. Not for use.
+//! The region cache for benchmarks. Not a stable API.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub struct RegionTable {
 }
 
 impl RegionTable {
-    /// The regions that these keys cut, in the order given: from each key to the one after it.
+    /// Creates one region from each key to the next. The keys must ascend.
     pub fn new(cuts: &[Key]) -> Self {
         let stores = StoreTable::new();
         let listed: Vec<metapb::Store> = (1..=3)
@@ -34,8 +34,8 @@ impl RegionTable {
             stores,
             regions: 0,
         };
-        for (place, cut) in cuts.iter().enumerate() {
-            table.insert(KeyRange::new(cut.clone(), cuts.get(place + 1).cloned()), 1);
+        for (index, cut) in cuts.iter().enumerate() {
+            table.insert(KeyRange::new(cut.clone(), cuts.get(index + 1).cloned()), 1);
         }
         table
     }
@@ -45,7 +45,7 @@ impl RegionTable {
         matches!(self.cache.lookup(key, NOW), Lookup::Hit(_))
     }
 
-    /// Cuts the region of `key` in two there, as a split does.
+    /// Splits the region of `key` at that key.
     pub fn split(&mut self, key: Key) {
         if let Lookup::Hit(region) = self.cache.lookup(&key, NOW) {
             let version = region.ver_id().ver + 1;
@@ -57,7 +57,7 @@ impl RegionTable {
         }
     }
 
-    /// How many regions are cached.
+    /// The number of cached regions.
     pub fn len(&self) -> usize {
         self.cache.len()
     }

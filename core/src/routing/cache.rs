@@ -1,8 +1,8 @@
-//! The region cache: the index behind its lock.
+//! The region cache: the index behind a read-write lock.
 //!
-//! A look-up takes its thread's lock, clones one `Arc` and lets go; nothing that waits is done under it.
-//! What is missing the cache says, as a value; loading it is the loader's affair, as is calling
-//! [`RegionCache::collect`] from time to time. (client-go: `RegionCache`)
+//! A lookup holds the lock only to clone one `Arc`. A cache miss is returned as a value:
+//! `cluster::region_loader` loads the region, and calls [`RegionCache::collect`] periodically.
+//! (client-go: `RegionCache`)
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,38 +17,38 @@ use super::{
     RegionVerId,
 };
 use crate::base::key::{Key, KeyRange};
-use crate::base::per_thread::ReadMostly;
+use crate::base::sync::RwLock;
 use crate::base::time::Instant;
 
 /// All cached regions. (client-go: `RegionCache`)
 #[derive(Debug)]
 pub(crate) struct RegionCache {
-    index: ReadMostly<RegionIndex>,
+    index: RwLock<RegionIndex>,
     ttl: RegionTtl,
 }
 
-/// What the cache knows of a key.
+/// The result of a cache lookup.
 #[derive(Clone, Debug)]
 pub(crate) enum Lookup {
-    /// This region holds it.
+    /// This region contains the key.
     Hit(Arc<CachedRegion>),
-    /// This region holds it and may be used. The caller must also reload it: only one caller gets
-    /// this result.
+    /// This region contains the key and may be used. The caller must also reload it: only one
+    /// caller gets this result.
     Reload(Arc<CachedRegion>),
-    /// It must be loaded.
+    /// The region must be loaded.
     Miss(MissReason),
 }
 
-/// Why a region must be loaded. (client-go: `LoadRegionReason`)
+/// The reason for a cache miss. (client-go: `LoadRegionReason`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum MissReason {
     /// Nothing is cached.
     Missing,
-    /// Nobody asked for it for a long time.
+    /// The region was not used within its TTL.
     Expired,
-    /// Its time to live may not be renewed.
+    /// Its TTL has passed, and could not be renewed.
     Frozen,
-    /// It turned out wrong.
+    /// It was invalidated.
     Invalid(InvalidReason),
 }
 
@@ -69,9 +69,8 @@ impl MissReason {
 /// Keys of one region.
 #[derive(Clone, Debug)]
 pub(crate) struct RegionKeys {
-    /// The region.
     pub(crate) region: Arc<CachedRegion>,
-    /// Which of the keys.
+    /// The indexes of the keys.
     pub(crate) keys: Range<usize>,
 }
 
@@ -97,40 +96,39 @@ impl RegionCache {
     /// An empty cache whose regions live for `ttl`.
     pub(crate) fn new(ttl: RegionTtl) -> Self {
         RegionCache {
-            index: ReadMostly::default(),
+            index: RwLock::default(),
             ttl,
         }
     }
 
-    /// How long regions live.
     pub(crate) fn ttl(&self) -> RegionTtl {
         self.ttl
     }
 
-    /// How many regions are cached, usable or not.
+    /// The number of cached regions, usable or not.
     pub(crate) fn len(&self) -> usize {
-        self.index.read(RegionIndex::len)
+        self.index.read().len()
     }
 
     /// The region of `key`. (client-go: `LocateKey`)
     pub(crate) fn lookup(&self, key: &[u8], now: Instant) -> Lookup {
-        self.index.read(|index| judge_found(index.at(key), now))
+        to_lookup(self.index.read().at(key), now)
     }
 
-    /// Whatever is cached of the region of `key`, usable or not.
+    /// The cached region of `key`, usable or not.
     pub(crate) fn covering(&self, key: &[u8]) -> Option<Arc<CachedRegion>> {
-        self.index.read(|index| index.at(key).cloned())
+        self.index.read().at(key).cloned()
     }
 
-    /// The region in which a range that ends at `end` ends, `None` being the end of all keys.
-    /// (client-go: `LocateEndKey`)
+    /// The last region of a range that ends at `end`; `None` is unbounded. (client-go:
+    /// `LocateEndKey`)
     pub(crate) fn lookup_end(&self, end: Option<&[u8]>, now: Instant) -> Lookup {
-        self.index.read(|index| judge_found(index.before(end), now))
+        to_lookup(self.index.read().before(end), now)
     }
 
     /// The region of this id. (client-go: `LocateRegionByID`)
     pub(crate) fn lookup_id(&self, id: u64, now: Instant) -> Lookup {
-        self.index.read(|index| judge_found(index.by_id(id), now))
+        to_lookup(self.index.read().by_id(id), now)
     }
 
     /// The region of `key` if it is usable as it is.
@@ -142,10 +140,10 @@ impl RegionCache {
 
     /// The region of this id and epoch, whatever its state.
     pub(crate) fn get(&self, ver_id: RegionVerId) -> Option<Arc<CachedRegion>> {
-        self.index.read(|index| index.by_ver_id(ver_id).cloned())
+        self.index.read().by_ver_id(ver_id).cloned()
     }
 
-    /// Builds a region from what PD said and puts it in.
+    /// Builds a region from PD's data and inserts it.
     ///
     /// # Errors
     ///
@@ -161,24 +159,25 @@ impl RegionCache {
         Ok(self.insert(region, mode, now))
     }
 
-    /// Puts a region in, unless something newer is there.
+    /// Inserts a region, unless a newer one is cached.
     pub(crate) fn insert(
         &self,
         region: Arc<CachedRegion>,
         mode: InsertMode,
         now: Instant,
     ) -> Inserted {
-        self.index.write(|index| index.insert(region, mode, now))
+        self.index.write().insert(region, mode, now)
     }
 
-    /// A server named the regions that replaced one: its parts, or itself with a newer epoch. The leader that was
-    /// known is kept where it is still a peer, else the store that answered is tried first. Returns those that were cached.
-    /// (client-go: `OnRegionEpochNotMatch`)
+    /// Inserts the current regions from an `EpochNotMatch` error: the parts of `old`, or itself
+    /// with a newer epoch. The cached leader is kept if its store still has a peer; otherwise the
+    /// responding store is tried first. Returns the regions that were cached. (client-go:
+    /// `OnRegionEpochNotMatch`)
     pub(crate) fn on_epoch_not_match(
         &self,
         old: &Arc<CachedRegion>,
         current: Vec<RegionData>,
-        answered_by: u64,
+        from_store: u64,
         stores: &StoreTable,
         now: Instant,
     ) -> Vec<Arc<CachedRegion>> {
@@ -193,10 +192,10 @@ impl RegionCache {
         };
         let mut cached = Vec::new();
         for mut data in current {
-            data.leader = guess_leader(&data.meta, &old_leader, answered_by);
-            // Each region counts the versions of its own buckets.
+            data.leader = guess_leader(&data.meta, &old_leader, from_store);
+            // Bucket versions are per region.
             data.buckets = old.buckets().filter(|_| data.meta.id == old.id());
-            // A region that can't be built is one that will be asked for again.
+            // A region that can't be built is loaded when it is needed.
             let inserted = self.load(data, stores, mode, now);
             if let Ok(Inserted::Added(region) | Inserted::Kept(region)) = inserted {
                 cached.push(region);
@@ -209,24 +208,24 @@ impl RegionCache {
     /// first key whose region must be loaded. (client-go: `GroupKeysByRegion`)
     pub(crate) fn group<K: AsRef<[u8]>>(&self, keys: &[K], now: Instant) -> Grouped {
         let mut grouped = Grouped::default();
-        for (place, key) in keys.iter().enumerate() {
+        for (index, key) in keys.iter().enumerate() {
             let key = key.as_ref();
             if let Some(group) = grouped.groups.last_mut().filter(|g| g.region.contains(key)) {
-                group.keys.end = place + 1;
+                group.keys.end = index + 1;
                 continue;
             }
             let Some(region) = self.peek(key, now) else {
-                grouped.missing = Some(place);
+                grouped.missing = Some(index);
                 break;
             };
-            let keys = place..place + 1;
+            let keys = index..index + 1;
             grouped.groups.push(RegionKeys { region, keys });
         }
         grouped
     }
 
-    /// What is cached of sorted, disjoint ranges, and what is not.
-    /// (client-go: `BatchLocateKeyRanges`, its first step)
+    /// Splits sorted, disjoint ranges into cached regions and holes. (client-go:
+    /// `BatchLocateKeyRanges`, its first step)
     pub(crate) fn cover(&self, ranges: &[KeyRange], now: Instant) -> Cover {
         let mut cover = Cover::default();
         for range in ranges {
@@ -254,7 +253,7 @@ impl RegionCache {
                     push_hole(&mut cover.holes, hole);
                 }
                 let part = region.range().intersect(&rest);
-                // One that is to be loaded again serves until then.
+                // A region that is due for a reload is used until then.
                 match region.is_valid(now) {
                     true => cover.regions.push(region.clone()),
                     false => push_hole(&mut cover.holes, part),
@@ -272,19 +271,19 @@ impl RegionCache {
         }
     }
 
-    /// The regions from a range's start on, a page of them. The lock is held for no longer.
+    /// One page of the regions in a range. The page size bounds the time under the lock.
     fn page(&self, range: &KeyRange) -> Vec<Arc<CachedRegion>> {
-        self.index
-            .read(|index| index.overlapping(range).take(PAGE).cloned().collect())
+        let index = self.index.read();
+        index.overlapping(range).take(PAGE).cloned().collect()
     }
 
-    /// Looks at `limit` regions from `cursor` on, throws out those that nobody may use, and makes
-    /// ready what should be loaded again; returns where to go on next time. Called after loads, and periodically
-    /// with [`GC_REGIONS`]. (client-go: `gcRoundFunc`)
+    /// Scans `limit` regions from `cursor` on, evicts the expired ones and advances pending
+    /// reloads. Returns the next cursor. Called after loads, and periodically with [`GC_REGIONS`].
+    /// (client-go: `gcRoundFunc`)
     pub(crate) fn collect(&self, cursor: &Key, limit: usize, now: Instant) -> Key {
-        let scanned: Vec<Arc<CachedRegion>> = self
-            .index
-            .read(|index| index.from(cursor).take(limit).cloned().collect());
+        let index = self.index.read();
+        let scanned: Vec<Arc<CachedRegion>> = index.from(cursor).take(limit).cloned().collect();
+        drop(index);
         let mut dead = Vec::new();
         for region in &scanned {
             if region.is_expired(now) {
@@ -294,11 +293,10 @@ impl RegionCache {
             }
         }
         if !dead.is_empty() {
-            self.index.write(|index| {
-                for region in dead {
-                    index.remove(region);
-                }
-            });
+            let mut index = self.index.write();
+            for region in dead {
+                index.remove(region);
+            }
         }
         match scanned.last() {
             Some(last) if scanned.len() == limit => last.start().next(),
@@ -307,9 +305,9 @@ impl RegionCache {
     }
 }
 
-/// Reads all it needs of the region before it counts a reference: counting first would make memory
-/// deliver the region's lines one after the other.
-fn judge_found(found: Option<&Arc<CachedRegion>>, now: Instant) -> Lookup {
+/// Reads the region before cloning its `Arc`: the atomic increment would serialize the CPU's cache
+/// misses.
+fn to_lookup(found: Option<&Arc<CachedRegion>>, now: Instant) -> Lookup {
     let Some(region) = found else {
         return Lookup::Miss(MissReason::Missing);
     };
@@ -330,8 +328,8 @@ fn is_usable(region: &CachedRegion, now: Instant) -> bool {
     !region.has_flag(Flag::DelayedReady) && region.is_valid(now)
 }
 
-/// Step by step a region that should be loaded again comes to be, so that a store's failure does
-/// not make all its regions load at once.
+/// Moves a region one step towards its reload, so that a store's failure does not reload all its
+/// regions at once.
 fn age(region: &CachedRegion) {
     if region.has_flag(Flag::DelayedReady) {
         return;
@@ -350,7 +348,7 @@ fn age(region: &CachedRegion) {
     }
 }
 
-/// What of a range comes at or after `key`, `None` being the end of all keys.
+/// The part of a range at or after `key`; `None` is the end of all keys.
 fn after(range: &KeyRange, key: Option<&Key>) -> Option<KeyRange> {
     let rest = KeyRange::new(
         key?.clone().max(range.start().clone()),
@@ -359,7 +357,7 @@ fn after(range: &KeyRange, key: Option<&Key>) -> Option<KeyRange> {
     (!rest.is_empty()).then_some(rest)
 }
 
-/// Neighbouring holes are one.
+/// Appends a hole, merging it with an adjacent one.
 fn push_hole(holes: &mut Vec<KeyRange>, hole: KeyRange) {
     match holes.last_mut() {
         Some(last) if last.end() == Some(hole.start()) => {
@@ -372,16 +370,16 @@ fn push_hole(holes: &mut Vec<KeyRange>, hole: KeyRange) {
 fn guess_leader(
     meta: &metapb::Region,
     old_leader: &metapb::Peer,
-    answered_by: u64,
+    from_store: u64,
 ) -> Option<metapb::Peer> {
     let same_store = |peer: &&metapb::Peer| peer.store_id == old_leader.store_id;
-    let answered = |peer: &&metapb::Peer| peer.store_id == answered_by;
+    let responded = |peer: &&metapb::Peer| peer.store_id == from_store;
     let peers = &meta.peers;
     let found = peers.iter().find(same_store);
-    found.or_else(|| peers.iter().find(answered)).copied()
+    found.or_else(|| peers.iter().find(responded)).copied()
 }
 
-/// How many regions [`RegionCache::collect`] looks at in a second.
+/// The number of regions that [`RegionCache::collect`] scans per second.
 pub(crate) const GC_REGIONS: usize = 50;
-/// How many regions are fetched under one hold of the lock.
+/// The number of regions read under one hold of the lock.
 const PAGE: usize = 128;

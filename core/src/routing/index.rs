@@ -1,9 +1,8 @@
-//! Which region replaces which: the cache without its lock.
+//! The cache without its lock, and the rules by which one region replaces another.
 //!
-//! Two views of the same regions, by start key and by id; each region is in both or in neither.
-//! Ranges are disjoint and no id is there twice. Answers of PD come late, out of order, and from
-//! followers that lag; the rules here keep them from undoing what is known better.
-//! (client-go: `regionIndexMu`)
+//! Regions are indexed by start key and by id; each is in both indexes or in neither. Ranges are
+//! disjoint and ids are unique. PD's responses can be late, out of order, or from a lagging
+//! follower: the rules keep them from overwriting newer regions. (client-go: `regionIndexMu`)
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +14,8 @@ use smallvec::SmallVec;
 use super::tree::{KeyTree, Keyed};
 use super::{CachedRegion, InvalidReason, RegionVerId};
 use crate::base::key::{Key, KeyRange};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Instant;
+use crate::plant;
 
 impl Keyed for Arc<CachedRegion> {
     fn key(&self) -> &Key {
@@ -25,19 +24,18 @@ impl Keyed for Arc<CachedRegion> {
 }
 
 /// Regions by start key and by id.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct RegionIndex {
     sorted: KeyTree<Arc<CachedRegion>>,
     by_id: HashMap<u64, Arc<CachedRegion>, FixedState>,
 }
 
-/// How an insertion treats what it replaces.
+/// The options of an insertion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InsertMode {
-    /// Whether requests under way on a replaced region must stop using it. Loads of many regions
-    /// leave them alone.
+    /// Whether requests in flight must stop using a replaced region. Batch loads do not invalidate.
     pub(crate) invalidate_old: bool,
-    /// Whether the region comes from PD's leader, which counts more than what has been invalid
+    /// Whether the region comes from PD's leader, which overrides a region that has been invalid
     /// for a while.
     pub(crate) from_pd_leader: bool,
 }
@@ -45,12 +43,12 @@ pub(crate) struct InsertMode {
 /// The result of an insertion.
 #[derive(Clone, Debug)]
 pub(crate) enum Inserted {
-    /// It is in the cache now.
+    /// The region was inserted.
     Added(Arc<CachedRegion>),
-    /// The same region was there already and goes on, with what is new about it.
+    /// The same region was cached already, and has been updated.
     Kept(Arc<CachedRegion>),
-    /// Something newer is there. The region is usable for the request that loaded it, at worst a
-    /// server refuses it.
+    /// A newer region is cached. This one is usable for the request that loaded it; at worst a
+    /// store rejects it.
     Stale(Arc<CachedRegion>),
 }
 
@@ -122,19 +120,14 @@ impl RegionIndex {
         self.sorted.from(key)
     }
 
-    /// Puts a region in, unless something newer is there.
+    /// Inserts a region, unless a newer one is cached.
     pub(crate) fn insert(
         &mut self,
         new: Arc<CachedRegion>,
         mode: InsertMode,
         now: Instant,
     ) -> Inserted {
-        let counts = |old: &CachedRegion| {
-            let doubted = old
-                .invalid_for(now)
-                .is_some_and(|age| age >= BELIEVE_PD_AFTER);
-            !(mode.from_pd_leader && doubted || planted(Bug::AcceptOlderRegions))
-        };
+        let counts = |old: &CachedRegion| blocks_older_versions(old, mode, now);
         let same_id = self.by_id.get(&new.id()).cloned();
         if let Some(old) = &same_id {
             if new.ver_id().is_behind(old.ver_id()) && counts(old) {
@@ -151,7 +144,7 @@ impl RegionIndex {
         if replaced.iter().any(is_newer) {
             return Inserted::Stale(new);
         }
-        // An id that moved away from its old range has left it for good.
+        // The same id with another range replaces its old entry, too.
         if let Some(old) = &same_id {
             inherit(&new, old);
             if replaced.iter().all(|region| region.id() != new.id()) {
@@ -169,7 +162,7 @@ impl RegionIndex {
         Inserted::Added(new)
     }
 
-    /// Takes a region out, unless another object has taken its place meanwhile.
+    /// Removes a region, unless another object has replaced it.
     pub(crate) fn remove(&mut self, region: &Arc<CachedRegion>) {
         let same = |there: &Arc<CachedRegion>| Arc::ptr_eq(there, region);
         if self.sorted.get(region.start()).is_some_and(same) {
@@ -181,12 +174,20 @@ impl RegionIndex {
     }
 }
 
-/// What a region keeps across its versions.
+/// Whether a cached region keeps older versions out. One that has been invalid for a while does not
+/// take precedence over PD's leader.
+fn blocks_older_versions(cached: &CachedRegion, mode: InsertMode, now: Instant) -> bool {
+    plant!(AcceptOlderRegions => false);
+    let invalid_for = cached.invalid_for(now);
+    !(mode.from_pd_leader && invalid_for.is_some_and(|age| age >= TRUST_PD_AFTER))
+}
+
+/// Carries the buckets over to a new version of a region.
 fn inherit(new: &CachedRegion, old: &CachedRegion) {
     if let Some(buckets) = old.buckets() {
         new.update_buckets(buckets);
     }
 }
 
-/// For how long a newer region that turned out wrong is kept although PD says otherwise.
-const BELIEVE_PD_AFTER: Duration = Duration::from_secs(2);
+/// The time for which an invalidated region still takes precedence over an older version from PD.
+const TRUST_PD_AFTER: Duration = Duration::from_secs(2);

@@ -1,21 +1,22 @@
-//! Regions: what is known of who serves which keys, and what a region's refusal means.
+//! Region routing: the cached regions and stores, and the handling of region errors.
 //!
-//! [`RegionCache`] holds [`CachedRegion`]s and is asked for every request. It is a hint: the server's
-//! check of the epoch is the truth. Nothing here asks PD (the loader does, and inserts), sends, or
-//! waits; the time is passed in.
-//!
-//! | file | holds |
-//! |---|---|
-//! | `mod` | one region: what is fixed about it, and what changes under its readers |
-//! | `build` | a region from what PD says |
-//! | `buckets` | finer cuts inside a region |
-//! | `tree` | the ordered index, made for few cache misses |
-//! | `index` | which region replaces which |
-//! | `cache` | the index behind its lock: look-ups, insertion, garbage collection |
-//! | `ranges` | arithmetic of ranges for loading many regions |
-//! | `verdict` | region and transport errors, and what to do about each |
-//!
+//! Every request looks up its region in the [`RegionCache`]. The cache is only a hint: TiKV checks
+//! the epoch. Nothing here queries PD (`cluster` does), sends or waits; the time is passed in.
 //! (client-go: `internal/locate`)
+//!
+//! | file | contents |
+//! |---|---|
+//! | `region_error` | region and transport errors, and the decision for each |
+//! | `region` | one cached region: its peers, leader, TTL and buckets |
+//! | `store` | the address, labels and liveness of each store |
+//! | `cache` | lookups, insertion and eviction, behind a lock |
+//! | `index` | the rules by which one region replaces another |
+//! | `tree` | the ordered map of the index |
+//! | `ranges` | range arithmetic for loading many regions |
+//! | `bench` | the cache for benchmarks |
+//!
+//! A new region error goes into `region_error`. If it needs a new `Effect`, `replica/selector.rs`
+//! or `dispatch/to_region.rs` applies that; for a new kind of backoff, see `backoff`.
 
 mod bench;
 mod cache;

@@ -1,5 +1,4 @@
-//! Arithmetic of ranges for loading many regions at once. Pure functions over sorted, disjoint
-//! ranges; the loader sends what they leave over.
+//! Range arithmetic for loading many regions at once: pure functions over sorted, disjoint ranges.
 
 use std::sync::Arc;
 
@@ -7,8 +6,8 @@ use super::CachedRegion;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
 
-/// What is left of `ranges` after everything before `done`, `None` being the end of all keys.
-/// (client-go: `rangesAfterKey`)
+/// The parts of `ranges` at or after `done`; `None` is the end of all keys. (client-go:
+/// `rangesAfterKey`)
 pub(crate) fn remaining(ranges: &[KeyRange], done: Option<&Key>) -> Vec<KeyRange> {
     let Some(done) = done else {
         return Vec::new();
@@ -23,8 +22,8 @@ pub(crate) fn remaining(ranges: &[KeyRange], done: Option<&Key>) -> Vec<KeyRange
         .collect()
 }
 
-/// Whether `regions`, in order, leave no gap in `ranges`. An answer that is as long as its
-/// `limit` may end early. (client-go: `regionsHaveGapInRanges`, negated)
+/// Whether `regions`, in order, leave no gap in `ranges`. A response with `limit` regions may end
+/// early. (client-go: `regionsHaveGapInRanges`, negated)
 pub(crate) fn covers(ranges: &[KeyRange], regions: &[KeyRange], limit: Option<usize>) -> bool {
     let mut ranges = ranges.iter();
     let Some(mut range) = ranges.next() else {
@@ -47,7 +46,7 @@ pub(crate) fn covers(ranges: &[KeyRange], regions: &[KeyRange], limit: Option<us
         }
         cursor = cursor.max(range.start());
     }
-    // Ranges that were reached to their end are behind us, so what is left was not covered.
+    // The remaining ranges are not covered.
     !regions.is_empty() && limit == Some(regions.len())
 }
 
@@ -74,9 +73,9 @@ pub(crate) fn adjoin<'a>(
     }
 }
 
-/// Cached regions and loaded ones, in order. What was loaded is newer: cached regions that it
-/// covers are dropped, those that it overlaps only in part are kept beside it.
-/// (client-go: `batchLocateRangesMerger`)
+/// Merges cached and loaded regions, in order. Loaded ones are newer: cached regions that they
+/// cover are dropped, and those that they overlap only in part are kept. (client-go:
+/// `batchLocateRangesMerger`)
 pub(crate) fn merge(
     cached: Vec<Arc<CachedRegion>>,
     loaded: Vec<Arc<CachedRegion>>,
@@ -85,7 +84,7 @@ pub(crate) fn merge(
     let mut cached = cached.into_iter().peekable();
     let mut reached: Option<Arc<CachedRegion>> = None;
     for next in loaded {
-        // Right behind the last loaded one there is no room for a cached one.
+        // No cached region fits between two adjacent loaded ones.
         let adjoins = reached
             .as_ref()
             .is_some_and(|r| r.end().is_none_or(|e| next.start() <= e));
@@ -110,7 +109,7 @@ fn is_covered(region: &CachedRegion, reached: Option<&CachedRegion>) -> bool {
     })
 }
 
-/// Ranges that are not empty, by their keys.
+/// Drops empty ranges and sorts the others. Fails if two overlap.
 pub(crate) fn in_order(mut ranges: Vec<KeyRange>) -> Result<Vec<KeyRange>> {
     ranges.retain(|range| !range.is_empty());
     ranges.sort_by(|a, b| a.start().cmp(b.start()));

@@ -1,8 +1,10 @@
-//! Region errors and transport errors, and what to do about each, as values.
+//! Classifies region errors and transport errors, and decides what to do about each, as a value.
 //!
-//! [`RegionError::classify`] reads the wire, [`judge`] decides, the selector and the sender carry
-//! out. No I/O, no clock, no loop; the table test is the specification.
-//! (client-go: `RegionRequestSender.onRegionError`, `onSendFail`)
+//! [`RegionError::classify`] decodes an error and [`judge`] decides. `replica/selector.rs` and
+//! `dispatch/to_region.rs` apply the verdict. No I/O, no clock, no loop; the table in
+//! `tests/region_error.rs` is the specification. A new error needs a variant, a branch in
+//! `classify` and a row in that table; the compiler finds the other matches. (client-go:
+//! `RegionRequestSender.onRegionError`, `onSendFail`)
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +17,12 @@ use super::store::Liveness;
 use super::{InvalidReason, RegionVerId};
 use crate::base::error::refusal::summary;
 use crate::base::error::{ENTRY_TOO_LARGE, Error, RegionRefusal, TransportError};
+use crate::base::grpc_code;
 use crate::base::key::{Key, KeyRange};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::wait_reason::BackoffKind;
+use crate::plant;
 
-/// Why a store did not serve a request that reached it.
+/// The reason why a store did not serve a request that reached it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RegionError {
     /// A write may or may not have happened.
@@ -42,7 +45,7 @@ pub(crate) enum RegionError {
     KeyNotInRegion {
         message: Arc<str>,
     },
-    /// With nothing in it, the region must be located again.
+    /// If `current` is empty, the region must be located again.
     EpochNotMatch {
         current: Vec<metapb::Region>,
     },
@@ -51,9 +54,9 @@ pub(crate) enum RegionError {
         keys: Vec<Bytes>,
     },
     ServerIsBusy {
-        /// How long a request would wait; `None` if the store does not say.
+        /// The estimated queueing time, if the store reports one.
         estimated_wait: Option<Duration>,
-        /// Whether the store gave up because the request's time was over.
+        /// Whether the store gave up because the request's deadline had passed.
         is_deadline: bool,
         reason: Arc<str>,
     },
@@ -69,7 +72,7 @@ pub(crate) enum RegionError {
     ReadIndexNotReady,
     ProposalInMergingMode,
     DataIsNotReady,
-    /// The request's time was over before the store began with it.
+    /// The request's deadline passed before the store started it.
     DeadlineExceeded {
         message: Arc<str>,
     },
@@ -77,18 +80,18 @@ pub(crate) enum RegionError {
     InvalidMaxTsUpdate {
         message: Arc<str>,
     },
-    /// A newer TiKV knows errors that this client does not.
+    /// An error of a newer TiKV that this client does not know.
     Unknown {
         message: Arc<str>,
     },
 }
 
 impl RegionError {
-    /// Reads an error off the wire. Three errors have no field of their own and are told by their
-    /// text; nowhere else is a text looked at.
+    /// Decodes an error. Three errors have no field of their own and are recognized by their text;
+    /// no other code inspects the text.
     pub(crate) fn classify(error: errorpb::Error) -> Self {
         let message: Arc<str> = error.message.into();
-        // A reply carries one variant; should it carry several, the order decides.
+        // A response carries one variant. If it has several, the first here wins.
         if let Some(undetermined) = error.undetermined_result {
             let message = undetermined.message.into();
             return RegionError::UndeterminedResult { message };
@@ -178,17 +181,18 @@ impl RegionError {
         RegionError::Unknown { message }
     }
 
-    /// Whether a write that this error answers may have been, or may still be, executed.
+    /// Whether a write that failed with this error may have been, or may still be, applied.
     ///
-    /// Leaders answer what they have proposed with such errors when they step down or are removed;
-    /// the next leader may have the proposal. A newer TiKV may have more of them.
-    /// (client-go: only `UndeterminedResult`)
+    /// A leader that steps down or is removed fails its proposals with such errors, but the next
+    /// leader may have them. A newer TiKV may have more such errors. (client-go: only
+    /// `UndeterminedResult`)
     pub(crate) fn may_be_applied(&self) -> bool {
-        if planted(Bug::StaleIsRefused) {
-            return matches!(self, RegionError::UndeterminedResult { .. });
-        }
+        plant!(StaleIsRefused => matches!(self, Self::UndeterminedResult { .. }));
+        plant!(NotFoundIsRefused => matches!(
+            self,
+            Self::StaleCommand | Self::UndeterminedResult { .. } | Self::Unknown { .. }
+        ));
         match self {
-            RegionError::RegionNotFound if planted(Bug::NotFoundIsRefused) => false,
             RegionError::StaleCommand
             | RegionError::RegionNotFound
             | RegionError::UndeterminedResult { .. }
@@ -216,9 +220,8 @@ impl RegionError {
         }
     }
 
-    /// What a caller that got this error back waits for before it locates the region again.
-    /// `None` if it need not wait: the error named the current regions, and they are cached.
-    /// (client-go: `MayBackoffForRegionError`)
+    /// The backoff before the caller locates the region again. `None` if the error named the
+    /// current regions, and they are cached. (client-go: `MayBackoffForRegionError`)
     pub(crate) fn relocation_backoff(&self, has_new_regions: bool) -> Option<BackoffKind> {
         Some(match self {
             _ if has_new_regions => return None,
@@ -261,7 +264,7 @@ impl RegionError {
         }
     }
 
-    /// The error as the cause of a pause, or as what the caller gets.
+    /// The error as the cause of a backoff, or for the caller.
     pub(crate) fn to_error(&self, region: u64, store: u64) -> Error {
         let message: Arc<str> = match self {
             // These texts may contain keys as they are stored.
@@ -311,117 +314,109 @@ impl RegionError {
     }
 }
 
-/// What a verdict depends on besides the error: how the request was sent, and to whom.
+/// The inputs of a verdict besides the error: how the request was sent, and to which replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
     /// The region it was sent to.
     pub(crate) region: RegionVerId,
-    /// Whether the replica that answered is the leader as far as is known.
+    /// Whether the replica that responded is the cached leader.
     pub(crate) on_leader: bool,
-    /// Whether the cached leader has been asked by this request.
+    /// Whether this request has tried the cached leader.
     pub(crate) leader_tried: bool,
-    /// Whether this request is meant for the leader, and the leader can take it once more.
-    pub(crate) leader_holds: bool,
-    /// Whether it went as a replica read or a stale read.
+    /// Whether this is a leader request, and the leader can be tried again.
+    pub(crate) can_retry_leader: bool,
+    /// Whether it was sent as a replica read or a stale read.
     pub(crate) reads_replica: bool,
-    /// Whether it is a read whose time the caller limited: another replica is asked at once when
-    /// one takes too long.
+    /// Whether it is a read with an attempt timeout, after which another replica is tried at once.
     pub(crate) has_attempt_timeout: bool,
-    /// Whether replicas that would take too long are to be avoided.
+    /// Whether busy replicas are avoided.
     pub(crate) has_busy_threshold: bool,
     /// Whether it carries the coprocessor tasks of several regions.
     pub(crate) is_batched: bool,
-    /// Whether this replica has already returned an error that is retried without a pause.
+    /// Whether this replica has already returned an error that is retried without backoff.
     pub(crate) is_repeated: bool,
-    /// Where the hinted leader stands, if one was hinted.
     pub(crate) hint: Hint,
 }
 
-/// Where a hinted leader stands.
+/// The status of the leader hint in a `NotLeader` error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hint {
-    /// No peer that this region is known to have.
+    /// Not a known peer of this region.
     Foreign,
-    /// Its store does not answer.
+    /// Its store is unreachable.
     Unreachable,
-    /// Can be followed.
-    Good {
-        /// Its place among the region's peers.
-        place: usize,
-    },
-    /// Too many hints have been followed: they go in a circle.
-    Circular {
-        /// Its place among the region's peers.
-        place: usize,
-    },
+    /// A usable hint, with the index of its peer.
+    Good { index: usize },
+    /// Too many hints have been followed, so they probably form a cycle.
+    Circular { index: usize },
 }
 
-/// What to do about an error.
+/// The decision about an error.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct RegionVerdict {
-    /// What becomes of the request.
+    /// The next step of the request.
     pub(crate) then: RetryDecision,
-    /// What was learned, in the order to be carried out.
+    /// The state updates, in the order in which they are applied.
     pub(crate) effects: SmallVec<[Effect; 3]>,
 }
 
-/// What becomes of the request.
+/// The next step of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryDecision {
-    /// Ask the selector for the next replica, at once.
+    /// Try the next replica at once.
     Retry,
-    /// Pause, then ask the selector for the next replica.
+    /// Back off, then try the next replica.
     Backoff(BackoffKind),
-    /// Ask the selector for the next replica, at once; pause only before this store is asked
-    /// again. The selector keeps that in mind.
+    /// Try the next replica at once. The selector defers the backoff until this store is tried
+    /// again.
     Postpone(BackoffKind),
-    /// Find out whether the store lives, tell the selector, then pause.
+    /// Probe the store, report the result to the selector, then back off.
     Probe,
     /// Return to the caller, who must locate the region again.
     Relocate,
-    /// Nothing helps: the error goes to the user.
+    /// Return the error to the user.
     Fail,
     /// The client is closing.
     Close,
 }
 
-/// What was learned.
+/// A state update that follows from an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Of the region: it must not be used any more.
+    /// Invalidates the region.
     Invalidate(InvalidReason),
-    /// Of the region: this peer leads. The request does not go there for it.
+    /// Makes this peer the region's leader, without redirecting the request.
     SwitchLeader(usize),
-    /// Of the region: this peer leads, and the request follows.
+    /// Makes this peer the region's leader, and redirects the request to it.
     Follow(usize),
-    /// Of the region: the error names the regions that are there now.
+    /// Caches the current regions that the error names.
     InsertRegions,
-    /// Of the region: the error has newer buckets.
+    /// Caches the newer buckets in the error.
     ReplaceBuckets,
-    /// Of the replica.
+    /// Sets a flag on the replica.
     Flag(ReplicaFlag),
-    /// Of the request: from now on it is meant for the leader, asked plainly.
-    AskLeader,
-    /// Of the request: it may use the region once more although that is invalid.
+    /// Turns the request into a plain leader request.
+    UseLeader,
+    /// Lets the request use the invalidated region for one more attempt.
     OnceMore,
-    /// Of the request: busy replicas are no longer avoided.
+    /// Stops the request from avoiding busy replicas.
     DropBusyThreshold,
-    /// Of the replica: it was busy and did not say for how long. A leader that does so twice is
-    /// suspected of having lost its leadership unknowingly.
+    /// Counts a `ServerIsBusy` without an estimated wait. After two, a leader is suspected of
+    /// having lost its leadership without noticing.
     CountBusy,
-    /// Of the replica: it answered with an error that is first retried without a pause.
-    CountIdle,
-    /// Of the store: so long a request would have to wait there.
+    /// Counts an error of the replica that is first retried without backoff.
+    CountFastRetry,
+    /// Records the store's estimated queueing time.
     EstimatedWait(Duration),
-    /// Of the store: others should be preferred.
+    /// Marks the store as slow.
     MarkSlow,
-    /// Of the store: PD should be asked where it is.
+    /// Marks the store's address for a check with PD.
     NeedCheck,
-    /// Of the store: its name may have been resolved to the address of another one.
+    /// Reconnects to the store: its name may have been resolved to the address of another one.
     Reconnect,
 }
 
-/// What a request remembers of a replica.
+/// A fact about a replica, kept for the rest of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ReplicaFlag {
     DeadlineExceeded = 1,
@@ -442,14 +437,19 @@ impl RegionVerdict {
     fn plain(then: RetryDecision) -> Self {
         RegionVerdict::new(then, smallvec![])
     }
+
+    fn backoff(kind: BackoffKind) -> Self {
+        RegionVerdict::plain(RetryDecision::Backoff(kind))
+    }
 }
 
-/// What to do about a region error.
+/// Decides what to do about a region error.
 #[deny(clippy::wildcard_enum_match_arm)] // a new error from TiKV must be judged here
 pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
     use Effect::{Flag, Invalidate};
     use RegionError as E;
-    let wrong = |reason| RegionVerdict::new(RetryDecision::Relocate, smallvec![Invalidate(reason)]);
+    let relocate =
+        |reason| RegionVerdict::new(RetryDecision::Relocate, smallvec![Invalidate(reason)]);
     match error {
         E::UndeterminedResult { .. } => RegionVerdict::plain(RetryDecision::Relocate),
         E::NotLeader { leader: None } => RegionVerdict::new(
@@ -457,24 +457,22 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
             smallvec![Flag(ReplicaFlag::NotLeader)],
         ),
         E::NotLeader { leader: Some(_) } => follow(route.hint),
-        E::DiskFull { .. } => {
-            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::TikvDiskFull))
-        }
+        E::DiskFull { .. } => RegionVerdict::backoff(BackoffKind::TikvDiskFull),
         // PD lists a former witness as an ordinary peer while it waits for its data, so it would be chosen again.
         E::IsWitness if route.reads_replica && !route.on_leader => RegionVerdict::new(
             RetryDecision::Retry,
             smallvec![
                 Invalidate(InvalidReason::Other),
                 Effect::DropBusyThreshold,
-                Effect::AskLeader,
+                Effect::UseLeader,
                 Effect::OnceMore
             ],
         ),
-        E::RecoveryInProgress | E::IsWitness => wrong(InvalidReason::Other),
+        E::RecoveryInProgress | E::IsWitness => relocate(InvalidReason::Other),
         E::FlashbackInProgress { .. } if route.reads_replica && !route.on_leader => {
             RegionVerdict::new(
                 RetryDecision::Retry,
-                smallvec![Effect::DropBusyThreshold, Effect::AskLeader],
+                smallvec![Effect::DropBusyThreshold, Effect::UseLeader],
             )
         }
         E::FlashbackInProgress { .. } | E::FlashbackNotPrepared => {
@@ -484,23 +482,14 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
             RetryDecision::Retry,
             smallvec![
                 Invalidate(InvalidReason::Other),
-                Effect::AskLeader,
+                Effect::UseLeader,
                 Effect::OnceMore
             ],
         ),
         E::RegionNotFound | E::KeyNotInRegion { .. } | E::MismatchPeerId => {
-            wrong(InvalidReason::Other)
+            relocate(InvalidReason::Other)
         }
-        E::EpochNotMatch { .. } if planted(Bug::IgnoreEpochChange) => {
-            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::RegionMiss))
-        }
-        E::EpochNotMatch { current } if is_no_news(current, route.region) => {
-            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::RegionMiss))
-        }
-        E::EpochNotMatch { current } if current.is_empty() => wrong(InvalidReason::EpochNotMatch),
-        E::EpochNotMatch { .. } => {
-            RegionVerdict::new(RetryDecision::Relocate, smallvec![Effect::InsertRegions])
-        }
+        E::EpochNotMatch { current } => epoch_not_match(current, route.region),
         E::BucketVersionNotMatch { .. } => {
             RegionVerdict::new(RetryDecision::Relocate, smallvec![Effect::ReplaceBuckets])
         }
@@ -509,7 +498,7 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
             is_deadline,
             ..
         } => busy(*estimated_wait, *is_deadline, route),
-        E::StaleCommand => idle(route, None),
+        E::StaleCommand => fast_retry(route, None),
         E::StoreNotMatch { .. } => RegionVerdict::new(
             RetryDecision::Relocate,
             smallvec![
@@ -521,22 +510,18 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
         E::RaftEntryTooLarge { .. } | E::InvalidMaxTsUpdate { .. } => {
             RegionVerdict::plain(RetryDecision::Fail)
         }
-        E::MaxTimestampNotSynced => {
-            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::MaxTsNotSynced))
-        }
-        E::RegionNotInitialized => {
-            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::RegionNotInitialized))
-        }
+        E::MaxTimestampNotSynced => RegionVerdict::backoff(BackoffKind::MaxTsNotSynced),
+        E::RegionNotInitialized => RegionVerdict::backoff(BackoffKind::RegionNotInitialized),
         E::ReadIndexNotReady | E::ProposalInMergingMode => {
-            RegionVerdict::plain(RetryDecision::Backoff(BackoffKind::RegionScheduling))
+            RegionVerdict::backoff(BackoffKind::RegionScheduling)
         }
-        E::DataIsNotReady => idle(route, Some(ReplicaFlag::DataNotReady)),
+        E::DataIsNotReady => fast_retry(route, Some(ReplicaFlag::DataNotReady)),
         E::DeadlineExceeded { .. } if route.has_attempt_timeout => too_slow(),
-        E::DeadlineExceeded { .. } | E::Unknown { .. } => idle(route, None),
+        E::DeadlineExceeded { .. } | E::Unknown { .. } => fast_retry(route, None),
     }
 }
 
-/// What to do about a request that failed on its way to TiKV. After [`RetryDecision::Probe`] comes
+/// Decides what to do about a transport error. [`RetryDecision::Probe`] is followed by
 /// [`has_store_failed`].
 pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> RegionVerdict {
     match error {
@@ -544,7 +529,7 @@ pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> Region
         TransportError::Refused(_) => RegionVerdict::plain(RetryDecision::Fail),
         TransportError::Deadline { .. }
         | TransportError::Status {
-            code: GRPC_DEADLINE_EXCEEDED,
+            code: grpc_code::DEADLINE_EXCEEDED,
             ..
         } if route.has_attempt_timeout => too_slow(),
         TransportError::Deadline { .. }
@@ -574,14 +559,26 @@ fn follow(hint: Hint) -> RegionVerdict {
             smallvec![flag, Effect::Invalidate(InvalidReason::StoreNotFound)],
         ),
         Hint::Unreachable => RegionVerdict::new(RetryDecision::Retry, smallvec![flag]),
-        Hint::Good { place } => {
-            RegionVerdict::new(RetryDecision::Retry, smallvec![flag, Effect::Follow(place)])
+        Hint::Good { index } => {
+            RegionVerdict::new(RetryDecision::Retry, smallvec![flag, Effect::Follow(index)])
         }
-        Hint::Circular { place } => RegionVerdict::new(
+        Hint::Circular { index } => RegionVerdict::new(
             RetryDecision::Backoff(BackoffKind::RegionScheduling),
-            smallvec![flag, Effect::SwitchLeader(place)],
+            smallvec![flag, Effect::SwitchLeader(index)],
         ),
     }
+}
+
+fn epoch_not_match(current: &[metapb::Region], cached: RegionVerId) -> RegionVerdict {
+    plant!(IgnoreEpochChange => RegionVerdict::backoff(BackoffKind::RegionMiss));
+    let effect = match current {
+        _ if is_not_newer(current, cached) => {
+            return RegionVerdict::backoff(BackoffKind::RegionMiss);
+        }
+        [] => Effect::Invalidate(InvalidReason::EpochNotMatch),
+        _ => Effect::InsertRegions,
+    };
+    RegionVerdict::new(RetryDecision::Relocate, smallvec![effect])
 }
 
 fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> RegionVerdict {
@@ -600,8 +597,8 @@ fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> R
         }
         None => effects.extend([Effect::MarkSlow, Effect::CountBusy]),
     }
-    // A leader that is now known to be busy is passed over, so nobody waits for it.
-    let waits_for_leader = route.leader_holds && !(avoids && route.on_leader);
+    // A leader that is known to be busy is skipped, so the request does not wait for it.
+    let waits_for_leader = route.can_retry_leader && !(avoids && route.on_leader);
     if avoids || !waits_for_leader {
         effects.push(Effect::Flag(ReplicaFlag::ServerBusy));
     }
@@ -613,15 +610,15 @@ fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> R
     RegionVerdict::new(then, effects)
 }
 
-/// The caller set the time so that another replica is asked rather than this one waited for.
+/// The attempt timeout has passed: try another replica.
 fn too_slow() -> RegionVerdict {
     let flag = Effect::Flag(ReplicaFlag::DeadlineExceeded);
     RegionVerdict::new(RetryDecision::Retry, smallvec![flag])
 }
 
-/// Tried again at once, but not twice in a row at the same replica.
-fn idle(route: &Route, flag: Option<ReplicaFlag>) -> RegionVerdict {
-    let mut effects: SmallVec<[Effect; 3]> = smallvec![Effect::CountIdle];
+/// Retries at once, but backs off if the same replica has returned such an error before.
+fn fast_retry(route: &Route, flag: Option<ReplicaFlag>) -> RegionVerdict {
+    let mut effects: SmallVec<[Effect; 3]> = smallvec![Effect::CountFastRetry];
     effects.extend(flag.map(Effect::Flag));
     let then = match route.is_repeated {
         true => RetryDecision::Backoff(BackoffKind::RegionMiss),
@@ -630,16 +627,12 @@ fn idle(route: &Route, flag: Option<ReplicaFlag>) -> RegionVerdict {
     RegionVerdict::new(then, effects)
 }
 
-/// Whether the store knows nothing newer of the region than the client, who may have it from PD:
-/// the store will catch up.
-fn is_no_news(current: &[metapb::Region], cached: RegionVerId) -> bool {
-    if planted(Bug::AcceptOlderRegions) {
-        return false;
-    }
+/// Whether the store's epoch is no newer than the cached one, which may come from PD. The store
+/// will catch up.
+fn is_not_newer(current: &[metapb::Region], cached: RegionVerId) -> bool {
+    plant!(AcceptOlderRegions => false);
     current
         .iter()
         .map(RegionVerId::of)
         .any(|region| region == cached || (region.id == cached.id && region.is_behind(cached)))
 }
-
-const GRPC_DEADLINE_EXCEEDED: u32 = 4;

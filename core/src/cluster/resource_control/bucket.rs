@@ -1,20 +1,20 @@
-//! A token bucket: when the requests of this client may use the request units of a resource group. One token is
-//! one request unit. The time is passed in. (PD's client: `controller.Limiter`)
+//! A token bucket for the request units of a resource group in this client. One token is one
+//! request unit. The time is passed in. (PD's client: `controller.Limiter`)
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
-/// For how long PD is asked to grant tokens, and how often it learns what was used.
+/// The period for which tokens are requested from PD, and the interval of consumption reports.
 pub(crate) const PERIOD: Duration = Duration::from_secs(5);
-/// More tokens are asked for once this part of the last grant is left.
+/// More tokens are requested once this fraction of the last grant is left.
 const RESERVE: f64 = 0.1;
-/// How long before the end of a grant over time the next one is asked for.
-const ASK_EARLY: Duration = Duration::from_millis(1250);
-/// How often PD is asked that has not answered.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// The time before the end of a gradual grant at which the next one is requested.
+const REQUEST_EARLY: Duration = Duration::from_millis(1250);
+/// The interval of requests while PD grants nothing.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many tokens a bucket can hold.
+/// The number of tokens that a bucket can hold.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Capacity {
     /// Requests need no tokens.
@@ -41,7 +41,7 @@ impl From<i64> for Capacity {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Grant {
     pub(super) tokens: f64,
-    /// The time over which they come in; zero for at once.
+    /// The time over which they accrue; zero for at once.
     pub(super) over: Duration,
     pub(super) capacity: Capacity,
 }
@@ -49,23 +49,23 @@ pub(super) struct Grant {
 /// The tokens of one group in one client.
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
-    /// As of `counted_at`. Negative if requests wait for tokens that come in later.
+    /// As of `counted_at`. Negative if requests wait for tokens that accrue later.
     tokens: f64,
     counted_at: Instant,
-    /// How many come in each second.
+    /// Tokens per second.
     rate: f64,
     capacity: Capacity,
-    /// When all tokens of the last grant have come in.
+    /// The time at which all tokens of the last grant have accrued.
     granted_until: Instant,
-    /// Below this number of tokens, PD is asked for more.
+    /// Below this number of tokens, more are requested from PD.
     low: f64,
     /// The earliest time of that request.
-    ask_from: Instant,
+    next_request_at: Instant,
 }
 
 impl Bucket {
-    /// The bucket of a group before PD has granted anything: a second's worth of tokens, and no more. PD is to be
-    /// asked at once.
+    /// Creates a bucket with one second's worth of tokens and no refill. A request to PD is due at
+    /// once.
     pub(super) fn new(fill_rate: f64, capacity: Capacity, now: Instant) -> Self {
         Bucket {
             tokens: fill_rate,
@@ -77,17 +77,18 @@ impl Bucket {
             },
             granted_until: now,
             low: f64::INFINITY,
-            ask_from: now,
+            next_request_at: now,
         }
     }
 
-    /// How many tokens there are.
+    /// The current number of tokens.
     pub(super) fn available(&self, now: Instant) -> f64 {
         let came_in = self.rate * now.since(self.counted_at).as_secs_f64();
         match self.capacity {
             Capacity::Unlimited => self.tokens,
             Capacity::Any => {
-                // Tokens go on coming in until PD's next answer, but an idle group must not collect them.
+                // Tokens keep accruing until PD's next response, but an idle group must not collect
+                // them.
                 let granted_time = self.granted_until.since(self.counted_at);
                 let granted = self.tokens + self.rate * granted_time.as_secs_f64();
                 (self.tokens + came_in).min(granted.max(self.rate * PERIOD.as_secs_f64()))
@@ -96,17 +97,17 @@ impl Bucket {
         }
     }
 
-    /// From when on PD is to be asked for more tokens; `None` as long as there are enough.
-    pub(super) fn ask_from(&self, now: Instant) -> Option<Instant> {
+    /// The earliest time to request more tokens; `None` while there are enough.
+    pub(super) fn next_request_at(&self, now: Instant) -> Option<Instant> {
         let is_low = self.capacity != Capacity::Unlimited && self.available(now) < self.low;
-        is_low.then_some(self.ask_from)
+        is_low.then_some(self.next_request_at)
     }
 
     /// Takes tokens for a request, which has to wait for the returned time.
     ///
     /// # Errors
     ///
-    /// It would have to wait for longer than `limit`: for so long, or for ever. No token is taken.
+    /// The wait, which exceeds `limit` and may be `Duration::MAX`. No token is taken.
     pub(super) fn take(
         &mut self,
         now: Instant,
@@ -119,7 +120,7 @@ impl Bucket {
             false => Duration::ZERO,
         };
         if wait > limit {
-            // More is needed than there is.
+            // Makes a request to PD due.
             self.low = f64::INFINITY;
             return Err(wait);
         }
@@ -127,7 +128,7 @@ impl Bucket {
         Ok(wait)
     }
 
-    /// Takes tokens, if need be those that have not come in yet. A negative number gives tokens back.
+    /// Takes tokens, even if the balance becomes negative. A negative number returns tokens.
     pub(super) fn charge(&mut self, now: Instant, tokens: f64) {
         if self.capacity != Capacity::Unlimited {
             self.count(now);
@@ -135,7 +136,7 @@ impl Bucket {
         }
     }
 
-    /// Adds a grant. `needed` is how many tokens are used until PD is asked the next time.
+    /// Adds a grant. `needed` is the expected consumption until the next request to PD.
     pub(super) fn refill(&mut self, now: Instant, grant: Grant, needed: f64) {
         let rest = self.rate * self.granted_until.since(now).as_secs_f64();
         let granted = grant.tokens + rest;
@@ -149,24 +150,24 @@ impl Bucket {
             if let Capacity::Limited(limit) = grant.capacity {
                 self.capacity = Capacity::Limited(limit.max(self.tokens));
             }
-            (self.low, self.ask_from) = (self.tokens.min(needed) * RESERVE, now);
+            (self.low, self.next_request_at) = (self.tokens.min(needed) * RESERVE, now);
         } else {
             self.rate = granted / grant.over.as_secs_f64();
-            let pause = grant.over.saturating_sub(ASK_EARLY).max(grant.over / 2);
-            (self.low, self.ask_from) = (1.0, now + pause);
+            let delay = grant.over.saturating_sub(REQUEST_EARLY).max(grant.over / 2);
+            (self.low, self.next_request_at) = (1.0, now + delay);
         }
     }
 
-    /// Lets tokens come in at this rate if there are too few, since PD has granted none.
+    /// Refills a bucket that is low at this rate, because PD has granted nothing.
     pub(super) fn refill_without_pd(&mut self, now: Instant, fill_rate: f64) {
-        if self.ask_from(now).is_some() {
+        if self.next_request_at(now).is_some() {
             self.count(now);
             (self.rate, self.capacity) = (fill_rate, Capacity::Limited(fill_rate));
-            (self.granted_until, self.ask_from) = (now, now + ASK_AGAIN);
+            (self.granted_until, self.next_request_at) = (now, now + RETRY_INTERVAL);
         }
     }
 
-    /// Adds what has come in.
+    /// Adds the accrued tokens.
     fn count(&mut self, now: Instant) {
         self.tokens = self.available(now);
         self.counted_at = self.counted_at.max(now);
@@ -248,17 +249,17 @@ mod tests {
     #[test]
     fn more_tokens_are_asked_for_before_the_last_one_is_used() {
         let mut bucket = Bucket::new(100.0, Capacity::Limited(100.0), at(0));
-        assert_eq!(bucket.ask_from(at(0)), Some(at(0)), "at first");
+        assert_eq!(bucket.next_request_at(at(0)), Some(at(0)), "at first");
         // A tenth of what was granted, ...
         bucket.refill(at(2), grant(100.0, 0, 1000), 1000.0);
         bucket.charge(at(2), 180.0);
-        assert_eq!(bucket.ask_from(at(2)), None);
+        assert_eq!(bucket.next_request_at(at(2)), None);
         bucket.charge(at(3), 1.0);
-        assert_eq!(bucket.ask_from(at(3)), Some(at(2)));
+        assert_eq!(bucket.next_request_at(at(3)), Some(at(2)));
         // .. or of what is used until PD is asked by itself.
         bucket.refill(at(4), grant(181.0, 0, 1000), 100.0);
         bucket.charge(at(4), 190.0);
-        assert_eq!(bucket.ask_from(at(4)), None);
+        assert_eq!(bucket.next_request_at(at(4)), None);
     }
 
     #[test]
@@ -280,7 +281,10 @@ mod tests {
         let taken = bucket.take(at(1), 200.0, FOREVER);
         assert_eq!(taken, Ok(Duration::from_secs(1)));
         // The next one is asked for shortly before the end.
-        assert_eq!(bucket.ask_from(at(1)), Some(Instant::from_millis(3750)));
+        assert_eq!(
+            bucket.next_request_at(at(1)),
+            Some(Instant::from_millis(3750))
+        );
         bucket.charge(at(4), 200.0);
         bucket.refill(at(4), grant(400.0, 5, 1000), 0.0);
         assert_eq!(bucket.available(at(9)), 500.0);
@@ -308,7 +312,7 @@ mod tests {
         assert_eq!(taken, Ok(Duration::from_millis(500)));
         assert_eq!(bucket.available(at(9)), 100.0, "not more than a second's");
         // PD is asked again, but not by each request, and ends it.
-        assert_eq!(bucket.ask_from(at(0)), Some(at(1)));
+        assert_eq!(bucket.next_request_at(at(0)), Some(at(1)));
         bucket.refill(at(9), grant(10.0, 0, 0), 0.0);
         assert_eq!(bucket.available(at(19)), 110.0);
         // One that has enough goes on as it is.

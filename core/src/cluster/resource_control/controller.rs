@@ -1,6 +1,6 @@
-//! Has requests of resource groups wait for request units, and asks PD for these: when a group runs short of them,
-//! and every five seconds while one is used. How long requests wait, and for how many units PD is asked, is decided
-//! in `resource_control`. (PD's client: `ResourceGroupsController`)
+//! Makes requests wait for request units, and gets these from PD: when a group runs low, and every
+//! five seconds while one is in use. `bucket` and `group` decide the waits and the amounts. (PD's
+//! client: `ResourceGroupsController`)
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,25 +22,26 @@ use crate::task::singleflight::{Dropped, Flights};
 use crate::telemetry::metrics::Measure;
 use crate::wire::command::Command;
 
-/// How long a request may wait for units that are sure to come (PD: `ltb-max-wait-duration`).
+/// The longest wait of a request for units that are sure to come (PD: `ltb-max-wait-duration`).
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// After this time without an answer of PD, units come in at the group's own rate (PD: `ltb-token-rpc-max-delay`).
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// After this time without PD's response, units accrue at the group's own rate (PD:
+/// `ltb-token-rpc-max-delay`).
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The type of the coprocessor requests that collect statistics of tables.
 const ANALYZE: i64 = 104;
-/// Where PD has the prices.
+/// The metadata key of the cost settings in PD.
 const COSTS_KEY: &[u8] = b"resource_group/controller";
 
 /// The resource groups of the cluster, as far as this client uses them.
 pub(crate) struct ResourceGroups {
-    /// By name. One that was deleted stays: who still uses it goes on at its last rate.
+    /// By name. A deleted group is kept: its users continue at its last rate.
     groups: RwLock<BTreeMap<String, Arc<Mutex<GroupLimiter>>>>,
-    /// Whether there is a task that asks PD every five seconds.
+    /// Whether the task that reports to PD every five seconds is scheduled.
     is_reporting: AtomicBool,
     client_id: OnceLock<u64>,
     pd: Arc<PdClient>,
     call_options: Arc<CallOptions>,
-    asks: Arc<Flights<(), ()>>,
+    token_requests: Arc<Flights<(), ()>>,
     lists: Arc<Loads<(), Result<()>>>,
 }
 
@@ -50,7 +51,7 @@ impl ResourceGroups {
             groups: RwLock::default(),
             is_reporting: AtomicBool::new(false),
             client_id: OnceLock::new(),
-            asks: Arc::default(),
+            token_requests: Arc::default(),
             lists: Loads::new(&call_options.config, 1),
             pd,
             call_options,
@@ -102,7 +103,7 @@ impl ResourceGroups {
         let work = RequestWork::of(command, replicas);
         // While a commit waited, others would wait for its locks. The next requests of the group wait instead.
         let may_wait = !command.ignores_limit();
-        let mut has_asked = false;
+        let mut has_requested = false;
         loop {
             let now = call.now();
             let until = call.deadline().unwrap_or(now + WAIT_MAX);
@@ -113,7 +114,7 @@ impl ResourceGroups {
             let refused = match Units::take(group, work, now, limit) {
                 Ok((units, wait)) => {
                     if group.lock().is_low(now) {
-                        drop(self.ask(io));
+                        drop(self.request_tokens(io));
                     }
                     if may_wait && !wait.is_zero() {
                         io.sleep_until(now + wait, Why::RequestUnits).await;
@@ -124,20 +125,23 @@ impl ResourceGroups {
             };
             // Other requests may have used up what was granted for this one.
             let may_get_more =
-                group.lock().has_reserve() && now < began + WAIT_MAX && refused.asked_at < now;
-            // The first time may have been too late for PD to know of this request.
-            if has_asked && refused.asked_at >= began && !may_get_more || refused.ask_from >= until
+                group.lock().has_reserve() && now < began + WAIT_MAX && refused.requested_at < now;
+            // The first token request may have been sent before this request was counted.
+            if has_requested && refused.requested_at >= began && !may_get_more
+                || refused.next_request_at >= until
             {
                 return Err(Error::Throttled {
                     resource_group: name.into(),
                     wait: Some(refused.wait).filter(|wait| *wait != Duration::MAX),
                 });
             }
-            if refused.ask_from > now {
-                io.sleep_until(refused.ask_from, Why::RequestUnits).await;
+            if refused.next_request_at > now {
+                io.sleep_until(refused.next_request_at, Why::RequestUnits)
+                    .await;
             }
-            call.wait(Why::RequestUnits, self.ask(io)).await??;
-            has_asked = true;
+            call.wait(Why::RequestUnits, self.request_tokens(io))
+                .await??;
+            has_requested = true;
         }
     }
 
@@ -147,7 +151,7 @@ impl ResourceGroups {
         name: &str,
     ) -> Result<Arc<Mutex<GroupLimiter>>> {
         let known = || self.groups.read().get(name).cloned();
-        // Twice: a list that is under way may have been made before the group was.
+        // Twice: a list in flight may predate the group.
         for _ in 0..2 {
             if let Some(group) = known() {
                 return Ok(group);
@@ -159,7 +163,7 @@ impl ResourceGroups {
         known().ok_or_else(|| Error::invalid_argument(missing()))
     }
 
-    /// Asks PD for its groups and prices, once for all callers that need them.
+    /// Loads the groups and costs from PD, once for all concurrent callers.
     async fn list(self: &Arc<Self>, io: &Io<'_>) -> Result<()> {
         let groups = self.clone();
         let list = move |io: Arc<Io<'static>>| async move {
@@ -167,7 +171,7 @@ impl ResourceGroups {
             let mut costs = Costs::read(&groups.pd.metadata(&mut call, COSTS_KEY).await?);
             costs.counts_all_versions = call.config().next_gen;
             let listed = groups.pd.resource_groups(&mut call).await?;
-            // Its jobs in the background are those of all groups without any.
+            // Its background job types apply to all groups without their own.
             let default = listed.iter().find(|group| group.name == DEFAULT_GROUP);
             let background = default.and_then(|group| group.background_settings.as_ref());
             let background = background.map_or(&[][..], |settings| &settings.job_types);
@@ -189,7 +193,8 @@ impl ResourceGroups {
             .await?
     }
 
-    /// Has PD asked in five seconds, if nobody has yet, and again until it knows of all that was used.
+    /// Schedules a report to PD in five seconds, unless one is scheduled. It repeats until all
+    /// consumption is reported.
     fn report(self: &Arc<Self>, io: &Io<'_>) {
         let is_reporting = &self.is_reporting;
         if is_reporting.load(Ordering::Acquire) || is_reporting.swap(true, Ordering::AcqRel) {
@@ -204,10 +209,11 @@ impl ResourceGroups {
                 return;
             };
             groups.is_reporting.store(false, Ordering::Release);
-            // Without an answer, what is known stays.
-            let _ = groups.ask(&io).await;
+            // Without a response, the cached state is kept.
+            let _ = groups.request_tokens(&io).await;
             let deadline = io.now() + grace_period(&groups.call_options.config);
-            let call = Call::new(&io, &groups.call_options, 0).with_deadline(Some(deadline));
+            let call = Call::new(&io, &groups.call_options, budget::UNLIMITED)
+                .with_deadline(Some(deadline));
             let _ = call.wait(Why::ResourceGroups, groups.list(&io)).await;
             let mut is_used = false;
             for group in groups.groups.read().values() {
@@ -219,41 +225,48 @@ impl ResourceGroups {
         });
     }
 
-    /// Reports to PD what groups have used, and gets units for them: once for all callers. It begins at once, and
-    /// goes on if the future is dropped.
-    fn ask(self: &Arc<Self>, io: &Io<'_>) -> impl Future<Output = Result<(), Dropped>> + use<> {
+    /// Reports the groups' consumption to PD and gets tokens, once for all concurrent callers.
+    /// Starts at once, and continues if the future is dropped.
+    fn request_tokens(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+    ) -> impl Future<Output = Result<(), Dropped>> + use<> {
         let groups = self.clone();
-        self.asks
+        self.token_requests
             .join(io, "acquire_token_buckets", (), move |io| async move {
                 let now = io.now();
-                let ask = |(name, group): (&String, &Arc<Mutex<GroupLimiter>>)| {
-                    let mut request = group.lock().ask(now)?;
+                let to_request = |(name, group): (&String, &Arc<Mutex<GroupLimiter>>)| {
+                    let mut request = group.lock().token_request(now)?;
                     request.resource_group_name.clone_from(name);
                     Some((group.clone(), request))
                 };
-                let asked: Vec<_> = groups.groups.read().iter().filter_map(ask).collect();
-                if asked.is_empty() {
+                let requests: Vec<_> = groups.groups.read().iter().filter_map(to_request).collect();
+                if requests.is_empty() {
                     return;
                 }
                 let request = TokenBucketsRequest {
-                    requests: asked.iter().map(|(_, request)| request.clone()).collect(),
+                    requests: requests
+                        .iter()
+                        .map(|(_, request)| request.clone())
+                        .collect(),
                     target_request_period_ms: PERIOD.as_millis() as u64,
                     client_unique_id: *groups
                         .client_id
                         .get_or_init(|| groups.call_options.random().draw()),
                 };
-                let mut call = Call::new(&io, &groups.call_options, 0)
-                    .with_deadline(Some(now + ANSWER_TIMEOUT));
-                let answers = groups.pd.token_buckets(&mut call, request).await;
-                for (group, request) in asked {
+                let mut call = Call::new(&io, &groups.call_options, budget::UNLIMITED)
+                    .with_deadline(Some(now + RESPONSE_TIMEOUT));
+                let responses = groups.pd.token_buckets(&mut call, request).await;
+                for (group, request) in requests {
                     let (mut group, now) = (group.lock(), io.now());
-                    match &answers {
-                        Ok(answers) => {
+                    match &responses {
+                        Ok(responses) => {
                             let name = &request.resource_group_name;
-                            let answer = answers.iter().find(|it| it.resource_group_name == *name);
-                            group.on_answer(now, answer);
+                            let response =
+                                responses.iter().find(|it| it.resource_group_name == *name);
+                            group.on_grant(now, response);
                         }
-                        Err(_) => group.on_silence(now, &request),
+                        Err(_) => group.on_request_failed(now, &request),
                     }
                 }
             })

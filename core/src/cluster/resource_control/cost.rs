@@ -1,5 +1,6 @@
-//! What requests cost: request units by TiKV's formula, which PD configures. One part is known before a
-//! request is sent, the other from its response. (PD's client: `KVCalculator`; client-go: `resourcecontrol`)
+//! The cost of requests in request units, by TiKV's formula with PD's settings. One part is known
+//! before a request is sent, the other from its response. (PD's client: `KVCalculator`; client-go:
+//! `resourcecontrol`)
 
 use std::time::Duration;
 
@@ -9,10 +10,10 @@ use tikv_proto::resource_manager::Consumption;
 
 use crate::wire::command::{Command, Response};
 
-/// How many requests count as batches, on average.
+/// The average fraction of requests that count as batches.
 const BATCHES: f64 = 0.7;
 
-/// The price of each thing that requests use, in request units.
+/// The cost of each resource, in request units.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Costs {
     read: f64,
@@ -26,20 +27,20 @@ pub(crate) struct Costs {
     pub(crate) counts_all_versions: bool,
 }
 
-/// What a request has TiKV do, as far as that is known before.
+/// The work of a request, as far as it is known before sending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestWork {
     Read,
     Write {
-        /// Of keys and values.
+        /// The size of keys and values.
         bytes: usize,
-        /// How many replicas execute it.
+        /// The number of replicas that apply it.
         replicas: usize,
     },
 }
 
 impl RequestWork {
-    /// Of a request to a region with so many replicas.
+    /// The work of a request to a region with this number of replicas.
     pub(crate) fn of(command: &Command, replicas: usize) -> Self {
         let sum = |keys: &[bytes::Bytes]| keys.iter().map(|key| key.len()).sum::<usize>();
         let mutations = |mutations: &[kvrpcpb::Mutation]| {
@@ -95,7 +96,7 @@ impl Costs {
         }
     }
 
-    /// What is used by sending a request.
+    /// The consumption of sending a request.
     pub(super) fn of_request(&self, work: RequestWork) -> Consumption {
         match work {
             RequestWork::Read => Consumption {
@@ -116,7 +117,7 @@ impl Costs {
         }
     }
 
-    /// What was used besides, by the response.
+    /// The additional consumption that the response shows.
     pub(super) fn of_response(&self, work: RequestWork, response: &Response) -> Consumption {
         let (bytes, cpu) = match work {
             RequestWork::Read => read(response, self.counts_all_versions),
@@ -132,7 +133,7 @@ impl Costs {
     }
 }
 
-/// How many bytes TiKV has read for a response, and how long it has worked on that.
+/// The bytes that TiKV read for a response, and its processing time.
 fn read(response: &Response, all_versions: bool) -> (u64, Duration) {
     let executed = |details, result_len| executed(details, result_len, all_versions);
     match response {
@@ -143,7 +144,7 @@ fn read(response: &Response, all_versions: bool) -> (u64, Duration) {
         }
         Response::Coprocessor(response) => {
             let own = executed(&response.exec_details_v2, response.data.len());
-            // The details of the whole do not include those of the regions that were asked along.
+            // The top-level details do not include those of the batched regions.
             response.batch_responses.iter().fold(own, |sum, part| {
                 let part = executed(&part.exec_details_v2, part.data.len());
                 (sum.0.saturating_add(part.0), sum.1.saturating_add(part.1))
@@ -153,7 +154,7 @@ fn read(response: &Response, all_versions: bool) -> (u64, Duration) {
     }
 }
 
-/// As [`read`], by what TiKV says of one execution, or by its result if it says nothing.
+/// As [`read`], from the details of one execution, or from the size of its result without them.
 fn executed(
     details: &Option<Box<kvrpcpb::ExecDetailsV2>>,
     result_len: usize,
@@ -178,7 +179,7 @@ pub(super) fn units(used: &Consumption) -> f64 {
     used.r_r_u + used.w_r_u
 }
 
-/// Two sums as one, figure by figure. Those that this client does not keep stay zero.
+/// Combines two consumptions field by field. Fields that this client does not track stay zero.
 pub(super) fn combine(
     one: &Consumption,
     other: &Consumption,

@@ -1,5 +1,5 @@
-//! One resource group, as far as this client uses it: its tokens, what its requests have used, and what PD is asked
-//! for. The time is passed in. (PD's client: `groupCostController`)
+//! The state of one resource group in this client: its tokens, its consumption, and its requests to
+//! PD. The time is passed in. (PD's client: `groupCostController`)
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,22 +13,22 @@ use super::bucket::{Bucket, Capacity, Grant, PERIOD};
 use super::cost::{Costs, combine, sum, units};
 use crate::base::time::Instant;
 
-/// A group that uses all that it gets asks for somewhat more, so that it notices when PD has more.
+/// A group requests somewhat more than it uses, so that it notices when PD has more.
 const AMPLIFICATION: f64 = 1.1;
 
-/// What PD says of a group.
+/// The settings of a group, from PD.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Settings {
     pub(super) costs: Costs,
     pub(super) priority: u32,
     fill_rate: f64,
     capacity: Capacity,
-    /// Requests whose source ends with one of these are work in the background, which TiKV limits by itself.
+    /// Requests whose source ends with one of these are background jobs, which TiKV limits itself.
     background: Vec<String>,
 }
 
 impl Settings {
-    /// Those of a group, which may have no jobs in the background of its own.
+    /// Reads the settings of a group. `background` applies if it has no background jobs of its own.
     pub(crate) fn new(group: &ResourceGroup, background: &[String], costs: Costs) -> Self {
         let bucket = group.r_u_settings.and_then(|settings| settings.r_u);
         let limits = bucket.and_then(|bucket| bucket.settings);
@@ -44,8 +44,8 @@ impl Settings {
         }
     }
 
-    /// Whether requests from this source need no units. Those that manage users and the like don't either: else
-    /// nobody could help a group that has used up its own.
+    /// Whether requests from this source need no units. Administrative ones, such as user
+    /// management, need none either: otherwise a group without units could not be reconfigured.
     pub(crate) fn is_free(&self, source: &str) -> bool {
         let job = source.rsplit('_').next().unwrap_or_default();
         source.contains("internal_others") || self.background.iter().any(|it| it == job)
@@ -56,31 +56,31 @@ impl Settings {
 pub(crate) struct GroupLimiter {
     pub(crate) settings: Settings,
     bucket: Bucket,
-    /// What PD does not know yet.
+    /// The consumption not yet reported to PD.
     unreported: Consumption,
-    /// How many tokens requests have wanted since PD was last asked.
+    /// The demand for tokens since the last request to PD.
     wanted: f64,
-    /// The average in a second.
+    /// The average demand per second.
     per_second: f64,
-    asked_at: Instant,
-    /// `asked_at` of the last request to PD that has ended.
+    requested_at: Instant,
+    /// `requested_at` of the last request to PD that has ended.
     completed_request_began: Instant,
     /// Whether PD's last grant could be used at once, which means that it has more.
     has_reserve: bool,
-    /// What answered requests have used since the beginning, and how much of that each store knows.
-    answered: Consumption,
+    /// The total consumption of completed requests, and the part of it that each store knows.
+    completed: Consumption,
     known_to: BTreeMap<u64, Consumption>,
 }
 
 /// There are not enough tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutOfTokens {
-    /// After what time there would be, if PD grants none.
+    /// The time until there would be, if PD grants none.
     pub(crate) wait: Duration,
     /// Start time of the last completed request to PD. A request in flight may still bring tokens.
-    pub(crate) asked_at: Instant,
-    /// When PD is to be asked again.
-    pub(crate) ask_from: Instant,
+    pub(crate) requested_at: Instant,
+    /// The earliest time of the next request to PD.
+    pub(crate) next_request_at: Instant,
 }
 
 impl GroupLimiter {
@@ -91,10 +91,10 @@ impl GroupLimiter {
             unreported: Consumption::default(),
             wanted: 0.0,
             per_second: 0.0,
-            asked_at: now,
+            requested_at: now,
             completed_request_began: now,
             has_reserve: false,
-            answered: Consumption::default(),
+            completed: Consumption::default(),
             known_to: BTreeMap::new(),
         }
     }
@@ -110,12 +110,12 @@ impl GroupLimiter {
         let taken = self.bucket.take(now, tokens, limit);
         taken.map_err(|wait| OutOfTokens {
             wait,
-            asked_at: self.completed_request_began,
-            ask_from: self.bucket.ask_from(now).unwrap_or(now),
+            requested_at: self.completed_request_began,
+            next_request_at: self.bucket.next_request_at(now).unwrap_or(now),
         })
     }
 
-    /// Takes tokens for what was done already.
+    /// Takes tokens for work that is done already.
     pub(super) fn charge(&mut self, now: Instant, tokens: f64) {
         self.wanted += tokens;
         self.bucket.charge(now, tokens);
@@ -123,32 +123,32 @@ impl GroupLimiter {
 
     /// Puts tokens back that were not used.
     pub(super) fn give_back(&mut self, tokens: f64) {
-        // The time does not matter: what has come in since the last change is counted later.
+        // The time does not matter: tokens accrued since the last change are counted later.
         self.bucket.charge(Instant::ZERO, -tokens);
     }
 
-    /// Notes what was used, for PD.
+    /// Records consumption for the next report to PD.
     pub(super) fn report(&mut self, used: &Consumption) {
         self.unreported = sum(&self.unreported, used);
     }
 
-    /// What answered requests have used on other stores since the last one to `store`, which counts that when
-    /// it decides whose turn it is.
+    /// The consumption of completed requests on other stores since the last request to `store`,
+    /// which uses it for scheduling.
     pub(super) fn penalty(&mut self, store: u64) -> Consumption {
-        let known = self.known_to.insert(store, self.answered);
-        let known = known.unwrap_or(self.answered);
-        combine(&self.answered, &known, |all, known| all - known)
+        let known = self.known_to.insert(store, self.completed);
+        let known = known.unwrap_or(self.completed);
+        combine(&self.completed, &known, |all, known| all - known)
     }
 
-    /// A store has answered a request that has used `used` in all.
+    /// Records the total consumption of a request that `store` has completed.
     pub(super) fn on_response(&mut self, store: u64, used: &Consumption) {
-        self.answered = sum(&self.answered, used);
+        self.completed = sum(&self.completed, used);
         if let Some(known) = self.known_to.get_mut(&store) {
             *known = sum(known, used);
         }
     }
 
-    /// Whether there is something that PD is to learn.
+    /// Whether there is demand or consumption to report to PD.
     pub(crate) fn is_used(&self) -> bool {
         self.wanted > 0.0 || units(&self.unreported) > 0.0
     }
@@ -158,22 +158,24 @@ impl GroupLimiter {
         self.has_reserve
     }
 
-    /// Whether PD is to be asked for tokens now.
+    /// Whether a request for tokens is due.
     pub(crate) fn is_low(&self, now: Instant) -> bool {
-        self.bucket.ask_from(now).is_some_and(|from| from <= now)
+        self.bucket
+            .next_request_at(now)
+            .is_some_and(|from| from <= now)
     }
 
-    /// What to ask PD for, if it is to be asked now.
-    pub(crate) fn ask(&mut self, now: Instant) -> Option<TokenBucketRequest> {
-        let elapsed = now.since(self.asked_at);
+    /// The request to PD, if one is due.
+    pub(crate) fn token_request(&mut self, now: Instant) -> Option<TokenBucketRequest> {
+        let elapsed = now.since(self.requested_at);
         if !self.is_used() || !(self.is_low(now) || elapsed >= PERIOD) {
             return None;
         }
-        // After a second or more, what was wanted since the last time is half of the average.
+        // After a second or more, the latest demand has half the weight in the average.
         let elapsed = elapsed.as_secs_f64().max(1.0);
         self.per_second = (self.per_second + self.wanted / elapsed) / 2.0;
         let needed = (self.needed() * AMPLIFICATION).max(self.wanted);
-        (self.wanted, self.asked_at) = (0.0, now);
+        (self.wanted, self.requested_at) = (0.0, now);
         let item = RequestUnitItem {
             value: (needed - self.bucket.available(now)).max(0.0),
             ..Default::default()
@@ -188,10 +190,10 @@ impl GroupLimiter {
         })
     }
 
-    /// PD has answered. It says nothing of groups that it does not have.
-    pub(crate) fn on_answer(&mut self, now: Instant, answer: Option<&TokenBucketResponse>) {
-        self.completed_request_began = self.asked_at;
-        let granted = answer.and_then(|answer| answer.granted_r_u_tokens.first());
+    /// Applies PD's response, which omits groups that PD does not have.
+    pub(crate) fn on_grant(&mut self, now: Instant, response: Option<&TokenBucketResponse>) {
+        self.completed_request_began = self.requested_at;
+        let granted = response.and_then(|response| response.granted_r_u_tokens.first());
         let Some(granted) = granted else {
             self.has_reserve = false;
             self.bucket.refill_without_pd(now, self.settings.fill_rate);
@@ -208,15 +210,15 @@ impl GroupLimiter {
         self.bucket.refill(now, grant, self.needed());
     }
 
-    /// PD has not answered: the next request reports the same consumption again.
-    pub(crate) fn on_silence(&mut self, now: Instant, asked: &TokenBucketRequest) {
-        self.completed_request_began = self.asked_at;
+    /// Handles a failed request to PD: the next one reports the same consumption again.
+    pub(crate) fn on_request_failed(&mut self, now: Instant, request: &TokenBucketRequest) {
+        self.completed_request_began = self.requested_at;
         self.has_reserve = false;
-        self.report(&asked.consumption_since_last_request.unwrap_or_default());
+        self.report(&request.consumption_since_last_request.unwrap_or_default());
         self.bucket.refill_without_pd(now, self.settings.fill_rate);
     }
 
-    /// How many tokens are used until PD is asked the next time.
+    /// The expected consumption until the next request to PD.
     fn needed(&self) -> f64 {
         self.per_second * PERIOD.as_secs_f64()
     }
@@ -280,7 +282,7 @@ mod tests {
     }
 
     /// How many tokens are asked for, and how many units are reported.
-    fn asked(request: &Option<TokenBucketRequest>) -> Option<(f64, f64)> {
+    fn amounts(request: &Option<TokenBucketRequest>) -> Option<(f64, f64)> {
         let request = request.as_ref()?;
         let Some(token_bucket_request::Request::RuItems(items)) = &request.request else {
             panic!("{request:?}");
@@ -292,20 +294,20 @@ mod tests {
     #[test]
     fn pd_learns_every_five_seconds_what_was_used() {
         let mut group = group(1000);
-        assert_eq!(group.ask(at(9000)), None, "nothing was used");
+        assert_eq!(group.token_request(at(9000)), None, "nothing was used");
         group.report(&read(10.0));
-        let request = group.ask(at(9000));
-        assert_eq!(asked(&request).unwrap().1, 10.0);
+        let request = group.token_request(at(9000));
+        assert_eq!(amounts(&request).unwrap().1, 10.0);
         // What PD may not have received is reported again.
         group.report(&read(5.0));
-        group.on_silence(at(9000), &request.unwrap());
-        assert_eq!(group.ask(at(9999)), None);
-        assert_eq!(asked(&group.ask(at(10_000))).unwrap().1, 15.0);
-        group.on_answer(at(10_000), Some(&granted(1000.0, 0)));
+        group.on_request_failed(at(9000), &request.unwrap());
+        assert_eq!(group.token_request(at(9999)), None);
+        assert_eq!(amounts(&group.token_request(at(10_000))).unwrap().1, 15.0);
+        group.on_grant(at(10_000), Some(&granted(1000.0, 0)));
         assert!(!group.is_used());
         group.report(&read(1.0));
-        assert_eq!(group.ask(at(14_999)), None);
-        assert_eq!(asked(&group.ask(at(15_000))).unwrap().1, 1.0);
+        assert_eq!(group.token_request(at(14_999)), None);
+        assert_eq!(amounts(&group.token_request(at(15_000))).unwrap().1, 1.0);
     }
 
     #[test]
@@ -314,19 +316,19 @@ mod tests {
         for (second, expected) in [(5, 20.0), (10, 30.0), (15, 35.0)] {
             group.charge(at(second * 1000), 200.0);
             let before = group.bucket.available(at(second * 1000));
-            let (value, _) = asked(&group.ask(at(second * 1000))).unwrap();
+            let (value, _) = amounts(&group.token_request(at(second * 1000))).unwrap();
             assert_eq!(group.per_second, expected);
             assert!((value - (expected * 5.5).max(200.0) + before).abs() < 1e-9);
-            group.on_answer(at(second * 1000), Some(&granted(value, 0)));
+            group.on_grant(at(second * 1000), Some(&granted(value, 0)));
         }
         // One that is refused needs its tokens, whatever was used before.
         let refused = group.take(at(15_000), 1000.0, PERIOD).unwrap_err();
         assert_eq!(
-            (refused.wait, refused.asked_at),
+            (refused.wait, refused.requested_at),
             (Duration::MAX, at(15_000))
         );
         let before = group.bucket.available(at(20_000));
-        let (value, _) = asked(&group.ask(at(20_000))).unwrap();
+        let (value, _) = amounts(&group.token_request(at(20_000))).unwrap();
         assert!(value >= 1000.0 - before, "{value}");
     }
 
@@ -336,15 +338,15 @@ mod tests {
         let mut group = group(100);
         let refused = |group: &mut GroupLimiter, ms| group.take(at(ms), 500.0, PERIOD).unwrap_err();
         refused(&mut group, 10);
-        group.ask(at(10)).unwrap();
-        assert_eq!(refused(&mut group, 20).asked_at, at(0));
-        group.on_answer(at(30), Some(&granted(0.0, 0)));
-        assert_eq!(refused(&mut group, 30).asked_at, at(10));
-        let request = group.ask(at(30)).unwrap();
-        assert_eq!(refused(&mut group, 30).asked_at, at(10));
-        group.on_silence(at(40), &request);
+        group.token_request(at(10)).unwrap();
+        assert_eq!(refused(&mut group, 20).requested_at, at(0));
+        group.on_grant(at(30), Some(&granted(0.0, 0)));
+        assert_eq!(refused(&mut group, 30).requested_at, at(10));
+        let request = group.token_request(at(30)).unwrap();
+        assert_eq!(refused(&mut group, 30).requested_at, at(10));
+        group.on_request_failed(at(40), &request);
         let refused = group.take(at(40), 5000.0, PERIOD).unwrap_err();
-        assert_eq!(refused.asked_at, at(30));
+        assert_eq!(refused.requested_at, at(30));
     }
 
     #[test]
@@ -365,7 +367,7 @@ mod tests {
         let mut group = group(100);
         for tokens in [f64::NAN, f64::INFINITY, -5.0] {
             for time in [0, -1, i64::MAX] {
-                group.on_answer(at(0), Some(&granted(tokens, time)));
+                group.on_grant(at(0), Some(&granted(tokens, time)));
                 let available = group.bucket.available(at(1));
                 assert_eq!(available, 100.0, "{tokens} over {time}");
             }

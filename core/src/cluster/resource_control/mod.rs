@@ -1,13 +1,12 @@
-//! Resource control: requests that name a resource group use its request units, and wait while it has none.
-//! (client-go: `ResourceControlInterceptor`; PD's client: `ResourceGroupsController`)
+//! Resource control: a request that names a resource group uses its request units, and waits while
+//! it has none. (client-go: `ResourceControlInterceptor`; PD's client: `ResourceGroupsController`)
 //!
-//! | file | decides |
+//! | file | contents |
 //! |---|---|
-//! | `cost` | how many request units a request uses |
-//! | `bucket` | how long it waits for them |
-//! | `group` | what PD is asked for |
-//!
-//! Nothing here sends or sleeps: `cluster::resource_groups` does.
+//! | `cost` | the request units of a request |
+//! | `bucket` | the time that it waits for them |
+//! | `group` | the tokens to request from PD |
+//! | `controller` | the requests to PD and the sleeps; the other files only decide |
 
 mod bucket;
 pub(crate) mod controller;
@@ -32,17 +31,17 @@ pub(crate) use self::group::{GroupLimiter, OutOfTokens, Settings};
 pub(crate) struct Units {
     group: Arc<Mutex<GroupLimiter>>,
     work: RequestWork,
-    /// What sending it uses.
+    /// The consumption of sending it.
     used: Consumption,
     is_sent: bool,
 }
 
 impl Units {
-    /// Takes the units of a request from its group. They are there after the returned time.
+    /// Takes the units of a request from its group. They are available after the returned time.
     ///
     /// # Errors
     ///
-    /// That is longer than `limit`.
+    /// The wait is longer than `limit`.
     pub(crate) fn take(
         group: &Arc<Mutex<GroupLimiter>>,
         work: RequestWork,
@@ -61,7 +60,8 @@ impl Units {
         Ok((units, wait))
     }
 
-    /// The request is sent to this store. Returns what it says there of its group, and what that uses.
+    /// Records that the request is sent to this store. Returns its resource control context, and
+    /// the consumption of sending it.
     pub(crate) fn send(
         &mut self,
         store: u64,
@@ -81,7 +81,7 @@ impl Units {
         (context, self.used)
     }
 
-    /// The store has answered. Returns what the request has used besides what [`send`](Self::send) returned.
+    /// Charges for the response. Returns the consumption beyond what [`send`](Self::send) returned.
     pub(crate) fn settle(&self, now: Instant, store: u64, response: &Response) -> Consumption {
         let mut group = self.group.lock();
         let more = group.settings.costs.of_response(self.work, response);

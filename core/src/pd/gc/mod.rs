@@ -1,9 +1,15 @@
 //! Garbage collection's state in PD: its two safe points, and the barriers that hold them back.
 //!
-//! A keyspace has a state of its own, or shares that of the cluster: PD knows, and its state is asked for in
-//! either case. A PD without these methods gets those of `service_safe_points`. Each change tries the newer method
-//! first: a PD that has it caches the state, and would miss a write of the older kind.
+//! A keyspace has its own state or shares the cluster's; PD resolves that, so the request is the
+//! same. A PD without these methods gets those of `service_safe_points`. Each change tries the
+//! newer method first: a PD that has it caches the state, and would miss a write of the older kind.
 //! (PD Go client: `gc.GCStatesClient`, `gc.InternalController`)
+//!
+//! | file | contents |
+//! |---|---|
+//! | `state` | the safe points, and the results of advancing them |
+//! | `round` | whether a client may run a round, and the keyspaces that it leaves out |
+//! | `service_safe_points` | the protocol for a PD without `GetGCState` |
 
 mod round;
 mod service_safe_points;
@@ -16,12 +22,13 @@ use tikv_proto::pdpb;
 
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
 pub(crate) use self::state::{Advanced, GcAdvance, GcState};
-use super::{PdClient, says};
+use super::{PdClient, has_message};
+use crate::backoff::budget;
 use crate::base::error::{Error, Feature, Result};
 use crate::base::time::Timestamp;
 use crate::base::wait_reason::Why;
 use crate::call::Call;
-use crate::task::singleflight::detached;
+use crate::task::wait::detached;
 use crate::wire::support::unsupported_by_pd;
 
 /// The keyspace of data without one.
@@ -133,15 +140,15 @@ impl PdClient {
         // In a task: stopping between its requests could leave a wrong value in PD.
         let (pd, member) = (self.clone(), leader.clone());
         let advancing = detached(call.io(), "advance_txn_safe_point", async move |io| {
-            let (_held, mut call) = (
-                held,
-                Call::new(&io, &pd.call_options, 0).with_deadline(None),
-            );
+            let _held = held;
+            let mut call = Call::new(&io, &pd.call_options, budget::UNLIMITED).with_deadline(None);
             pd.service_safe_points(&member)
                 .advance(&mut call, target)
                 .await
         });
-        let advanced = call.wait(Why::Response, advancing).await???;
+        let advanced = call
+            .wait(Why::Response, async { advancing.await? })
+            .await??;
         // If the member was upgraded meanwhile, its cache has missed the write.
         match self.call_member(call, leader, request).await {
             Err(Error::Unsupported(_)) => Ok(advanced),
@@ -152,8 +159,8 @@ impl PdClient {
         }
     }
 
-    /// Lets TiKV remove what is not visible at `target` or later. PD may refuse one above the transactions' safe
-    /// point, and one below the last.
+    /// Lets TiKV remove the versions that are not visible at `target` or later. PD may refuse a
+    /// target above the transactions' safe point, or below the last.
     pub(crate) async fn advance_gc_safe_point(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -223,7 +230,7 @@ impl PdClient {
                     let older = self.service_safe_points(leader);
                     return older.set_barrier(call, id, at, ttl_seconds).await;
                 }
-                Err(error) if says(&error, "BehindTxnSafePoint") => {
+                Err(error) if has_message(&error, "BehindTxnSafePoint") => {
                     self.call_member(call, leader, request(at)).await?
                 }
                 response => response?,
@@ -272,7 +279,7 @@ impl PdClient {
         ServiceSafePoints { pd: self, member }
     }
 
-    /// PD keeps the barriers of all keyspaces that share the cluster's state in one place, by name.
+    /// PD keeps the barriers of all keyspaces that share the cluster's state in one namespace.
     fn barrier_id(&self, name: &str) -> String {
         match self.codec().keyspace() {
             // PD refuses these two, also in a keyspace.

@@ -6,7 +6,7 @@
 //! | barrier | a service safe point |
 //! | GC safe point | `GetGCSafePoint`, `UpdateGCSafePoint` |
 //!
-//! A newer PD keeps its state in the same places, so all of it survives an upgrade.
+//! A newer PD keeps its state under the same keys, so all of it survives an upgrade.
 //!
 //! No step is atomic with the next, and PD enforces only one rule: it stores no service safe point below the lowest
 //! one. So that minimum never decreases. A round never goes above the minimum, and a barrier counts only if it was
@@ -23,10 +23,10 @@ use tikv_proto::{meta_storagepb, pdpb};
 
 use super::state::{Advanced, GcAdvance, GcState};
 use crate::base::error::{Error, Feature, Result};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Timestamp;
 use crate::call::Call;
 use crate::pd::PdClient;
+use crate::plant;
 use crate::wire::command::{Command, EtcdRangeRequest, Response};
 use crate::wire::support::unsupported_by_pd;
 
@@ -35,7 +35,7 @@ const SAFE_POINT_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
 const MIN_START_KEYS: (&str, &str) = ("/tidb/server/minstartts/", "/tidb/server/minstartts0");
 /// The service safe point of the collector, which never expires.
 pub(super) const GC_WORKER: &str = "gc_worker";
-/// How often a safe point is written while other collectors write higher ones.
+/// The most writes of a safe point while other collectors write higher ones.
 const WRITES_MAX: usize = 8;
 
 /// One member of PD that has service safe points instead of barriers.
@@ -136,16 +136,27 @@ impl ServiceSafePoints<'_> {
             // PD would delete the barrier.
             return Err(refused("SetGcBarrier", "the time to live is 0".into()));
         }
+        let below = self.update(call, id, at.previous(), ttl_seconds).await?;
+        self.confirm_barrier(call, id, at, ttl_seconds, below.min_safe_point)
+            .await
+    }
+
+    /// Checks that a barrier holds: PD reports success for one that is too late, and stores nothing.
+    /// `lowest` is the lowest service safe point after the request for a barrier just below `at`.
+    async fn confirm_barrier(
+        &self,
+        call: &mut Call<'_>,
+        id: &str,
+        at: Timestamp,
+        ttl_seconds: i64,
+        lowest: u64,
+    ) -> Result<()> {
+        plant!(TrustLateBarrier => Ok(()));
         let too_old = |safe_point| Error::SnapshotTooOld {
             start_ts: at,
             safe_point,
         };
-        // PD reports success for a barrier that is too late, and stores nothing.
-        let below = self.update(call, id, at.previous(), ttl_seconds).await?;
-        if planted(Bug::TrustLateBarrier) {
-            return Ok(());
-        }
-        if below.min_safe_point > at.previous().as_u64() {
+        if lowest > at.previous().as_u64() {
             let exact = self.update(call, id, at, ttl_seconds).await?;
             if exact.min_safe_point > at.as_u64() {
                 return Err(too_old(exact.min_safe_point.into()));

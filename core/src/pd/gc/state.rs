@@ -4,7 +4,7 @@ use tikv_proto::pdpb;
 
 use crate::base::time::Timestamp;
 
-/// How far garbage collection has come.
+/// The two safe points.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GcState {
     /// Snapshots below it are no longer valid. Never below `gc_safe_point`.
@@ -43,7 +43,7 @@ impl From<pdpb::GetGcStateResponse> for GcState {
 pub(crate) struct Advanced {
     pub(crate) old: Timestamp,
     pub(crate) new: Timestamp,
-    /// What keeps it below the timestamp that was asked for, in PD's words; empty if nothing does.
+    /// PD's description of what keeps it below the target; empty if nothing does.
     pub(crate) blocker: String,
 }
 

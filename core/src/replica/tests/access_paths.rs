@@ -279,27 +279,30 @@ fn pending_backoff() {
     let mut postpone = |kind, text: &str| {
         let target = selector.next(world.now).unwrap();
         let cause = Error::protocol(text);
-        selector.defer_pause(Pause { kind, cause });
+        selector.defer_backoff(DeferredBackoff { kind, cause });
         target.store.id()
     };
     assert_eq!(postpone(BackoffKind::TikvRpc, "first"), 1);
     assert_eq!(postpone(BackoffKind::TikvDiskFull, "second"), 2);
-    assert_eq!(selector.pauses.len(), 2);
+    assert_eq!(selector.deferred.len(), 2);
     let (disk_full, text) = (BackoffKind::TikvDiskFull, "later");
-    selector.defer_pause(Pause {
+    selector.defer_backoff(DeferredBackoff {
         kind: BackoffKind::TikvServerBusy,
         cause: Error::protocol(text),
     });
-    assert_eq!(selector.pauses.len(), 2, "a store has one, the last");
-    assert_eq!(selector.take_pause(7), None);
-    let last = selector.last_pause().unwrap();
+    assert_eq!(selector.deferred.len(), 2, "a store has one, the last");
+    assert_eq!(selector.take_deferred(7), None);
+    let last = selector.longest_deferred().unwrap();
     assert_eq!(
         (last.kind, last.cause),
         (BackoffKind::TikvServerBusy, Error::protocol(text))
     );
     assert_ne!(last.kind, disk_full);
-    assert_eq!(selector.take_pause(1).unwrap().kind, BackoffKind::TikvRpc);
-    assert_eq!(selector.take_pause(1), None, "it is waited for once");
+    assert_eq!(
+        selector.take_deferred(1).unwrap().kind,
+        BackoffKind::TikvRpc
+    );
+    assert_eq!(selector.take_deferred(1), None, "it is waited for once");
 }
 
 #[test]
@@ -314,10 +317,10 @@ fn replica_flag() {
         ReplicaFlag::ServerBusy,
         ReplicaFlag::SuspectNotLeader,
     ];
-    for (place, flag) in all.into_iter().enumerate() {
+    for (index, flag) in all.into_iter().enumerate() {
         replica.set(flag);
         let set: Vec<bool> = all.iter().map(|flag| replica.has(*flag)).collect();
-        assert_eq!(set, [0, 1, 2, 3, 4].map(|other| other <= place));
+        assert_eq!(set, [0, 1, 2, 3, 4].map(|other| other <= index));
     }
     for flag in all {
         replica.clear(flag);

@@ -15,12 +15,12 @@ fn forwarding_ends_with_the_outage() {
     let leader = world.stores.get(1).unwrap();
     assert_eq!(world.run(options(&words), "D").0, "1L 2>1L");
     assert_eq!(
-        (leader.fail_epoch(), world.region.proxy_place()),
+        (leader.fail_epoch(), world.region.proxy_index()),
         (0, Some(1))
     );
     leader.on_probed(Liveness::Reachable, None, world.now);
     assert_eq!(world.run(options(&words), "").0, "1L");
-    assert_eq!(world.region.proxy_place(), None);
+    assert_eq!(world.region.proxy_index(), None);
     assert_eq!(world.run(options(&words), "D,D,D").0, "1L 2>1L 3>1L");
     assert_eq!(leader.fail_epoch(), 1);
 }
@@ -219,7 +219,7 @@ proptest! {
             prop_assert!(!(target.stale_read && target.replica_read));
             prop_assert!(is_read || !(target.stale_read || target.replica_read));
             prop_assert!(!(target.replica_read && target.is_leader));
-            if target.pause.is_some() {
+            if target.backoff.is_some() {
                 unpaused.clear();
             }
             let times: &mut u32 = unpaused.entry(id).or_default();
@@ -315,11 +315,11 @@ fn a_hint_gives_an_exhausted_leader_one_more_attempt() {
 
 #[test]
 fn busy_followers_do_not_make_the_leader_suspect() {
-    for (request, place) in [("read", 1), ("mixed", 0)] {
+    for (request, index) in [("read", 1), ("mixed", 0)] {
         let world = World::new(&[request]);
         let mut selector = Selector::new(&world.region, options(&[request]), &RANDOM);
         selector.next(world.now).unwrap();
-        selector.target.as_mut().unwrap().place = place;
+        selector.target.as_mut().unwrap().index = index;
         (0..BUSY_BEFORE_SUSPECT).for_each(|_| selector.count_busy());
         assert!(
             !selector.replicas[0].has(ReplicaFlag::SuspectNotLeader),

@@ -26,7 +26,8 @@
 //! | `B` `W` | busy, without and with an estimate of 10 ms |
 //! | `D` | no answer in time; the store does not answer a probe either |
 //! | `D!` | no answer in time, but the store answers a probe |
-//! | `X` `K` `F` `M` `I` `U` | data not ready, stale command, flashback, region not found, region not initialized, unknown |
+//! | `X` `K` `F` | data not ready, stale command, flashback |
+//! | `M` `I` `U` | region not found, region not initialized, unknown |
 //!
 //! The outcome is `ok`, `fake` (nobody is left to ask) or what the caller gets, then the pauses,
 //! then `x` if the region is invalid.
@@ -35,11 +36,19 @@ mod access_paths;
 mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
+use tikv_proto::{errorpb, metapb};
+
+use super::selector::*;
 use super::*;
-use crate::routing::store::StoreTable;
-use crate::routing::{RegionData, RegionTtl};
-use tikv_proto::errorpb;
+use crate::base::error::{Error, TransportError};
+use crate::base::random::Random;
+use crate::base::time::Instant;
+use crate::base::wait_reason::BackoffKind;
+use crate::routing::store::{Label, Liveness, ResolveState, StoreTable};
+use crate::routing::*;
 
 struct World {
     stores: StoreTable,
@@ -121,17 +130,17 @@ impl World {
             .filter(|e| !e.is_empty())
             .map(parse_answer);
         let mut attempts = Vec::new();
-        let mut pauses: BTreeMap<&str, u32> = BTreeMap::new();
-        let mut pause = |kind: BackoffKind| *pauses.entry(short(kind)).or_default() += 1;
+        let mut deferred: BTreeMap<&str, u32> = BTreeMap::new();
+        let mut pause = |kind: BackoffKind| *deferred.entry(short(kind)).or_default() += 1;
         let outcome = loop {
             let Some(target) = selector.next(self.now) else {
-                if let Some(last) = selector.last_pause() {
+                if let Some(last) = selector.longest_deferred() {
                     pause(last.kind);
                 }
                 break "fake".to_owned();
             };
             assert!(!(target.stale_read && target.replica_read));
-            if let Some(first) = &target.pause {
+            if let Some(first) = &target.backoff {
                 pause(first.kind);
             }
             let how = match (target.replica_read, target.stale_read) {
@@ -188,10 +197,10 @@ impl World {
                 }
             }
         };
-        let pauses = pauses
+        let deferred = deferred
             .iter()
             .map(|(kind, count)| format!(" {kind}*{count}"));
-        let mut outcome = outcome + &pauses.collect::<String>();
+        let mut outcome = outcome + &deferred.collect::<String>();
         if self.region.invalid_reason().is_some() {
             outcome += " x";
         }

@@ -1,9 +1,9 @@
-//! Buckets: finer cuts inside a region, as TiKV and PD report them. Advisory: they may lie outside the
+//! Buckets: subranges of a region, as TiKV and PD report them. Advisory: they may lie outside the
 //! region, be out of date, or be missing. (client-go: `metapb.Buckets`, `LocateBucket`)
 
 use crate::base::key::{Key, KeyRange};
 
-/// The cuts of one region at one version.
+/// The bucket boundaries of one region at one version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Buckets {
     version: u64,
@@ -11,17 +11,17 @@ pub(crate) struct Buckets {
 }
 
 impl Buckets {
-    /// Cuts at `keys`, which ascend; an empty last key means the end of all keys.
+    /// Creates buckets with ascending boundaries; an empty last key means the end of all keys.
     pub(crate) fn new(version: u64, keys: Vec<Key>) -> Self {
         Buckets { version, keys }
     }
 
-    /// Rises with every change.
+    /// The version, which increases with every change.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
-    /// The buckets of `region`, which they cover without a gap. Cuts outside it do not count.
+    /// The buckets of `region`, which they cover without a gap. Boundaries outside it are ignored.
     pub(crate) fn cut(&self, region: &KeyRange) -> Vec<KeyRange> {
         let mut buckets = Vec::with_capacity(self.keys.len() + 1);
         let mut start = region.start().clone();

@@ -1,8 +1,7 @@
-//! A region from what PD, or a store, says of it: which peers requests can go to, who leads.
+//! Builds a cached region from the data of PD or a store: its usable peers and its leader.
 //!
-//! The message stays as it was; what is not usable is left out of the copy. A store that PD has
-//! not described yet is left out too as long as another one is usable, so that no request waits
-//! for all of them. (client-go: `newRegion`)
+//! Unusable peers are left out. So are those on unresolved stores as long as another peer is
+//! usable, so that no request waits for all stores to be resolved. (client-go: `newRegion`)
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64};
@@ -26,37 +25,30 @@ pub(crate) struct RegionData {
     pub(crate) meta: metapb::Region,
     /// The bounds.
     pub(crate) range: KeyRange,
-    /// Who leads, if PD knows. A peer without an id is none.
+    /// The leader, if PD knows it. A peer with id 0 means none.
     pub(crate) leader: Option<metapb::Peer>,
     /// Peers whose stores have sent PD no heartbeat for a while.
     pub(crate) down: Vec<metapb::Peer>,
-
-    /// Finer cuts.
     pub(crate) buckets: Option<Arc<Buckets>>,
 }
 
-/// Why no region can be made of what PD said.
+/// The reason why PD's data yields no usable region.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BuildError {
     /// PD named no peer at all.
     #[error("region {0} has no peers")]
     NoPeers(u64),
-    /// Every peer is down, removed, or no replica of keys.
+    /// Every peer is down, removed, a witness, or not on a TiKV store.
     #[error("region {0} has no available peers")]
     NoAvailablePeers(u64),
-    /// None of the usable peers' stores is known: ask PD about these, then build again.
+    /// All usable peers are on unresolved stores: resolve these, then build again.
     #[error("region {region} has only peers on unknown stores {stores:?}")]
-    Unresolved {
-        /// The region.
-        region: u64,
-        /// The stores.
-        stores: Vec<u64>,
-    },
+    Unresolved { region: u64, stores: Vec<u64> },
 }
 
 impl RegionData {
-    /// The stores of this region about which PD was never asked. Best asked before
-    /// [`CachedRegion::build`], which does without their peers.
+    /// The unresolved stores of this region. Resolve them before [`CachedRegion::build`], which
+    /// leaves out their peers.
     pub(crate) fn unresolved_stores(&self, stores: &StoreTable) -> Vec<u64> {
         self.meta
             .peers
@@ -66,18 +58,18 @@ impl RegionData {
             .collect()
     }
 
-    /// The leader, unless PD said none.
+    /// The leader, if PD reported one.
     pub(crate) fn known_leader(&self) -> Option<&metapb::Peer> {
         self.leader.as_ref().filter(|leader| leader.id != 0)
     }
 }
 
 impl CachedRegion {
-    /// Builds a region from what PD said.
+    /// Builds a region from PD's data.
     ///
     /// # Errors
     ///
-    /// No peer is usable, or none is known well enough to tell.
+    /// No peer is usable, or the stores of all candidates are unresolved.
     pub(crate) fn build(
         data: RegionData,
         stores: &StoreTable,
@@ -120,7 +112,6 @@ impl CachedRegion {
             range,
             peers: usable.tikv.into(),
             other_peers: usable.others.into(),
-
             invalidated_at: AtomicU64::new(0),
             proxy: AtomicU32::new(NO_PROXY),
             buckets: Mutex::new(data.buckets),
@@ -164,7 +155,7 @@ fn same(a: &metapb::Peer, b: &metapb::Peer) -> bool {
     a.id == b.id && a.store_id == b.store_id
 }
 
-/// Keeps the bounds alone alive, not the message they came in, and side by side.
+/// Copies both bounds into one buffer, so that they do not keep their response in memory.
 fn in_one_buffer(range: &KeyRange) -> KeyRange {
     let end_len = range.end().map_or(0, |end| end.len());
     let mut buf = BytesMut::with_capacity(range.start().len() + end_len);

@@ -1,4 +1,6 @@
-//! One cached region: what is fixed about it, and what changes while it is cached.
+//! One cached region: its immutable id, range and peers, and its mutable leader, TTL and flags.
+//!
+//! `build` makes one from PD's data; `buckets` has its subranges.
 
 mod buckets;
 mod build;
@@ -16,11 +18,10 @@ pub(crate) use build::{BuildError, RegionData};
 use super::store::StoreEntry;
 use crate::base::error::Error;
 use crate::base::key::{Key, KeyRange};
-use crate::base::sync::{Mutex, MutexGuard};
+use crate::base::sync::Mutex;
 use crate::base::time::Instant;
 
-/// A region at one moment of its history: the same object in the cache only if all three match.
-/// (client-go: `RegionVerID`)
+/// The id and epoch of a region, which together identify a cache entry. (client-go: `RegionVerID`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RegionVerId {
     pub(crate) id: u64,
@@ -63,14 +64,14 @@ impl fmt::Display for RegionVerId {
     }
 }
 
-/// A cached region. Id, range and peers never change; leader, age and flags do, under its
-/// readers, so a request that holds one sees what others learn. (client-go: `Region`)
+/// A cached region. Id, range and peers never change. Leader, expiry and flags are atomic, so a
+/// request that holds the region sees the updates of others. (client-go: `Region`)
 #[derive(Debug)]
-#[repr(C)] // What every look-up touches stands together, beside the reference count.
+#[repr(C)] // Keeps the fields that every lookup reads next to the reference count.
 pub(crate) struct CachedRegion {
     /// Nanoseconds on the driver's clock after which it must be loaded again; 0 once invalid.
     expires: AtomicU64,
-    /// Place in `peers`.
+    /// An index into `peers`.
     leader: AtomicU32,
     flags: AtomicU8,
     reason: AtomicU8,
@@ -82,7 +83,7 @@ pub(crate) struct CachedRegion {
     other_peers: Box<[metapb::Peer]>,
     /// Nanoseconds on the driver's clock.
     invalidated_at: AtomicU64,
-    /// Place in `peers` of the store that forwards requests to the leader's.
+    /// The index in `peers` of the store that forwards requests to the leader.
     proxy: AtomicU32,
     buckets: Mutex<Option<Arc<Buckets>>>,
 }
@@ -120,12 +121,12 @@ impl RegionPeer {
     }
 }
 
-/// How long a region stays cached without being used. (client-go: `RegionCacheTTL`)
+/// The time for which an unused region stays cached. (client-go: `RegionCacheTTL`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RegionTtl {
-    /// Milliseconds that are certain.
+    /// The minimum, in milliseconds.
     pub(crate) base_ms: u32,
-    /// Up to so many more, so that regions loaded together are not all reloaded together.
+    /// The most that is added, so that regions loaded together are not all reloaded together.
     pub(crate) jitter_ms: u32,
     /// Seeds the jitter.
     pub(crate) seed: u32,
@@ -145,7 +146,7 @@ impl RegionTtl {
         u64::from(self.base_ms) * 1_000_000
     }
 
-    /// A function of region and time: readers share no generator, and so no lock.
+    /// The next expiry. The jitter is a hash of region and time, so readers share no generator.
     pub(super) fn fresh(self, region: u64, now: Instant) -> Instant {
         let draw = mix(region ^ now.as_nanos() ^ (u64::from(self.seed) << 32));
         let jitter = (u64::from(self.jitter_ms) * (draw >> 32)) >> 32;
@@ -153,7 +154,7 @@ impl RegionTtl {
     }
 }
 
-/// Why a cached region must not be used any more. (client-go: `InvalidReason`)
+/// The reason why a cached region was invalidated. (client-go: `InvalidReason`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum InvalidReason {
     EpochNotMatch = 2,
@@ -170,7 +171,7 @@ impl CachedRegion {
         self.ver_id.id
     }
 
-    /// Its keys, as the caller names keys.
+    /// The range, in the caller's keys.
     pub(crate) fn range(&self) -> &KeyRange {
         &self.range
     }
@@ -197,7 +198,7 @@ impl CachedRegion {
         }
     }
 
-    /// For a key known to be at or after the start.
+    /// Whether the region ends after `key`.
     pub(super) fn ends_after(&self, key: &[u8]) -> bool {
         match self.end.is_after(key) {
             Some(after) => after,
@@ -210,38 +211,38 @@ impl CachedRegion {
         &self.peers
     }
 
-    /// Why the leader's store does not respond, if it does not.
+    /// The error of the leader's store, if it is unreachable.
     pub(crate) fn leader_loss(&self) -> Option<Error> {
         self.peers[self.leader_index()].store.loss()
     }
 
-    /// Why a store with a peer does not respond, if one does not: the leader's before others.
+    /// The error of an unreachable store with a peer, preferably the leader's.
     pub(crate) fn loss(&self) -> Option<Error> {
         let others = || self.peers.iter().find_map(|peer| peer.store.loss());
         self.leader_loss().or_else(others)
     }
 
-    /// Peers on stores that are no TiKV stores. They are never asked for keys.
+    /// The peers on TiFlash stores, which get no key-value requests.
     pub(crate) fn other_peers(&self) -> &[metapb::Peer] {
         &self.other_peers
     }
 
-    /// Where in [`peers`](Region::peers) the leader stands, as far as is known.
+    /// The index of the cached leader in [`peers`](Self::peers).
     pub(crate) fn leader_index(&self) -> usize {
         self.leader.load(Ordering::Acquire) as usize
     }
 
-    /// Where the store stands through which the leader was reached last, while it can't be reached directly.
-    pub(crate) fn proxy_place(&self) -> Option<usize> {
-        let place = self.proxy.load(Ordering::Relaxed);
-        (place != NO_PROXY).then_some(place as usize)
+    /// The index of the peer whose store last forwarded to the leader, while that is unreachable.
+    pub(crate) fn proxy_index(&self) -> Option<usize> {
+        let index = self.proxy.load(Ordering::Relaxed);
+        (index != NO_PROXY).then_some(index as usize)
     }
 
-    /// Remembers through which store the leader is reached.
-    pub(crate) fn set_proxy(&self, place: Option<usize>) {
-        if self.proxy_place() != place {
-            let place = place.map_or(NO_PROXY, |place| place as u32);
-            self.proxy.store(place, Ordering::Relaxed);
+    /// Records the store that forwards to the leader.
+    pub(crate) fn set_proxy(&self, index: Option<usize>) {
+        if self.proxy_index() != index {
+            let index = index.map_or(NO_PROXY, |index| index as u32);
+            self.proxy.store(index, Ordering::Relaxed);
         }
     }
 
@@ -250,43 +251,43 @@ impl CachedRegion {
         !self.has_flag(Flag::Leaderless)
     }
 
-    /// Where a peer stands, if requests can go to it. It is the same only on the same store.
-    pub(crate) fn place_of(&self, peer: &metapb::Peer) -> Option<usize> {
+    /// The index of a usable peer. Both peer id and store must match.
+    pub(crate) fn index_of(&self, peer: &metapb::Peer) -> Option<usize> {
         self.peers
             .iter()
             .position(|own| own.peer.id == peer.id && own.peer.store_id == peer.store_id)
     }
 
-    /// Someone learned that the peer at `place` leads; it is trusted from now on.
+    /// Makes the peer at `index` the leader. If that is a change, its store epoch is refreshed.
     /// (client-go: `switchWorkLeaderToPeer`)
-    pub(crate) fn switch_leader(&self, place: usize) {
-        let Some(peer) = self.peers.get(place) else {
+    pub(crate) fn switch_leader(&self, index: usize) {
+        let Some(peer) = self.peers.get(index) else {
             return;
         };
-        if self.leader_index() != place {
+        if self.leader_index() != index {
             peer.trust();
-            self.leader.store(place as u32, Ordering::Release);
+            self.leader.store(index as u32, Ordering::Release);
         }
         self.clear_flag(Flag::Leaderless);
     }
 
-    /// Whether its time is over; asking changes nothing.
+    /// Whether the region has expired or is invalid. Does not renew the TTL.
     pub(crate) fn is_expired(&self, now: Instant) -> bool {
         let expires = self.expires.load(Ordering::Acquire);
         expires == INVALID || now.as_nanos() > expires
     }
 
-    /// Whether its time is not over; asking gives it a new term.
+    /// Whether the region is usable. Renews the TTL.
     pub(crate) fn is_valid(&self, now: Instant) -> bool {
         let expires = self.expires.load(Ordering::Acquire);
         if expires == INVALID || now.as_nanos() > expires {
             return false;
         }
-        // Inside the jitter the term is left alone, so readers seldom write.
+        // Within the jitter the TTL is not renewed, so readers seldom write.
         let inside_jitter = expires - now.as_nanos() > self.ttl.base_nanos();
         if !inside_jitter && !self.has_flag(Flag::ExpireAfterTtl) {
             let fresh = self.ttl.fresh(self.id(), now).as_nanos();
-            // Lost to an invalidation or to a reader that did the same.
+            // Fails only after a concurrent invalidation or renewal.
             let _ =
                 self.expires
                     .compare_exchange(expires, fresh, Ordering::AcqRel, Ordering::Relaxed);
@@ -294,7 +295,7 @@ impl CachedRegion {
         true
     }
 
-    /// Must not be used any more. The first reason stays. (client-go: `Region.invalidate`)
+    /// Marks the region as unusable. The first reason is kept. (client-go: `Region.invalidate`)
     pub(crate) fn invalidate(&self, reason: InvalidReason, now: Instant) {
         let first = self
             .reason
@@ -311,7 +312,7 @@ impl CachedRegion {
         self.expires.store(INVALID, Ordering::Release);
     }
 
-    /// Why it must not be used, `None` if nothing is known against it.
+    /// The reason for the invalidation, if there was one.
     pub(crate) fn invalid_reason(&self) -> Option<InvalidReason> {
         [
             InvalidReason::EpochNotMatch,
@@ -322,7 +323,7 @@ impl CachedRegion {
         .find(|reason| *reason as u8 == self.reason.load(Ordering::Acquire))
     }
 
-    /// How long it has been invalid.
+    /// The time since the invalidation.
     pub(super) fn invalid_for(&self, now: Instant) -> Option<Duration> {
         self.invalid_reason()?;
         let since = Instant::from_nanos(self.invalidated_at.load(Ordering::Acquire));
@@ -350,14 +351,14 @@ impl CachedRegion {
             && self.flags.fetch_and(!ready, Ordering::AcqRel) & ready != 0
     }
 
-    /// The finer cuts, if any are known.
+    /// The buckets, if any are known.
     pub(crate) fn buckets(&self) -> Option<Arc<Buckets>> {
-        self.lock_buckets().clone()
+        self.buckets.lock().clone()
     }
 
-    /// Takes over newer cuts; older ones are ignored.
+    /// Replaces the buckets if these are newer.
     pub(crate) fn update_buckets(&self, newer: Arc<Buckets>) {
-        let mut own = self.lock_buckets();
+        let mut own = self.buckets.lock();
         if own
             .as_ref()
             .is_none_or(|own| own.version() < newer.version())
@@ -366,12 +367,7 @@ impl CachedRegion {
         }
     }
 
-    fn lock_buckets(&self) -> MutexGuard<'_, Option<Arc<Buckets>>> {
-        // Nothing under the lock can panic half way through a change.
-        self.buckets.lock()
-    }
-
-    /// The same peers on the same stores, in whatever order.
+    /// Whether both have the same peers on the same stores, in any order.
     pub(super) fn has_peers_of(&self, other: &CachedRegion) -> bool {
         self.peers.len() == other.peers.len()
             && self.other_peers.len() == other.other_peers.len()
@@ -381,13 +377,13 @@ impl CachedRegion {
                 .all(|own| other.peers.iter().any(|peer| own.peer == peer.peer))
     }
 
-    /// PD said the same again, with perhaps another leader and other cuts. Requests under way
-    /// keep their object.
+    /// Updates leader, buckets and TTL from a reload of the same region. Requests in flight keep
+    /// their object.
     pub(super) fn renew_from(&self, newer: &CachedRegion, now: Instant) {
         if newer.has_leader() {
             let leader = &newer.peers[newer.leader_index()].peer;
-            if let Some(place) = self.place_of(leader) {
-                self.switch_leader(place);
+            if let Some(index) = self.index_of(leader) {
+                self.switch_leader(index);
             }
         }
         for peer in &self.peers {
@@ -410,21 +406,21 @@ impl CachedRegion {
     }
 }
 
-/// What is to happen with a region that is still valid. (client-go: `syncFlags`)
+/// The reload state of a region that is still valid. (client-go: `syncFlags`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flag {
-    /// Use does not prolong its term.
+    /// Lookups do not renew its TTL.
     ExpireAfterTtl = 1,
-    /// It should be loaded again, without hurry: garbage collection will pass by.
+    /// A reload is pending: the next sweep of the cache sets `DelayedReady`.
     DelayedPending = 2,
-    /// The next look-up loads it again; until then it serves.
+    /// The next lookup starts a reload; the region is used until that ends.
     DelayedReady = 4,
     /// PD knew no leader.
     Leaderless = 8,
 }
 
-/// The first bytes of a region's end: enough for most keys to be told inside without another
-/// trip to memory.
+/// The first bytes of a region's end key, inline: enough to compare most keys without another
+/// memory access.
 #[derive(Debug)]
 struct ShortKey {
     len: u8,
@@ -445,7 +441,7 @@ impl ShortKey {
         ShortKey { len, bytes }
     }
 
-    /// Whether the whole key comes after `key`; `None` if these bytes do not tell.
+    /// Whether the end key is after `key`; `None` if the inline bytes are not enough.
     fn is_after(&self, key: &[u8]) -> Option<bool> {
         let kept = usize::from(self.len);
         if kept <= SHORT_LEN {

@@ -1,9 +1,9 @@
-//! What is known of the stores: where each listens, whether it answers, how busy it is.
+//! The cached state of the stores: address, labels, liveness and load.
 //!
-//! One [`StoreEntry`] per id for the life of the client, shared by every region that has a peer there;
-//! an address or label that changes is seen at once by requests under way. Nothing here asks PD
-//! or probes a store: the loader and the upkeep tasks do, and tell the outcome.
-//! (client-go: `Store`, `storeCache`)
+//! There is one [`StoreEntry`] per id for the life of the client, shared by every region with a
+//! peer there, so requests in flight see a new address or label at once. Nothing here queries PD or
+//! probes a store: `cluster::store_monitor` does, and reports the results. (client-go: `Store`,
+//! `storeCache`)
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,12 +15,12 @@ use std::time::Duration;
 use tikv_proto::metapb;
 
 use crate::base::error::{Error, Feature, Result, TransportError};
-use crate::base::planted_bug::{Bug, planted};
-use crate::base::sync::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use crate::base::sync::{Counted, Gauge, Mutex, RwLock};
 use crate::base::time::Instant;
 use crate::driver::action::Endpoint;
 use crate::driver::endpoint_health;
 use crate::driver::endpoint_health::StoreHealth;
+use crate::plant;
 use crate::wire::support::{AtomicMissing, Missing, unsupported};
 
 /// One store. (client-go: `Store`)
@@ -30,9 +30,9 @@ pub(crate) struct StoreEntry {
     fail_epoch: AtomicU32,
     liveness: AtomicU8,
     health: Arc<StoreHealth>,
-    /// Requests that are counted because their number is limited.
-    in_flight: AtomicU32,
-    /// Nanoseconds on the driver's clock at which the store said its queue would be empty.
+    /// The requests in flight, counted only if there is a limit.
+    in_flight: Gauge,
+    /// The time at which the store expects an empty queue, in nanoseconds on the driver's clock.
     busy_until: AtomicU64,
     /// The endpoint that PD named first. Few stores ever move, so requests can borrow it without the lock.
     first_endpoint: OnceLock<Arc<Endpoint>>,
@@ -45,66 +45,54 @@ pub(crate) struct StoreEntry {
 struct StoreRecord {
     state: ResolveState,
     meta: Arc<StoreMeta>,
-    /// Where to send requests, once PD has told.
+    /// `None` until the store is resolved.
     endpoint: Option<Arc<Endpoint>>,
-    /// While it does not answer.
+    /// Set while the store is not reachable.
     loss: Option<Loss>,
-    /// Whether a task watches for its return.
+    /// Whether a task probes it until it recovers.
     watched: bool,
 }
 
-/// That a store does not answer.
+/// The start and cause of a store's outage.
 #[derive(Clone, Debug)]
 struct Loss {
     since: Instant,
     cause: Error,
 }
 
-/// What a probe changed.
+/// The change that a probe caused.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Probed {
-    /// Nothing that was not known.
+    /// No change.
     AsKnown,
-    /// The store is lost, because of this. The caller has to watch for its return.
+    /// The store became unreachable with this error. The caller must watch it until it recovers.
     Lost(Error),
-    /// The store answers again, after so long.
+    /// The store is reachable again after an outage of this duration.
     Back(Duration),
 }
 
-/// A request to a store that waits for its response.
-#[derive(Debug)]
-pub(crate) struct InFlight<'a>(&'a AtomicU32);
-
-impl Drop for InFlight<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// What PD says of a store.
+/// The metadata of a store, from PD.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoreMeta {
-    /// Where it serves requests.
+    /// The gRPC address.
     pub(crate) address: Arc<str>,
-
     /// Labels, as PD orders them.
     pub(crate) labels: Vec<Label>,
-    /// What it runs.
     pub(crate) engine: Engine,
-    /// The version of that.
+    /// The version of TiKV or TiFlash.
     pub(crate) version: Arc<str>,
     /// The features that this version of TiKV lacks; none for TiFlash, which gets no such requests.
     missing: Missing,
 }
 
-/// A label of a store, or one that is wanted of a store.
+/// A label of a store, or one that a read prefers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Label {
     pub(crate) key: Arc<str>,
     pub(crate) value: Arc<str>,
 }
 
-/// What a store runs, which its label `engine` tells. (client-go: `tikvrpc.EndpointType`)
+/// The storage engine of a store, from its label `engine`. (client-go: `tikvrpc.EndpointType`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Engine {
@@ -117,29 +105,29 @@ pub enum Engine {
     TiflashCompute,
 }
 
-/// Whether what PD said of a store is current. (client-go: `resolveState`)
+/// The freshness of a store's metadata. (client-go: `resolveState`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ResolveState {
-    /// PD has not been asked yet.
+    /// Not loaded from PD yet.
     Unresolved,
-    /// It is current.
+    /// Current.
     Resolved,
-    /// A request failed there: use the old address, but ask PD again.
+    /// A request to the store failed: use the old address, but query PD again.
     NeedCheck,
     /// Removed from the cluster.
     Tombstone,
 }
 
-/// Whether a store answers, as far as this client knows. (client-go: `livenessState`)
+/// The reachability of a store, as far as this client knows. (client-go: `livenessState`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Liveness {
-    /// Nothing is known against it.
+    /// The store is not known to have failed.
     Reachable,
-    /// It did not answer the last health check, or said that it does not serve. It is checked again
-    /// until it does.
+    /// The store did not respond to the last health check, or reported that it is not serving. It
+    /// is checked again until it serves.
     Unreachable,
-    /// It answers, but does not know whether it serves.
+    /// The store responds, but reports an unknown serving status.
     Unknown,
 }
 
@@ -150,7 +138,7 @@ impl StoreEntry {
             fail_epoch: AtomicU32::new(0),
             liveness: AtomicU8::new(Liveness::Reachable as u8),
             health: Arc::default(),
-            in_flight: AtomicU32::new(0),
+            in_flight: Gauge::default(),
             busy_until: AtomicU64::new(0),
             first_endpoint: OnceLock::new(),
             has_moved: AtomicBool::new(false),
@@ -164,22 +152,20 @@ impl StoreEntry {
         }
     }
 
-    /// Its id.
     pub(crate) fn id(&self) -> u64 {
         self.id
     }
 
-    /// Where to send requests, `None` if the store is not resolved, removed, or without an
-    /// address.
+    /// The endpoint, or `None` if the store is unresolved, removed, or without an address.
     pub(crate) fn endpoint(&self) -> Option<Arc<Endpoint>> {
-        let record = self.read();
+        let record = self.record.read();
         match record.state {
             ResolveState::Unresolved | ResolveState::Tombstone => None,
             ResolveState::Resolved | ResolveState::NeedCheck => record.endpoint.clone(),
         }
     }
 
-    /// As [`endpoint`](Store::endpoint), without a write to shared memory unless the store has moved.
+    /// As [`endpoint`](Self::endpoint), without a lock or a clone unless the store has moved.
     pub(crate) fn borrow_endpoint(&self) -> Option<Cow<'_, Arc<Endpoint>>> {
         match self.has_moved.load(Ordering::Acquire) {
             false => self.first_endpoint.get().map(Cow::Borrowed),
@@ -187,39 +173,37 @@ impl StoreEntry {
         }
     }
 
-    /// The address of [`endpoint`](Store::endpoint).
+    /// The address of [`endpoint`](Self::endpoint).
     pub(crate) fn address(&self) -> Option<Arc<str>> {
         Some(self.endpoint()?.address().clone())
     }
 
-    /// What it runs.
     pub(crate) fn engine(&self) -> Engine {
-        self.read().meta.engine
+        self.record.read().meta.engine
     }
 
-    /// What PD said of it last.
+    /// The latest metadata from PD.
     pub(crate) fn meta(&self) -> Arc<StoreMeta> {
-        self.read().meta.clone()
+        self.record.read().meta.clone()
     }
 
     /// Whether the address is current.
     pub(crate) fn resolve_state(&self) -> ResolveState {
-        self.read().state
+        self.record.read().state
     }
 
     /// Whether the store has every one of these labels.
     pub(crate) fn has_labels(&self, wanted: &[Label]) -> bool {
-        wanted.is_empty() || self.read().meta.has_labels(wanted)
+        wanted.is_empty() || self.record.read().meta.has_labels(wanted)
     }
 
-    /// How often the store has failed. A region that was built at another count does not trust
-    /// its peer there any more.
+    /// The number of the store's failures. A peer that was cached at another count is stale.
     pub(crate) fn fail_epoch(&self) -> u32 {
         self.fail_epoch.load(Ordering::Acquire)
     }
 
-    /// A request failed that was sent at `seen`. Of several at one time only the first counts,
-    /// and is told so by `true`. (client-go: `invalidateReplicaStore`)
+    /// Records the failure of a request that was sent at fail epoch `seen`. Of concurrent failures
+    /// only the first counts, and returns `true`. (client-go: `invalidateReplicaStore`)
     pub(crate) fn fail(&self, seen: u32, now: Instant) -> bool {
         let first = self
             .fail_epoch
@@ -237,7 +221,6 @@ impl StoreEntry {
         first
     }
 
-    /// Whether it answers, as far as is known.
     pub(crate) fn liveness(&self) -> Liveness {
         match self.liveness.load(Ordering::Acquire) {
             REACHABLE => Liveness::Reachable,
@@ -246,9 +229,9 @@ impl StoreEntry {
         }
     }
 
-    /// Takes in what a probe found, and why the store does not answer if it does not.
+    /// Records the result of a probe, and the cause if it failed.
     pub(crate) fn on_probed(&self, found: Liveness, cause: Option<Error>, now: Instant) -> Probed {
-        let mut record = self.write();
+        let mut record = self.record.write();
         self.liveness.store(found as u8, Ordering::Release);
         if found == Liveness::Reachable {
             return match record.loss.take() {
@@ -265,26 +248,23 @@ impl StoreEntry {
             since,
             cause: cause.clone(),
         });
-        if planted(Bug::LostStoreUnwatched) {
-            return Probed::AsKnown;
-        }
-        match std::mem::replace(&mut record.watched, true) {
-            true => Probed::AsKnown,
-            false => Probed::Lost(cause),
+        match record.start_watch() {
+            true => Probed::Lost(cause),
+            false => Probed::AsKnown,
         }
     }
 
-    /// Ends watching for the store's return, unless it has been lost again.
+    /// Ends the watch and returns `true`, unless the store is still unreachable and not removed.
     pub(crate) fn end_watch(&self) -> bool {
-        let mut record = self.write();
+        let mut record = self.record.write();
         let ended = record.loss.is_none() || record.state == ResolveState::Tombstone;
         record.watched &= !ended;
         ended
     }
 
-    /// Why a request to it was not answered in time.
-    pub(crate) fn no_answer(&self) -> Error {
-        let record = self.read();
+    /// The error for a request to this store that got no response in time.
+    pub(crate) fn timeout_error(&self) -> Error {
+        let record = self.record.read();
         let loss = record.loss.as_ref().map(|loss| loss.cause.clone());
         loss.unwrap_or_else(|| self.silence(&record))
     }
@@ -306,14 +286,18 @@ impl StoreEntry {
         error.at(Some(self.id))
     }
 
-    /// Why it does not answer, if it does not.
+    /// The cause of the store's outage, if it is not reachable.
     pub(crate) fn loss(&self) -> Option<Error> {
-        self.read().loss.as_ref().map(|loss| loss.cause.clone())
+        self.record
+            .read()
+            .loss
+            .as_ref()
+            .map(|loss| loss.cause.clone())
     }
 
-    /// Asks for PD to be asked again; `false` if that is no use or has been asked for already.
+    /// Marks the store for a check with PD; `false` if it is marked already, unresolved or removed.
     pub(crate) fn mark_need_check(&self) -> bool {
-        let mut record = self.write();
+        let mut record = self.record.write();
         let resolved = record.state == ResolveState::Resolved;
         if resolved {
             record.state = ResolveState::NeedCheck;
@@ -321,7 +305,7 @@ impl StoreEntry {
         resolved
     }
 
-    /// Whether it is slow.
+    /// The statistics that tell whether the store is slow.
     pub(crate) fn health(&self) -> &StoreHealth {
         &self.health
     }
@@ -331,39 +315,35 @@ impl StoreEntry {
     /// # Errors
     ///
     /// [`Error::TooManyRequests`]: there are `limit` already.
-    pub(crate) fn count_in_flight(&self, limit: NonZeroU32) -> Result<InFlight<'_>> {
+    pub(crate) fn count_in_flight(&self, limit: NonZeroU32) -> Result<Counted> {
         let (store, limit) = (self.id, limit.get());
-        let one_more = |count| (count < limit).then_some(count + 1);
-        let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
-        match self.in_flight.fetch_update(set, fetch, one_more) {
-            Ok(_) => Ok(InFlight(&self.in_flight)),
-            Err(_) => Err(Error::TooManyRequests { store, limit }),
-        }
+        let counted = self.in_flight.try_increment(limit as usize);
+        counted.ok_or(Error::TooManyRequests { store, limit })
     }
 
-    /// The store said how long a request would have waited there.
+    /// Records the queueing time that the store reported.
     pub(crate) fn set_estimated_wait(&self, wait: Duration, now: Instant) {
         let until = (now + wait).as_nanos();
         self.busy_until.store(until, Ordering::Relaxed);
     }
 
-    /// How long a request would have to wait there.
+    /// The remaining part of the queueing time that the store reported.
     pub(crate) fn estimated_wait(&self, now: Instant) -> Duration {
         Instant::from_nanos(self.busy_until.load(Ordering::Relaxed)).since(now)
     }
 
     /// The features that it lacks; none once it is removed.
     fn missing(&self) -> Missing {
-        let record = self.read();
+        let record = self.record.read();
         match record.state {
             ResolveState::Unresolved | ResolveState::Tombstone => Missing::default(),
             ResolveState::Resolved | ResolveState::NeedCheck => record.meta.missing,
         }
     }
 
-    /// What PD answered about the store; `None` if it is removed, or PD does not know it.
+    /// Applies PD's response; `None` if the store is removed, or PD does not know it.
     fn resolve(&self, found: Option<StoreMeta>) {
-        let mut record = self.write();
+        let mut record = self.record.write();
         let Some(meta) = found else {
             return self.mark_tombstone(&mut record);
         };
@@ -400,20 +380,19 @@ impl StoreEntry {
             return;
         }
         if record.state != ResolveState::Unresolved {
-            // Regions that count on the store must stop doing so.
+            // Makes its cached peers stale.
             self.fail_epoch.fetch_add(1, Ordering::AcqRel);
         }
         self.has_moved.store(true, Ordering::Release);
         record.state = ResolveState::Tombstone;
     }
+}
 
-    fn read(&self) -> RwLockReadGuard<'_, StoreRecord> {
-        // Nothing under the lock can panic half way through a change.
-        self.record.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, StoreRecord> {
-        self.record.write()
+impl StoreRecord {
+    /// Marks the store as watched. Returns whether the caller must start the task that probes it.
+    fn start_watch(&mut self) -> bool {
+        plant!(LostStoreUnwatched => false);
+        !std::mem::replace(&mut self.watched, true)
     }
 }
 
@@ -477,7 +456,6 @@ struct Updates {
 }
 
 impl StoreTable {
-    /// A table that knows no store.
     pub(crate) fn new() -> Self {
         StoreTable {
             stores: RwLock::default(),
@@ -488,7 +466,7 @@ impl StoreTable {
 
     /// The store, if it is known.
     pub(crate) fn get(&self, id: u64) -> Option<Arc<StoreEntry>> {
-        self.read().get(&id).cloned()
+        self.stores.read().get(&id).cloned()
     }
 
     /// The store, unresolved if it was not known.
@@ -496,14 +474,15 @@ impl StoreTable {
         if let Some(store) = self.get(id) {
             return store;
         }
-        self.write()
+        self.stores
+            .write()
             .entry(id)
             .or_insert_with(|| Arc::new(StoreEntry::new(id)))
             .clone()
     }
 
-    /// PD's answer about one store; `None` if PD does not know it. Only PD's leader may be
-    /// believed when it denies a store.
+    /// Applies PD's response about one store; `None` if PD does not know it. Only PD's leader is
+    /// authoritative for a missing store.
     pub(crate) fn resolve(&self, id: u64, found: Option<&metapb::Store>) {
         let updates = self.updates.lock();
         self.apply(id, found);
@@ -521,7 +500,7 @@ impl StoreTable {
 
     fn recompute_missing(&self, updates: &Updates) {
         let unlisted = (!updates.is_listed).then(Missing::in_unknown_version);
-        let stores = self.read();
+        let stores = self.stores.read();
         let known = stores.values().map(|store| store.missing());
         self.missing.store(known.chain(unlisted).collect());
     }
@@ -533,15 +512,15 @@ impl StoreTable {
 
     /// The error that names a store without this feature, if one is known.
     pub(crate) fn refusal(&self, feature: Feature) -> Option<Error> {
-        let stores = self.read();
+        let stores = self.stores.read();
         let store = stores.values().find(|it| it.missing().contains(feature))?;
         let meta = store.meta();
         let server = format!("store {} at {}", store.id, meta.address);
         Some(unsupported(feature, server, Some(meta.version.clone())))
     }
 
-    /// PD's list of all stores, with or without tombstones. Returns the known stores that are not listed:
-    /// only PD's leader can confirm that they were removed.
+    /// Applies PD's list of all stores, with or without tombstones. Returns the known stores that
+    /// are not listed: only PD's leader can confirm that they were removed.
     pub(crate) fn update(&self, listed: &[metapb::Store]) -> Vec<u64> {
         let mut updates = self.updates.lock();
         for store in listed {
@@ -555,7 +534,8 @@ impl StoreTable {
         self.recompute_missing(&updates);
         drop(updates);
         let listed: BTreeSet<u64> = listed.iter().map(|store| store.id).collect();
-        self.read()
+        self.stores
+            .read()
             .values()
             .filter(|store| store.resolve_state() != ResolveState::Tombstone)
             .map(|store| store.id)
@@ -565,43 +545,33 @@ impl StoreTable {
 
     /// All TiKV stores that are not removed.
     pub(crate) fn tikv_stores(&self) -> Vec<Arc<StoreEntry>> {
-        let stores = self.read();
+        let stores = self.stores.read();
         let stores = stores.values().filter(|store| {
             store.engine() == Engine::Tikv && store.resolve_state() != ResolveState::Tombstone
         });
         stores.cloned().collect()
     }
 
-    /// Compares how long reads took at each store since the last time. Returns the stores to ask for their
-    /// health.
+    /// Compares the read latencies of the stores since the last call. Returns the stores whose
+    /// health feedback should be requested.
     pub(crate) fn compare_health(&self, now: Instant) -> Vec<Arc<StoreEntry>> {
-        let stores: Vec<Arc<StoreEntry>> = self.read().values().cloned().collect();
+        let stores: Vec<Arc<StoreEntry>> = self.stores.read().values().cloned().collect();
         endpoint_health::compare(stores.iter().map(|store| store.health()), now);
         let is_worth_asking = |store: &Arc<StoreEntry>| {
-            store.liveness() == Liveness::Reachable && store.health().is_worth_asking(now)
+            store.liveness() == Liveness::Reachable && store.health().needs_probe(now)
         };
         stores.into_iter().filter(is_worth_asking).collect()
     }
 
-    /// The stores about which PD should be asked again.
+    /// The stores that are marked for a check with PD.
     pub(crate) fn need_check(&self) -> Vec<Arc<StoreEntry>> {
-        self.in_state(ResolveState::NeedCheck)
-    }
-
-    fn in_state(&self, state: ResolveState) -> Vec<Arc<StoreEntry>> {
-        self.read()
+        let is_due = |store: &&Arc<StoreEntry>| store.resolve_state() == ResolveState::NeedCheck;
+        self.stores
+            .read()
             .values()
-            .filter(|store| store.resolve_state() == state)
+            .filter(is_due)
             .cloned()
             .collect()
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<u64, Arc<StoreEntry>>> {
-        self.stores.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<u64, Arc<StoreEntry>>> {
-        self.stores.write()
     }
 }
 

@@ -31,6 +31,12 @@ fn label(key: &str, value: &str) -> Label {
 
 const NOW: Instant = Instant::from_millis(1_000);
 
+fn resolved_ids(table: &StoreTable) -> Vec<u64> {
+    let stores = table.stores.read();
+    let is_resolved = |id: &u64| stores[id].resolve_state() == ResolveState::Resolved;
+    stores.keys().copied().filter(is_resolved).collect()
+}
+
 #[test]
 fn resolve_state_transition() {
     use ResolveState::{NeedCheck, Resolved, Tombstone, Unresolved};
@@ -75,7 +81,7 @@ fn resolve_state_transition() {
         (NeedCheck, Some("a".into()))
     );
     assert_eq!(stores.need_check().len(), 1);
-    assert!(stores.in_state(ResolveState::Resolved).is_empty());
+    assert!(resolved_ids(&stores).is_empty());
     stores.resolve(1, Some(&up));
     assert_eq!(store.resolve_state(), Resolved);
 }
@@ -143,11 +149,7 @@ fn a_listing_adds_updates_revives_and_notes_who_is_missing() {
         stores.get(1).unwrap().resolve_state(),
         ResolveState::NeedCheck
     );
-    let ids: Vec<u64> = stores
-        .in_state(ResolveState::Resolved)
-        .iter()
-        .map(|store| store.id())
-        .collect();
+    let ids = resolved_ids(&stores);
     assert_eq!(ids, [2, 3]);
 }
 
@@ -167,7 +169,7 @@ fn failures_at_one_time_count_once() {
 fn one_caller_watches_for_the_return_of_a_lost_store() {
     let store = StoreEntry::new(1);
     let probe = |found| store.on_probed(found, None, NOW);
-    let lost = || Probed::Lost(store.no_answer());
+    let lost = || Probed::Lost(store.timeout_error());
     assert_eq!(probe(Liveness::Reachable), Probed::AsKnown);
     assert_eq!(probe(Liveness::Unknown), lost());
     assert_eq!(probe(Liveness::Unreachable), Probed::AsKnown);

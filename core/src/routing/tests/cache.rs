@@ -20,8 +20,8 @@ impl Fixture {
     /// Regions 1, 2, 3, … cut at these keys, from the first key to the last.
     fn cut(cuts: &[&str]) -> Self {
         let fixture = Fixture::new();
-        for (place, pair) in cuts.windows(2).enumerate() {
-            fixture.load(data(place as u64 + 1, pair[0], pair[1], 1, 1), REPLACE, 0);
+        for (index, pair) in cuts.windows(2).enumerate() {
+            fixture.load(data(index as u64 + 1, pair[0], pair[1], 1, 1), REPLACE, 0);
         }
         fixture
     }
@@ -30,7 +30,7 @@ impl Fixture {
         self.cache.load(data, &self.stores, mode, at(ms)).unwrap()
     }
 
-    /// The id of the region that a look-up hits.
+    /// The id of the region that a lookup hits.
     fn hit(&self, key: &str, ms: u64) -> Option<u64> {
         match self.cache.lookup(key.as_bytes(), at(ms)) {
             Lookup::Hit(region) => Some(region.id()),

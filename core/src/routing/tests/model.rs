@@ -150,7 +150,7 @@ proptest! {
                         Inserted::Stale(_) => "stale",
                     };
                     prop_assert_eq!(got, expected);
-                    // Requests under way lose their region only if it is gone and they should.
+                    // Requests in flight lose their region only if it is gone and they should.
                     for region in held {
                         let cached = cache.get(region.ver_id());
                         let still = cached.is_some_and(|cached| Arc::ptr_eq(&cached, &region));

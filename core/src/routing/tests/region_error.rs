@@ -23,7 +23,7 @@ fn to_leader() -> Route {
         },
         on_leader: true,
         leader_tried: true,
-        leader_holds: true,
+        can_retry_leader: true,
         reads_replica: false,
         has_attempt_timeout: false,
         has_busy_threshold: false,
@@ -38,7 +38,7 @@ fn to_follower() -> Route {
     Route {
         on_leader: false,
         leader_tried: false,
-        leader_holds: false,
+        can_retry_leader: false,
         reads_replica: true,
         ..to_leader()
     }
@@ -122,7 +122,7 @@ fn every_region_error_has_its_verdict() {
         ),
         (
             not_leader(true),
-            hinted(Hint::Good { place: 1 }),
+            hinted(Hint::Good { index: 1 }),
             Retry,
             vec![not_leader_flag, Effect::Follow(1)],
         ),
@@ -140,7 +140,7 @@ fn every_region_error_has_its_verdict() {
         ),
         (
             not_leader(true),
-            hinted(Hint::Circular { place: 1 }),
+            hinted(Hint::Circular { index: 1 }),
             Backoff(RegionScheduling),
             vec![not_leader_flag, Effect::SwitchLeader(1)],
         ),
@@ -172,7 +172,7 @@ fn every_region_error_has_its_verdict() {
             error(|e| e.flashback_in_progress = Some(Default::default())),
             to_follower(),
             Retry,
-            vec![Effect::DropBusyThreshold, Effect::AskLeader],
+            vec![Effect::DropBusyThreshold, Effect::UseLeader],
         ),
         (
             error(|e| e.flashback_not_prepared = Some(Default::default())),
@@ -190,7 +190,7 @@ fn every_region_error_has_its_verdict() {
             error(|e| e.region_not_found = Some(Default::default())),
             to_follower(),
             Retry,
-            vec![Invalidate(Other), Effect::AskLeader, Effect::OnceMore],
+            vec![Invalidate(Other), Effect::UseLeader, Effect::OnceMore],
         ),
         (
             error(|e| e.key_not_in_region = Some(Default::default())),
@@ -289,13 +289,13 @@ fn every_region_error_has_its_verdict() {
             error(|e| e.stale_command = Some(Default::default())),
             to_leader(),
             Retry,
-            vec![Effect::CountIdle],
+            vec![Effect::CountFastRetry],
         ),
         (
             error(|e| e.stale_command = Some(Default::default())),
             repeated,
             Backoff(RegionMiss),
-            vec![Effect::CountIdle],
+            vec![Effect::CountFastRetry],
         ),
         (
             error(|e| e.store_not_match = Some(Default::default())),
@@ -337,7 +337,7 @@ fn every_region_error_has_its_verdict() {
             error(|e| e.data_is_not_ready = Some(Default::default())),
             to_follower(),
             Retry,
-            vec![Effect::CountIdle, flagged(Flagged::DataNotReady)],
+            vec![Effect::CountFastRetry, flagged(Flagged::DataNotReady)],
         ),
         (
             text("Deadline is exceeded"),
@@ -349,7 +349,7 @@ fn every_region_error_has_its_verdict() {
             text("Deadline is exceeded"),
             to_leader(),
             Retry,
-            vec![Effect::CountIdle],
+            vec![Effect::CountFastRetry],
         ),
         (
             error(|e| e.mismatch_peer_id = Some(Default::default())),
@@ -362,13 +362,13 @@ fn every_region_error_has_its_verdict() {
             text("something new"),
             to_leader(),
             Retry,
-            vec![Effect::CountIdle],
+            vec![Effect::CountFastRetry],
         ),
         (
             text("something new"),
             repeated,
             Backoff(RegionMiss),
-            vec![Effect::CountIdle],
+            vec![Effect::CountFastRetry],
         ),
     ];
     for (error, route, then, effects) in table {

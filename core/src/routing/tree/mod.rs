@@ -1,11 +1,12 @@
-//! An ordered map made for look-ups with few cache misses.
+//! An ordered map for lookups with few CPU cache misses. It is hand-written because a whole get
+//! takes measurably more CPU with a `BTreeMap` from 100,000 regions on (`benches/region_lookup.rs`
+//! compares the lookups).
 //!
-//! A tree of wide nodes. Each node keeps, beside its items, what its keys have in common and the
-//! sixteen bytes after that of each key, eight and eight: a search reads a few lines that are
-//! fetched together, the second eight bytes only where the first are equal, and a key itself only
-//! where all are. A binary tree, or one that compares whole keys, goes to memory once per
-//! comparison, and that is what a look-up costs in a cache of a million regions. Nothing here
-//! knows of regions, and whatever their index does not need is absent.
+//! A B-tree with wide nodes. Beside its items, each node stores the common prefix of its keys and
+//! the next sixteen bytes of each key, as two words. A search reads a few cache lines that are
+//! fetched together, the second word only if the first is equal, and a whole key only if both are.
+//! A tree that compares whole keys has one memory access per comparison, which dominates a lookup
+//! among a million regions. It has only the operations that the region index needs.
 
 use std::cmp::Ordering;
 use std::hint::black_box;
@@ -15,14 +16,13 @@ use smallvec::SmallVec;
 
 use crate::base::key::Key;
 
-/// Something that is kept under its own key, which must not change.
+/// An item that contains its key, which must not change.
 pub(super) trait Keyed {
-    /// Its key.
     fn key(&self) -> &Key;
 }
 
 /// Items by key.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct KeyTree<T> {
     root: Box<Node<T>>,
 }
@@ -65,9 +65,9 @@ impl<T: Keyed> KeyTree<T> {
             let rank = node.rank(&probe, Bound::Excluded);
             match &node.body {
                 Body::Inner { children, .. } => {
-                    let place = rank.saturating_sub(1);
-                    above.push((&**children, place));
-                    node = &children[place];
+                    let index = rank.saturating_sub(1);
+                    above.push((&**children, index));
+                    node = &children[index];
                 }
                 Body::Leaf(items) => {
                     let items = items[rank..].iter();
@@ -77,7 +77,7 @@ impl<T: Keyed> KeyTree<T> {
         }
     }
 
-    /// Puts an item in; returns the one that was there under the same key.
+    /// Inserts an item; returns the previous one with the same key.
     pub(super) fn insert(&mut self, item: T) -> Option<T> {
         match self.root.insert(item) {
             Put::Done => None,
@@ -90,7 +90,7 @@ impl<T: Keyed> KeyTree<T> {
         }
     }
 
-    /// Takes the item of exactly this key out.
+    /// Removes the item with exactly this key.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<T> {
         let removed = self.root.remove(&Probe::new(key));
         while let Body::Inner { children, .. } = &mut self.root.body {
@@ -105,16 +105,16 @@ impl<T: Keyed> KeyTree<T> {
 
     fn last_until(&self, probe: &Probe<'_>, bound: Bound) -> Option<&T> {
         let mut node = &*self.root;
-        // Where to look if nothing in the leaf is early enough.
+        // The subtree to search if all keys of the leaf are too large.
         let mut left_of_path: Option<&Node<T>> = None;
         loop {
             match &node.body {
                 Body::Inner { children, .. } => {
-                    let place = node.rank(probe, bound).saturating_sub(1);
-                    if place > 0 {
-                        left_of_path = Some(&children[place - 1]);
+                    let index = node.rank(probe, bound).saturating_sub(1);
+                    if index > 0 {
+                        left_of_path = Some(&children[index - 1]);
                     }
-                    node = &children[place];
+                    node = &children[index];
                 }
                 Body::Leaf(items) => {
                     fetch(items);
@@ -135,7 +135,7 @@ pub(super) struct Iter<'a, T> {
     items: std::slice::Iter<'a, Option<T>>,
 }
 
-/// Nodes side by side, and which of them the walk is in.
+/// The children of a node, and the index of the one being iterated.
 type Siblings<'a, T> = (&'a [Box<Node<T>>], usize);
 
 impl<'a, T> Iterator for Iter<'a, T> {
@@ -146,9 +146,9 @@ impl<'a, T> Iterator for Iter<'a, T> {
             if let Some(Some(item)) = self.items.next() {
                 return Some(item);
             }
-            let (children, place) = self.above.last_mut()?;
-            *place += 1;
-            let Some(mut node) = children.get(*place) else {
+            let (children, index) = self.above.last_mut()?;
+            *index += 1;
+            let Some(mut node) = children.get(*index) else {
                 self.above.pop();
                 continue;
             };
@@ -163,9 +163,9 @@ impl<'a, T> Iterator for Iter<'a, T> {
     }
 }
 
-/// No node is empty but a root that is a leaf.
-#[derive(Clone, Debug)]
-#[repr(C)] // What a search reads stands together.
+/// Only a root that is a leaf can be empty.
+#[derive(Debug)]
+#[repr(C)] // Keeps the fields that a search reads together.
 struct Node<T> {
     heads: Heads,
     body: Body<T>,
@@ -173,19 +173,19 @@ struct Node<T> {
 }
 
 /// Leaves are all at one depth.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 #[expect(clippy::large_enum_variant)] // Both are about as large as a node of pointers.
 enum Body<T> {
-    /// As many items as there are heads, then none.
+    /// One item for each head, followed by `None`.
     Leaf([Option<T>; FANOUT]),
-    /// What is below child n has keys from `keys[n]` on, up to but without `keys[n + 1]`.
+    /// The subtree of child n has the keys in `keys[n]..keys[n + 1]`.
     Inner {
         children: SmallVec<[Box<Node<T>>; FANOUT]>,
         keys: Vec<Key>,
     },
 }
 
-/// The result of putting an item in.
+/// The result of an insertion.
 enum Put<T> {
     Done,
     Replaced(T),
@@ -219,14 +219,14 @@ impl<T: Keyed> Node<T> {
         self.heads.len()
     }
 
-    fn key(&self, place: usize) -> Option<&Key> {
+    fn key(&self, index: usize) -> Option<&Key> {
         match &self.body {
-            Body::Leaf(items) => items.get(place)?.as_ref().map(Keyed::key),
-            Body::Inner { keys, .. } => keys.get(place),
+            Body::Leaf(items) => items.get(index)?.as_ref().map(Keyed::key),
+            Body::Inner { keys, .. } => keys.get(index),
         }
     }
 
-    /// A key that nothing below comes before.
+    /// A lower bound for the keys of the subtree.
     fn lower_bound(&self) -> Key {
         self.key(0).cloned().unwrap_or_default()
     }
@@ -241,18 +241,18 @@ impl<T: Keyed> Node<T> {
         }
     }
 
-    /// How many keys come before the bound.
+    /// The number of keys before the bound.
     fn rank(&self, probe: &Probe<'_>, bound: Bound) -> usize {
         let equal = match self.heads.search(probe) {
             Ok(rank) => return rank,
             Err(equal) => equal,
         };
         // Only keys equal so far have to be read.
-        let mut places = self
+        let mut indexes = self
             .tails
             .equal(equal, probe.word(self.heads.prefix_len() + WORD));
-        while !places.is_empty() {
-            let middle = places.start + places.len() / 2;
+        while !indexes.is_empty() {
+            let middle = indexes.start + indexes.len() / 2;
             let comes_before = self
                 .key(middle)
                 .is_some_and(|key| match (**key).cmp(probe.key) {
@@ -261,19 +261,19 @@ impl<T: Keyed> Node<T> {
                     Ordering::Greater => false,
                 });
             match comes_before {
-                true => places.start = middle + 1,
-                false => places.end = middle,
+                true => indexes.start = middle + 1,
+                false => indexes.end = middle,
             }
         }
-        places.start
+        indexes.start
     }
 
     fn insert(&mut self, item: T) -> Put<T> {
         let probe = Probe::new(item.key());
         match &mut self.body {
             Body::Leaf(_) => {
-                let place = self.rank(&probe, Bound::Excluded);
-                self.insert_item(place, item)
+                let index = self.rank(&probe, Bound::Excluded);
+                self.insert_item(index, item)
             }
             Body::Inner { .. } => {
                 let rank = self.rank(&probe, Bound::Included);
@@ -282,33 +282,33 @@ impl<T: Keyed> Node<T> {
         }
     }
 
-    fn insert_item(&mut self, place: usize, item: T) -> Put<T> {
+    fn insert_item(&mut self, index: usize, item: T) -> Put<T> {
         let is_full = self.len() == FANOUT;
         let Body::Leaf(items) = &mut self.body else {
             debug_assert!(false, "an item goes into a leaf");
             return Put::Done;
         };
-        match items.get_mut(place) {
+        match items.get_mut(index) {
             Some(Some(there)) if there.key() == item.key() => {
                 return Put::Replaced(std::mem::replace(there, item));
             }
             _ => {}
         }
         if !is_full {
-            let fits = self.heads.insert(place, item.key(), &mut self.tails);
-            items[place..].rotate_right(1);
-            items[place] = Some(item);
+            let fits = self.heads.insert(index, item.key(), &mut self.tails);
+            items[index..].rotate_right(1);
+            items[index] = Some(item);
             if !fits {
                 self.rebuild();
             }
             return Put::Done;
         }
-        let middle = split_place(place);
+        let middle = split_index(index);
         let mut right = Node::leaf(items[middle..].iter_mut().filter_map(Option::take));
         self.rebuild();
-        match place.checked_sub(middle) {
-            Some(place) => right.insert_item(place, item),
-            None => self.insert_item(place, item),
+        match index.checked_sub(middle) {
+            Some(index) => right.insert_item(index, item),
+            None => self.insert_item(index, item),
         };
         Put::Split(right)
     }
@@ -318,21 +318,21 @@ impl<T: Keyed> Node<T> {
             debug_assert!(false, "a child goes into an inner node");
             return Put::Done;
         };
-        let place = rank.saturating_sub(1);
+        let index = rank.saturating_sub(1);
         if rank == 0 {
             keys[0] = item.key().clone();
         }
-        let put = children[place].insert(item);
+        let put = children[index].insert(item);
         if rank == 0 {
             self.rebuild();
         }
         match put {
-            Put::Split(right) => self.insert_child(place + 1, right),
+            Put::Split(right) => self.insert_child(index + 1, right),
             done => done,
         }
     }
 
-    fn insert_child(&mut self, place: usize, child: Box<Node<T>>) -> Put<T> {
+    fn insert_child(&mut self, index: usize, child: Box<Node<T>>) -> Put<T> {
         let is_full = self.len() == FANOUT;
         let Body::Inner { children, keys } = &mut self.body else {
             debug_assert!(false, "a child goes into an inner node");
@@ -340,61 +340,61 @@ impl<T: Keyed> Node<T> {
         };
         if !is_full {
             let key = child.lower_bound();
-            let fits = self.heads.insert(place, &key, &mut self.tails);
-            keys.insert(place, key);
-            children.insert(place, child);
+            let fits = self.heads.insert(index, &key, &mut self.tails);
+            keys.insert(index, key);
+            children.insert(index, child);
             if !fits {
                 self.rebuild();
             }
             return Put::Done;
         }
-        let middle = split_place(place);
+        let middle = split_index(index);
         let mut right = Node::new(Body::Inner {
             children: children.drain(middle..).collect(),
             keys: keys.split_off(middle),
         });
         self.rebuild();
-        match place.checked_sub(middle) {
-            Some(place) => right.insert_child(place, child),
-            None => self.insert_child(place, child),
+        match index.checked_sub(middle) {
+            Some(index) => right.insert_child(index, child),
+            None => self.insert_child(index, child),
         };
         Put::Split(right)
     }
 
     fn remove(&mut self, probe: &Probe<'_>) -> Option<T> {
         let included = self.rank(probe, Bound::Included);
-        let place = included.saturating_sub(1);
+        let index = included.saturating_sub(1);
         match &mut self.body {
             Body::Leaf(items) => {
-                let removed = items[place].take_if(|item| **item.key() == *probe.key)?;
-                items[place..].rotate_left(1);
-                self.heads.remove(place, &mut self.tails);
+                let removed = items[index].take_if(|item| **item.key() == *probe.key)?;
+                items[index..].rotate_left(1);
+                self.heads.remove(index, &mut self.tails);
                 Some(removed)
             }
             Body::Inner { children, .. } => {
-                let removed = children[place].remove(probe)?;
-                if children[place].len() == 0 {
-                    self.remove_child(place);
+                let removed = children[index].remove(probe)?;
+                if children[index].len() == 0 {
+                    self.remove_child(index);
                 } else {
-                    self.merge_around(place);
+                    self.merge_around(index);
                 }
                 Some(removed)
             }
         }
     }
 
-    fn remove_child(&mut self, place: usize) -> Option<Box<Node<T>>> {
+    fn remove_child(&mut self, index: usize) -> Option<Box<Node<T>>> {
         let Body::Inner { children, keys } = &mut self.body else {
             return None;
         };
-        keys.remove(place);
-        self.heads.remove(place, &mut self.tails);
-        Some(children.remove(place))
+        keys.remove(index);
+        self.heads.remove(index, &mut self.tails);
+        Some(children.remove(index))
     }
 
-    /// Puts a child that has become small together with a neighbour, with room to spare.
-    fn merge_around(&mut self, place: usize) {
-        for left in [place.saturating_sub(1), place] {
+    /// Merges a small child with a neighbour, if the result has room to spare.
+    fn merge_around(&mut self, index: usize) {
+        for left in [index.saturating_sub(1), index] {
             let Body::Inner { children, .. } = &self.body else {
                 return;
             };
@@ -413,7 +413,7 @@ impl<T: Keyed> Node<T> {
         }
     }
 
-    /// Takes over everything of the node to its right, which is of the same depth.
+    /// Appends the contents of the right sibling.
     fn absorb(&mut self, right: Node<T>) {
         let len = self.len();
         match (&mut self.body, right.body) {
@@ -450,16 +450,16 @@ impl<T: Keyed> Node<T> {
     }
 }
 
-/// Has memory deliver the items of a leaf while its heads are still on their way.
+/// Prefetches the items of a leaf while its heads are being loaded.
 fn fetch<T>(items: &[Option<T>; FANOUT]) {
     let of_each_line = items.iter().step_by(WORDS_PER_LINE);
     black_box(of_each_line.filter(|item| item.is_some()).count());
 }
 
-/// Where a full node is cut when something comes to `place`. Keys that come in order fill their
+/// The index at which a full node splits for an insertion at `index`. Ascending keys fill their
 /// nodes.
-fn split_place(place: usize) -> usize {
-    if place == FANOUT { FANOUT } else { FANOUT / 2 }
+fn split_index(index: usize) -> usize {
+    if index == FANOUT { FANOUT } else { FANOUT / 2 }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -468,10 +468,10 @@ enum Bound {
     Excluded,
 }
 
-/// A key to search for, taken into words once for all nodes on the way.
+/// A search key, converted to words once for all nodes on the path.
 struct Probe<'k> {
     key: &'k [u8],
-    /// Eight bytes each, as numbers that compare as they do, with zeros beyond the end.
+    /// Eight bytes each, big-endian, padded with zeros.
     words: [u64; PROBE_WORDS],
 }
 
@@ -479,40 +479,39 @@ impl<'k> Probe<'k> {
     fn new(key: &'k [u8]) -> Self {
         Probe {
             key,
-            words: std::array::from_fn(|place| word(key, place * WORD)),
+            words: std::array::from_fn(|index| word(key, index * WORD)),
         }
     }
 
     /// The eight bytes from `at` on.
     fn word(&self, at: usize) -> u64 {
-        let (place, shift) = (at / WORD, at % WORD * 8);
-        let pair = u128::from(self.words[place]) << 64 | u128::from(self.words[place + 1]);
+        let (index, shift) = (at / WORD, at % WORD * 8);
+        let pair = u128::from(self.words[index]) << 64 | u128::from(self.words[index + 1]);
         (pair >> (64 - shift)) as u64
     }
 }
 
-/// What a node knows of its keys without reading them.
-#[derive(Clone, Debug)]
+/// The inline key prefixes of a node.
+#[derive(Debug)]
 #[repr(C, align(64))]
 struct Heads {
-    /// What all keys have in common, in words as a [`Probe`] has them, and which bits of these
-    /// words that is.
+    /// The common prefix of all keys, in words as in a [`Probe`], and the mask of its bits.
     prefix: [u64; PREFIX_WORDS],
     prefix_mask: [u64; PREFIX_WORDS],
-    /// How many bytes all keys have in common; with long keys, how many of them are kept.
+    /// The length of the common prefix in bytes, at most [`PREFIX_MAX`].
     prefix_len: u8,
     len: u8,
-    /// Of each key the eight bytes after the prefix. Beyond the last one the greatest number, so
-    /// that a search needs no length.
+    /// The eight bytes after the prefix, for each key. Unused slots are `u64::MAX`, so that a
+    /// search needs no length.
     words: Lines,
 }
 
-/// Of each key the eight bytes after those in [`Heads`].
-#[derive(Clone, Debug)]
+/// The eight bytes after those in [`Heads`], for each key.
+#[derive(Debug)]
 struct Tails([u64; FANOUT]);
 
-/// Begins with a cache line of its own.
-#[derive(Clone, Debug)]
+/// Words aligned to a cache line.
+#[derive(Debug)]
 #[repr(align(64))]
 struct Lines([u64; FANOUT]);
 
@@ -535,7 +534,7 @@ impl Default for Tails {
 }
 
 impl Heads {
-    /// Of keys in order.
+    /// Builds the heads and tails of sorted keys.
     fn of<'k>(keys: impl Iterator<Item = &'k [u8]> + Clone) -> (Heads, Tails) {
         let (mut heads, mut tails) = (Heads::default(), Tails::default());
         if let (Some(first), Some(last)) = (keys.clone().next(), keys.clone().last()) {
@@ -549,8 +548,8 @@ impl Heads {
                 .copy_from_slice(&mask.words[..PREFIX_WORDS]);
             heads.prefix_len = len as u8;
         }
-        for (place, key) in keys.enumerate() {
-            heads.set(place, &Probe::new(key), &mut tails);
+        for (index, key) in keys.enumerate() {
+            heads.set(index, &Probe::new(key), &mut tails);
             heads.len += 1;
         }
         (heads, tails)
@@ -564,7 +563,7 @@ impl Heads {
         usize::from(self.prefix_len)
     }
 
-    /// How many keys come before the key searched for; an error has those that may be equal.
+    /// The number of keys before the probe, or as the error the range of those that may be equal.
     fn search(&self, probe: &Probe<'_>) -> Result<usize, Range<usize>> {
         match self.compare_prefix(probe) {
             Ordering::Less => return Ok(0),
@@ -580,9 +579,9 @@ impl Heads {
         }
     }
 
-    /// Where a key stands to all keys that begin with the prefix; equal if it does so too.
+    /// Compares a key with the common prefix; equal if it starts with the prefix.
     fn compare_prefix(&self, probe: &Probe<'_>) -> Ordering {
-        let own = |place: usize| probe.words[place] & self.prefix_mask[place];
+        let own = |index: usize| probe.words[index] & self.prefix_mask[index];
         let differ = (0..PREFIX_WORDS).fold(0, |bits, n| bits | (own(n) ^ self.prefix[n]));
         if differ != 0 {
             let words: [u64; PREFIX_WORDS] = std::array::from_fn(own);
@@ -595,48 +594,49 @@ impl Heads {
         }
     }
 
-    /// How many words are at most `word`. First one of each cache line, so that all lines are on
-    /// their way together, then within one line.
+    /// The number of words that are at most `word`. Reads one word of each cache line first, so
+    /// that all lines are fetched together, then searches one line.
     fn count_until(&self, word: u64) -> usize {
         let words = &self.words.0;
         let firsts = (WORDS_PER_LINE..FANOUT).step_by(WORDS_PER_LINE);
-        let mut place = firsts.fold(0, |place, first| {
-            place + WORDS_PER_LINE * usize::from(words[first] <= word)
+        let mut index = firsts.fold(0, |index, first| {
+            index + WORDS_PER_LINE * usize::from(words[first] <= word)
         });
         for half in [4, 2, 1, 1] {
-            place += half * usize::from(words[(place + half - 1) % FANOUT] <= word);
+            index += half * usize::from(words[(index + half - 1) % FANOUT] <= word);
         }
-        place.min(self.len())
+        index.min(self.len())
     }
 
-    /// There is room. `false`: the key has not the prefix, so all must be built anew.
-    fn insert(&mut self, place: usize, key: &[u8], tails: &mut Tails) -> bool {
+    /// Inserts into a node that has room. `false` if the key lacks the prefix: the node must be
+    /// rebuilt.
+    fn insert(&mut self, index: usize, key: &[u8], tails: &mut Tails) -> bool {
         let probe = Probe::new(key);
         if self.len() == 0 || self.compare_prefix(&probe).is_ne() {
             return false;
         }
-        self.words.0.copy_within(place..FANOUT - 1, place + 1);
-        tails.0.copy_within(place..FANOUT - 1, place + 1);
-        self.set(place, &probe, tails);
+        self.words.0.copy_within(index..FANOUT - 1, index + 1);
+        tails.0.copy_within(index..FANOUT - 1, index + 1);
+        self.set(index, &probe, tails);
         self.len += 1;
         true
     }
 
-    fn remove(&mut self, place: usize, tails: &mut Tails) {
-        self.words.0.copy_within(place + 1.., place);
-        tails.0.copy_within(place + 1.., place);
+    fn remove(&mut self, index: usize, tails: &mut Tails) {
+        self.words.0.copy_within(index + 1.., index);
+        tails.0.copy_within(index + 1.., index);
         self.words.0[FANOUT - 1] = u64::MAX;
         self.len -= 1;
     }
 
-    fn set(&mut self, place: usize, probe: &Probe<'_>, tails: &mut Tails) {
-        self.words.0[place] = probe.word(self.prefix_len());
-        tails.0[place] = probe.word(self.prefix_len() + WORD);
+    fn set(&mut self, index: usize, probe: &Probe<'_>, tails: &mut Tails) {
+        self.words.0[index] = probe.word(self.prefix_len());
+        tails.0[index] = probe.word(self.prefix_len() + WORD);
     }
 }
 
 impl Tails {
-    /// Of keys that are equal up to here, those that may still be; all before them come before.
+    /// Narrows a range of keys with equal heads to those whose tail is equal, too.
     fn equal(&self, among: Range<usize>, word: u64) -> Range<usize> {
         let tails = &self.0[among.clone()];
         let lower = tails.partition_point(|other| *other < word);
@@ -645,7 +645,7 @@ impl Tails {
     }
 }
 
-/// The eight bytes from `at` on as a number that compares as they do, with zeros beyond the end.
+/// The eight bytes from `at` on, big-endian, padded with zeros.
 fn word(key: &[u8], at: usize) -> u64 {
     if let Some(bytes) = key.get(at..).and_then(<[u8]>::first_chunk) {
         return u64::from_be_bytes(*bytes);
@@ -668,7 +668,7 @@ const WORD: usize = size_of::<u64>();
 const WORDS_PER_LINE: usize = 64 / WORD;
 const PREFIX_WORDS: usize = 3;
 const PREFIX_MAX: usize = PREFIX_WORDS * WORD;
-/// What a prefix, the words after it and their being anywhere reach to.
+/// Covers the longest prefix, a head, a tail, and one word for unaligned reads.
 const PROBE_WORDS: usize = PREFIX_WORDS + 3;
 
 #[cfg(test)]

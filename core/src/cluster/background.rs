@@ -1,34 +1,28 @@
-//! Counts the work that goes on in the background, so that closing can wait for it and new work can be refused.
-
-mod gauge;
+//! Counts background work, so that closing can wait for it and new work can be refused at a limit.
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 
-pub(crate) use self::gauge::Counted;
-use self::gauge::Gauge;
 use crate::base::config::ProtocolConfig;
 use crate::base::error::{Result, limit};
-use crate::base::per_thread::{Padded, SLOTS, slot};
-use crate::base::sync::{Mutex, MutexGuard};
+use crate::base::sync::{Counted, Gauge, Mutex};
 
-/// The work of one client that nobody waits for.
+/// The background work of one client.
 pub(crate) struct Background {
+    /// Set under the lock of `state`.
     closed: AtomicBool,
-    /// Work is counted by the thread that begins it.
-    counters: [TaskCounter; SLOTS],
-    tasks: Gauge,
-    /// The keys and values of the writes that are queued or in flight.
+    state: Arc<Mutex<BackgroundState>>,
+    tasks_max: usize,
+    /// The size of the keys and values of the writes that are queued or in flight.
     bytes: Gauge,
-    /// How many more tasks may stall.
-    stalls_left: AtomicUsize,
-    /// How many tasks were stopped for lack of progress after the client was closed.
+    bytes_max: usize,
+    stalled: Gauge,
+    stalled_max: usize,
+    /// The number of tasks stopped for lack of progress after the client was closed.
     stopped: AtomicUsize,
 }
-
-type TaskCounter = Arc<Padded<Mutex<BackgroundState>>>;
 
 #[derive(Default)]
 struct BackgroundState {
@@ -36,24 +30,20 @@ struct BackgroundState {
     waiting: Vec<Waker>,
 }
 
-/// One piece of work; over when this is dropped.
-pub(crate) struct BackgroundTask {
-    counter: TaskCounter,
-    _task: Counted,
-}
-
-/// Counts a task as stalled until it is dropped.
-pub(crate) struct Stall<'a>(&'a AtomicUsize);
+/// Counts a task as running until it is dropped.
+pub(crate) struct BackgroundTask(Arc<Mutex<BackgroundState>>);
 
 impl Background {
     pub(crate) fn new(config: &ProtocolConfig) -> Self {
         Background {
             closed: AtomicBool::new(false),
-            counters: Default::default(),
-            tasks: Gauge::new(config.txn.max_background_tasks),
-            bytes: Gauge::new(config.requests.max_queued_bytes),
+            state: Arc::default(),
+            tasks_max: config.txn.max_background_tasks,
+            bytes: Gauge::default(),
+            bytes_max: config.requests.max_queued_bytes,
+            stalled: Gauge::default(),
+            stalled_max: config.txn.max_stalled_tasks,
             stopped: AtomicUsize::new(0),
-            stalls_left: AtomicUsize::new(config.txn.max_stalled_tasks),
         }
     }
 
@@ -63,8 +53,8 @@ impl Background {
     ///
     /// `TooManyRequests`: the limit of tasks or of bytes is reached.
     pub(crate) fn admit_transaction(&self) -> Result<()> {
-        match self.tasks.is_full() {
-            true => Err(limit::too_many_tasks(self.tasks.limit())),
+        match self.running() >= self.tasks_max {
+            true => Err(limit::too_many_tasks(self.tasks_max)),
             false => self.check_bytes(),
         }
     }
@@ -79,8 +69,8 @@ impl Background {
     }
 
     fn check_bytes(&self) -> Result<()> {
-        match self.bytes.is_full() {
-            true => Err(limit::too_many_bytes(self.bytes.limit())),
+        match self.bytes.count() >= self.bytes_max {
+            true => Err(limit::too_many_bytes(self.bytes_max)),
             false => Ok(()),
         }
     }
@@ -91,41 +81,29 @@ impl Background {
     }
 
     /// Counts a stalled task; `None` if `txn.max_stalled_tasks` is reached.
-    pub(crate) fn stall(&self) -> Option<Stall<'_>> {
-        let (order, one_less) = (Ordering::Relaxed, |left: usize| left.checked_sub(1));
-        let taken = self.stalls_left.fetch_update(order, order, one_less);
-        taken.ok().map(|_| Stall(&self.stalls_left))
+    pub(crate) fn stall(&self) -> Option<Counted> {
+        self.stalled.try_increment(self.stalled_max)
     }
 
-    /// Locks all counters at once. Otherwise a task could start another on a counter that was already read and then
-    /// end, and both would be missed.
-    fn lock_all(&self) -> [MutexGuard<'_, BackgroundState>; SLOTS] {
-        self.counters.each_ref().map(|counter| counter.lock())
-    }
-
-    /// Counts a piece of work that finishes what was begun.
+    /// Counts a task that finishes earlier work, even if the client is closed.
     pub(crate) fn enter(&self) -> BackgroundTask {
-        let counter = self.counters[slot()].clone();
-        counter.lock().running += 1;
-        let _task = self.tasks.add(1);
-        BackgroundTask { counter, _task }
+        self.state.lock().running += 1;
+        BackgroundTask(self.state.clone())
     }
 
-    /// Counts a piece of work that begins something new; `None` once the client is closed.
+    /// Counts a task that starts new work; `None` once the client is closed.
     pub(crate) fn begin(&self) -> Option<BackgroundTask> {
-        let counter = &self.counters[slot()];
-        let mut state = counter.lock();
+        let mut state = self.state.lock();
         if self.is_closed() {
             return None;
         }
         state.running += 1;
-        let (counter, _task) = (counter.clone(), self.tasks.add(1));
-        Some(BackgroundTask { counter, _task })
+        Some(BackgroundTask(self.state.clone()))
     }
 
-    /// Lets nothing new begin.
+    /// Makes [`begin`](Self::begin) refuse all further tasks.
     pub(crate) fn close(&self) {
-        let _states = self.lock_all();
+        let _state = self.state.lock();
         self.closed.store(true, Ordering::Release);
     }
 
@@ -133,9 +111,9 @@ impl Background {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// How many pieces of work are not over.
+    /// The number of running tasks.
     pub(crate) fn running(&self) -> usize {
-        self.lock_all().iter().map(|state| state.running).sum()
+        self.state.lock().running
     }
 
     /// Records that a task was stopped for lack of progress.
@@ -144,23 +122,19 @@ impl Background {
             .fetch_add(self.is_closed().into(), Ordering::Relaxed);
     }
 
-    /// How many tasks are running, or were stopped since the client was closed.
+    /// The number of tasks that are running, or were stopped since the client was closed.
     pub(crate) fn unfinished(&self) -> usize {
         self.running() + self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Waits until all work is over.
+    /// Waits until no task is running.
     pub(crate) async fn idle(&self) {
         poll_fn(|cx| {
-            let mut states = self.lock_all();
-            let Some(state) = states.iter_mut().find(|state| state.running > 0) else {
+            let mut state = self.state.lock();
+            if state.running == 0 {
                 return Poll::Ready(());
-            };
-            if !state
-                .waiting
-                .iter()
-                .any(|waker| waker.will_wake(cx.waker()))
-            {
+            }
+            if !state.waiting.iter().any(|it| it.will_wake(cx.waker())) {
                 state.waiting.push(cx.waker().clone());
             }
             Poll::Pending
@@ -169,15 +143,9 @@ impl Background {
     }
 }
 
-impl Drop for Stall<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
 impl Drop for BackgroundTask {
     fn drop(&mut self) {
-        let mut state = self.counter.lock();
+        let mut state = self.0.lock();
         state.running -= 1;
         if state.running == 0 {
             let waiting = std::mem::take(&mut state.waiting);
@@ -190,17 +158,13 @@ impl Drop for BackgroundTask {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::per_thread::set_slot;
     use futures_util::FutureExt;
 
     #[test]
     fn closing_waits_for_the_last_piece_of_work() {
         let background = Background::new(&ProtocolConfig::default());
         assert!(background.idle().now_or_never().is_some());
-        let [first, second] = [0, 1].map(|slot| {
-            set_slot(slot);
-            background.enter()
-        });
+        let (first, second) = (background.enter(), background.enter());
         drop(first);
         assert_eq!(background.running(), 1);
         assert!(background.idle().now_or_never().is_none());
@@ -209,5 +173,25 @@ mod tests {
         assert!(background.begin().is_some());
         background.close();
         assert!(background.is_closed() && background.begin().is_none());
+    }
+
+    quickcheck::quickcheck! {
+        fn writes_are_refused_from_the_limit_of_bytes_on(limit: u16, sizes: Vec<u8>) -> bool {
+            let (mut config, limit) = (ProtocolConfig::default(), usize::from(limit % 4096) + 1);
+            config.requests.max_queued_bytes = limit;
+            let (background, mut sum) = (Background::new(&config), 0);
+            let is_right = |sum| background.admit_write(0).is_err() == (sum >= limit);
+            let mut queued = Vec::new();
+            for size in sizes.into_iter().map(usize::from) {
+                queued.push((size, background.queue(size)));
+                sum += size;
+                assert!(is_right(sum));
+            }
+            queued.into_iter().all(|(size, counted)| {
+                drop(counted);
+                sum -= size;
+                is_right(sum)
+            })
+        }
     }
 }

@@ -1,0 +1,304 @@
+//! The backoff state of one call: the time waited, the failures so far, and the final error.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::budget::UNLIMITED;
+use super::delays::{draw_ms, is_excluded, is_lock};
+use crate::base::error::{DeadlineExceeded, Error, Locked, Result, TransportError, Unavailable};
+use crate::base::random::Random;
+use crate::base::time::Instant;
+use crate::base::wait_reason::{BackoffKind, Why};
+use crate::plant;
+
+/// The backoff budget and delays of one operation. (client-go: `retry.Backoffer`)
+#[derive(Debug)]
+pub(crate) struct Backoffer {
+    /// [`UNLIMITED`] for no limit.
+    budget_ms: u32,
+    pub(super) excluded_ms_max: u32,
+    pub(super) deadline: Option<Instant>,
+    /// The number of completed backoffs of each kind.
+    completed: [u8; BackoffKind::COUNT],
+    /// The number of consecutive caps below [`SHORT_CAP_MS`].
+    short_caps: u8,
+    /// The number of requests sent.
+    attempts: u32,
+    /// Nothing is allocated before the first failure.
+    pub(super) history: Option<Box<BackoffHistory>>,
+}
+
+impl Backoffer {
+    /// Allows `budget_ms` times `weight` of backoff in total, or any amount for [`UNLIMITED`].
+    pub(crate) fn new(budget_ms: u32, weight: NonZeroU32) -> Self {
+        Backoffer {
+            budget_ms: budget_ms.saturating_mul(weight.get()),
+            excluded_ms_max: EXCLUDED_MS_MAX,
+            deadline: None,
+            completed: [0; BackoffKind::COUNT],
+            short_caps: 0,
+            attempts: 0,
+            history: None,
+        }
+    }
+
+    /// Gives up at the caller's deadline, even if budget is left.
+    pub(crate) fn with_deadline(mut self, deadline: Option<Instant>) -> Self {
+        self.deadline = deadline;
+        self
+    }
+
+    /// The caller's deadline.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// The deadline of a request that may take `timeout`, no later than the caller's.
+    pub(crate) fn request_deadline(&self, now: Instant, timeout: Duration) -> Instant {
+        plant!(AttemptsOutliveCalls => (now + timeout).min(Instant::FAR_FUTURE));
+        (now + timeout).min(self.deadline.unwrap_or(Instant::FAR_FUTURE))
+    }
+
+    /// Checks that there is time for another request. `last` is the most recent error.
+    ///
+    /// # Errors
+    ///
+    /// The deadline has passed.
+    pub(crate) fn check(&self, now: Instant, last: Option<&Error>) -> Result<()> {
+        match self.is_past_deadline(now) {
+            false => Ok(()),
+            true => Err(self.deadline_exceeded(Why::Response, last.cloned())),
+        }
+    }
+
+    /// Returns the delay after the failure `cause`: at most `cap` (see [`capped`](Self::capped)),
+    /// and not past the deadline. It is charged once [`slept`](Self::slept) is called.
+    ///
+    /// # Errors
+    ///
+    /// The budget is used up, or the deadline has passed.
+    pub(crate) fn next(
+        &mut self,
+        kind: BackoffKind,
+        cause: Error,
+        cap: Option<Duration>,
+        now: Instant,
+        random: &Random,
+    ) -> Result<Duration> {
+        plant!(NeverBackOff => Ok(Duration::from_micros(50)));
+        if matches!(cause, Error::ClusterIdMismatch { .. }) {
+            return Err(cause);
+        }
+        if self.is_past_deadline(now) {
+            return Err(self.deadline_exceeded(Why::Backoff(kind), Some(cause)));
+        }
+        if self.is_exhausted(kind) {
+            return Err(self.exhausted(kind, cause));
+        }
+        self.history.get_or_insert_default().remember(cause, now);
+        let mut delay = Duration::from_millis(draw_ms(kind, self.completed[kind as usize], random));
+        if let Some(cap) = cap {
+            delay = self.capped(delay, cap);
+        }
+        if let Some(deadline) = self.deadline {
+            delay = delay.min(deadline - now);
+        }
+        Ok(delay)
+    }
+
+    /// Limits a delay to `cap`, the remaining TTL of a lock by PD's clock. After a jump, PD's clock
+    /// can stand still, and the remaining TTL with it. So after several short caps in a row, the
+    /// delay grows.
+    fn capped(&mut self, delay: Duration, cap: Duration) -> Duration {
+        let is_short = cap < Duration::from_millis(SHORT_CAP_MS);
+        let least_ms = (1_u64 << self.short_caps.min(10)) / 2;
+        self.short_caps = match is_short {
+            true => self.short_caps.saturating_add(1),
+            false => 0,
+        };
+        match is_short {
+            true => delay.min(cap.max(Duration::from_millis(least_ms))),
+            false => delay.min(cap),
+        }
+    }
+
+    /// Records a failure that no backoff of this backoffer follows.
+    pub(crate) fn remember(&mut self, cause: Error, now: Instant) {
+        self.history.get_or_insert_default().remember(cause, now);
+    }
+
+    /// Charges a completed delay that [`next`](Backoffer::next) returned.
+    pub(crate) fn slept(&mut self, kind: BackoffKind, delay: Duration) {
+        let completed = &mut self.completed[kind as usize];
+        *completed = completed.saturating_add(1);
+        let history = self.history.get_or_insert_default();
+        history.total += delay;
+        if is_excluded(kind) {
+            history.excluded += delay;
+        }
+        history.kinds[kind as usize] += delay;
+    }
+
+    /// Forks a backoffer for a part of the same work. It inherits the time waited so far, and its
+    /// delays keep growing. (client-go: `Backoffer.Fork`, whose delays start at their base again)
+    pub(crate) fn split(&self) -> Backoffer {
+        Backoffer {
+            history: self.history.clone(),
+            ..*self
+        }
+    }
+
+    /// Copies the history of a descendant made by `split`. With several branches, merge the
+    /// last to end, so that a budget bounds the slowest branch and not their sum.
+    /// (client-go: `Backoffer.UpdateUsingForked`)
+    pub(crate) fn merge(&mut self, part: &Backoffer) {
+        self.history.clone_from(&part.history);
+    }
+
+    /// The total backoff time, of all kinds.
+    pub(crate) fn waited(&self) -> Duration {
+        self.history.as_ref().map_or(Duration::ZERO, |h| h.total)
+    }
+
+    /// Counts a request that is about to be sent.
+    pub(crate) fn count_attempt(&mut self) {
+        self.attempts = self.attempts.saturating_add(1);
+    }
+
+    /// The number of attempts.
+    pub(crate) fn attempts(&self) -> u32 {
+        self.attempts.max(self.failures())
+    }
+
+    /// The number of failures.
+    pub(crate) fn failures(&self) -> u32 {
+        self.history.as_ref().map_or(0, |h| h.failures)
+    }
+
+    pub(crate) fn is_past_deadline(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| now >= deadline)
+    }
+
+    /// Whether the budget is used up. Checked before a backoff, so the last one may exceed it.
+    pub(crate) fn is_exhausted(&self, kind: BackoffKind) -> bool {
+        let Some(history) = self
+            .history
+            .as_ref()
+            .filter(|_| self.budget_ms != UNLIMITED)
+        else {
+            return false;
+        };
+        let budget = Duration::from_millis(self.budget_ms.into());
+        let excluded_max = Duration::from_millis(self.excluded_ms_max.into()).max(budget);
+        history.total - history.excluded >= budget
+            || is_excluded(kind) && history.excluded >= excluded_max
+    }
+
+    fn exhausted(&self, kind: BackoffKind, last: Error) -> Error {
+        let history = self.history.as_deref();
+        // The excluded kind is reported only if its own limit was reached.
+        let budget = Duration::from_millis(self.budget_ms.into());
+        let is_budget_used = history.is_some_and(|h| h.total - h.excluded >= budget);
+        let dominant = BackoffKind::ALL
+            .into_iter()
+            .filter(|kind| is_budget_used && !is_excluded(*kind))
+            .map(|kind| {
+                (
+                    history.map_or(Duration::ZERO, |h| h.kinds[kind as usize]),
+                    kind,
+                )
+            })
+            .filter(|(waited, _)| !waited.is_zero())
+            .reduce(|most, other| if other.0 > most.0 { other } else { most })
+            .map_or(kind, |(_, kind)| kind);
+        let lock = history.and_then(|history| history.lock.clone());
+        if is_lock(dominant)
+            && let Some(mut lock) = lock
+        {
+            lock.waited = self.waited();
+            return Error::Locked(lock);
+        }
+        Error::Unavailable(Box::new(Unavailable::new(
+            dominant,
+            self.attempts(),
+            self.waited(),
+            last,
+            history.map(BackoffHistory::recent).unwrap_or_default(),
+        )))
+    }
+
+    /// The error for a deadline that passed during `waiting_for`. `last` is the most recent error.
+    pub(crate) fn deadline_exceeded(&self, waiting_for: Why, last: Option<Error>) -> Error {
+        let earlier = self.last_cause();
+        let last = last.filter(|last| !earlier.is_some_and(|it| was_cut_short(last, it)));
+        let last = last.or_else(|| earlier.cloned());
+        let exceeded = DeadlineExceeded::new(waiting_for, self.attempts(), last);
+        Error::DeadlineExceeded(Box::new(exceeded))
+    }
+
+    pub(crate) fn last_cause(&self) -> Option<&Error> {
+        let last = self.history.as_ref()?.causes.last()?;
+        Some(&last.error)
+    }
+}
+
+/// Whether the deadline passed while connecting to an address to which connecting has just failed.
+/// The `earlier` error has the reason.
+fn was_cut_short(last: &Error, earlier: &Error) -> bool {
+    let (Error::Transport(last), Error::Transport(earlier)) = (last, earlier) else {
+        return false;
+    };
+    matches!(
+        (&last.error, &earlier.error),
+        (
+            TransportError::Deadline { address, sent: false },
+            TransportError::Connect { address: failed, .. },
+        ) if address == failed
+    )
+}
+
+/// The failures and backoffs of an operation. A forked backoffer has a copy.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BackoffHistory {
+    pub(super) total: Duration,
+    pub(super) excluded: Duration,
+    failures: u32,
+    /// The most recent failures, oldest first.
+    causes: SmallVec<[Cause; CAUSES_KEPT]>,
+    /// The last lock that was waited for.
+    lock: Option<Box<Locked>>,
+    pub(super) kinds: [Duration; BackoffKind::COUNT],
+}
+
+#[derive(Clone, Debug)]
+struct Cause {
+    at: Instant,
+    error: Error,
+}
+
+impl BackoffHistory {
+    fn remember(&mut self, error: Error, at: Instant) {
+        if let Error::Locked(lock) = &error {
+            self.lock = Some(lock.clone());
+        }
+        if self.causes.len() == CAUSES_KEPT {
+            self.causes.remove(0);
+        }
+        self.causes.push(Cause { at, error });
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    fn recent(&self) -> Vec<Arc<str>> {
+        self.causes
+            .iter()
+            .map(|cause| format!("at {} ms: {}", cause.at.as_millis(), cause.error).into())
+            .collect()
+    }
+}
+
+const SHORT_CAP_MS: u64 = 500;
+pub(super) const EXCLUDED_MS_MAX: u32 = 600_000;
+const CAUSES_KEPT: usize = 3;

@@ -1,0 +1,77 @@
+//! The rules for each [`BackoffKind`]: its first delay, its longest delay, its jitter, and whether
+//! it counts against the budget. (client-go: `retry.Config`)
+
+use crate::base::random::Random;
+use crate::base::wait_reason::BackoffKind;
+
+/// Delay n (from 0) of a kind is its base doubled n times, limited to its cap, and jittered.
+const fn spec(kind: BackoffKind) -> Spec {
+    use Jitter::{Equal, None};
+    let (base_ms, cap_ms, jitter) = match kind {
+        BackoffKind::TikvRpc => (100, 2_000, Equal),
+        BackoffKind::TiflashRpc => (100, 2_000, Equal),
+        BackoffKind::TxnLock => (100, 3_000, Equal),
+        BackoffKind::TxnLockFast => (10, 3_000, Equal),
+        // Constant, or the call that has waited longest would retry least often.
+        BackoffKind::LockTaken => (20, 20, Equal),
+        BackoffKind::PdRpc => (500, 3_000, Equal),
+        BackoffKind::RegionMiss => (2, 500, None),
+        BackoffKind::RegionScheduling => (2, 500, None),
+        BackoffKind::TikvServerBusy => (2_000, 10_000, Equal),
+        BackoffKind::TiflashServerBusy => (2_000, 10_000, Equal),
+        BackoffKind::TikvDiskFull => (500, 5_000, None),
+        BackoffKind::RegionRecoveryInProgress => (100, 10_000, Equal),
+        BackoffKind::StaleCommand => (2, 1_000, None),
+        BackoffKind::MaxTsNotSynced => (2, 500, None),
+        BackoffKind::CommitTsLag => (2, 500, None),
+        BackoffKind::RegionNotInitialized => (2, 1_000, None),
+        BackoffKind::IsWitness => (1_000, 10_000, Equal),
+    };
+    Spec {
+        base_ms,
+        cap_ms,
+        jitter,
+    }
+}
+
+/// The delay after `completed` backoffs of the same kind, in milliseconds.
+pub(super) fn draw_ms(kind: BackoffKind, completed: u8, random: &Random) -> u64 {
+    let spec = spec(kind);
+    let ms = (u64::from(spec.base_ms) << completed.min(31)).min(u64::from(spec.cap_ms));
+    match spec.jitter {
+        Jitter::None => ms,
+        Jitter::Equal => ms / 2 + random.below(ms / 2),
+    }
+}
+
+/// The first delay of a kind, in milliseconds. Of several deferred backoffs, the one with the
+/// largest is used.
+pub(crate) const fn base_ms(kind: BackoffKind) -> u32 {
+    spec(kind).base_ms
+}
+
+/// Whether backoffs of this kind are not charged to the budget.
+pub(super) const fn is_excluded(kind: BackoffKind) -> bool {
+    matches!(kind, BackoffKind::TikvServerBusy)
+}
+
+/// Whether this kind waits for the lock of another transaction.
+pub(super) const fn is_lock(kind: BackoffKind) -> bool {
+    matches!(
+        kind,
+        BackoffKind::TxnLock | BackoffKind::TxnLockFast | BackoffKind::LockTaken
+    )
+}
+
+struct Spec {
+    base_ms: u32,
+    cap_ms: u32,
+    jitter: Jitter,
+}
+
+/// client-go also has "full" and "decorrelated", which no kind uses.
+enum Jitter {
+    None,
+    /// Half of the delay is fixed, the other half is random.
+    Equal,
+}

@@ -1,0 +1,338 @@
+//! Sends requests to PD's leader, and retries them with backoff.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tikv_proto::pdpb;
+
+use super::allocator::Timestamps;
+use super::breaker::{Breaker, is_overload};
+use super::errors::{is_final, is_refused, is_unimplemented, refusal, with_rate_limit_as_status};
+use super::forwarding::is_forwarded;
+use super::lookup_batch::Queries;
+use super::lookup_lanes::Lanes;
+use super::members::{Members, means_leader_changed};
+use crate::base::boxed::boxed;
+use crate::base::error::{Advertiser, Error, Feature, Result};
+use crate::base::keyspace::{KeyCodec, KeyMode};
+use crate::base::sync::{Mutex, RwLock};
+use crate::base::time::Instant;
+use crate::base::wait_reason::BackoffKind;
+use crate::call::{Call, CallOptions};
+use crate::driver::action::{Endpoint, Rpc};
+use crate::task::singleflight::Flights;
+use crate::wire::command::{Command, PdRequest, Response};
+use crate::wire::support::{PdSupport, unsupported_by_pd};
+
+/// The timeout of a request for which another member can be tried.
+pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The value of `lost_since` while PD is available.
+pub(super) const NOT_LOST: u64 = 0;
+
+/// Repeats an attempt of several requests to one leader until it succeeds, is refused, or the budget is used up.
+macro_rules! retry_on_leader {
+    ($pd:ident, $call:ident, |$leader:ident| $attempt:expr) => {
+        loop {
+            let attempt = match $pd.leader($call).await {
+                Ok($leader) => $attempt.await,
+                Err(error) => Err(error),
+            };
+            match attempt {
+                Err(error) if !$crate::pd::errors::is_refused(&error) => {
+                    let kind = $crate::base::wait_reason::BackoffKind::PdRpc;
+                    $call.back_off(kind, error).await?;
+                }
+                ended => break ended,
+            }
+        }
+    };
+}
+
+/// The client of one PD cluster.
+pub(crate) struct PdClient {
+    pub(super) members: RwLock<Members>,
+    pub(super) cluster_id: AtomicU64,
+    /// The time since which no leader has been found, in nanoseconds on the driver's clock.
+    pub(super) lost_since: AtomicU64,
+    /// The cause of that.
+    pub(super) loss: Mutex<Option<Error>>,
+    pub(super) refreshes: Arc<Flights<(), Result<()>>>,
+    /// The time of the last query of the members, in nanoseconds on the driver's clock.
+    pub(super) queried_at: AtomicU64,
+    pub(super) queries: Queries,
+    pub(super) follower_queries: Queries,
+    pub(super) lanes: Lanes,
+    pub(super) support: PdSupport,
+    /// The highest safe point in PD's metadata that this client has overwritten, and may have to restore.
+    pub(super) overwritten_safe_point: AtomicU64,
+    pub(super) timestamps: Timestamps,
+    breaker: Mutex<Breaker>,
+    pub(super) call_options: Arc<CallOptions>,
+    mode: KeyMode,
+    /// The client's keyspace, as loaded from PD.
+    pub(super) keyspace: OnceLock<KeyspaceFound>,
+}
+
+/// A keyspace that can be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KeyspaceFound {
+    pub(crate) id: u32,
+    pub(crate) name: String,
+    /// Whether it is configured to have its own safe points.
+    pub(super) has_own_gc: bool,
+}
+
+impl PdClient {
+    pub(crate) fn new(
+        endpoints: impl IntoIterator<Item = String>,
+        tls: bool,
+        mode: KeyMode,
+        call_options: Arc<CallOptions>,
+    ) -> Result<Self> {
+        let members = Members::new(endpoints, tls)?;
+        Ok(PdClient {
+            members: RwLock::new(members),
+            cluster_id: AtomicU64::new(0),
+            lost_since: AtomicU64::new(NOT_LOST),
+            loss: Mutex::default(),
+            refreshes: Arc::default(),
+            queried_at: AtomicU64::new(0),
+            queries: Queries::default(),
+            follower_queries: Queries::default(),
+            lanes: Lanes::default(),
+            support: PdSupport::default(),
+            overwritten_safe_point: AtomicU64::new(0),
+            timestamps: Timestamps::default(),
+            breaker: Mutex::default(),
+            call_options,
+            mode,
+            keyspace: OnceLock::new(),
+        })
+    }
+
+    /// The encoding of the client's keys.
+    pub(crate) fn codec(&self) -> KeyCodec {
+        KeyCodec::new(self.mode, self.keyspace.get().map(|found| found.id))
+    }
+
+    /// Zero until [`PdClient::refresh`] succeeded once.
+    pub(crate) fn cluster_id(&self) -> u64 {
+        self.cluster_id.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn header(&self, cluster_id: u64) -> pdpb::RequestHeader {
+        pdpb::RequestHeader {
+            cluster_id,
+            caller_id: "tikv-client-rs".into(),
+            caller_component: match self.mode {
+                KeyMode::Txn => "txnkv-client-rs".into(),
+                KeyMode::Raw => "rawkv-client-rs".into(),
+            },
+            ..Default::default()
+        }
+    }
+
+    /// Sends a request with a short timeout, because another member can be tried instead.
+    pub(super) async fn send_to_member(
+        &self,
+        call: &mut Call<'_>,
+        url: &Arc<str>,
+        command: Command,
+    ) -> Result<Response> {
+        let deadline = call.now() + MEMBER_TIMEOUT.min(call.config().pd.timeout);
+        self.send(call, url, None, command, deadline).await
+    }
+
+    pub(super) async fn send(
+        &self,
+        call: &mut Call<'_>,
+        url: &Arc<str>,
+        via: Option<&Arc<str>>,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Response> {
+        let (endpoint, forwarder) = (Endpoint::pd(url.clone()), via.cloned().map(Endpoint::pd));
+        let mut rpc = Rpc::new(&endpoint, &command, deadline);
+        rpc.via = forwarder.as_ref();
+        let sent = call.send(rpc).await;
+        if sent.is_ok() {
+            self.on_reached(via.unwrap_or(url));
+        }
+        let advertiser = match command {
+            Command::FindGroupByKeyspaceId(_) => Advertiser::TsoService,
+            _ => Advertiser::Pd,
+        };
+        let sent = with_rate_limit_as_status(sent, url);
+        sent.map_err(|error| self.failure(error, (url, via), advertiser))
+    }
+
+    /// One call to the leader. After a failure that may be due to a change of leader, this looks up the
+    /// leader again before it returns.
+    pub(super) async fn call_once<M: PdRequest>(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        message: M,
+    ) -> Result<M::Response> {
+        read::<M>(boxed(self.execute(call, message.into())).await?)
+    }
+
+    /// As [`call_once`](Self::call_once), for a request that relies on what this member supports.
+    pub(super) async fn call_member<M: PdRequest>(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        leader: &Arc<str>,
+        message: M,
+    ) -> Result<M::Response> {
+        read::<M>(boxed(self.execute_at(call, leader, message.into())).await?)
+    }
+
+    async fn execute(self: &Arc<Self>, call: &mut Call<'_>, command: Command) -> Result<Response> {
+        let leader = self.leader(call).await?;
+        self.execute_at(call, &leader, command).await
+    }
+
+    async fn execute_at(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        leader: &Arc<str>,
+        mut command: Command,
+    ) -> Result<Response> {
+        command.set_header(&self.header(self.cluster_id()));
+        let (name, path) = (command.label(), command.path());
+        let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
+        let admitted = self.admit(call, &command)?;
+        let via = self.forwarder().filter(|_| is_forwarded(&command));
+        let sent = self
+            .send(call, leader, via.as_ref(), command, deadline)
+            .await;
+        if let Some(number) = admitted {
+            let is_overloaded = sent.as_ref().is_err_and(is_overload);
+            self.breaker.lock().on_result(number, is_overloaded);
+        }
+        match sent {
+            Ok(response) => match response.header_error() {
+                None => {
+                    self.on_response(call, leader, via.is_some());
+                    Ok(response)
+                }
+                Some(error) => {
+                    // Every member serves region lookups. A follower fails with this error while it
+                    // lacks regions; the leader returns an empty result. For `GetOperator`, the
+                    // leader returns this error too.
+                    let is_follower = error.r#type == pdpb::ErrorType::RegionNotFound as i32
+                        && !matches!(response, Response::GetOperator(_));
+                    if is_follower || means_leader_changed(&error.message) {
+                        self.refresh_for(call).await?;
+                    }
+                    Err(Error::Pd {
+                        call: name,
+                        message: error.message.as_str().into(),
+                    })
+                }
+            },
+            Err(error) if is_unimplemented(&error) => {
+                let method = path.rsplit('/').next().unwrap_or(path);
+                self.support.on_unimplemented(method);
+                Err(unsupported_by_pd(Feature::PdRequest(method), leader))
+            }
+            Err(error) => {
+                if let Some(message) = refusal(&error) {
+                    // A member refuses to forward to one that does not lead any more.
+                    if via.is_some() {
+                        let _ = self.refresh_for(call).await;
+                    }
+                    return Err(Error::Pd {
+                        call: name,
+                        message: message.clone(),
+                    });
+                }
+                // The first error is more useful than that of the refresh, unless that is a
+                // mismatch, which is final.
+                match self.refresh_for(call).await {
+                    Err(mismatch @ Error::ClusterIdMismatch { .. }) => Err(mismatch),
+                    Ok(()) | Err(_) => Err(error),
+                }
+            }
+        }
+    }
+
+    /// Refuses a region request while the circuit breaker is open. Returns the number with which to
+    /// report its result, if the breaker applies.
+    fn admit(&self, call: &Call<'_>, command: &Command) -> Result<Option<u64>> {
+        let is_about_regions = matches!(
+            command,
+            Command::QueryRegion(_)
+                | Command::BatchScanRegions(_)
+                | Command::GetRegion(_)
+                | Command::GetPrevRegion(_)
+                | Command::GetRegionById(_)
+        );
+        let config = &call.config().pd.circuit_breaker;
+        let Some(config) = config.as_ref().filter(|_| is_about_regions) else {
+            return Ok(None);
+        };
+        let admitted = self.breaker.lock().admit(config, call.now());
+        let refused = || Error::Pd {
+            call: command.label(),
+            message: "not sent: the circuit breaker is open (Config::pd.circuit_breaker)".into(),
+        };
+        admitted.map(Some).ok_or_else(refused)
+    }
+
+    /// One call to the leader, repeated until it succeeds or the budget is used up.
+    pub(super) async fn request<M: PdRequest>(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        message: M,
+    ) -> Result<M::Response> {
+        self.request_until(call, message, is_final).await
+    }
+
+    /// One call to the leader, repeated until it responds or the budget is used up. A refused
+    /// request is not retried.
+    pub(super) async fn request_unless_refused<M: PdRequest>(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        message: M,
+    ) -> Result<M::Response> {
+        self.request_until(call, message, is_refused).await
+    }
+
+    /// One call to the leader, repeated until it succeeds, fails permanently, or the budget is used
+    /// up.
+    pub(super) async fn request_until<M: PdRequest>(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        message: M,
+        is_permanent: fn(&Error) -> bool,
+    ) -> Result<M::Response> {
+        let command = message.into();
+        read::<M>(self.repeat(call, &command, is_permanent).await?)
+    }
+
+    fn repeat<'a>(
+        self: &'a Arc<Self>,
+        call: &'a mut Call<'_>,
+        command: &'a Command,
+        is_permanent: fn(&Error) -> bool,
+    ) -> BoxFuture<'a, Result<Response>> {
+        boxed(async move {
+            loop {
+                match self.execute(call, command.clone()).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) if is_permanent(&error) => return Err(error),
+                    Err(error) => call.back_off(BackoffKind::PdRpc, error).await?,
+                }
+            }
+        })
+    }
+}
+
+/// Converts a response to the type that request `M` expects.
+pub(crate) fn read<M: PdRequest>(response: Response) -> Result<M::Response> {
+    let label = response.label();
+    M::response(response)
+        .ok_or_else(|| Error::protocol(format!("PD answered {} with {label}", M::LABEL)))
+}

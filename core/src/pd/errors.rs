@@ -1,0 +1,99 @@
+//! Classifies the errors of requests to PD: final, refused, rate-limited, or worth a retry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::members::means_leader_changed;
+use crate::base::error::{Error, TransportError};
+use crate::base::grpc_code::{INVALID_ARGUMENT, RESOURCE_EXHAUSTED, UNKNOWN};
+use crate::wire::command::Response;
+
+/// The time for which refusals are retried: PD reports a brief failure of etcd in the same way.
+const REFUSALS_RETRIED: Duration = Duration::from_secs(2);
+
+/// Whether the endpoint can't be a PD member: its address is invalid, or the server does not
+/// implement the PD service, as a TiKV store.
+pub(crate) fn is_not_pd(error: &Error) -> bool {
+    let Error::Transport(failure) = error else {
+        return false;
+    };
+    is_unimplemented(error) || matches!(failure.error, TransportError::Address { .. })
+}
+
+/// Whether the server responded that it has no such method.
+pub(super) fn is_unimplemented(error: &Error) -> bool {
+    matches!(error, Error::Transport(failure) if failure.error.is_unimplemented())
+}
+
+/// PD's message, if a service without a header has refused a request: other failures have other
+/// codes.
+pub(super) fn refusal(error: &Error) -> Option<&Arc<str>> {
+    match error {
+        Error::Transport(failure) => match &failure.error {
+            TransportError::Status {
+                code: UNKNOWN | INVALID_ARGUMENT,
+                message,
+                ..
+            } => Some(message),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Whether PD's leader has refused a request, or trying again can't help for another reason.
+pub(super) fn is_refused(error: &Error) -> bool {
+    match error {
+        Error::Pd { message, .. } => !means_leader_changed(message),
+        error => is_final(error),
+    }
+}
+
+/// Whether to give up a request that has been tried for this long.
+pub(crate) fn is_lasting_refusal(error: &Error, tried_for: Duration) -> bool {
+    let may_be_brief = matches!(error, Error::Pd { .. }) && tried_for < REFUSALS_RETRIED;
+    is_refused(error) && !may_be_brief
+}
+
+/// Whether trying again can't help.
+pub(crate) fn is_final(error: &Error) -> bool {
+    is_unimplemented(error)
+        || matches!(
+            error,
+            Error::ClusterIdMismatch { .. }
+                | Error::Closed
+                | Error::DeadlineExceeded(_)
+                | Error::Protocol { .. }
+                // For a barrier that is too late.
+                | Error::SnapshotTooOld { .. }
+                | Error::Unsupported(_)
+        )
+}
+
+/// Whether PD has refused a request with this text: it has no codes for most errors.
+pub(super) fn has_message(error: &Error, words: &str) -> bool {
+    matches!(error, Error::Pd { message, .. } if message.contains(words))
+}
+
+/// Released versions of PD report their rate limit like a final refusal, and newer ones by a gRPC status.
+pub(super) fn with_rate_limit_as_status(
+    sent: Result<Response, TransportError>,
+    address: &Arc<str>,
+) -> Result<Response, TransportError> {
+    const TEXT: &str = "rate limit exceeded";
+    let is_limited = match &sent {
+        Ok(response) => response
+            .header_error()
+            .is_some_and(|error| error.message.contains(TEXT)),
+        Err(TransportError::Status { message, .. }) => message.contains(TEXT),
+        Err(_) => false,
+    };
+    match is_limited {
+        true => Err(TransportError::Status {
+            address: address.clone(),
+            code: RESOURCE_EXHAUSTED,
+            message: TEXT.into(),
+        }),
+        false => sent,
+    }
+}

@@ -1,0 +1,670 @@
+//! Selects the replica for each attempt of one request, and applies the verdicts on its errors.
+//!
+//! A [`Selector`] lives as long as a request stays with one region. It returns the next
+//! [`SelectedReplica`] and is given the result. For an error it returns a [`RegionVerdict`], whose
+//! effects on the request, the region and the store it has applied. (client-go: `replicaSelector`)
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use tikv_proto::metapb;
+
+use super::read_options::{ReplicaRead, SelectorOptions};
+use super::score::{Candidate, Criteria};
+use crate::backoff::base_ms;
+use crate::base::error::{Error, TransportError};
+use crate::base::random::Random;
+use crate::base::time::Instant;
+use crate::base::wait_reason::BackoffKind;
+use crate::driver::action::Endpoint;
+use crate::routing::store::{Liveness, ResolveState, StoreEntry};
+use crate::routing::{
+    CachedRegion, Effect, Flag, Hint, InvalidReason, RegionError, RegionVerdict, ReplicaFlag,
+    RetryDecision, Route, has_store_failed, judge, transport_verdict,
+};
+
+/// The target of one attempt, and its flags.
+#[derive(Clone, Debug)]
+pub(crate) struct SelectedReplica<'a> {
+    pub(crate) peer: metapb::Peer,
+    pub(crate) store: &'a Arc<StoreEntry>,
+    pub(crate) endpoint: Cow<'a, Arc<Endpoint>>,
+    /// The store that forwards the request, if the peer's can't be reached.
+    pub(crate) via: Option<Via>,
+    /// Whether the peer is the cached leader.
+    pub(crate) is_leader: bool,
+    /// The flag of the request's context.
+    pub(crate) replica_read: bool,
+    /// The flag of the request's context.
+    pub(crate) stale_read: bool,
+    /// For the request's context; zero for none.
+    pub(crate) busy_threshold_ms: u32,
+    /// The backoff before this attempt: the store was busy at its last one.
+    pub(crate) backoff: Option<Box<DeferredBackoff>>,
+}
+
+/// A store that forwards requests.
+#[derive(Clone, Debug)]
+pub(crate) struct Via {
+    pub(crate) store: Arc<StoreEntry>,
+    pub(crate) endpoint: Arc<Endpoint>,
+}
+
+impl SelectedReplica<'_> {
+    /// The store that receives the request: the forwarding store, or else the replica's.
+    pub(crate) fn contacted(&self) -> &Arc<StoreEntry> {
+        self.via.as_ref().map_or(self.store, |via| &via.store)
+    }
+}
+
+/// A backoff that is due before the next request to a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DeferredBackoff {
+    pub(crate) kind: BackoffKind,
+    pub(crate) cause: Error,
+}
+
+/// Chooses the replica of each attempt of one request. (client-go: `replicaSelector`)
+#[derive(Debug)]
+pub(crate) struct Selector<'a> {
+    pub(super) region: &'a Arc<CachedRegion>,
+    /// The request's options, changed when it falls back to the leader or stops avoiding busy
+    /// replicas.
+    pub(super) options: SelectorOptions<'a>,
+    /// In the order of the region's peers.
+    pub(super) replicas: SmallVec<[Replica; 5]>,
+    /// Whether a request to the leader is a stale read; `false` after a fallback to a plain read.
+    stays_stale: bool,
+    attempts: u32,
+    pub(super) target: Option<Choice>,
+    /// Allows one more attempt although the region has been invalidated.
+    once_more: bool,
+    pub(super) deferred: Vec<(u64, DeferredBackoff)>,
+    probe: BusyProbe,
+    hints_followed: usize,
+    pub(super) ties: Ties<'a>,
+}
+
+/// The state of one replica during a request.
+#[derive(Debug)]
+pub(super) struct Replica {
+    /// The store's fail epoch when the request began.
+    epoch: u32,
+    pub(super) attempts: u32,
+    /// The total duration of the attempts.
+    time_ms: u32,
+    /// The number of its errors of the kinds that are first retried without backoff.
+    fast_retries: u16,
+    flags: u8,
+}
+
+impl Replica {
+    pub(super) fn has(&self, flag: ReplicaFlag) -> bool {
+        self.flags & flag as u8 != 0
+    }
+
+    pub(super) fn set(&mut self, flag: ReplicaFlag) {
+        self.flags |= flag as u8;
+    }
+
+    pub(super) fn clear(&mut self, flag: ReplicaFlag) {
+        self.flags &= !(flag as u8);
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.attempts >= ATTEMPTS_MAX || self.time_ms >= TIME_MS_MAX
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Choice {
+    pub(super) index: usize,
+    /// The index of the peer whose store forwards the request.
+    pub(super) proxy: Option<usize>,
+    replica_read: bool,
+    stale_read: bool,
+}
+
+impl Choice {
+    /// The index of the peer whose store receives the request.
+    pub(super) fn contacted(self) -> usize {
+        self.proxy.unwrap_or(self.index)
+    }
+}
+
+/// Counts the `ServerIsBusy` errors of one leader. A stuck read pool returns them before Raft is
+/// consulted, so a former leader never returns `NotLeader`. After two of them another replica is
+/// tried once, and its hint corrects the cached leader.
+#[derive(Debug, Default)]
+struct BusyProbe {
+    leader: Option<usize>,
+    count: u32,
+    fired: bool,
+}
+
+/// The tie-breaker for equal scores.
+#[derive(Debug)]
+pub(super) enum Ties<'a> {
+    Drawn(&'a Random),
+    #[cfg(test)]
+    First,
+}
+
+impl<'a> Selector<'a> {
+    /// Starts a request to `region`. `random` breaks ties.
+    pub(crate) fn new(
+        region: &'a Arc<CachedRegion>,
+        options: SelectorOptions<'a>,
+        random: &'a Random,
+    ) -> Self {
+        let replicas = region
+            .peers()
+            .iter()
+            .map(|peer| Replica {
+                epoch: peer.epoch(),
+                attempts: 0,
+                time_ms: 0,
+                fast_retries: 0,
+                flags: 0,
+            })
+            .collect();
+        Selector {
+            region,
+            replicas,
+            stays_stale: options.stale_read,
+            attempts: 0,
+            target: None,
+            once_more: false,
+            deferred: Vec::new(),
+            probe: BusyProbe::default(),
+            hints_followed: 0,
+            ties: Ties::Drawn(random),
+            options,
+        }
+    }
+
+    pub(crate) fn region(&self) -> &'a Arc<CachedRegion> {
+        self.region
+    }
+
+    /// Selects the next attempt. `None` if no replica is left or the region is invalid: wait for
+    /// [`longest_deferred`](Selector::longest_deferred), then locate the region again.
+    pub(crate) fn next(&mut self, now: Instant) -> Option<SelectedReplica<'a>> {
+        self.target = None;
+        if !std::mem::take(&mut self.once_more) && !self.region.is_valid(now) {
+            // The region may have expired during backoff. The cache uses the time of the last request, and would
+            // return it again.
+            self.region.invalidate(InvalidReason::Other, now);
+            return None;
+        }
+        self.attempts += 1;
+        let choice = match self.options.read_type {
+            ReplicaRead::Leader => self.leader_path(now),
+            ReplicaRead::Follower
+            | ReplicaRead::Mixed
+            | ReplicaRead::Learner
+            | ReplicaRead::PreferLeader => self.mixed_path(now),
+        }?;
+        if self.is_stale(choice.index) {
+            self.region.invalidate(InvalidReason::Other, now);
+            return None;
+        }
+        let peer = &self.region().peers()[choice.index];
+        let Some(endpoint) = peer.store.borrow_endpoint() else {
+            // The store was removed from the cluster, and the region has moved.
+            self.region.invalidate(InvalidReason::StoreNotFound, now);
+            return None;
+        };
+        let via = match choice.proxy {
+            Some(proxy) => {
+                let store = self.region.peers()[proxy].store.clone();
+                let endpoint = store.endpoint()?;
+                self.replicas[proxy].attempts += 1;
+                Some(Via { store, endpoint })
+            }
+            None => None,
+        };
+        self.replicas[choice.index].attempts += 1;
+        self.stays_stale = choice.stale_read;
+        self.target = Some(choice);
+        let backoff = self.take_deferred(peer.store.id()).map(Box::new);
+        Some(SelectedReplica {
+            peer: peer.peer,
+            store: &peer.store,
+            endpoint,
+            via,
+            is_leader: choice.index == self.region.leader_index(),
+            replica_read: choice.replica_read,
+            stale_read: choice.stale_read,
+            busy_threshold_ms: self.options.busy_threshold_ms,
+            backoff,
+        })
+    }
+
+    /// The longest deferred backoff, which is due once no replica is left.
+    pub(crate) fn longest_deferred(&self) -> Option<DeferredBackoff> {
+        self.deferred
+            .iter()
+            .map(|(_, backoff)| backoff)
+            .reduce(|longest, other| {
+                let longer = base_ms(other.kind) > base_ms(longest.kind);
+                if longer { other } else { longest }
+            })
+            .cloned()
+    }
+
+    /// Records the duration of the attempt, whatever its result.
+    pub(crate) fn spent(&mut self, time: Duration) {
+        if let Some(target) = self.target {
+            let ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+            for index in [Some(target.index), target.proxy].into_iter().flatten() {
+                let spent = &mut self.replicas[index].time_ms;
+                *spent = spent.saturating_add(ms);
+            }
+        }
+    }
+
+    /// Counts the duration of the attempt for the health of its store, if another store could have served it.
+    pub(crate) fn record_latency(&self, time: Duration) {
+        if let Some(target) = self.target
+            && self.options.read_type != ReplicaRead::Leader
+        {
+            let store = &self.region.peers()[target.index].store;
+            store.health().on_read(time);
+        }
+    }
+
+    /// Records a successful attempt. If it was a plain request, its replica is the leader.
+    pub(crate) fn on_success(&mut self) {
+        if let Some(target) = self.target {
+            if target.proxy.is_some() {
+                self.region.set_proxy(target.proxy);
+            }
+            let plain = !target.replica_read && !target.stale_read;
+            if plain {
+                self.region.switch_leader(target.index);
+            }
+        }
+    }
+
+    /// Handles a region error. Applies the verdict's effects on the request, the replica, the
+    /// store, and the validity and leader of the region.
+    pub(crate) fn on_region_error(&mut self, error: &RegionError, now: Instant) -> RegionVerdict {
+        let hint = match error {
+            RegionError::NotLeader { leader: Some(peer) } => self.hint(peer),
+            _ => Hint::Foreign,
+        };
+        let verdict = judge(error, &self.route(hint));
+        self.apply_effects(&verdict, now);
+        if let (RetryDecision::Postpone(kind), Some(store)) = (verdict.then, self.target_store()) {
+            let cause = error.to_error(self.region.id(), store.id());
+            self.defer_backoff(DeferredBackoff { kind, cause });
+        }
+        verdict
+    }
+
+    /// Handles a transport error. After [`RetryDecision::Probe`], call
+    /// [`on_probed`](Selector::on_probed).
+    pub(crate) fn on_transport_error(
+        &mut self,
+        error: &TransportError,
+        now: Instant,
+    ) -> RegionVerdict {
+        let verdict = transport_verdict(error, &self.route(Hint::Foreign));
+        self.apply_effects(&verdict, now);
+        verdict
+    }
+
+    /// Handles the result of probing the [contacted](SelectedReplica::contacted) store of the
+    /// failed attempt.
+    pub(crate) fn on_probed(&self, found: Liveness, now: Instant) {
+        if let Some(target) = self.target
+            && has_store_failed(found, self.can_forward())
+        {
+            self.fail_store(target.contacted(), now);
+        }
+    }
+
+    fn leader_path(&mut self, now: Instant) -> Option<Choice> {
+        let leader = self.region.leader_index();
+        let plain = |index, stays_stale| Choice {
+            index,
+            proxy: None,
+            replica_read: false,
+            stale_read: stays_stale,
+        };
+        let replica_read = |index| Choice {
+            index,
+            proxy: None,
+            replica_read: true,
+            stale_read: false,
+        };
+        if self.options.forwarding && self.is_cut_off(leader) {
+            let proxy = Some(self.proxy_or_give_up(now)?);
+            let direct = plain(leader, self.stays_stale);
+            return Some(Choice { proxy, ..direct });
+        }
+        if self.is_usable(leader) && !self.replicas[leader].has(ReplicaFlag::SuspectNotLeader) {
+            if self.avoids_busy() && self.is_busy(leader, now) {
+                let criteria = Criteria::idle_within(self.busy_threshold());
+                if let Some(index) = self.best(&criteria, now) {
+                    return Some(replica_read(index));
+                }
+                self.options.busy_threshold_ms = 0;
+            }
+            return Some(plain(leader, self.stays_stale));
+        }
+        let criteria = Criteria::default();
+        let index = self.best_or_give_up(&criteria, now)?;
+        let leader_too_slow = self.replicas[leader].has(ReplicaFlag::DeadlineExceeded);
+        Some(
+            match self.options.is_read && leader_too_slow && !self.options.leader_only {
+                true => replica_read(index),
+                false => plain(index, self.stays_stale),
+            },
+        )
+    }
+
+    fn mixed_path(&mut self, now: Instant) -> Option<Choice> {
+        let leader = self.region.leader_index();
+        if self.options.stale_read
+            && self.attempts == 2
+            && self.replicas[leader].attempts == 0
+            && self.is_usable(leader)
+        {
+            return Some(Choice {
+                index: leader,
+                proxy: None,
+                replica_read: false,
+                stale_read: false,
+            });
+        }
+        let read_type = self.options.read_type;
+        let criteria = Criteria {
+            try_leader: matches!(read_type, ReplicaRead::Mixed | ReplicaRead::PreferLeader),
+            prefer_leader: read_type == ReplicaRead::PreferLeader,
+            learner_only: read_type == ReplicaRead::Learner,
+            has_labels: !self.options.labels.is_empty(),
+            idle_within: None,
+        };
+        let index = match self.best(&criteria, now) {
+            Some(index) => index,
+            None if self.avoids_busy() => {
+                // All replicas are too busy: use the leader, however long that takes.
+                self.options.busy_threshold_ms = 0;
+                self.options.read_type = ReplicaRead::Leader;
+                self.stays_stale = false;
+                return self.leader_path(now);
+            }
+            None => self.best_or_give_up(&criteria, now)?,
+        };
+        let leader = self.region.leader_index();
+        let (replica_read, stale_read) = if !self.options.stale_read {
+            (self.options.is_read && index != leader, false)
+        } else {
+            let leader_state = &self.replicas[leader];
+            let leader_responds = leader_state.attempts > 0
+                && !leader_state.has(ReplicaFlag::DeadlineExceeded)
+                && !leader_state.has(ReplicaFlag::ServerBusy);
+            (leader_responds, !leader_responds)
+        };
+        Some(Choice {
+            index,
+            proxy: None,
+            replica_read,
+            stale_read,
+        })
+    }
+
+    /// The best candidate, or else a leader that was only suspected. `None` ends the attempts.
+    fn best_or_give_up(&mut self, criteria: &Criteria, now: Instant) -> Option<usize> {
+        let best = self.best(criteria, now);
+        if best.is_some() {
+            return best;
+        }
+        let leader = self.region.leader_index();
+        if self.replicas[leader].has(ReplicaFlag::SuspectNotLeader) {
+            self.replicas[leader].clear(ReplicaFlag::SuspectNotLeader);
+            if self.is_usable(leader) {
+                return Some(leader);
+            }
+        }
+        // Slow replicas do not invalidate the region.
+        let is_slow = |replica: &Replica| replica.has(ReplicaFlag::DeadlineExceeded);
+        if !self.replicas.iter().any(is_slow) {
+            self.region.invalidate(InvalidReason::Other, now);
+        }
+        None
+    }
+
+    fn best(&mut self, criteria: &Criteria, now: Instant) -> Option<usize> {
+        let mut best: SmallVec<[usize; 5]> = SmallVec::new();
+        let mut best_score = 0;
+        for index in 0..self.replicas.len() {
+            let candidate = self.candidate(index, now);
+            if candidate.is_stale && self.should_reload(index) {
+                self.region.set_flag(Flag::DelayedPending);
+            }
+            let Some(score) = candidate.score(criteria) else {
+                continue;
+            };
+            if best.is_empty() || score > best_score {
+                best.clear();
+                best_score = score;
+            }
+            if score == best_score {
+                best.push(index);
+            }
+        }
+        match best.len() {
+            0 => None,
+            1 => Some(best[0]),
+            equals => Some(best[self.ties.draw(equals)]),
+        }
+    }
+
+    fn candidate(&self, index: usize, now: Instant) -> Candidate {
+        let replica = &self.replicas[index];
+        let peer = &self.region.peers()[index];
+        Candidate {
+            is_leader: index == self.region.leader_index(),
+            is_learner: peer.peer.role() == metapb::PeerRole::Learner,
+            is_stale: self.is_stale(index),
+            is_lost: peer.store.liveness() == Liveness::Unreachable,
+            is_slow: peer.store.health().is_slow(now),
+            matches: self.matches_labels(index),
+            attempts: replica.attempts,
+            data_not_ready: replica.has(ReplicaFlag::DataNotReady),
+            server_busy: replica.has(ReplicaFlag::ServerBusy),
+            estimated_wait: peer.store.estimated_wait(now),
+        }
+    }
+
+    /// Whether to reload the region after the replica's store failed: it has recovered, or it is
+    /// the leader's.
+    fn should_reload(&self, index: usize) -> bool {
+        let store = &self.region.peers()[index].store;
+        let is_back = store.liveness() == Liveness::Reachable
+            && store.resolve_state() == ResolveState::Resolved;
+        is_back || index == self.region.leader_index()
+    }
+
+    fn matches_labels(&self, index: usize) -> bool {
+        let store = &self.region.peers()[index].store;
+        store.has_labels(self.options.labels)
+    }
+
+    /// Whether the store has failed since the request began.
+    pub(super) fn is_stale(&self, index: usize) -> bool {
+        self.replicas[index].epoch != self.region.peers()[index].store.fail_epoch()
+    }
+
+    /// Whether the replica can be tried as the leader.
+    fn is_usable(&self, index: usize) -> bool {
+        let replica = &self.replicas[index];
+        self.region.peers()[index].store.liveness() == Liveness::Reachable
+            && !replica.is_exhausted()
+            && !replica.has(ReplicaFlag::DeadlineExceeded)
+            && !replica.has(ReplicaFlag::NotLeader)
+            && !self.is_stale(index)
+    }
+
+    fn busy_threshold(&self) -> Duration {
+        Duration::from_millis(self.options.busy_threshold_ms.into())
+    }
+
+    fn avoids_busy(&self) -> bool {
+        self.options.is_read && self.options.busy_threshold_ms > 0
+    }
+
+    fn is_busy(&self, index: usize, now: Instant) -> bool {
+        let store = &self.region.peers()[index].store;
+        self.replicas[index].has(ReplicaFlag::ServerBusy)
+            || store.estimated_wait(now) > self.busy_threshold()
+    }
+
+    fn route(&self, hint: Hint) -> Route {
+        let leader = self.region.leader_index();
+        let target = self.target;
+        let can_retry_leader = self.options.read_type == ReplicaRead::Leader
+            && self.is_usable(leader)
+            && !self.replicas[leader].has(ReplicaFlag::ServerBusy);
+        Route {
+            region: self.region.ver_id(),
+            on_leader: target.is_some_and(|target| target.index == leader),
+            leader_tried: self.replicas[leader].attempts > 0,
+            can_retry_leader,
+            reads_replica: target.is_some_and(|t| t.replica_read || t.stale_read),
+            has_attempt_timeout: self.options.is_read && self.options.has_attempt_timeout,
+            has_busy_threshold: self.avoids_busy(),
+            is_batched: self.options.is_batched,
+            is_repeated: target.is_some_and(|t| self.replicas[t.index].fast_retries > 0),
+            hint,
+        }
+    }
+
+    fn hint(&self, leader: &metapb::Peer) -> Hint {
+        let Some(index) = self.region.index_of(leader) else {
+            return Hint::Foreign;
+        };
+        if self.region.peers()[index].store.liveness() != Liveness::Reachable {
+            return Hint::Unreachable;
+        }
+        match self.hints_followed < self.replicas.len() + HINTS_BEYOND_REPLICAS {
+            true => Hint::Good { index },
+            false => Hint::Circular { index },
+        }
+    }
+
+    fn apply_effects(&mut self, verdict: &RegionVerdict, now: Instant) {
+        for effect in &verdict.effects {
+            match *effect {
+                Effect::Invalidate(reason) => self.region.invalidate(reason, now),
+                Effect::SwitchLeader(index) => self.region.switch_leader(index),
+                Effect::Follow(index) => self.follow(index),
+                Effect::UseLeader => self.options.read_type = ReplicaRead::Leader,
+                Effect::OnceMore => self.once_more = true,
+                Effect::DropBusyThreshold => self.options.busy_threshold_ms = 0,
+                Effect::CountBusy => self.count_busy(),
+                Effect::Flag(flag) => self.with_target(|replica, _| replica.set(flag)),
+                Effect::CountFastRetry => self.with_target(|replica, _| {
+                    replica.fast_retries = replica.fast_retries.saturating_add(1);
+                }),
+                Effect::EstimatedWait(wait) => {
+                    self.with_target(|_, store| store.set_estimated_wait(wait, now));
+                }
+                Effect::MarkSlow => self.with_target(|_, store| store.health().mark_slow(now)),
+                Effect::NeedCheck => self.with_target(|_, store| {
+                    store.mark_need_check();
+                }),
+                // The sender applies these.
+                Effect::InsertRegions | Effect::ReplaceBuckets | Effect::Reconnect => {}
+            }
+        }
+    }
+
+    fn with_target(&mut self, act: impl FnOnce(&mut Replica, &StoreEntry)) {
+        if let Some(target) = self.target {
+            let store = &self.region.peers()[target.index].store;
+            act(&mut self.replicas[target.index], store);
+        }
+    }
+
+    /// Counts a failure of a store, unless another request has done so already.
+    pub(super) fn fail_store(&self, index: usize, now: Instant) {
+        let store = &self.region.peers()[index].store;
+        store.fail(self.replicas[index].epoch, now);
+    }
+
+    fn target_store(&self) -> Option<&Arc<StoreEntry>> {
+        let target = self.target?;
+        Some(&self.region.peers()[target.index].store)
+    }
+
+    fn follow(&mut self, index: usize) {
+        self.hints_followed += 1;
+        let replica = &mut self.replicas[index];
+        replica.clear(ReplicaFlag::NotLeader);
+        replica.clear(ReplicaFlag::SuspectNotLeader);
+        if replica.is_exhausted() {
+            replica.attempts = ATTEMPTS_MAX - 1;
+            replica.time_ms = 0;
+        }
+        self.region.switch_leader(index);
+        if self.is_usable(index) {
+            self.options.read_type = ReplicaRead::Leader;
+        }
+    }
+
+    pub(super) fn count_busy(&mut self) {
+        let leader = self.region.leader_index();
+        let on_leader = self.target.is_some_and(|target| target.index == leader);
+        let probes = self.options.read_type == ReplicaRead::Leader
+            && !self.options.stale_read
+            && on_leader
+            && !self.probe.fired;
+        if !probes {
+            return;
+        }
+        if self.probe.leader != Some(leader) {
+            self.probe.leader = Some(leader);
+            self.probe.count = 0;
+        }
+        self.probe.count += 1;
+        if self.probe.count == BUSY_BEFORE_SUSPECT {
+            self.probe.fired = true;
+            self.replicas[leader].set(ReplicaFlag::SuspectNotLeader);
+        }
+    }
+
+    pub(super) fn defer_backoff(&mut self, backoff: DeferredBackoff) {
+        let Some(store) = self.target_store().map(|store| store.id()) else {
+            return;
+        };
+        self.take_deferred(store);
+        self.deferred.push((store, backoff));
+    }
+
+    pub(super) fn take_deferred(&mut self, store: u64) -> Option<DeferredBackoff> {
+        let index = self.deferred.iter().position(|(of, _)| *of == store)?;
+        Some(self.deferred.remove(index).1)
+    }
+}
+
+impl Ties<'_> {
+    fn draw(&self, equals: usize) -> usize {
+        match self {
+            Ties::Drawn(random) => random.below(equals as u64) as usize,
+            #[cfg(test)]
+            Ties::First => 0,
+        }
+    }
+}
+
+const ATTEMPTS_MAX: u32 = 10;
+const TIME_MS_MAX: u32 = 50_000;
+pub(super) const BUSY_BEFORE_SUSPECT: u32 = 2;
+/// The number of leader hints, beyond one for each replica, after which they count as circular.
+const HINTS_BEYOND_REPLICAS: usize = 2;
