@@ -1,6 +1,6 @@
 //! Commits or rolls back the locks of a transaction whose outcome is decided, in the background.
 //!
-//! It keeps keys only. What fails or is stopped is left to other transactions, which resolve it by the primary.
+//! It holds keys only, no values. Other transactions resolve any lock that it fails to remove.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::unattended;
 
-/// The locks that are left of a transaction.
+/// The remaining locks of a transaction.
 pub(super) struct RemainingLocks {
     pub(super) cluster: Arc<Cluster>,
     pub(super) call_options: Arc<CallOptions>,
@@ -29,10 +29,10 @@ pub(super) struct RemainingLocks {
     pub(super) primary: Key,
     /// Sorted.
     pub(super) keys: Vec<Key>,
-    /// The locks of a pipelined transaction, in place of `keys`.
+    /// The locks of a pipelined transaction, instead of `keys`.
     pub(super) flushed: Option<FlushedLocks>,
     pub(super) outcome: TxnOutcome,
-    /// Holds back the removal of locks that late requests have taken.
+    /// Delays the removal of locks that late requests have taken.
     pub(super) _commit_guard: Option<Turn>,
 }
 
@@ -51,8 +51,8 @@ impl RemainingLocks {
         });
     }
 
-    /// Sends all batches at once; but a rollback begins with the primary's batch, whose error stops the others. Any
-    /// other error stops only its own batch.
+    /// Sends all batches concurrently, and an error stops only its own batch. The exception is a
+    /// rollback's primary batch: it goes first, and its error stops the others.
     async fn run(&self, io: &Io<'_>) -> Result<()> {
         let (cluster, config) = (&self.cluster, &self.call_options.config.txn);
         if let Some(locks) = &self.flushed {
@@ -76,12 +76,8 @@ impl RemainingLocks {
                     weight: |key| key.len(),
                     options: SendOptions::new(Kind::Write),
                     request: |keys: Vec<&Key>| {
-                        commit_request(
-                            to_bytes(keys),
-                            self.primary.clone(),
-                            self.start_ts,
-                            commit_ts,
-                        )
+                        let primary = self.primary.clone();
+                        commit_request(to_bytes(keys), primary, self.start_ts, commit_ts)
                     },
                     on_answer: |_, reply: kvrpcpb::CommitResponse| ended(reply.error),
                 };
@@ -89,7 +85,8 @@ impl RemainingLocks {
                 fan_out(cluster, &mut call, &work, all, policy).await
             }
             TxnOutcome::RolledBack => {
-                // If the primary is committed after all, nothing may be rolled back. It is absent if it was never sent.
+                // Nothing may be rolled back if the primary is committed. It is absent if never
+                // sent.
                 policy.first = self.keys.binary_search(&self.primary).ok();
                 let work = KeyWork {
                     items: &self.keys,
@@ -132,8 +129,5 @@ pub(super) fn commit_request(
 }
 
 fn ended(error: Option<Box<kvrpcpb::KeyError>>) -> Result<()> {
-    match error {
-        None => Ok(()),
-        Some(error) => Err(KeyFailure::from(*error).into_error()),
-    }
+    error.map_or(Ok(()), |error| Err(KeyFailure::from(*error).into_error()))
 }

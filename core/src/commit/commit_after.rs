@@ -5,22 +5,19 @@ use std::time::Duration;
 use crate::base::error::{Error, Result};
 use crate::base::time::Timestamp;
 
-/// Another transaction, perhaps of another cluster, after which this one must be committed.
+/// A timestamp, perhaps of another cluster, above which the transaction must commit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CommitAfter {
     pub(crate) commit_ts: Timestamp,
-    /// By how much PD's time may be before it.
+    /// The maximum time by which PD's clock may lag behind it.
     pub(crate) max_lag: Duration,
 }
 
 impl CommitAfter {
-    /// Checks that it is worth waiting for PD's time, which is at `now`.
+    /// Checks that PD's timestamp `now` is past the bound, or close enough to wait for it.
     pub(super) fn check_lag(self, now: Timestamp) -> Result<()> {
-        let lag_ms = self
-            .commit_ts
-            .physical_ms()
-            .saturating_sub(now.physical_ms());
-        let lag = Duration::from_millis(lag_ms);
+        let wanted_ms = self.commit_ts.physical_ms();
+        let lag = Duration::from_millis(wanted_ms.saturating_sub(now.physical_ms()));
         if now > self.commit_ts || (lag <= self.max_lag && !self.max_lag.is_zero()) {
             return Ok(());
         }

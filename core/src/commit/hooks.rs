@@ -1,5 +1,5 @@
-//! Functions of the application that a transaction calls. They are called in the middle of a call, some while the
-//! buffer is locked, so they must not wait, nor use the transaction.
+//! Application callbacks of a transaction. They run in the middle of a call, some while the buffer
+//! is locked, so they must not block or use the transaction.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use crate::base::key::Key;
 use crate::base::time::Timestamp;
 use crate::txn::buffer::KeyFlags;
 
-/// Whether a transaction may be committed up to this timestamp.
+/// Checks that a transaction may be committed up to this timestamp.
 pub(crate) type CommitCheck = Arc<dyn Fn(Timestamp) -> Result<()> + Send + Sync>;
-/// Whether a write is to be sent. A deletion has no value.
+/// Returns whether a write is to be sent. A deletion has no value.
 pub(crate) type MutationFilter = Arc<dyn Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync>;
-/// Whether the writes may take so many bytes of memory.
+/// Checks that the writes may use this many bytes of memory.
 pub(crate) type MemoryHook = Arc<dyn Fn(usize) -> Result<()> + Send + Sync>;
 
 /// The hooks of one transaction.

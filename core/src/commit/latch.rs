@@ -1,8 +1,8 @@
-//! Latches: commits of one client that write the same keys run one after the other, and one that can only end in
-//! a conflict fails before anything is sent.
+//! Latches: commits of one client that write the same keys run one after the other, and a commit
+//! that is certain to conflict fails before anything is sent.
 //!
-//! For optimistic transactions, if [`local_latches`](crate::config::TxnConfig::local_latches) is set. Other
-//! clients do not see them: it is TiKV that finds conflicts, these only find some of them earlier.
+//! Optimistic transactions use them if [`local_latches`](crate::config::TxnConfig::local_latches)
+//! is set. Other clients do not see them: TiKV detects all conflicts, latches only some earlier.
 //! (client-go: `latch.LatchesScheduler`)
 
 use std::num::NonZeroUsize;
@@ -21,20 +21,20 @@ use crate::task::key_queue::{KeyQueues, Turn};
 /// The latches of one client.
 pub(crate) struct Latches {
     key_queues: Arc<KeyQueues>,
-    /// The last commits of keys.
+    /// The last commit of each recently written key.
     newest: Mutex<HashMap<Key, Version, FixedState>>,
-    /// Of how many keys.
+    /// The maximum number of keys in `newest`.
     newest_max: usize,
 }
 
-/// The latches of a commit. Dropped, they are free.
+/// The latches of a commit. Dropping it releases them.
 pub(crate) struct Latched {
     latches: Arc<Latches>,
     start_ts: Timestamp,
     key_queues: Vec<Turn>,
 }
 
-/// A version of a key, by its transaction.
+/// The timestamps of the transaction that wrote a key.
 #[derive(Clone, Copy)]
 struct Version {
     start_ts: Timestamp,
@@ -42,7 +42,7 @@ struct Version {
 }
 
 impl Latches {
-    /// Latches that remember the last commits of so many keys.
+    /// Creates latches that record the last commits of up to this many keys.
     pub(crate) fn new(keys: NonZeroUsize) -> Self {
         Latches {
             key_queues: Arc::default(),
@@ -51,8 +51,7 @@ impl Latches {
         }
     }
 
-    /// Waits until no other commit holds a latch of these keys. They are sorted, so two commits never wait for
-    /// each other.
+    /// Waits for the latches of these keys. The keys are sorted, so commits cannot deadlock.
     ///
     /// # Errors
     ///
@@ -67,7 +66,7 @@ impl Latches {
         mut keys: Vec<Key>,
     ) -> Result<Latched> {
         if keys.len() > self.newest_max {
-            // It would hold up all others for too long.
+            // It would block all other commits for too long.
             keys.clear();
         }
         self.check(&keys, start_ts)?;
@@ -108,7 +107,7 @@ impl Latched {
     pub(crate) fn release_committed(self, commit_ts: Timestamp) {
         let mut newest = self.latches.newest.lock();
         if newest.len() + self.key_queues.len() > self.latches.newest_max {
-            // TiKV finds the conflicts with those that are forgotten.
+            // TiKV detects the conflicts with the evicted commits.
             newest.clear();
         }
         for turn in &self.key_queues {
@@ -121,7 +120,7 @@ impl Latched {
     }
 }
 
-/// A key without the memory of its transaction, of which it is a part.
+/// Copies a key, so that it does not keep the buffer of its transaction alive.
 fn copied(key: &Key) -> Key {
     Bytes::copy_from_slice(key).into()
 }

@@ -1,52 +1,73 @@
-//! Limits how long a commit blocks others with its own locks while it waits for another lock. No I/O.
+//! Limits how long a commit blocks others with its locks while it waits for another lock. No I/O.
 //!
-//! Readers can't pass the locks of an async commit, and TiKV's deadlock detector does not see a prewrite that waits.
+//! Readers cannot bypass the locks of an async commit, and TiKV's deadlock detector does not see a
+//! waiting prewrite. The first row that applies gives the [`Rule`]:
+//!
+//! | commit | has waited | rule |
+//! |---|---|---|
+//! | its caller has left | half of the progress timeout | `Fail` |
+//! | async with locks; pessimistic, extended by a heartbeat or with a long TTL | 2 s | `GiveUp` |
+//! | not async, or no locks yet; pessimistic or above 32 MiB | any time | `KeepAlive` |
+//! | any other | any time | `LetExpire` |
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
-use crate::txn::lock::TxnLock;
+use super::prewrite::lock_conflict;
+use crate::base::error::Result;
+use crate::base::time::{Instant, Timestamp};
 use crate::txn::lock::ttl::has_long_ttl;
+use crate::txn::lock::{TxnLock, locked};
 
-/// Larger commits keep their heartbeats: too much work would be lost (client-go: `TTLRefreshedTxnSize`).
+/// Larger commits keep their heartbeats, to lose less work (client-go: `TTLRefreshedTxnSize`).
 const LARGE_BYTES: usize = 32 * 1024 * 1024;
-/// A batch that waits is sent again after a second at most.
+/// The time for which heartbeats are suspended. A blocked batch is resent within a second.
 const HOLD: Duration = Duration::from_millis(1_500);
-/// How long a commit whose locks block readers may wait for another lock.
+/// The longest wait of a commit whose locks block readers.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 /// The properties of a commit that decide its [`Rule`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingCommit {
+    pub(super) start_ts: Timestamp,
     pub(super) is_pessimistic: bool,
     pub(super) is_async: bool,
     pub(super) bytes: usize,
+    /// The time without progress after which the commit is stopped, if its caller has left.
+    pub(super) progress_timeout: Option<Duration>,
 }
 
-/// What a commit does while it waits for a lock.
+/// The behaviour of a commit while it waits for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rule {
-    /// It sends no heartbeats. Others can roll it back within seconds; if nobody does, it goes on.
+enum Rule {
+    /// Fails before the commit is stopped: the rejected key settles an undetermined commit, so its
+    /// locks can be removed.
+    Fail,
+    /// Sends no heartbeats. Others can roll it back within seconds; if none does, it continues.
     LetExpire,
-    /// Its locks would block readers for much longer, so it is rolled back. It fails with a write conflict once the
-    /// awaited lock is gone.
+    /// Rolls back, since its locks would block readers for much longer. Fails with a write conflict
+    /// once the awaited lock is gone.
     GiveUp,
-    /// It keeps its locks alive. Readers can pass them.
+    /// Keeps its locks alive. Readers can bypass them.
     KeepAlive,
 }
 
 impl WaitingCommit {
-    /// Whether the primary is locked before the other keys. Readers can't pass a lock whose primary is missing, and would
-    /// wait for its whole TTL.
+    /// Whether the primary is locked before the other keys. Readers cannot bypass a lock whose
+    /// primary is missing, and would wait for its whole TTL.
     pub(super) fn locks_primary_first(self) -> bool {
         !self.is_pessimistic && has_long_ttl(self.bytes)
     }
 
-    /// The rule for a batch that has `waited` so long.
-    pub(super) fn rule(self, waits: &LockWaits, waited: Duration) -> Rule {
+    /// The rule for a batch that has `waited` this long.
+    fn rule(self, waits: &LockWaits, waited: Duration) -> Rule {
         let blocks_readers = self.is_async && waits.has_locks;
         let is_long_lived = self.is_pessimistic || waits.is_extended || has_long_ttl(self.bytes);
-        if blocks_readers && is_long_lived && waited >= GIVE_UP_AFTER {
+        if self
+            .progress_timeout
+            .is_some_and(|timeout| waited >= timeout / 2)
+        {
+            Rule::Fail
+        } else if blocks_readers && is_long_lived && waited >= GIVE_UP_AFTER {
             Rule::GiveUp
         } else if !blocks_readers && (self.is_pessimistic || self.bytes > LARGE_BYTES) {
             Rule::KeepAlive
@@ -56,7 +77,7 @@ impl WaitingCommit {
     }
 }
 
-/// What the prewrites and the heartbeats of one commit know of each other.
+/// The state that the prewrites and the heartbeats of one commit share.
 #[derive(Default)]
 pub(super) struct LockWaits {
     /// No heartbeat is sent before this time.
@@ -77,9 +98,24 @@ impl LockWaits {
         is_allowed
     }
 
-    /// Holds back the heartbeats, until the batch that waits would have met its lock again.
-    pub(super) fn hold_heartbeats(&mut self, now: Instant) {
-        self.held_until = now + HOLD;
+    /// Applies the [`Rule`] to a batch that `lock` blocks. Its wait began at `since`.
+    pub(super) fn on_blocked(
+        &mut self,
+        commit: WaitingCommit,
+        lock: &TxnLock,
+        since: Instant,
+        now: Instant,
+    ) -> Result<()> {
+        match commit.rule(self, now.since(since)) {
+            Rule::Fail => return Err(locked(std::slice::from_ref(lock))),
+            Rule::LetExpire => self.held_until = now + HOLD,
+            Rule::GiveUp => {
+                self.given_up_for = Some(lock.clone());
+                return Err(lock_conflict(lock, commit.start_ts));
+            }
+            Rule::KeepAlive => {}
+        }
+        Ok(())
     }
 }
 
@@ -89,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_rule_for_each_kind_of_commit() {
-        use Rule::{GiveUp, KeepAlive, LetExpire};
+        use Rule::{Fail, GiveUp, KeepAlive, LetExpire};
         for (kind, bytes, waited, rule) in [
             ("async, has locks", 256 << 10, 60, LetExpire),
             ("async, has locks", 1 << 20, 1, LetExpire),
@@ -101,11 +137,15 @@ mod tests {
             ("has locks, extended", LARGE_BYTES, 60, LetExpire),
             ("has locks", LARGE_BYTES + 1, 60, KeepAlive),
             ("has locks, pessimistic", 1, 60, KeepAlive),
+            ("pessimistic, abandoned", 1, 9, KeepAlive),
+            ("pessimistic, abandoned", 1, 10, Fail),
         ] {
             let waiter = WaitingCommit {
                 is_pessimistic: kind.contains("pessimistic"),
                 is_async: kind.contains("async"),
                 bytes,
+                start_ts: 1.into(),
+                progress_timeout: kind.contains("abandoned").then(|| Duration::from_secs(20)),
             };
             let waits = LockWaits {
                 is_extended: kind.contains("extended"),

@@ -1,18 +1,78 @@
-//! The commit: a lock on every key, then the primary, then the others. Small transactions are committed by
-//! their locks, or by the only request that they need.
-//!
-//! | file | holds |
-//! |---|---|
-//! | `phase` | what follows from what |
-//! | `mode` | when locks alone commit |
-//! | `prewrite` | what the errors of a prewrite mean |
-//! | `lock_wait` | what a commit does with its own locks while it waits for another |
-//! | `mutation` `ttl` `commit_after` | what goes into the requests |
-//! | `committer` | sends them |
-//! | `cleanup` | commits or rolls back the locks that are left |
-//! | `heartbeat` | keeps the primary lock alive |
-//!
+//! The commit: locks every key, commits the primary, then the other keys. Small transactions are
+//! committed by their prewrites alone (async commit, one-phase commit).
 //! (client-go: `twoPhaseCommitter`)
+//!
+//! Three state machines without I/O hold the state of a commit. The `committer` drives them.
+//!
+//! # `Phase`: the next step
+//!
+//! Each `CommitEvent` yields a `Step`. The last step finishes the commit, rolls it back, or leaves
+//! it undetermined.
+//!
+//! ```text
+//! Prewriting ──Prewritten──► FetchingCommitTs ──CommitTs──► CommittingPrimary
+//!     │                         │       ▲                      │    │
+//!     │ CommittedByPrewrites    │       └────PrimaryRefused────┘    │ PrimaryCommitted
+//!     │ PrewriteFailed          │ NoCommitTs  (timestamp too low)   │ PrimaryRefused
+//!     │ PrewriteUncertain       │                                   │ PrimaryFailed
+//!     │                         ▼                                   │ PrimaryUncertain
+//!     └──────────────────────► Ended ◄──────────────────────────────┘
+//! ```
+//!
+//! # `PrewriteProgress`: the commit mode
+//!
+//! The `CommitMode` (left) starts at the first allowed one and only falls back. `Achieved` (right)
+//! is the result once all prewrites have succeeded.
+//!
+//! ```text
+//! OnePhase ──the response has a commit timestamp───────► Committed
+//!    │ several requests, or locks were written               ▲
+//!    ▼                                                       │
+//!  Async ──every lock has a min_commit_ts────────────────────┘
+//!    │ not allowed, or a lock has no min_commit_ts
+//!    ▼
+//! TwoPhase ──┬─────────────────────────────────────────► Locked
+//!            └──a retry followed a one-phase attempt───► LockedOrCommitted
+//! ```
+//!
+//! # `CommitPoint`: failed or undetermined
+//!
+//! The commit of the primary has a `PartState`, and so has each prewrite that may commit. While a
+//! part is `Missing`, the commit can be forbidden and fails. Otherwise it is undetermined.
+//!
+//! ```text
+//! NotNeeded ──fallback──► Missing ──attempt──► Sent ──no response, or resend of all──► Lost
+//!                          ▲   ▲                │                                       │
+//!                          │   └──not executed──┘                                       │
+//!                          └───────────proof that the primary is not committed──────────┘
+//! ```
+//!
+//! # Between the machines
+//!
+//! - `dispatch` reports every attempt to `CommitPoint`, through its trait `CommitGuard`.
+//! - `PrewriteProgress` passes a fallback to `CommitPoint`, which then needs the primary.
+//! - `Achieved` becomes the event `Prewritten` or `CommittedByPrewrites`. For `LockedOrCommitted`,
+//!   the status of the primary decides.
+//! - `CommitPoint` decides between `PrewriteFailed` and `PrewriteUncertain`, and whether a
+//!   rejection of the primary's commit is final.
+//!
+//! # Files
+//!
+//! | rule about | file |
+//! |---|---|
+//! | the next step; errors of the primary's commit | `phase` |
+//! | the conditions for async commit and one-phase commit; the fallback | `mode` |
+//! | failed or undetermined | `point` |
+//! | the operation and the checks for a key; the choice of the primary | `mutation` |
+//! | the fields and the errors of a prewrite | `prewrite` |
+//! | a prewrite that waits for a lock | `lock_wait` |
+//! | GC during a commit | `safe_point_check` |
+//! | conditions that the application sets | `commit_after`, `hooks` |
+//! | commits of one client on the same keys | `latch` |
+//! | the order of requests; the commit timestamp; deadlines | `committer` |
+//! | the locks that remain after the outcome | `cleanup`; `flushed` if pipelined |
+//! | flushes before the commit | `pipelined` |
+//! | lock TTLs and heartbeats | `txn::lock` |
 
 mod cleanup;
 mod commit_after;
@@ -25,6 +85,7 @@ mod mode;
 mod mutation;
 mod phase;
 pub(crate) mod pipelined;
+mod planted;
 mod point;
 mod prewrite;
 mod safe_point_check;
@@ -32,6 +93,41 @@ mod safe_point_check;
 pub(crate) use commit_after::CommitAfter;
 pub(crate) use committer::{CommitInput, Purpose, commit};
 pub(crate) use mode::AllowedModes;
+pub(crate) use mutation::Mutations;
 
-pub(crate) use mutation::{Mutations, no_upgrade};
-pub(crate) use prewrite::{LockConflicts, judge as judge_prewrite};
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    /// The words that start with a capital letter.
+    fn names(text: &str) -> impl Iterator<Item = &str> {
+        let words = text.split(|c: char| !c.is_alphanumeric());
+        words.filter(|word| word.starts_with(char::is_uppercase))
+    }
+
+    fn variants<'a>(source: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
+        let (_, body) = source.split_once(&format!("enum {name} {{")).unwrap();
+        let lines = body.lines().take_while(|line| *line != "}");
+        let lines = lines.filter(|line| line.trim_start().starts_with(char::is_uppercase));
+        lines.filter_map(|line| names(line).next())
+    }
+
+    #[test]
+    fn each_diagram_names_exactly_the_variants_of_its_enums() {
+        let (phase, point) = (include_str!("phase/mod.rs"), include_str!("point.rs"));
+        let (mode, public) = (
+            include_str!("mode.rs"),
+            include_str!("../base/committed.rs"),
+        );
+        let mut diagrams = include_str!("mod.rs").split("```").skip(1).step_by(2);
+        for enums in [
+            &[(phase, "Phase"), (phase, "CommitEvent")][..],
+            &[(public, "CommitMode"), (mode, "Achieved")],
+            &[(point, "PartState")],
+        ] {
+            let drawn: BTreeSet<_> = names(diagrams.next().unwrap()).collect();
+            let defined = enums.iter().flat_map(|(text, name)| variants(text, name));
+            assert_eq!(drawn, defined.collect());
+        }
+    }
+}

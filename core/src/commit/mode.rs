@@ -1,12 +1,12 @@
-//! Which transactions their prewrites may commit, and what TiKV's answers to these say.
+//! The choice of the commit mode, and the fallback that TiKV's prewrite responses require.
 //!
-//! | way | committed once | the caller waits for |
+//! | mode | committed once | the caller waits for |
 //! |---|---|---|
 //! | two-phase commit | the primary is committed | prewrites, a timestamp, a commit |
-//! | async commit | every key is prewritten, each with the list of the others in the primary's lock | a timestamp, prewrites |
-//! | one-phase commit | its one prewrite is executed, which leaves no locks | a timestamp, a prewrite |
+//! | async commit | every key is prewritten; the primary lists them | a timestamp, prewrites |
+//! | one-phase commit | its one prewrite is executed, without locks | a timestamp, a prewrite |
 //!
-//! TiKV may answer that it locked the keys as for a two-phase commit: then that goes on.
+//! If TiKV writes ordinary locks instead, the transaction continues as a two-phase commit.
 //! (client-go: `checkAsyncCommit`, `checkOnePC`)
 
 use tikv_proto::kvrpcpb::{Mutation, Op};
@@ -15,10 +15,10 @@ use super::mutation::Mutations;
 use crate::base::committed::CommitMode;
 use crate::base::config::TxnConfig;
 use crate::base::error::{Error, Result};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Timestamp;
+use crate::plant;
 
-/// Which modes a transaction may still use besides the two-phase commit. One that is ruled out stays ruled out.
+/// The modes still allowed besides two-phase commit. A mode that is ruled out stays ruled out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AllowedModes {
     pub(crate) async_commit: bool,
@@ -32,10 +32,10 @@ impl AllowedModes {
         one_phase: false,
     };
 
-    /// Those that are allowed and that these mutations can take.
+    /// The `allowed` modes for which these mutations qualify.
     pub(crate) fn of(mutations: &Mutations, allowed: AllowedModes, config: &TxnConfig) -> Self {
-        // A key whose absence is only checked gets no record that could prove the commit. TiKV accepts shared locks in
-        // two-phase commits only.
+        // A key that is only checked for absence gets no record that could prove the commit. TiKV
+        // accepts shared locks in two-phase commits only.
         let is_excluded =
             |item: &Mutation| matches!(item.op(), Op::CheckNotExists | Op::SharedLock);
         if mutations.items().iter().any(is_excluded) {
@@ -57,7 +57,7 @@ impl AllowedModes {
         self.async_commit || self.one_phase
     }
 
-    /// The way on which the prewrites are.
+    /// The mode that the prewrites request.
     pub(super) fn mode(self) -> CommitMode {
         match (self.one_phase, self.async_commit) {
             (true, _) => CommitMode::OnePhase,
@@ -67,38 +67,38 @@ impl AllowedModes {
     }
 }
 
-/// How far the prewrites of a transaction have got.
+/// The progress of a transaction's prewrites.
 #[derive(Debug)]
 pub(super) struct PrewriteProgress {
     pub(super) modes: AllowedModes,
-    /// The highest commit timestamp that a lock demands.
+    /// The highest `min_commit_ts` of the locks.
     min_commit_ts: Timestamp,
-    /// When a one-phase commit was executed.
+    /// The timestamp of an executed one-phase commit.
     committed_at: Option<Timestamp>,
     one_phase_tried: bool,
-    /// Whether a one-phase commit without an answer may have been executed.
+    /// Whether a one-phase commit may have been executed without a response.
     one_phase_lost: bool,
 }
 
-/// What the prewrites have achieved once all are answered.
+/// The result of the prewrites once all have succeeded.
 #[derive(Debug, PartialEq)]
 pub(super) enum Achieved {
     /// The keys are locked.
     Locked,
     /// The transaction is committed.
     Committed(Timestamp, CommitMode),
-    /// The keys are locked, or an earlier attempt has committed them at a timestamp that nobody said.
+    /// The keys are locked, or an earlier attempt has committed them at an unknown timestamp.
     LockedOrCommitted,
 }
 
 impl PrewriteProgress {
-    /// Of prewrites in these modes; `is_again` if they were sent before, in the same modes.
-    pub(super) fn new(modes: AllowedModes, is_again: bool) -> Self {
+    /// Starts prewrites in these modes. `is_resend`: they were sent before, in the same modes.
+    pub(super) fn new(modes: AllowedModes, is_resend: bool) -> Self {
         PrewriteProgress {
             modes,
             min_commit_ts: Timestamp::ZERO,
             committed_at: None,
-            one_phase_tried: is_again && modes.one_phase,
+            one_phase_tried: is_resend && modes.one_phase,
             one_phase_lost: false,
         }
     }
@@ -108,19 +108,18 @@ impl PrewriteProgress {
         !self.modes.by_prewrites() && !self.one_phase_lost
     }
 
-    /// To be called before each request, with whether it holds all mutations. A part can't commit in one
-    /// phase, nor can the others from then on.
+    /// Returns the modes of the next request. One without all mutations rules out one-phase commit.
     pub(super) fn on_request(&mut self, is_whole: bool) -> AllowedModes {
         self.modes.one_phase &= is_whole;
         self.one_phase_tried |= self.modes.one_phase;
         self.modes
     }
 
-    /// Takes in the answer to a prewrite that wrote its locks: the timestamps in it, zero for none.
+    /// Records the timestamps in the response to a successful prewrite, zero for none.
     ///
     /// # Errors
     ///
-    /// TiKV says that it has committed what it was not asked to commit.
+    /// TiKV reports a one-phase commit that was not requested.
     pub(super) fn on_locked(
         &mut self,
         one_phase_commit_ts: Timestamp,
@@ -141,14 +140,11 @@ impl PrewriteProgress {
         if min_commit_ts.is_zero() {
             self.modes.async_commit = false;
         }
-        self.min_commit_ts = match planted(Bug::CommitAtLowestMinimum) {
-            true if !self.min_commit_ts.is_zero() => self.min_commit_ts.min(min_commit_ts),
-            _ => self.min_commit_ts.max(min_commit_ts),
-        };
+        self.min_commit_ts = highest(self.min_commit_ts, min_commit_ts);
         Ok(())
     }
 
-    /// What has been achieved, with all prewrites answered.
+    /// The result, once all prewrites have succeeded.
     pub(super) fn achieved(&self) -> Achieved {
         match self.committed_at {
             Some(commit_ts) => Achieved::Committed(commit_ts, CommitMode::OnePhase),
@@ -161,6 +157,12 @@ impl PrewriteProgress {
     }
 }
 
+/// The lowest commit timestamp that satisfies the earlier locks and a new one.
+fn highest(earlier: Timestamp, new: Timestamp) -> Timestamp {
+    plant!(CommitAtLowestMinimum => if earlier.is_zero() { new } else { earlier.min(new) });
+    earlier.max(new)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,11 +173,18 @@ mod tests {
         one_phase: true,
     };
 
-    /// Answers as (one-phase commit timestamp, least commit timestamp, whether it was a retry), each to a
-    /// request with all mutations or with a part.
-    fn achieved(modes: AllowedModes, answers: &[(bool, u64, u64, bool)]) -> Result<Achieved> {
+    /// Only async commit, or only one-phase commit.
+    fn only(async_commit: bool) -> AllowedModes {
+        AllowedModes {
+            async_commit,
+            one_phase: !async_commit,
+        }
+    }
+
+    /// Each response is (whole request, one-phase commit timestamp, `min_commit_ts`, retry).
+    fn achieved(modes: AllowedModes, responses: &[(bool, u64, u64, bool)]) -> Result<Achieved> {
         let mut progress = PrewriteProgress::new(modes, false);
-        for (is_whole, one_phase, least, is_retry) in answers {
+        for (is_whole, one_phase, least, is_retry) in responses {
             progress.on_request(*is_whole);
             progress.on_locked((*one_phase).into(), (*least).into(), *is_retry)?;
         }
@@ -203,51 +212,30 @@ mod tests {
                 ..Default::default()
             };
             let modes = AllowedModes::of(&mutations, BOTH, &config);
-            assert_eq!(
-                (modes.async_commit, modes.one_phase),
-                expected,
-                "{config:?}"
-            );
+            let found = (modes.async_commit, modes.one_phase);
+            assert_eq!(found, expected, "{config:?}");
         }
     }
 
     #[test]
     fn the_table_of_answers() {
-        let only = |async_commit| AllowedModes {
-            async_commit,
-            one_phase: !async_commit,
-        };
         let one_phase = Achieved::Committed(7.into(), CommitMode::OnePhase);
         let by_locks = |ts: u64| Achieved::Committed(ts.into(), CommitMode::Async);
-        for (modes, answers, expected) in [
+        let part = |min_commit_ts| (false, 0, min_commit_ts, false);
+        for (modes, responses, expected) in [
             (BOTH, &[(true, 7, 7, false)][..], one_phase),
             (BOTH, &[(true, 0, 0, false)], Achieved::Locked),
             // Of two regions, the higher minimum counts.
-            (
-                BOTH,
-                &[(false, 0, 9, false), (false, 0, 8, false)],
-                by_locks(9),
-            ),
-            // One plain lock is enough to leave it to the primary.
-            (
-                BOTH,
-                &[(false, 0, 9, false), (false, 0, 0, false)],
-                Achieved::Locked,
-            ),
-            (
-                BOTH,
-                &[(false, 0, 0, false), (false, 0, 9, false)],
-                Achieved::Locked,
-            ),
+            (BOTH, &[part(9), part(8)], by_locks(9)),
+            // One ordinary lock forces the fallback to two-phase commit.
+            (BOTH, &[part(9), part(0)], Achieved::Locked),
+            (BOTH, &[part(0), part(9)], Achieved::Locked),
             (only(true), &[(true, 0, 9, false)], by_locks(9)),
             (only(false), &[(true, 0, 0, false)], Achieved::Locked),
             (only(false), &[(false, 0, 0, true)], Achieved::Locked),
         ] {
-            assert_eq!(
-                achieved(modes, answers),
-                Ok(expected),
-                "{modes:?} {answers:?}"
-            );
+            let found = achieved(modes, responses);
+            assert_eq!(found, Ok(expected), "{modes:?} {responses:?}");
         }
         let unasked = achieved(only(true), &[(true, 7, 7, false)]);
         assert!(matches!(unasked, Err(Error::Protocol { .. })));
@@ -255,15 +243,9 @@ mod tests {
 
     #[test]
     fn a_lost_one_phase_commit_may_have_been_executed() {
-        let mut progress = PrewriteProgress::new(
-            AllowedModes {
-                async_commit: false,
-                one_phase: true,
-            },
-            false,
-        );
+        let mut progress = PrewriteProgress::new(only(false), false);
         assert!(progress.on_request(true).one_phase);
-        // No answer; the region has split by now.
+        // No response; the region has split by now.
         assert!(!progress.on_request(false).one_phase);
         progress.on_locked(0.into(), 0.into(), true).unwrap();
         assert_eq!(progress.achieved(), Achieved::LockedOrCommitted);
@@ -275,9 +257,7 @@ mod tests {
             let mut progress = PrewriteProgress::new(BOTH, false);
             progress.on_request(true);
             assert!(!progress.needs_primary());
-            progress
-                .on_locked(Timestamp::ZERO, Timestamp::ZERO, is_retry)
-                .unwrap();
+            progress.on_locked(0.into(), 0.into(), is_retry).unwrap();
             assert_eq!(progress.needs_primary(), !is_retry);
         }
     }

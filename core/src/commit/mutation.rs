@@ -1,29 +1,31 @@
-//! What a transaction's buffer becomes on the wire: which operation for which entry, and which
-//! key is the primary. (client-go: `twoPhaseCommitter.initKeysAndMutations`)
+//! Converts a transaction's buffer to mutations: the operation for each entry, and the primary key.
+//! (client-go: `twoPhaseCommitter.initKeysAndMutations`)
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tikv_proto::kvrpcpb::{self, Op, prewrite_request::PessimisticAction};
+use tikv_proto::kvrpcpb::{self, Mutation, Op, prewrite_request::PessimisticAction};
 
 use super::hooks::MutationFilter;
+use super::planted;
 use crate::base::error::{Error, Result};
 use crate::base::key::Key;
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Timestamp;
+use crate::plant;
 use crate::txn::buffer::{Assertion, Entry, KeyFlags, MemBuffer};
+use crate::txn::key_error::lock_upgrade_error;
 
 /// The writes of a transaction in the order of their keys.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Mutations {
-    items: Vec<kvrpcpb::Mutation>,
-    /// How the prewrite checks each item.
+    items: Vec<Mutation>,
+    /// The check that the prewrite makes for each item.
     checks: Vec<PessimisticAction>,
     /// The `for_update_ts` that the pessimistic locks of some items must have.
     locked_at: BTreeMap<usize, Timestamp>,
-    /// The first item of which something is asserted that was not so when its key was locked.
+    /// The first item whose assertion was false when its key was locked.
     refuted: Option<usize>,
-    /// The items that were locked, inserted and deleted. An assertion checks that they do not exist.
+    /// The items that were locked, inserted and deleted. An assertion checks their absence.
     deleted_inserts: Vec<usize>,
     primary: usize,
     /// Bytes of all keys and values.
@@ -31,16 +33,16 @@ pub(crate) struct Mutations {
 }
 
 impl Mutations {
-    /// Takes the writes out of a buffer; `None` if there is nothing to commit.
+    /// Collects the writes of a buffer; `None` if there is nothing to commit.
     ///
     /// # Errors
     ///
-    /// A key that is locked in share mode is written, or the transaction is not pessimistic, or it has no other locks.
+    /// A key with a shared lock is written, or the transaction is optimistic or has no other locks.
     pub(crate) fn collect(buffer: &MemBuffer, pessimistic: bool) -> Result<Option<Mutations>> {
         Mutations::collect_filtered(buffer, pessimistic, None)
     }
 
-    /// As [`collect`](Self::collect), without what the filter leaves out.
+    /// As [`collect`](Self::collect), without the writes that the filter rejects.
     pub(crate) fn collect_filtered(
         buffer: &MemBuffer,
         pessimistic: bool,
@@ -52,7 +54,7 @@ impl Mutations {
         let mut checks = Vec::with_capacity(buffer.len());
         let (mut size, mut refuted) = (0, None);
         for entry in buffer.iter_with_flags(..) {
-            // A write that is left out may have a lock, which has to end all the same.
+            // A filtered write may have a lock, which must still be released.
             let is_written = entry.value().is_some_and(|value| {
                 let value = (!entry.is_delete()).then_some(value);
                 filter.is_none_or(|is_sent| is_sent(&entry.to_key(), value, entry.flags()))
@@ -62,7 +64,7 @@ impl Mutations {
                 continue;
             };
             if entry.flags().is_locked_in_share_mode() && !(pessimistic && op == Op::SharedLock) {
-                return Err(no_upgrade(&entry.to_key()));
+                return Err(lock_upgrade_error(&entry.to_key()));
             }
             // TiKV does not check an insertion under a pessimistic lock.
             if pessimistic
@@ -70,9 +72,8 @@ impl Mutations {
                 && entry.flags().presumes_not_exists()
                 && entry.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS)
             {
-                return Err(Error::KeyExists {
-                    key: entry.to_key(),
-                });
+                let key = entry.to_key();
+                return Err(Error::KeyExists { key });
             }
             let value = match op {
                 Op::Put | Op::Insert => entry.to_value().unwrap_or_default(),
@@ -86,12 +87,12 @@ impl Mutations {
                 true => kvrpcpb::Assertion::NotExist,
                 false => assertion(entry.flags()),
             };
-            // The locks of an optimistic transaction have asked no store.
+            // The locks of an optimistic transaction are local, and prove nothing.
             if pessimistic && is_refuted(assertion, entry.flags()) {
                 refuted.get_or_insert(items.len());
             }
             checks.push(check(op, entry.flags(), pessimistic));
-            items.push(kvrpcpb::Mutation {
+            items.push(Mutation {
                 op: op.into(),
                 key,
                 value,
@@ -101,15 +102,12 @@ impl Mutations {
         if items.is_empty() {
             return Ok(None);
         }
+        let is_check = |item: &Mutation| item.op() == Op::CheckNotExists;
         let primary = items
             .iter()
             .position(|item| !matches!(item.op(), Op::CheckNotExists | Op::SharedLock))
-            // With nothing but checks nothing is locked, and any key serves to name the request's.
-            .or_else(|| {
-                items
-                    .iter()
-                    .position(|item| item.op() == Op::CheckNotExists)
-            })
+            // If there are only checks, nothing is locked and any key can be the primary.
+            .or_else(|| items.iter().position(is_check))
             .ok_or_else(shared_primary)?;
         Ok(Some(Mutations {
             items,
@@ -122,10 +120,10 @@ impl Mutations {
         }))
     }
 
-    /// The pessimistic locks of a buffer, without its writes and assertions; `None` if it has no exclusive lock.
+    /// A buffer's pessimistic locks, without writes and assertions; `None` if none is exclusive.
     pub(crate) fn of_locks(buffer: &MemBuffer) -> Option<Mutations> {
         let lock = |entry: Entry<'_>| {
-            Some(kvrpcpb::Mutation {
+            Some(Mutation {
                 op: operation(None, entry.flags(), true)?.into(),
                 key: entry.to_key().into_bytes(),
                 ..Default::default()
@@ -134,38 +132,33 @@ impl Mutations {
         let items: Vec<_> = buffer.iter_with_flags(..).filter_map(lock).collect();
         Some(Mutations {
             checks: vec![PessimisticAction::DoPessimisticCheck; items.len()],
-            locked_at: BTreeMap::new(),
-            refuted: None,
-            deleted_inserts: Vec::new(),
             primary: items.iter().position(|item| item.op() == Op::Lock)?,
             size: items.iter().map(Mutations::weight).sum(),
             items,
+            ..Self::default()
         })
     }
 
-    /// The primary of a transaction whose locks are all there.
-    pub(crate) fn of_primary(primary: kvrpcpb::Mutation) -> Mutations {
+    /// The primary of a transaction whose locks are all flushed.
+    pub(crate) fn of_primary(primary: Mutation) -> Mutations {
         Mutations {
             size: primary.key.len(),
             items: vec![primary],
             checks: vec![PessimisticAction::SkipPessimisticCheck],
-            locked_at: BTreeMap::new(),
-            refuted: None,
-            deleted_inserts: Vec::new(),
-            primary: 0,
+            ..Self::default()
         }
     }
 
-    pub(crate) fn items(&self) -> &[kvrpcpb::Mutation] {
+    pub(crate) fn items(&self) -> &[Mutation] {
         &self.items
     }
 
-    /// What an item adds to the size of its request.
-    pub(crate) fn weight(item: &kvrpcpb::Mutation) -> usize {
+    /// The bytes that an item adds to its request.
+    pub(crate) fn weight(item: &Mutation) -> usize {
         item.key.len() + item.value.len()
     }
 
-    /// How the prewrite checks an item: whether its pessimistic lock is still there, or for newer versions.
+    /// The check of an item in the prewrite: for its pessimistic lock, or for newer versions.
     pub(crate) fn check(&self, item: usize) -> PessimisticAction {
         self.checks[item]
     }
@@ -175,12 +168,13 @@ impl Mutations {
         self.checks[item] == PessimisticAction::DoPessimisticCheck
     }
 
-    /// The `for_update_ts` that the pessimistic lock of an item must have, if any will not do.
+    /// The `for_update_ts` that the pessimistic lock of an item must have, if it is constrained.
     pub(crate) fn locked_at(&self, item: usize) -> Option<Timestamp> {
+        plant!(CommitWithLateLocks => None);
         self.locked_at.get(&item).copied()
     }
 
-    /// These keys must have pessimistic locks with this `for_update_ts`.
+    /// Requires these keys to have pessimistic locks with the given `for_update_ts`.
     pub(crate) fn set_locked_at(&mut self, keys: BTreeMap<Key, Timestamp>) {
         for (key, locked_at) in keys {
             if let Some(item) = self.find(&key) {
@@ -190,13 +184,11 @@ impl Mutations {
     }
 
     fn find(&self, key: &Key) -> Option<usize> {
-        let found = self
-            .items
-            .binary_search_by(|item| item.key.cmp(key.as_bytes()));
-        found.ok()
+        let order = |item: &Mutation| item.key.cmp(key.as_bytes());
+        self.items.binary_search_by(order).ok()
     }
 
-    /// Makes the key the primary that the pessimistic locks name.
+    /// Sets the primary to the key that the pessimistic locks name.
     ///
     /// # Errors
     ///
@@ -213,7 +205,7 @@ impl Mutations {
         }
     }
 
-    /// The place of the primary in [`Mutations::items`].
+    /// The index of the primary in [`Mutations::items`].
     pub(crate) fn primary(&self) -> usize {
         self.primary
     }
@@ -236,25 +228,21 @@ impl Mutations {
         self.items.len()
     }
 
-    /// Whether something is asserted of any key.
-    pub(crate) fn has_assertions(&self) -> bool {
-        let none = kvrpcpb::Assertion::None;
-        self.items.iter().any(|item| item.assertion() != none)
-    }
-
-    /// Returns the prewrites' assertion level. May clear the caller's assertions if `wanted` is `Off`.
-    /// Insertions are checked at every level.
+    /// Returns the prewrites' assertion level. May clear the caller's assertions if `wanted` is
+    /// `Off`. Insertions are checked at every level.
     pub(crate) fn apply_assertion_level(
         &mut self,
         wanted: kvrpcpb::AssertionLevel,
     ) -> kvrpcpb::AssertionLevel {
         use kvrpcpb::AssertionLevel::{Fast, Off};
         if wanted != Off || self.deleted_inserts.is_empty() {
-            return if self.has_assertions() { wanted } else { Off };
+            let asserts = |item: &Mutation| item.assertion() != kvrpcpb::Assertion::None;
+            let has_assertions = self.items.iter().any(asserts);
+            return if has_assertions { wanted } else { Off };
         }
         self.refuted = None;
-        for (place, item) in self.items.iter_mut().enumerate() {
-            if self.deleted_inserts.binary_search(&place).is_err() {
+        for (index, item) in self.items.iter_mut().enumerate() {
+            if self.deleted_inserts.binary_search(&index).is_err() {
                 item.set_assertion(kvrpcpb::Assertion::None);
             }
         }
@@ -267,7 +255,7 @@ impl Mutations {
             .is_some_and(|item| self.deleted_inserts.binary_search(&item).is_ok())
     }
 
-    /// What was asserted of a key that its lock has refuted, if anything: the key, and whether it should exist.
+    /// The first assertion that a lock has refuted: the key, and whether it should exist.
     /// (client-go: `checkAssertionByPessimisticLockResults`)
     pub(crate) fn refuted_assertion(&self) -> Option<(Key, bool)> {
         let item = self.items.get(self.refuted?)?;
@@ -275,8 +263,7 @@ impl Mutations {
         Some((item.key.clone().into(), asserted_exists))
     }
 
-    /// The places of what there is to commit: all but keys whose absence was only to be checked. None if
-    /// the primary is such a key.
+    /// The indexes of the items to commit: all but absence checks. Empty if the primary is one.
     pub(crate) fn to_commit(&self) -> Vec<usize> {
         let is_written = |item: &usize| self.items[*item].op() != Op::CheckNotExists;
         let mut items = Vec::with_capacity(self.len());
@@ -295,35 +282,27 @@ impl Mutations {
 
     /// The keys that are locked besides the primary.
     pub(crate) fn secondaries(&self) -> Vec<Bytes> {
-        let mut others = self.to_commit();
-        others.retain(|item| *item != self.primary);
-        if planted(Bug::OmitSecondaries) {
-            others.pop();
-        }
+        let others = without(self.to_commit(), self.primary);
         let keys = others.into_iter().map(|item| self.items[item].key.clone());
         keys.collect()
     }
 }
 
+fn without(mut items: Vec<usize>, primary: usize) -> Vec<usize> {
+    plant!(planted::without(&items, primary));
+    items.retain(|item| *item != primary);
+    items
+}
+
 /// The operation for an entry, `None` if it needs none. `written` is `Some(true)` for a deletion,
 /// `Some(false)` for a value, `None` if only flags are known of the key.
 fn operation(written: Option<bool>, flags: KeyFlags, pessimistic: bool) -> Option<Op> {
-    let lock = || {
-        flags
-            .is_locked()
-            .then(|| match flags.is_locked_in_share_mode() {
-                true => Op::SharedLock,
-                false => Op::Lock,
-            })
+    plant!(planted::operation(written));
+    let lock = || match flags.is_locked_in_share_mode() {
+        _ if !flags.is_locked() => None,
+        true => Some(Op::SharedLock),
+        false => Some(Op::Lock),
     };
-    match written {
-        None if planted(Bug::OmitLockedKeys) => return None,
-        Some(false) if planted(Bug::InsertAsPut) => {
-            return Some(Op::Put);
-        }
-        Some(true) if planted(Bug::OmitDeletes) => return None,
-        _ => {}
-    }
     match written {
         None => lock(),
         Some(false) if flags.presumes_not_exists() => Some(Op::Insert),
@@ -336,26 +315,18 @@ fn operation(written: Option<bool>, flags: KeyFlags, pessimistic: bool) -> Optio
     }
 }
 
-/// The error for a key that is locked in share mode, and is written or to be locked exclusively.
-pub(crate) fn no_upgrade(key: &Key) -> Error {
-    Error::invalid_argument(format!(
-        "key {key} is locked in share mode, so that a pessimistic transaction can read it but not write it: upgrading \
-         a shared lock to an exclusive lock is not supported"
-    ))
-}
-
 fn shared_primary() -> Error {
     Error::invalid_argument("a key that is locked in share mode cannot be the primary key")
 }
 
-/// What a prewrite checks of a key.
+/// The check that a prewrite makes for a key.
 fn check(op: Op, flags: KeyFlags, pessimistic: bool) -> PessimisticAction {
+    plant!(planted::check(flags.is_locked()));
     let is_constrained = flags.contains(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE);
     match flags.is_locked() {
         _ if !pessimistic => PessimisticAction::SkipPessimisticCheck,
-        true if planted(Bug::SkipLockChecks) => PessimisticAction::SkipPessimisticCheck,
         true => PessimisticAction::DoPessimisticCheck,
-        // No lock has found out whether the key exists.
+        // No lock request has checked whether the key exists.
         false if is_constrained || op == Op::Insert => PessimisticAction::DoConstraintCheck,
         false => PessimisticAction::SkipPessimisticCheck,
     }
@@ -382,6 +353,8 @@ fn is_refuted(assertion: kvrpcpb::Assertion, flags: KeyFlags) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kvrpcpb::AssertionLevel::{Fast, Off, Strict};
+
     use super::*;
     use crate::txn::buffer::FlagOp;
 
@@ -392,45 +365,24 @@ mod tests {
         let shared = locked.union(KeyFlags::LOCKED_IN_SHARE_MODE);
         let presumed = KeyFlags::PRESUME_NOT_EXISTS;
         let new = KeyFlags::NEWLY_INSERTED;
+        let (flagged, put, deleted) = (None, Some(false), Some(true));
+        let (lock, del) = (Some(Op::Lock), Some(Op::Del));
         for (written, flags, optimistic, pessimistic) in [
-            (None, none, None, None),
-            (None, locked, Some(Op::Lock), Some(Op::Lock)),
-            (None, shared, Some(Op::SharedLock), Some(Op::SharedLock)),
-            (Some(false), none, Some(Op::Put), Some(Op::Put)),
-            (Some(false), locked, Some(Op::Put), Some(Op::Put)),
-            (Some(false), presumed, Some(Op::Insert), Some(Op::Insert)),
-            (Some(true), none, Some(Op::Del), Some(Op::Del)),
-            (Some(true), locked, Some(Op::Del), Some(Op::Del)),
-            (
-                Some(true),
-                presumed,
-                Some(Op::CheckNotExists),
-                Some(Op::Del),
-            ),
-            (
-                Some(true),
-                presumed.union(locked),
-                Some(Op::Lock),
-                Some(Op::Del),
-            ),
-            (Some(true), new, None, None),
-            (
-                Some(true),
-                new.union(locked),
-                Some(Op::Lock),
-                Some(Op::Lock),
-            ),
+            (flagged, none, None, None),
+            (flagged, locked, lock, lock),
+            (flagged, shared, Some(Op::SharedLock), Some(Op::SharedLock)),
+            (put, none, Some(Op::Put), Some(Op::Put)),
+            (put, locked, Some(Op::Put), Some(Op::Put)),
+            (put, presumed, Some(Op::Insert), Some(Op::Insert)),
+            (deleted, none, del, del),
+            (deleted, locked, del, del),
+            (deleted, presumed, Some(Op::CheckNotExists), del),
+            (deleted, presumed.union(locked), lock, del),
+            (deleted, new, None, None),
+            (deleted, new.union(locked), lock, lock),
         ] {
-            assert_eq!(
-                operation(written, flags, false),
-                optimistic,
-                "{written:?} {flags:?}"
-            );
-            assert_eq!(
-                operation(written, flags, true),
-                pessimistic,
-                "{written:?} {flags:?}"
-            );
+            let found = [false, true].map(|pessimistic| operation(written, flags, pessimistic));
+            assert_eq!(found, [optimistic, pessimistic], "{written:?} {flags:?}");
         }
     }
 
@@ -483,23 +435,13 @@ mod tests {
     fn a_plain_write_beside_a_shared_lock() {
         let mut buffer = MemBuffer::new();
         buffer.put(b"aa", b"123").unwrap();
-        buffer
-            .update_flags(
-                b"s",
-                &[FlagOp::SetKeyLocked, FlagOp::SetKeyLockedInShareMode],
-            )
-            .unwrap();
+        let shared = [FlagOp::SetKeyLocked, FlagOp::SetKeyLockedInShareMode];
+        buffer.update_flags(b"s", &shared).unwrap();
         let mut mutations = Mutations::collect(&buffer, true).unwrap().unwrap();
         assert_eq!(Mutations::weight(&mutations.items()[0]), 5);
         assert_eq!(mutations.check(0), PessimisticAction::SkipPessimisticCheck);
-        for level in [
-            kvrpcpb::AssertionLevel::Off,
-            kvrpcpb::AssertionLevel::Strict,
-        ] {
-            assert_eq!(
-                mutations.apply_assertion_level(level),
-                kvrpcpb::AssertionLevel::Off
-            );
+        for level in [Off, Strict] {
+            assert_eq!(mutations.apply_assertion_level(level), Off);
         }
         assert_eq!(mutations.set_primary(&"s".into()), Err(shared_primary()));
     }
@@ -518,9 +460,6 @@ mod tests {
             ["a", "b", "c"].map(|key| mutations.is_deleted_insert(&key.into())),
             [true, false, false]
         );
-        assert_eq!(
-            mutations.apply_assertion_level(kvrpcpb::AssertionLevel::Off),
-            kvrpcpb::AssertionLevel::Fast
-        );
+        assert_eq!(mutations.apply_assertion_level(Off), Fast);
     }
 }

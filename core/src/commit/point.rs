@@ -128,7 +128,7 @@ impl CommitPoint {
     pub(super) fn explain(&self, late: Error, stores: &StoreTable) -> Error {
         let last_store = self.state.lock().last_store;
         match last_store.and_then(|id| stores.get(id)) {
-            Some(store) => late.or_last(|| store.no_answer()),
+            Some(store) => late.or_last(|| store.timeout_error()),
             None => late,
         }
     }

@@ -1,5 +1,5 @@
-//! The first phase: a lock on every key. What its errors mean is decided here without I/O; the
-//! sending stands in `committer`. (client-go: `actionPrewrite`)
+//! The first phase, which locks every key: builds prewrite requests and classifies their errors. No
+//! I/O; `committer` sends them. (client-go: `actionPrewrite`)
 
 use std::time::Duration;
 
@@ -7,29 +7,31 @@ use tikv_proto::kvrpcpb::{self, prewrite_request::ForUpdateTsConstraint};
 
 use super::mode::AllowedModes;
 use super::mutation::Mutations;
-use crate::base::error::{Error, Result, WriteConflict};
+use super::planted;
+use crate::base::config::TxnConfig;
+use crate::base::error::{ConflictReason, Error, Result, WriteConflict};
 use crate::base::key::Key;
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Timestamp;
 use crate::dispatch::BatchOutcome;
+use crate::plant;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::ttl::millis;
 
-/// What follows from the errors of one prewrite.
+/// The decision after the response to one prewrite.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum PrewriteVerdict {
     /// The keys are locked.
     Locked,
     /// Others hold locks: resolve them, then send again.
     Resolve(Vec<TxnLock>),
-    /// The transaction can't go on.
+    /// The transaction fails.
     Fail(Error),
 }
 
 impl PrewriteVerdict {
-    /// What follows for the batch that was sent.
-    pub(crate) fn answer(self) -> Result<BatchOutcome<Vec<TxnLock>>> {
+    /// Converts the verdict to the outcome of its batch.
+    pub(crate) fn into_outcome(self) -> Result<BatchOutcome<Vec<TxnLock>>> {
         match self {
             PrewriteVerdict::Locked => Ok(BatchOutcome::Done),
             PrewriteVerdict::Resolve(locks) => Ok(BatchOutcome::Blocked(locks)),
@@ -38,7 +40,7 @@ impl PrewriteVerdict {
     }
 }
 
-/// Which locks of other transactions are conflicts. The others are resolved.
+/// The locks of other transactions that count as conflicts. The rest are resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockConflicts {
     /// None.
@@ -49,8 +51,8 @@ pub(crate) enum LockConflicts {
     All,
 }
 
-/// Judges the errors in the order in which TiKV listed them: the first that is final decides;
-/// locks of others only matter if there is none.
+/// Classifies the errors in TiKV's order: the first fatal one decides, and locks of other
+/// transactions matter only if there is none.
 pub(crate) fn judge(
     errors: Vec<kvrpcpb::KeyError>,
     start_ts: Timestamp,
@@ -58,7 +60,7 @@ pub(crate) fn judge(
 ) -> PrewriteVerdict {
     let is_conflict = |lock: &&TxnLock| match conflicts {
         LockConflicts::None => false,
-        // A later transaction got there first. Waiting for it would only end in the conflict that is certain already.
+        // Waiting for a newer transaction would only end in a write conflict.
         LockConflicts::Newer => lock.txn > start_ts,
         LockConflicts::All => true,
     };
@@ -67,24 +69,35 @@ pub(crate) fn judge(
         match KeyFailure::from(error) {
             KeyFailure::Locked(met) => {
                 if let Some(lock) = met.iter().find(is_conflict) {
-                    let conflict = WriteConflict::new(lock.key.clone(), start_ts, lock.txn);
-                    return PrewriteVerdict::Fail(Error::WriteConflict(Box::new(WriteConflict {
-                        reason: crate::base::error::ConflictReason::Optimistic,
-                        ..conflict
-                    })));
+                    return PrewriteVerdict::Fail(lock_conflict(lock, start_ts));
                 }
                 locks.extend(met);
             }
-            KeyFailure::Fatal(Error::WriteConflict(_)) if planted(Bug::IgnoreWriteConflict) => {}
-            KeyFailure::AlreadyExists(_) if planted(Bug::IgnoreKeyExists) => {}
-            failure => return PrewriteVerdict::Fail(failure.into_error()),
+            failure => {
+                if let Err(error) = fail(failure) {
+                    return PrewriteVerdict::Fail(error);
+                }
+            }
         }
     }
-    if locks.is_empty() {
-        PrewriteVerdict::Locked
-    } else {
-        PrewriteVerdict::Resolve(locks)
+    match locks.is_empty() {
+        true => PrewriteVerdict::Locked,
+        false => PrewriteVerdict::Resolve(locks),
     }
+}
+
+/// Fails a prewrite with an error other than a lock.
+fn fail(failure: KeyFailure) -> Result<()> {
+    plant!(planted::fail(&failure));
+    Err(failure.into_error())
+}
+
+/// The write conflict of the transaction `start_ts` with a lock that it does not wait for.
+pub(super) fn lock_conflict(lock: &TxnLock, start_ts: Timestamp) -> Error {
+    Error::WriteConflict(Box::new(WriteConflict {
+        reason: ConflictReason::Optimistic,
+        ..WriteConflict::new(lock.key.clone(), start_ts, lock.txn)
+    }))
 }
 
 /// The key for which a store has refused a prewrite.
@@ -98,18 +111,21 @@ pub(crate) fn refused_key(error: &Error) -> Option<&Key> {
     }
 }
 
-/// What all prewrites of one transaction have in common.
+/// The `for_update_ts` of a transaction without pessimistic locks.
+pub(super) const OPTIMISTIC: Timestamp = Timestamp::ZERO;
+
+/// The parameters that all prewrites of one transaction share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PrewriteParams {
     pub(crate) start_ts: Timestamp,
-    /// The largest of the pessimistic locks; zero for an optimistic transaction.
+    /// The largest `for_update_ts` of the pessimistic locks, or [`OPTIMISTIC`].
     pub(crate) for_update_ts: Timestamp,
     pub(crate) lock_ttl_ms: u64,
     /// The transaction commits no earlier.
     pub(crate) min_commit_ts: Timestamp,
     /// A prewrite may commit the transaction no later; zero if none may.
     pub(crate) max_commit_ts: Timestamp,
-    /// How thoroughly assertions are checked.
+    /// The strictness of assertion checks.
     pub(crate) assertion_level: kvrpcpb::AssertionLevel,
 }
 
@@ -129,8 +145,18 @@ impl PrewriteParams {
     }
 }
 
-/// The request that locks these mutations, and may commit them in these modes. `txn_size` is how many of the
-/// transaction's keys its region holds; more than the truth is safe, less lets others clean up a part.
+/// Checks that a transaction of this `age` may still write.
+pub(super) fn check_age(age: Duration, config: &TxnConfig) -> Result<()> {
+    let limit = config.max_age;
+    match age > limit {
+        true => Err(Error::TransactionTooOld { age, limit }),
+        false => Ok(()),
+    }
+}
+
+/// The request that locks these mutations, and may commit them in these modes. `txn_size` is the
+/// number of the transaction's keys in the region. Too high is safe; too low lets others clean up
+/// only a part.
 pub(crate) fn request(
     mutations: &Mutations,
     items: &[usize],
@@ -138,30 +164,23 @@ pub(crate) fn request(
     modes: AllowedModes,
     txn_size: u64,
 ) -> kvrpcpb::PrewriteRequest {
-    let mutated: Vec<_> = items
-        .iter()
-        .map(|item| mutations.items()[*item].clone())
-        .collect();
+    let mutation = |item: &usize| mutations.items()[*item].clone();
+    let check = |item: &usize| mutations.check(*item).into();
     kvrpcpb::PrewriteRequest {
-        pessimistic_actions: items
-            .iter()
-            .map(|item| mutations.check(*item).into())
-            .collect(),
+        pessimistic_actions: items.iter().map(check).collect(),
         for_update_ts: params.for_update_ts.as_u64(),
         for_update_ts_constraints: items
             .iter()
             .zip(0..)
             .filter_map(|(item, index)| {
-                let locked_at = mutations.locked_at(*item);
-                let locked_at = locked_at.filter(|_| !planted(Bug::CommitWithLateLocks));
-                let expected_for_update_ts = locked_at?.as_u64();
+                let expected_for_update_ts = mutations.locked_at(*item)?.as_u64();
                 Some(ForUpdateTsConstraint {
                     index,
                     expected_for_update_ts,
                 })
             })
             .collect(),
-        mutations: mutated,
+        mutations: items.iter().map(mutation).collect(),
         primary_lock: mutations.primary_key().into_bytes(),
         start_version: params.start_ts.as_u64(),
         lock_ttl: params.lock_ttl_ms,
@@ -181,8 +200,8 @@ pub(crate) fn request(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::base::error::{AssertionFailed, ConflictReason};
+    use super::{PrewriteVerdict::*, *};
+    use crate::base::error::AssertionFailed;
     use crate::txn::buffer::MemBuffer;
     use tikv_proto::kvrpcpb::{KeyError, LockInfo};
 
@@ -197,6 +216,17 @@ mod tests {
         }
     }
 
+    fn params(lock_ttl_ms: u64, min_commit_ts: Timestamp) -> PrewriteParams {
+        PrewriteParams {
+            start_ts: Timestamp::new(1_000, 7),
+            for_update_ts: OPTIMISTIC,
+            lock_ttl_ms,
+            min_commit_ts,
+            max_commit_ts: Timestamp::ZERO,
+            assertion_level: kvrpcpb::AssertionLevel::Off,
+        }
+    }
+
     #[test]
     fn a_lock_outlives_the_safe_window() {
         // All in ms. The transaction began at 1,000, and the window is 2,000.
@@ -205,14 +235,7 @@ mod tests {
             (1_500, 1_000, 3_000, 4_500, 3_501),
             (100, 5_000, 3_000, 7_000, 6_001),
         ] {
-            let params = PrewriteParams {
-                start_ts: Timestamp::new(1_000, 7),
-                for_update_ts: Timestamp::ZERO,
-                lock_ttl_ms: ttl,
-                min_commit_ts: Timestamp::new(min_commit, 8),
-                max_commit_ts: Timestamp::ZERO,
-                assertion_level: kvrpcpb::AssertionLevel::Off,
-            };
+            let params = params(ttl, Timestamp::new(min_commit, 8));
             let limited =
                 params.with_safe_window(Duration::from_millis(age), Duration::from_secs(2));
             assert_eq!(limited.max_commit_ts, Timestamp::new(expected_max, 0));
@@ -231,16 +254,16 @@ mod tests {
     fn the_first_final_error_decides_and_older_locks_are_resolved() {
         let start_ts = Timestamp::from(10);
         let judge = |errors| super::judge(errors, start_ts, LockConflicts::Newer);
-        assert_eq!(judge(vec![]), PrewriteVerdict::Locked);
-        let PrewriteVerdict::Resolve(locks) = judge(vec![locked("a", 8), locked("b", 9)]) else {
+        assert_eq!(judge(vec![]), Locked);
+        let Resolve(locks) = judge(vec![locked("a", 8), locked("b", 9)]) else {
             panic!("not resolved");
         };
         assert_eq!(locks.len(), 2);
         assert_eq!(
             judge(vec![locked("a", 8), exists("b")]),
-            PrewriteVerdict::Fail(Error::KeyExists { key: "b".into() })
+            Fail(Error::KeyExists { key: "b".into() })
         );
-        let PrewriteVerdict::Fail(Error::WriteConflict(conflict)) =
+        let Fail(Error::WriteConflict(conflict)) =
             judge(vec![locked("a", 8), locked("b", 11), exists("c")])
         else {
             panic!("no conflict");
@@ -251,19 +274,14 @@ mod tests {
         );
         // A pessimistic transaction has waited for its own locks, and waits for these too.
         let waits = super::judge(vec![locked("b", 11)], start_ts, LockConflicts::None);
-        assert!(matches!(waits, PrewriteVerdict::Resolve(_)));
+        assert!(matches!(waits, Resolve(_)));
         let fails = super::judge(vec![locked("b", 9)], start_ts, LockConflicts::All);
-        assert!(matches!(
-            fails,
-            PrewriteVerdict::Fail(Error::WriteConflict(_))
-        ));
+        assert!(matches!(fails, Fail(Error::WriteConflict(_))));
     }
 
     #[test]
     fn each_refusal_names_its_key() {
-        let PrewriteVerdict::Fail(conflict) =
-            judge(vec![locked("k", 9)], 5.into(), LockConflicts::Newer)
-        else {
+        let Fail(conflict) = judge(vec![locked("k", 9)], 5.into(), LockConflicts::Newer) else {
             panic!("a newer lock is a conflict")
         };
         assert!(
@@ -282,25 +300,14 @@ mod tests {
         buffer.put(b"a", b"1").unwrap();
         buffer.put(b"b", b"1").unwrap();
         let mutations = Mutations::collect(&buffer, false).unwrap().unwrap();
-        let params = PrewriteParams {
-            start_ts: 5.into(),
-            for_update_ts: Timestamp::ZERO,
-            lock_ttl_ms: 1,
-            min_commit_ts: 6.into(),
-            max_commit_ts: 9.into(),
-            assertion_level: Default::default(),
-        };
+        let params = params(1, Timestamp::new(1_000, 8));
         for (async_commit, item, listed) in [(true, 0, 1), (true, 1, 0), (false, 0, 0)] {
             let modes = AllowedModes {
                 async_commit,
                 one_phase: false,
             };
-            assert_eq!(
-                request(&mutations, &[item], params, modes, 1)
-                    .secondaries
-                    .len(),
-                listed
-            );
+            let request = request(&mutations, &[item], params, modes, 1);
+            assert_eq!(request.secondaries.len(), listed);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! One request to one region: pick a replica, send, judge the answer, back off, again.
+//! Sends one request to one region: selects a replica, sends, handles errors, backs off, retries.
 //!
-//! The judging stands in `region::verdict`, the picking in `replica`; here their verdicts are
-//! carried out. What sending to the same region again can't solve is returned to the caller, who
-//! locates the region anew. (client-go: `RegionRequestSender`)
+//! `routing` classifies errors and `replica` selects the replica; this file applies their
+//! decisions. If a retry to the same region cannot help, the caller must locate the region again.
+//! (client-go: `RegionRequestSender`)
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -27,17 +27,16 @@ use crate::routing::{CachedRegion, Effect, RegionError, RegionVerdict, RetryDeci
 use crate::wire::command::{Command, RegionResponse, Response, TikvRequest};
 use crate::wire::context::{AttemptContext, RequestContext};
 
-/// What a request does, which says how long it may take and whether it may be repeated.
+/// The kind of a request, which decides its timeout and whether it may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Reads a key.
     Get,
     /// Reads many keys.
     Scan,
-    /// Writes, or asks something that may write.
+    /// Writes, or may write.
     Write,
-    /// Writes something that depends on what is there: after an attempt that may have been executed,
-    /// there is no other.
+    /// Writes conditionally. It is not retried once an attempt may have been executed.
     WriteOnce,
 }
 
@@ -46,7 +45,7 @@ impl Kind {
         matches!(self, Kind::Get | Kind::Scan)
     }
 
-    /// How long one attempt may take.
+    /// The timeout of one attempt.
     fn timeout(self, config: &RequestConfig) -> Duration {
         match self {
             Kind::Scan => config.range_timeout,
@@ -54,8 +53,8 @@ impl Kind {
         }
     }
 
-    /// How long the server may work on it, if not as long as the attempt may take: a write that it
-    /// executes after its caller has given up could overwrite a later one.
+    /// The server's time limit, if below the timeout: a write that is executed after its caller has
+    /// given up could overwrite a later one.
     fn execution_limit(self, config: &RequestConfig) -> Duration {
         match self {
             Kind::Get | Kind::Scan => Duration::MAX,
@@ -64,21 +63,21 @@ impl Kind {
     }
 }
 
-/// How one request is sent. What it shares with others of its caller is in the caller's call options.
+/// The options of one request. Those of the whole call are in its call options.
 #[derive(Clone, Debug)]
 pub(crate) struct SendOptions {
     pub(crate) kind: Kind,
     /// Whether an earlier request with the same effect may have been executed.
     pub(crate) is_retry: bool,
-    /// How many keys it reads, at most.
+    /// The maximum number of keys that it reads.
     pub(crate) keys: u32,
     /// Whether an earlier request for the same read met a lock.
     pub(crate) met_lock: bool,
     /// Whether it carries the coprocessor tasks of several regions.
     pub(crate) is_batched: bool,
-    /// Transactions whose locks do not matter to it.
+    /// Transactions whose locks it ignores.
     pub(crate) resolved_locks: Vec<u64>,
-    /// Transactions whose locks hold what it is to read.
+    /// Committed transactions whose locks hold the values to read.
     pub(crate) committed_locks: Vec<u64>,
     /// The guard of the commit that the request may complete, and the request's parts of it.
     pub(crate) commits: Option<(Arc<dyn CommitGuard>, CommitParts)>,
@@ -134,19 +133,19 @@ impl SendOptions {
 /// The result of a request.
 #[derive(Debug)]
 pub(crate) struct Sent<R> {
-    /// The answer, or why there is none.
+    /// The response, or the reason why there is none.
     pub(crate) outcome: Result<SendOutcome<R>>,
-    /// Whether an attempt without an answer may have been executed. Whether that matters is for
-    /// the caller to say: an answer to a later attempt often settles it.
+    /// Whether an attempt without a response may have been executed. The caller decides whether
+    /// that matters: the response to a later attempt often settles it.
     pub(crate) may_be_applied: bool,
-    /// How often it was sent.
+    /// The number of attempts sent.
     pub(crate) sends: u32,
 }
 
-/// What a request ended in, if not in an error.
+/// The outcome of a request that has not failed.
 #[derive(Debug)]
 pub(crate) enum SendOutcome<R> {
-    /// The region's answer, free of region errors.
+    /// A response without a region error.
     Answer(R),
     /// The region must be located again: it moved, split, merged, or can't be reached.
     Relocate(Relocate),
@@ -168,7 +167,7 @@ pub(crate) fn response_to<C: TikvRequest>(response: Response) -> Result<C::Respo
         .ok_or_else(|| Error::protocol("the response type does not match the request"))
 }
 
-/// Why a region must be located again.
+/// The reason why a region must be located again.
 #[derive(Debug)]
 pub(crate) struct Relocate {
     backoff: Option<BackoffKind>,
@@ -176,12 +175,12 @@ pub(crate) struct Relocate {
 }
 
 impl Relocate {
-    /// Why, for a caller who does not go on.
+    /// The error for a caller that does not retry.
     pub(crate) fn into_cause(self) -> Error {
         self.cause
     }
 
-    /// Waits, unless the server named the current region.
+    /// Backs off, unless the server named the current region.
     pub(crate) async fn back_off(self, call: &mut Call<'_>) -> Result<()> {
         match self.backoff {
             Some(kind) => call.back_off(kind, self.cause).await,
@@ -192,8 +191,8 @@ impl Relocate {
 
 /// Sends a request to a region.
 ///
-/// Not an `async fn`, whose future would keep the request twice: as it came and as it is sent. What
-/// is not needed before the future is polled is made within, where it stays: nothing large is moved.
+/// Not an `async fn`, whose future would hold the request twice: as passed and as sent. The rest of
+/// the state is created inside the future, so that nothing large is moved.
 pub(crate) fn send<'a, C>(
     cluster: &'a Arc<Cluster>,
     call: &'a mut Call<'_>,
@@ -209,11 +208,9 @@ where
     command.add_prefixes(cluster.regions.codec());
     async move {
         let mut attempts = Attempts::new(cluster, call, region, options);
+        let outcome = attempts.run(call, &command).await;
         Sent {
-            outcome: attempts
-                .run(call, &command)
-                .await
-                .and_then(SendOutcome::of::<C>),
+            outcome: outcome.and_then(SendOutcome::of::<C>),
             may_be_applied: attempts.may_be_applied,
             sends: attempts.sends,
         }
@@ -229,11 +226,11 @@ struct Attempts<'a> {
     sends: u32,
     /// The replica that a read was sent to first.
     first_read: Option<ReadTarget>,
-    /// What went wrong last.
+    /// The error of the last attempt.
     last_error: Option<Error>,
 }
 
-/// Why an attempt brought no answer.
+/// The failure of one attempt.
 enum AttemptFailure {
     Region(Box<errorpb::Error>),
     Transport(TransportError),
@@ -255,7 +252,7 @@ fn is_stale_read(target: &SelectedReplica<'_>, is_leader: bool) -> bool {
     target.stale_read && !is_leader
 }
 
-/// The region error of a store whose time for a request is over.
+/// The region error of a store that has exceeded the deadline of a request.
 fn deadline_exceeded() -> errorpb::Error {
     let busy = errorpb::ServerIsBusy {
         reason: "deadline is exceeded while the store waited for its snapshot".into(),
@@ -267,8 +264,7 @@ fn deadline_exceeded() -> errorpb::Error {
     }
 }
 
-/// What is rare is boxed: the future of a request that goes well stays small, and is moved about
-/// cheaply.
+/// Rare paths are boxed, so that the future of a successful request stays small.
 impl<'a> Attempts<'a> {
     fn new(
         cluster: &'a Arc<Cluster>,
@@ -277,26 +273,18 @@ impl<'a> Attempts<'a> {
         options: &'a SendOptions,
     ) -> Self {
         let call_options = call.options();
-        let replicas = match options.kind {
-            Kind::Get | Kind::Scan if call.config().next_gen => replica::SelectorOptions {
-                is_read: true,
-                leader_only: true,
-                has_attempt_timeout: call.attempt_timeout().is_some(),
-                ..replica::SelectorOptions::default()
-            },
-            Kind::Get | Kind::Scan => replica::SelectorOptions {
-                is_batched: options.is_batched,
-                has_attempt_timeout: call.attempt_timeout().is_some(),
-                ..call_options
-                    .reads
-                    .of_request(options.keys, options.met_lock)
-            },
-            Kind::Write | Kind::WriteOnce => replica::SelectorOptions::default(),
-        };
-        let replicas = replica::SelectorOptions {
-            forwarding: call.config().forwarding,
-            ..replicas
-        };
+        let mut replicas = replica::SelectorOptions::default();
+        if options.kind.is_read() {
+            if call.config().next_gen {
+                (replicas.is_read, replicas.leader_only) = (true, true);
+            } else {
+                let reads = &call_options.reads;
+                replicas = reads.of_request(options.keys, options.met_lock);
+                replicas.is_batched = options.is_batched;
+            }
+            replicas.has_attempt_timeout = call.attempt_timeout().is_some();
+        }
+        replicas.forwarding = call.config().forwarding;
         Attempts {
             cluster,
             selector: Selector::new(region, replicas, call_options.random()),
@@ -319,12 +307,12 @@ impl<'a> Attempts<'a> {
                 if self.has_sent() {
                     call.end_attempt_timeout();
                 }
-                if let Some(pause) = self.selector.last_pause() {
+                if let Some(pause) = self.selector.longest_deferred() {
                     call.back_off(pause.kind, pause.cause).await?;
                 }
                 return Ok(SendOutcome::Relocate(self.out_of_replicas()));
             };
-            if let Some(pause) = &target.pause {
+            if let Some(pause) = &target.backoff {
                 call.back_off(pause.kind, pause.cause.clone()).await?;
                 now = call.now();
             }
@@ -332,8 +320,7 @@ impl<'a> Attempts<'a> {
                 checks.await?;
                 now = call.now();
             }
-            let sent = self.attempt(call, &target, command, now).await?;
-            let failure = match sent {
+            let failure = match self.attempt(call, &target, command, now).await? {
                 Ok(mut response) => match self.accept(call, &target, command, &mut response) {
                     Ok(()) => return Ok(SendOutcome::Answer(response)),
                     Err(failure) => failure,
@@ -416,7 +403,7 @@ impl<'a> Attempts<'a> {
         Ok(sent)
     }
 
-    /// Checks that a response is the region's answer to `command`, and makes its keys the caller's.
+    /// Checks that a response matches `command` and has no region error. Removes the key prefixes.
     fn accept(
         &mut self,
         call: &Call<'_>,
@@ -448,14 +435,14 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    /// How long the next attempt may take.
+    /// The timeout of the next attempt.
     fn timeout(&self, call: &Call<'_>) -> Duration {
         let kind = self.options.kind;
         let own = call.attempt_timeout().filter(|_| kind.is_read());
         own.unwrap_or_else(|| kind.timeout(&call.config().requests))
     }
 
-    /// Does what follows from a failure. `None`: the request is to be sent again.
+    /// Handles a failed attempt. `None`: the request is to be sent again.
     async fn on_failure(
         &mut self,
         call: &mut Call<'_>,
@@ -471,7 +458,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// The context of one attempt, which may take `time`: the caller's, and where this one goes.
+    /// The request context of an attempt to `target` that may take `time`.
     fn context(
         &mut self,
         call: &Call<'_>,
@@ -483,7 +470,7 @@ impl<'a> Attempts<'a> {
         let limit = options.kind.execution_limit(&call.config().requests);
         // To TiKV, zero means no limit.
         let limit = limit.min(time).max(Duration::from_millis(1));
-        // The leader may have changed during a pause since the replica was chosen.
+        // The leader may have changed during a backoff since the replica was selected.
         let region = self.selector.region();
         let is_leader = region.peers()[region.leader_index()].peer.id == target.peer.id;
         let region = region.ver_id();
@@ -508,7 +495,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Notes whether the failed attempt may have been executed.
+    /// Records whether the failed attempt may have been executed.
     fn record_failure(&mut self, may_be_applied: bool) {
         self.may_be_applied |= may_be_applied;
         if let Some((guard, parts)) = &self.options.commits {
@@ -516,14 +503,12 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// The source of a read, if its caller has named one. Writes are sent with the caller's own.
+    /// The request source of a read, if the caller has set one. Writes send it unchanged.
     fn source_of_read(&mut self, call: &Call<'_>, target: &SelectedReplica<'_>) -> String {
-        let Some(source) = &call.options().source else {
+        let source = call.options().source.as_ref();
+        let Some(source) = source.filter(|_| self.options.kind.is_read()) else {
             return String::new();
         };
-        if !self.options.kind.is_read() {
-            return String::new();
-        }
         let current = ReadTarget {
             is_leader: target.is_leader,
             is_stale: target.stale_read,
@@ -577,12 +562,12 @@ impl<'a> Attempts<'a> {
         let is_last = self.options.is_once() && self.may_be_applied;
         self.last_error = Some(error.clone());
         match verdict.then {
-            // The store is probed all the same, or the next request would go there, too.
+            // The store is still probed, or the next request would go there too.
             then if is_last && then != RetryDecision::Probe => return Err(error),
             RetryDecision::Close => return Err(Error::Closed),
             RetryDecision::Fail => return Err(error),
-            // Begun even without time left: calls with short timeouts would otherwise never learn that
-            // a store does not answer.
+            // Started even without time left: otherwise calls with short timeouts would never
+            // detect an unresponsive store.
             RetryDecision::Probe => {
                 let probe = self.cluster.stores.probe(call.io(), target.contacted());
                 let found = call.wait(Why::StoreProbe, probe).await;
@@ -595,7 +580,7 @@ impl<'a> Attempts<'a> {
                 if is_last {
                     return Err(error);
                 }
-                // A store that can't be reached is not asked again, so the next one need not wait.
+                // An unreachable store is not tried again, so the next attempt needs no backoff.
                 if found != Liveness::Unreachable {
                     call.back_off(BackoffKind::TikvRpc, error).await?;
                 }
@@ -608,7 +593,7 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    /// Does what the selector leaves to the sender. Returns whether regions were cached that replace this one.
+    /// Applies the effects outside the selector. Returns whether newer regions were cached.
     fn apply_effects(
         &self,
         call: &Call<'_>,
@@ -616,36 +601,33 @@ impl<'a> Attempts<'a> {
         verdict: &RegionVerdict,
         error: &RegionError,
     ) -> bool {
+        let (io, regions, region) = (call.io(), &self.cluster.regions, self.selector.region());
         let mut has_new_regions = false;
         for effect in &verdict.effects {
             match effect {
                 Effect::InsertRegions => {
                     if let RegionError::EpochNotMatch { current } = error {
-                        let (old, store) = (self.selector.region(), target.store.id());
-                        let regions = &self.cluster.regions;
-                        has_new_regions =
-                            regions.on_epoch_not_match(call.io(), old, current, store);
+                        let store = target.store.id();
+                        has_new_regions = regions.on_epoch_not_match(io, region, current, store);
                     }
                 }
                 Effect::ReplaceBuckets => {
                     if let RegionError::BucketVersionNotMatch { version, keys } = error {
-                        let region = self.selector.region();
-                        let regions = &self.cluster.regions;
                         regions.on_bucket_version_not_match(region, *version, keys);
                     }
                 }
                 Effect::NeedCheck => self.cluster.stores.recheck_later(call.io()),
                 Effect::Reconnect => call.io().reconnect(&target.endpoint),
-                // The selector has done these.
+                // The selector has applied these.
                 Effect::Invalidate(_)
                 | Effect::SwitchLeader(_)
                 | Effect::Follow(_)
                 | Effect::Flag(_)
-                | Effect::AskLeader
+                | Effect::UseLeader
                 | Effect::OnceMore
                 | Effect::DropBusyThreshold
                 | Effect::CountBusy
-                | Effect::CountIdle
+                | Effect::CountFastRetry
                 | Effect::EstimatedWait(_)
                 | Effect::MarkSlow => {}
             }
@@ -653,10 +635,10 @@ impl<'a> Attempts<'a> {
         has_new_regions
     }
 
-    /// No replica is left to ask, or the region is not what it was: why, as far as is known.
+    /// The best known cause when no replica is left, or the cached region is invalid.
     fn out_of_replicas(&self) -> Relocate {
         let region = self.selector.region();
-        // What the other peers say, such as that they do not lead, explains less.
+        // Errors of the other peers, such as `NotLeader`, explain less.
         let cause = region.leader_loss().or_else(|| self.last_error.clone());
         let mut cause = cause.or_else(|| region.loss());
         if let Some(Error::Transport(failure)) = &mut cause {

@@ -1,7 +1,7 @@
-//! Carries out a commit: feeds [`Phase`] with what happens, and does what it says.
+//! Executes a commit: passes events to [`Phase`], and executes the steps that it returns.
 //!
-//! All of it runs in the background, so that a caller who leaves can't stop it half way. What is left once
-//! the caller has its answer (the other keys, or the removal of locks) goes on there.
+//! It runs in the background, so that a caller who leaves cannot stop it halfway. The other keys
+//! are committed, or the locks removed, after the caller has its result.
 //! (client-go: `twoPhaseCommitter.execute`)
 
 mod prewriting;
@@ -23,16 +23,15 @@ use super::latch::Latched;
 use super::lock_wait::LockWaits;
 use super::mode::AllowedModes;
 use super::mutation::Mutations;
-use super::phase::{self, CommitEvent, Phase, Proof, Step};
+use super::phase::{self, CommitEvent, Phase, Proof, Step, undetermined};
 use super::point::{self, CommitPoint};
-use super::prewrite::PrewriteParams;
+use super::prewrite::{OPTIMISTIC, PrewriteParams, check_age};
 use super::safe_point_check::SafePointCheck;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::committed::{CommitMode, Committed};
-use crate::base::error::{AssertionFailed, Error, Feature, Result, Undetermined};
+use crate::base::error::{AssertionFailed, Error, Feature, Result};
 use crate::base::key::Key;
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::sync::Mutex;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::{BackoffKind, Why};
@@ -40,9 +39,11 @@ use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{Kind, SendOptions, SentItems, cut, presplit, send_to};
 use crate::driver::io::Io;
+use crate::plant;
 use crate::routing::CachedRegion;
 use crate::task::key_queue::Turn;
-use crate::task::singleflight::{Dropped, detached, until};
+use crate::task::singleflight::Dropped;
+use crate::task::wait::{detached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
@@ -54,7 +55,7 @@ use crate::txn::snapshot::SnapshotReader;
 use crate::txn::unattended::{self, Abandoned};
 use crate::wire::support::has_shared_lock;
 
-/// What a commit is given.
+/// The input of a commit.
 pub(crate) struct CommitInput {
     pub(crate) purpose: Purpose,
     pub(crate) cluster: Arc<Cluster>,
@@ -62,22 +63,22 @@ pub(crate) struct CommitInput {
     pub(crate) safe_point: Arc<SafePoint>,
     pub(crate) start_ts: Timestamp,
     pub(crate) call_options: Arc<CallOptions>,
-    /// What is to be committed; only the primary if all was flushed.
+    /// The mutations to commit; only the primary if all were flushed.
     pub(crate) mutations: Mutations,
-    /// The locks of a pipelined transaction, which are there already.
+    /// The flushed locks of a pipelined transaction.
     pub(crate) flushed: Option<FlushedLocks>,
-    /// The largest of the pessimistic locks; zero for an optimistic transaction.
+    /// The largest `for_update_ts` of the pessimistic locks, or [`OPTIMISTIC`].
     pub(crate) for_update_ts: Timestamp,
-    /// Those of the pessimistic locks, until the commit sends its own.
+    /// The heartbeats of the pessimistic locks, until the commit sends its own.
     pub(crate) heartbeats: Mutex<Option<Heartbeats>>,
-    /// Holds back the removal of locks that late requests have taken.
+    /// Delays the removal of locks that late requests have taken.
     pub(crate) commit_guard: Mutex<Option<Turn>>,
-    /// The transaction's reads, which are at its start timestamp.
+    /// The transaction's reader, whose cache is freed if the caller leaves.
     pub(crate) reads: Arc<SnapshotReader>,
-    /// When the transaction began, on the driver's clock.
+    /// The start of the transaction on the driver's clock.
     pub(crate) began: Instant,
     pub(crate) assertion_level: kvrpcpb::AssertionLevel,
-    /// How prewrites may commit the transaction.
+    /// The modes that the options allow.
     pub(crate) modes: AllowedModes,
     /// Whether its commit timestamp need not be ordered with those of unrelated transactions.
     pub(crate) causal_consistency: bool,
@@ -87,7 +88,7 @@ pub(crate) struct CommitInput {
     pub(crate) commit_after: CommitAfter,
 }
 
-/// What the prewrites are sent for.
+/// The purpose of the prewrites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Commit,
@@ -96,6 +97,18 @@ pub(crate) enum Purpose {
 }
 
 impl CommitInput {
+    fn is_pessimistic(&self) -> bool {
+        self.for_update_ts != OPTIMISTIC
+    }
+
+    /// Whether prewrites that may commit the transaction need a new timestamp from PD first.
+    fn needs_timestamp(&self) -> bool {
+        plant!(PrewriteWithoutTimestamp => false);
+        !(self.causal_consistency
+            && self.commit_after.commit_ts.is_zero()
+            && self.cluster.oracle.has_reached(self.for_update_ts))
+    }
+
     fn safe_point_check(&self) -> SafePointCheck {
         SafePointCheck {
             cluster: self.cluster.clone(),
@@ -105,14 +118,14 @@ impl CommitInput {
     }
 }
 
-/// How long a call waits, after its deadline, for the commit task's error, which names the last failure.
+/// The wait, after the deadline, for the commit task's error, which names the last failure.
 const ABORT_GRACE: Duration = Duration::from_millis(500);
 
-/// Commits.
+/// Commits a transaction.
 ///
-/// The work runs in the background. Before its commit point it ends with the caller's deadline,
-/// and nothing is committed; from then on only the caller's wait does. Once the caller has left, it continues as
-/// [`unattended`] work. It keeps the latches until it ends.
+/// The work runs in the background, and holds the latches until it ends. Before the commit point,
+/// the caller's deadline ends it and nothing is committed; afterwards the deadline only ends the
+/// caller's wait. Once the caller has left, it continues as [`unattended`] work.
 ///
 /// # Errors
 ///
@@ -124,7 +137,7 @@ pub(crate) async fn commit(
     latched: Option<Latched>,
 ) -> Result<Committed> {
     let background = &input.cluster.background;
-    if input.for_update_ts.is_zero() && input.flushed.is_none() {
+    if !input.is_pessimistic() && input.flushed.is_none() {
         background.admit_transaction()?;
     }
     let running = background.begin().ok_or(Error::Closed)?;
@@ -148,23 +161,16 @@ pub(crate) async fn commit(
         let (_running, _queued) = (running, queued);
         let ended = committer.execute_within_limits(&io).await;
         let mode = ended.as_ref().ok().map(|committed| committed.mode);
-        let call = Call::new(&io, &committer.input.call_options, 0);
+        let call = Call::new(&io, &committer.input.call_options, budget::UNLIMITED);
         if committer.input.purpose == Purpose::Commit {
             call.record(&Measure::Commit { mode });
         }
-        if let Some(latched) = latched
-            && let Ok(Committed {
-                commit_ts: Some(commit_ts),
-                ..
-            }) = ended
-        {
+        let commit_ts = ended.as_ref().ok().and_then(|ended| ended.commit_ts);
+        if let Some((latched, commit_ts)) = latched.zip(commit_ts) {
             latched.release_committed(commit_ts);
         }
         ended
     }));
-    let undetermined = |commit_ts, cause| {
-        Error::Undetermined(Box::new(Undetermined::new(start_ts, commit_ts, cause)))
-    };
     let ended = match until(io, deadline, Why::Response, work.as_mut()).await {
         Ok(ended) => ended,
         Err(late) => match point.forbid() {
@@ -172,17 +178,14 @@ pub(crate) async fn commit(
             Ok(()) => until(io, Some(io.now() + ABORT_GRACE), Why::Response, work)
                 .await
                 .map_err(|_| late)?,
-            Err(commit_ts) => return Err(undetermined(commit_ts, point.explain(late, stores))),
+            Err(ts) => return Err(undetermined(start_ts, ts, point.explain(late, stores))),
         },
     };
     caller.0 = None;
-    match ended {
-        Ok(result) => result,
-        Err(Dropped) => match point.forbid() {
-            Ok(()) => Err(Error::Closed),
-            Err(commit_ts) => Err(undetermined(commit_ts, Error::Closed)),
-        },
-    }
+    ended.unwrap_or_else(|Dropped| match point.forbid() {
+        Ok(()) => Err(Error::Closed),
+        Err(commit_ts) => Err(undetermined(start_ts, commit_ts, Error::Closed)),
+    })
 }
 
 /// Signals to a commit that its caller has left before the end.
@@ -200,7 +203,7 @@ impl Drop for CallerGuard {
 struct Committer {
     input: CommitInput,
     start_ts: Timestamp,
-    /// Until when the caller waits.
+    /// The caller's deadline.
     deadline: Option<Instant>,
     point: Arc<CommitPoint>,
     lock_waits: Mutex<LockWaits>,
@@ -223,14 +226,14 @@ impl Committer {
             // It may be committed, so its locks stay.
             Err(commit_ts) => {
                 io.report_cleanup(self.start_ts, Err(stopped.clone()));
-                let undetermined = Undetermined::new(self.start_ts, commit_ts, stopped);
-                Err(Error::Undetermined(Box::new(undetermined)))
+                Err(undetermined(self.start_ts, commit_ts, stopped))
             }
         })
     }
 
     async fn execute(&self, io: &Io<'_>) -> Result<Committed> {
-        let call = Call::new(io, &self.input.call_options, 0).with_deadline(self.deadline);
+        let call =
+            Call::new(io, &self.input.call_options, budget::UNLIMITED).with_deadline(self.deadline);
         let (mutations, config) = (&self.input.mutations, &call.config().txn);
         if has_shared_lock(mutations.items()) {
             // Before any batch is sent.
@@ -285,12 +288,12 @@ impl Committer {
         }
     }
 
-    /// The ways in which the prewrites may commit the transaction.
+    /// The modes in which the prewrites may commit the transaction.
     async fn choose_modes(&self, call: &Call<'_>) -> AllowedModes {
         let (mutations, config) = (&self.input.mutations, &call.config().txn);
         let mut modes = match self.input.flushed {
             Some(_) => AllowedModes::NONE,
-            // Prewrites must not commit what fails once they are done.
+            // Prewrites must not commit a transaction that fails after them.
             None if self.refuted_assertion().is_some() => AllowedModes::NONE,
             None => AllowedModes::of(mutations, self.input.modes, config),
         };
@@ -300,63 +303,53 @@ impl Committer {
         {
             // Several regions rule it out, and the timestamp before it would be wasted.
             let (first, mut step) = (first.key.clone().into(), call.step(budget::PREWRITE_MS));
-            let region = self
-                .input
-                .cluster
-                .regions
-                .locate(&mut step, LookupKey::At(&first));
+            let regions = &self.input.cluster.regions;
+            let region = regions.locate(&mut step, LookupKey::At(&first));
             modes.one_phase = region.await.is_ok_and(|region| region.contains(&last.key));
         }
         modes
     }
 
-    /// The lock to keep alive, and when its first heartbeat is due. `ttl_left` is the lock's remaining TTL.
+    /// The lock to keep alive, given its remaining TTL, and the time of its first heartbeat.
     fn first_heartbeat(&self, call: &Call<'_>, ttl_left: Duration) -> (PrimaryLock, Instant) {
         let (config, is_flushed) = (&call.config().txn, self.input.flushed.is_some());
-        let (pause, max_life) = match (is_flushed, self.is_pessimistic()) {
+        let (delay, max_life) = match (is_flushed, self.input.is_pessimistic()) {
             (true, _) => (Duration::ZERO, MAX_LIFE_PIPELINED),
-            // Until the primary is prewritten, its pessimistic lock may have only half of its TTL left.
+            // Until its prewrite, the primary's pessimistic lock may have only half its TTL left.
             (false, true) => (ttl_left.min(config.lock_ttl / 2) / 2, config.max_lock_ttl),
             (false, false) => (ttl_left / 2, config.max_lock_ttl),
         };
+        // A pipelined lock has at least half its TTL left. Otherwise `delay` is half of the rest.
+        let half_ttl = config.lock_ttl / 2;
+        let margin = if is_flushed { half_ttl } else { delay };
         let primary = PrimaryLock {
             key: self.input.mutations.primary_key(),
             start_ts: self.start_ts,
             is_locked: is_flushed,
             raises_min_commit_ts: false,
             max_life,
-            // A pipelined lock has at least half of its TTL left. For the others, `pause` is half of what they have.
-            margin: if is_flushed {
-                config.lock_ttl / 2
-            } else {
-                pause
-            },
+            margin,
         };
-        (primary, call.now() + pause)
+        (primary, call.now() + delay)
     }
 
     /// Removes the pessimistic locks, which are the only ones so far.
     fn fail_before_prewrites(&self, io: &Io<'_>, error: Error) -> Error {
-        if self.is_pessimistic() {
+        if self.input.is_pessimistic() {
             self.roll_back(io);
         }
         error
     }
 
-    /// Checks what could not be checked any more once the prewrites have committed the transaction. Returns
-    /// its lowest commit timestamp.
+    /// Runs the checks that would be too late after the prewrites. Returns `min_commit_ts`.
     ///
-    /// This must be a new one, so that everybody who has seen an earlier commit, or its acknowledgement,
-    /// finds that one ordered before this one.
+    /// It comes from a new timestamp, so that every commit that was already visible or acknowledged
+    /// is ordered before this one.
     async fn before_commit_by_prewrites(&self, call: &Call<'_>) -> Result<Timestamp> {
         let (oracle, for_update_ts) = (&self.input.cluster.oracle, self.input.for_update_ts);
-        let is_free = self.input.causal_consistency
-            && self.input.commit_after.commit_ts.is_zero()
-            && oracle.has_reached(for_update_ts);
-        if is_free || planted(Bug::PrewriteWithoutTimestamp) {
+        if !self.input.needs_timestamp() {
             self.input.safe_point_check().run(call).await?;
-            let age = self.input.cluster.oracle.age_of(self.start_ts, call.now());
-            self.check_age(call, age)?;
+            check_age(oracle.age_of(self.start_ts, call.now()), &call.config().txn)?;
             return Ok(self.start_ts.next());
         }
         let timer = call.timer();
@@ -365,49 +358,36 @@ impl Committer {
         Ok(now?.next())
     }
 
-    /// Goes through the phases.
+    /// Runs the phases until the commit has an outcome.
     async fn run(
         &self,
         call: &Call<'_>,
         params: PrewriteParams,
         modes: AllowedModes,
     ) -> Result<Committed> {
-        let (primary, to_commit) = (
-            self.input.mutations.primary_key(),
-            self.input.mutations.to_commit(),
-        );
+        let mutations = &self.input.mutations;
+        let (primary, to_commit) = (mutations.primary_key(), mutations.to_commit());
         let mut phase = Phase::Prewriting;
         let mut step = |event| {
             phase.on(event, &primary, self.start_ts).map_err(|refused| {
                 Error::protocol(format!("commit of {}: {refused:?}", self.start_ts))
             })
         };
-        let timer = call.timer();
-        let (event, mode) = match self.input.flushed {
-            Some(_) => (CommitEvent::Prewritten, CommitMode::TwoPhase),
-            None => self.prewrite(call, params, modes).await,
-        };
-        timer.stop(call, |time| Measure::Prewrite {
-            keys: self.input.mutations.len() as u64,
-            bytes: self.input.mutations.size() as u64,
-            time,
-        });
+        let (event, mode) = self.lock_all(call, params, modes).await;
         let mut next = step(event)?;
-        if self.input.purpose == Purpose::CheckLocks && matches!(next, Step::FetchTimestamp(_)) {
-            self.roll_back(call.io());
-            return Ok(Committed::default());
-        }
-        if to_commit.is_empty() {
-            // Keys were only checked. There is nothing to commit, and locks there are none.
-            return match next {
-                Step::RollBack(error) | Step::LeaveUndetermined(error) => Err(error),
-                Step::FetchTimestamp(_) | Step::CommitPrimary(_) | Step::Finish(_) => {
-                    Ok(Committed::default())
-                }
-            };
+        match next {
+            // No pessimistic lock was lost, which is all that the caller wants to know.
+            Step::FetchTimestamp(_) if self.input.purpose == Purpose::CheckLocks => {
+                self.roll_back(call.io());
+                return Ok(Committed::default());
+            }
+            _ if !to_commit.is_empty() => {}
+            // Keys were only checked for absence: there are no locks to commit or remove.
+            Step::RollBack(error) | Step::LeaveUndetermined(error) => return Err(error),
+            _ => return Ok(Committed::default()),
         }
         let mut committed = &[][..];
-        // All rounds of a commit whose timestamp readers push on and on.
+        // One budget for all retries, since readers may push `min_commit_ts` again and again.
         let mut rounds = call.step(budget::COMMIT_PRIMARY_MS);
         loop {
             next = match next {
@@ -415,10 +395,7 @@ impl Committer {
                     let timer = call.timer();
                     let granted = self.next_commit_ts(&mut rounds, above).await;
                     timer.stop(call, Measure::CommitTimestamp);
-                    step(match granted {
-                        Ok(ts) => CommitEvent::CommitTs(ts),
-                        Err(error) => CommitEvent::NoCommitTs(error),
-                    })?
+                    step(granted.map_or_else(CommitEvent::NoCommitTs, CommitEvent::CommitTs))?
                 }
                 Step::CommitPrimary(commit_ts) => {
                     let timer = call.timer();
@@ -427,35 +404,66 @@ impl Committer {
                     timer.stop(call, Measure::CommitPrimary);
                     step(event)?
                 }
-                Step::Finish(commit_ts) => {
-                    // If a lock remains, others learn from the primary that it is committed.
-                    if mode != CommitMode::OnePhase {
-                        let others = to_commit.iter().copied();
-                        let others = others.filter(|item| committed.binary_search(item).is_err());
-                        self.end_later(call.io(), others, TxnOutcome::Committed(commit_ts));
-                    }
-                    return Ok(Committed {
-                        commit_ts: Some(commit_ts),
-                        mode,
-                    });
-                }
-                Step::RollBack(error) => {
-                    // What was to be committed in one phase has left no locks of its own.
-                    if mode != CommitMode::OnePhase || self.is_pessimistic() {
-                        self.roll_back(call.io());
-                    }
-                    let given_up_for = self.lock_waits.lock().given_up_for.take();
-                    if let Some(lock) = given_up_for {
-                        boxed(self.wait_until_gone(call, lock)).await?;
-                    }
-                    return Err(error);
-                }
+                Step::Finish(ts) => return Ok(self.finish(call, &to_commit, committed, ts, mode)),
+                Step::RollBack(error) => return self.abort(call, mode).await.and(Err(error)),
                 Step::LeaveUndetermined(error) => return Err(error),
             };
         }
     }
 
-    /// The failure of an assertion that the locks have refuted.
+    /// Prewrites the mutations, unless they were flushed, and records the metric.
+    async fn lock_all(
+        &self,
+        call: &Call<'_>,
+        params: PrewriteParams,
+        modes: AllowedModes,
+    ) -> (CommitEvent, CommitMode) {
+        let timer = call.timer();
+        let locked = match self.input.flushed {
+            Some(_) => (CommitEvent::Prewritten, CommitMode::TwoPhase),
+            None => self.prewrite(call, params, modes).await,
+        };
+        timer.stop(call, |time| Measure::Prewrite {
+            keys: self.input.mutations.len() as u64,
+            bytes: self.input.mutations.size() as u64,
+            time,
+        });
+        locked
+    }
+
+    /// Commits the `items` that are not `committed` yet, in the background.
+    fn finish(
+        &self,
+        call: &Call<'_>,
+        items: &[usize],
+        committed: &[usize],
+        commit_ts: Timestamp,
+        mode: CommitMode,
+    ) -> Committed {
+        // If a lock remains, others learn from the primary that it is committed.
+        if mode != CommitMode::OnePhase {
+            let others = items.iter().copied();
+            let others = others.filter(|item| committed.binary_search(item).is_err());
+            self.end_later(call.io(), others, TxnOutcome::Committed(commit_ts));
+        }
+        let commit_ts = Some(commit_ts);
+        Committed { commit_ts, mode }
+    }
+
+    /// Starts the rollback, then waits for the lock for which the commit gave up, if any.
+    async fn abort(&self, call: &Call<'_>, mode: CommitMode) -> Result<()> {
+        // A one-phase commit leaves no locks of its own.
+        if mode != CommitMode::OnePhase || self.input.is_pessimistic() {
+            self.roll_back(call.io());
+        }
+        let given_up_for = self.lock_waits.lock().given_up_for.take();
+        match given_up_for {
+            Some(lock) => boxed(self.wait_until_gone(call, lock)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The error of an assertion that a pessimistic lock has refuted.
     fn refuted_assertion(&self) -> Option<Error> {
         if self.input.assertion_level == kvrpcpb::AssertionLevel::Off {
             return None;
@@ -465,17 +473,13 @@ impl Committer {
         Some(Error::AssertionFailed(Box::new(failed)))
     }
 
-    fn is_pessimistic(&self) -> bool {
-        !self.input.for_update_ts.is_zero()
-    }
-
-    /// Removes all locks in the background: the pessimistic ones, and those of the prewrites that were sent.
+    /// Removes the pessimistic locks and those of the prewrites sent, in the background.
     fn roll_back(&self, io: &Io<'_>) {
         let items = self.sent.take(|item| self.input.mutations.is_locked(item));
         self.end_later(io, items.into_iter(), TxnOutcome::RolledBack);
     }
 
-    /// As [`commit_ts`](Self::commit_ts), after a pause if a store refused an earlier one.
+    /// As [`commit_ts`](Self::commit_ts), after a backoff if a store rejected an earlier one.
     async fn next_commit_ts(&self, rounds: &mut Call<'_>, above: Timestamp) -> Result<Timestamp> {
         if above > self.start_ts {
             let message = format!("the commit timestamp must be above {above}");
@@ -488,7 +492,7 @@ impl Committer {
         self.check(commit_ts).map(|()| commit_ts)
     }
 
-    /// Asks the application whether the transaction may be committed up to this timestamp.
+    /// Calls the application's check of the highest possible commit timestamp.
     fn check(&self, commit_ts: Timestamp) -> Result<()> {
         let check = self.input.check.as_ref();
         // A panic would end this task, and leave the locks until they expire.
@@ -500,20 +504,17 @@ impl Committer {
 
     /// A new timestamp above `above`, if the transaction is not too old for one.
     ///
-    /// A store may demand one that PD has not reached yet, because another client has read at a future
-    /// version: then this waits for PD's clock.
+    /// If another client has read at a future version, a store may require a timestamp that PD has
+    /// not reached yet. This then waits for PD's clock.
     async fn commit_ts(&self, call: &Call<'_>, above: Timestamp) -> Result<Timestamp> {
         let max_lag = self.input.commit_after.max_lag.as_millis();
         let max_lag = u32::try_from(max_lag).unwrap_or(u32::MAX);
         let mut call = call.step(budget::TSO_MS.max(max_lag));
-        // Of a newer commit that was garbage before the prewrite, such as a deletion, no conflict was
-        // reported. Nor was that a prewrite without an answer had committed this transaction.
+        // After GC, TiKV reports neither a conflict with a newer commit, such as a deletion, nor
+        // that a lost prewrite has committed this transaction.
         let checked = self.input.safe_point_check().run(&call).await;
         checked.map_err(|error| match self.point.has_lost_prewrites() {
-            true => {
-                let undetermined = Undetermined::new(self.start_ts, Timestamp::ZERO, error);
-                Error::Undetermined(Box::new(undetermined))
-            }
+            true => undetermined(self.start_ts, Timestamp::ZERO, error),
             false => error,
         })?;
         self.point.decide_by_primary();
@@ -524,7 +525,7 @@ impl Committer {
             let ts = self.input.cluster.oracle.timestamp(&mut call).await?;
             after.check_lag(ts)?;
             let age_ms = ts.physical_ms().saturating_sub(self.start_ts.physical_ms());
-            self.check_age(&call, Duration::from_millis(age_ms))?;
+            check_age(Duration::from_millis(age_ms), &call.config().txn)?;
             if ts > above {
                 return Ok(ts);
             }
@@ -533,22 +534,13 @@ impl Committer {
                 wanted: above,
             };
             let timer = call.timer();
-            let paused = call.back_off(BackoffKind::CommitTsLag, cause).await;
+            let waited = call.back_off(BackoffKind::CommitTsLag, cause).await;
             timer.stop(&call, Measure::CommitTimestampLag);
-            paused?;
+            waited?;
         }
     }
 
-    fn check_age(&self, call: &Call<'_>, age: Duration) -> Result<()> {
-        let limit = call.config().txn.max_age;
-        match age > limit {
-            true => Err(Error::TransactionTooOld { age, limit }),
-            false => Ok(()),
-        }
-    }
-
-    /// Commits the batch that holds the primary, which decides the transaction. Returns which
-    /// mutations were in it.
+    /// Commits the primary's batch, which decides the transaction. Also returns its items.
     async fn commit_primary<'a>(
         &'a self,
         call: &Call<'_>,
@@ -571,8 +563,8 @@ impl Committer {
                 let keys = batch.iter().map(|item| mutations[*item].key.clone());
                 commit_request(keys.collect(), primary.clone(), self.start_ts, commit_ts)
             };
-            let (cluster, place) = (&self.input.cluster, LookupKey::At(&primary));
-            let mut sending = pin!(send_to(cluster, &mut call, place, &options, request));
+            let (cluster, key) = (&self.input.cluster, LookupKey::At(&primary));
+            let mut sending = pin!(send_to(cluster, &mut call, key, &options, request));
             match until(io, self.deadline, Why::CallerDeadline, sending.as_mut()).await {
                 Ok(sent) => Ok(sent),
                 Err(late) => match self.point.forbid() {
@@ -581,18 +573,14 @@ impl Committer {
                 },
             }
         };
-        let unanswered = |error, may_be_applied| {
-            let event = CommitEvent::PrimaryUnanswered {
-                error,
-                may_be_applied,
-            };
-            (event, &[][..])
-        };
+        let failed = |error| (CommitEvent::PrimaryFailed(error), &[][..]);
+        let uncertain = |error| (CommitEvent::PrimaryUncertain(error), &[][..]);
         let (region, reply) = match sent {
-            Ok(Ok(answered)) => answered,
-            Ok(Err(failed)) => return unanswered(failed.error, failed.may_be_applied),
-            Err(Error::Closed) => return unanswered(Error::Closed, false),
-            Err(_) => return unanswered(call.deadline_exceeded(Why::Response, None), false),
+            Ok(Ok(response)) => response,
+            Ok(Err(failure)) if failure.may_be_applied => return uncertain(failure.error),
+            Ok(Err(failure)) => return failed(failure.error),
+            Err(Error::Closed) => return failed(Error::Closed),
+            Err(_) => return failed(call.deadline_exceeded(Why::Response, None)),
         };
         let Some(error) = reply.error else {
             let batch = self.primary_batch(&region, items, limit);
@@ -606,20 +594,20 @@ impl Committer {
         };
         let refusal = KeyFailure::from(*error);
         if !is_settled {
-            return unanswered(refusal.into_error(), true);
+            return uncertain(refusal.into_error());
         }
         self.point.prove_missing(&part);
         (CommitEvent::PrimaryRefused(refusal), &[])
     }
 
-    /// Whether the record of a commit at `commit_ts`, or later, may have been collected as garbage.
+    /// Whether GC may have removed the record of a commit at `commit_ts` or later.
     async fn may_be_garbage(&self, call: &Call<'_>, commit_ts: Timestamp) -> bool {
         let mut call = call.step(budget::TSO_MS);
         let state = self.input.cluster.pd.gc_state(&mut call).await;
         !state.is_ok_and(|state| commit_ts > state.txn_safe_point)
     }
 
-    /// Which of the items are committed with the primary: those that its region holds and that fit.
+    /// The items that are committed with the primary: those in its region that fit the batch.
     fn primary_batch<'a>(
         &'a self,
         region: &CachedRegion,
@@ -686,12 +674,9 @@ mod tests {
         });
         let mut commit = Box::pin(commit.unwrap());
         assert!(commit.as_mut().now_or_never().is_none());
-        let (passed, ended) = (
-            driver.clone(),
-            Arc::new(crate::base::sync::Mutex::new(None)),
-        );
+        let (passed, ended) = (driver.clone(), Arc::new(Mutex::new(None)));
         let seen = ended.clone();
-        // The task of the commit spawns the commit of the other keys once the primary is committed.
+        // The commit task spawns the commit of the other keys once the primary is committed.
         driver.on_spawn(move || {
             passed.pass_deadlines();
             *seen.lock() = Some(commit.as_mut().now_or_never());

@@ -1,4 +1,4 @@
-//! Sends the prewrites of a commit, and finds out what those without an answer have done.
+//! Sends the prewrites of a commit, and determines the effect of those without a response.
 
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
@@ -7,11 +7,11 @@ use super::Committer;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::committed::CommitMode;
-use crate::base::error::{ConflictReason, Error, Result, WriteConflict};
+use crate::base::error::{Error, Result};
 use crate::base::sync::Mutex;
 use crate::base::time::Instant;
 use crate::call::Call;
-use crate::commit::lock_wait::{Rule, WaitingCommit};
+use crate::commit::lock_wait::WaitingCommit;
 use crate::commit::mode::{Achieved, AllowedModes, PrewriteProgress};
 use crate::commit::mutation::Mutations;
 use crate::commit::phase::CommitEvent;
@@ -20,13 +20,13 @@ use crate::commit::{point, prewrite};
 use crate::dispatch::{
     Batch, BatchOutcome, BatchWork, CommitGuard, Kind, Policy, SendOptions, fan_out,
 };
+use crate::txn::lock::TxnLock;
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
-use crate::txn::lock::{TxnLock, locked};
 use crate::txn::unattended;
 
 impl Committer {
-    /// Prewrites all mutations, all batches at once. The first error stops the others, unless it is a failed
-    /// assertion of a pessimistic transaction. Returns the event for the phase, and the commit mode.
+    /// Prewrites all batches concurrently. The first error stops the others, unless it is a failed
+    /// assertion of a pessimistic transaction. Returns the event and the commit mode.
     pub(super) async fn prewrite(
         &self,
         call: &Call<'_>,
@@ -34,21 +34,21 @@ impl Committer {
         modes: AllowedModes,
     ) -> (CommitEvent, CommitMode) {
         let mut call = call.step(budget::PREWRITE_MS);
-        let is_primary_first = self.waiter(modes).locks_primary_first();
+        let is_primary_first = self.waiter(&call, modes).locks_primary_first();
         let policy = Policy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
             first: is_primary_first.then(|| self.input.mutations.primary()),
             continue_on_error: false,
         };
-        let mut is_again = false;
+        let mut is_resend = false;
         let progress = loop {
             let work = Prewrite {
                 committer: self,
                 params,
                 modes,
-                is_again,
-                progress: Mutex::new(PrewriteProgress::new(modes, is_again)),
+                is_resend,
+                progress: Mutex::new(PrewriteProgress::new(modes, is_resend)),
                 failed_assertion: Mutex::default(),
             };
             let all = (0..self.input.mutations.len()).collect();
@@ -63,15 +63,12 @@ impl Committer {
             };
             let is_late = self.deadline.is_some_and(|deadline| call.now() >= deadline);
             let event = match self.point.forbid() {
-                Ok(()) => CommitEvent::PrewriteFailed {
-                    error,
-                    may_be_committed: false,
-                },
-                // The caller has left with an undetermined commit. Without its end, its locks would stay until
-                // they expire. It is unattended work, which limits its time.
-                Err(_) if is_late && !is_again => {
+                Ok(()) => CommitEvent::PrewriteFailed(error),
+                // The caller has left with an undetermined commit. Finish it, or its locks stay
+                // until they expire. As unattended work, it has a time limit.
+                Err(_) if is_late && !is_resend => {
                     call = call.step(budget::PREWRITE_MS).with_deadline(None);
-                    is_again = true;
+                    is_resend = true;
                     self.point.repeat_prewrites();
                     continue;
                 }
@@ -81,9 +78,7 @@ impl Committer {
         };
         match progress.achieved() {
             Achieved::Locked => (CommitEvent::Prewritten, CommitMode::TwoPhase),
-            Achieved::Committed(commit_ts, mode) => {
-                (CommitEvent::CommittedByPrewrites(commit_ts), mode)
-            }
+            Achieved::Committed(ts, mode) => (CommitEvent::CommittedByPrewrites(ts), mode),
             Achieved::LockedOrCommitted => {
                 let (resolver, primary) =
                     (&self.input.resolver, self.input.mutations.primary_key());
@@ -91,41 +86,40 @@ impl Committer {
                 let event = match boxed(status).await {
                     Ok(Some(commit_ts)) => CommitEvent::CommittedByPrewrites(commit_ts),
                     Ok(None) => CommitEvent::Prewritten,
-                    Err(error) => CommitEvent::PrewriteFailed {
-                        error,
-                        may_be_committed: true,
-                    },
+                    Err(error) => CommitEvent::PrewriteUncertain(error),
                 };
                 (event, CommitMode::TwoPhase)
             }
         }
     }
 
-    fn waiter(&self, modes: AllowedModes) -> WaitingCommit {
+    fn waiter(&self, call: &Call<'_>, modes: AllowedModes) -> WaitingCommit {
+        let timeout = unattended::progress_timeout(call.config());
         WaitingCommit {
-            is_pessimistic: self.is_pessimistic(),
+            start_ts: self.start_ts,
+            progress_timeout: self.abandoned.is_set().then_some(timeout),
+            is_pessimistic: self.input.is_pessimistic(),
             is_async: modes.async_commit,
             bytes: self.input.mutations.size(),
         }
     }
 
-    /// Waits until the transaction of a lock has ended. A new attempt before that would only give up again.
+    /// Waits until the holder of a lock has ended. An earlier retry would only give up again.
     pub(super) async fn wait_until_gone(&self, call: &Call<'_>, lock: TxnLock) -> Result<()> {
         let (mut call, start_ts) = (call.step(budget::PREWRITE_MS), self.start_ts);
         let (resolver, mut cleared) = (&self.input.resolver, Vec::new());
         while cleared.is_empty() {
             let (caller, locks) = (LockCaller::Writer { start_ts }, vec![lock.clone()]);
-            resolver
-                .wait_for_locks(&mut call, caller, locks, &mut cleared)
-                .await?;
+            let wait = resolver.wait_for_locks(&mut call, caller, locks, &mut cleared);
+            wait.await?;
         }
         Ok(())
     }
 
-    /// What the failure of the prewrites means if attempts without an answer may have committed the
-    /// transaction. The store that has refused a key knows, and forbids those that may still arrive.
+    /// Determines the outcome of failed prewrites whose lost attempts may have committed. The store
+    /// that rejected a key has its record, and blocks the attempts that may still arrive.
     async fn settle(&self, call: &Call<'_>, error: Error) -> CommitEvent {
-        // The error for a lost lock does not name the key. Without the primary there is no commit.
+        // The error for a lost lock names no key. Without the primary there is no commit.
         let primary =
             matches!(error, Error::Restart { .. }).then(|| self.input.mutations.primary_key());
         let outcome = match prewrite::refused_key(&error).or(primary.as_ref()) {
@@ -136,16 +130,12 @@ impl Committer {
             }
             None => None,
         };
-        let may_be_committed = match outcome {
-            Some(TxnOutcome::Committed(commit_ts)) => {
-                return CommitEvent::CommittedByPrewrites(commit_ts);
+        match outcome {
+            Some(TxnOutcome::Committed(commit_ts)) => CommitEvent::CommittedByPrewrites(commit_ts),
+            Some(TxnOutcome::RolledBack) if !self.may_be_garbage(call, self.start_ts).await => {
+                CommitEvent::PrewriteFailed(error)
             }
-            Some(TxnOutcome::RolledBack) => self.may_be_garbage(call, self.start_ts).await,
-            None => true,
-        };
-        CommitEvent::PrewriteFailed {
-            error,
-            may_be_committed,
+            _ => CommitEvent::PrewriteUncertain(error),
         }
     }
 }
@@ -154,50 +144,24 @@ impl Committer {
 struct Prewrite<'a> {
     committer: &'a Committer,
     params: PrewriteParams,
-    /// How the prewrites could commit the transaction when they began.
+    /// The modes that were allowed when the prewrites began.
     modes: AllowedModes,
-    /// All mutations have been sent before.
-    is_again: bool,
+    /// Whether all mutations were sent before.
+    is_resend: bool,
     progress: Mutex<PrewriteProgress>,
-    /// The first assertion of a pessimistic transaction that did not hold. A retryable error of another batch
-    /// counts instead: after the loss of a lock, others may have written what the transaction now finds.
+    /// The first failed assertion of a pessimistic transaction. A retryable error of another batch
+    /// takes precedence: after the loss of a lock, others may have written the key.
     /// (client-go: `batchExecutor.process`)
     failed_assertion: Mutex<Option<Error>>,
 }
 
-/// What a batch remembers of the locks that it has met.
+/// The state of a batch that has met locks.
 #[derive(Default)]
 struct Blocked {
-    /// The locks that were said to be gone after the last request.
+    /// The locks that were reported as resolved after the last request.
     cleared: Vec<TxnLock>,
-    /// When it first met a lock.
+    /// The time at which it first met a lock.
     since: Option<Instant>,
-}
-
-impl Prewrite<'_> {
-    /// Applies the [`Rule`] for a batch that has met `lock`.
-    fn limit_wait(&self, call: &Call<'_>, blocked: &mut Blocked, lock: &TxnLock) -> Result<()> {
-        let (committer, now) = (self.committer, call.now());
-        let mut waits = committer.lock_waits.lock();
-        let waited = now.since(*blocked.since.get_or_insert(now));
-        // Before it is stopped: the refusal of this key settles an undetermined commit, so its locks can be removed.
-        if committer.abandoned.is_set() && waited >= unattended::progress_timeout(call.config()) / 2
-        {
-            return Err(locked(std::slice::from_ref(lock)));
-        }
-        match committer.waiter(self.modes).rule(&waits, waited) {
-            Rule::LetExpire => waits.hold_heartbeats(now),
-            Rule::GiveUp => {
-                waits.given_up_for = Some(lock.clone());
-                return Err(Error::WriteConflict(Box::new(WriteConflict {
-                    reason: ConflictReason::Optimistic,
-                    ..WriteConflict::new(lock.key.clone(), committer.start_ts, lock.txn)
-                })));
-            }
-            Rule::KeepAlive => {}
-        }
-        Ok(())
-    }
 }
 
 impl BatchWork for Prewrite<'_> {
@@ -214,8 +178,7 @@ impl BatchWork for Prewrite<'_> {
     }
 
     fn request(&self, batch: &Batch<Blocked>) -> kvrpcpb::PrewriteRequest {
-        // Once its region has been split, nobody knows how many keys of the transaction a region has:
-        // as many as can be.
+        // After a split, the number of keys in the region is unknown, so send the maximum.
         let txn_size = batch.region_items.map_or(u64::MAX, |items| items as u64);
         let mutations = &self.committer.input.mutations;
         let is_whole = batch.items.len() == mutations.len();
@@ -231,7 +194,7 @@ impl BatchWork for Prewrite<'_> {
             )
         };
         SendOptions {
-            is_retry: self.is_again || batch.is_retry,
+            is_retry: self.is_resend || batch.is_retry,
             commits: self.modes.by_prewrites().then(commits),
             ..SendOptions::new(Kind::Write)
         }
@@ -244,23 +207,24 @@ impl BatchWork for Prewrite<'_> {
     fn on_answer(
         &self,
         batch: &mut Batch<Blocked>,
-        answer: kvrpcpb::PrewriteResponse,
+        response: kvrpcpb::PrewriteResponse,
     ) -> Result<BatchOutcome<Vec<TxnLock>>> {
-        let is_optimistic = !self.committer.is_pessimistic();
-        let conflicts = match self.committer.input.locks_conflict {
+        let input = &self.committer.input;
+        let is_optimistic = !input.is_pessimistic();
+        let conflicts = match input.locks_conflict {
             true => LockConflicts::All,
             false if is_optimistic => LockConflicts::Newer,
             false => LockConflicts::None,
         };
-        let verdict = prewrite::judge(answer.errors, self.params.start_ts, conflicts);
+        let verdict = prewrite::judge(response.errors, self.params.start_ts, conflicts);
         if verdict == PrewriteVerdict::Locked {
             self.committer.lock_waits.lock().has_locks = true;
-            let (one_phase, least) = (answer.one_pc_commit_ts, answer.min_commit_ts);
+            let (one_phase, least) = (response.one_pc_commit_ts, response.min_commit_ts);
             let mut progress = self.progress.lock();
-            let is_retry = self.is_again || batch.is_retry;
+            let is_retry = self.is_resend || batch.is_retry;
             progress.on_locked(one_phase.into(), least.into(), is_retry)?;
-            // Lost prewrites may have committed the transaction, and its records may be garbage by now. Only the
-            // check of the safe point rules that out.
+            // Lost prewrites may have committed the transaction, and GC may have removed its
+            // records. Only the safe point check rules that out.
             if progress.needs_primary() && !self.committer.point.has_lost_prewrites() {
                 self.committer.point.decide_by_primary();
             }
@@ -276,33 +240,29 @@ impl BatchWork for Prewrite<'_> {
                 Ok(BatchOutcome::Done)
             }
             PrewriteVerdict::Fail(Error::AssertionFailed(failed))
-                if self
-                    .committer
-                    .input
-                    .mutations
-                    .is_deleted_insert(&failed.key) =>
+                if input.mutations.is_deleted_insert(&failed.key) =>
             {
                 Err(Error::KeyExists { key: failed.key })
             }
-            verdict => verdict.answer(),
+            verdict => verdict.into_outcome(),
         }
     }
 
-    /// Waits until the locks of others are gone, or may be.
+    /// Waits until the locks of other transactions may be gone.
     fn wait_for_blocker<'a>(
         &'a self,
         call: &'a mut Call<'_>,
         blocked: &'a mut Blocked,
         locks: Vec<TxnLock>,
     ) -> BoxFuture<'a, Result<()>> {
-        let start_ts = self.params.start_ts;
-        let (resolver, caller) = (
-            &self.committer.input.resolver,
-            LockCaller::Writer { start_ts },
-        );
+        let (resolver, start_ts) = (&self.committer.input.resolver, self.params.start_ts);
+        let caller = LockCaller::Writer { start_ts };
         boxed(async move {
             if let Some(lock) = locks.first() {
-                self.limit_wait(call, blocked, lock)?;
+                let (commit, now) = (self.committer.waiter(call, self.modes), call.now());
+                let since = *blocked.since.get_or_insert(now);
+                let mut waits = self.committer.lock_waits.lock();
+                waits.on_blocked(commit, lock, since, now)?;
             }
             let cleared = &mut blocked.cleared;
             resolver.wait_for_locks(call, caller, locks, cleared).await

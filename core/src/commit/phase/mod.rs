@@ -1,30 +1,20 @@
-//! Where a two-phase commit stands, and what follows from each thing that can happen.
+//! The phases of a commit and their transitions. The [parent module](super) has the diagram.
 //!
-//! A table without I/O: the committer feeds it events and does what it answers. What a later phase
-//! knows does not exist in an earlier one.
-//!
-//! ```text
-//!  Prewriting ──all prewritten──► FetchingCommitTs ──timestamp──► CommittingPrimary ──ok──► Done
-//!      │                                │  ▲                         │    │
-//!      │ a prewrite failed              │  └── commit ts too low ────┘    │ answer lost
-//!      ▼                                ▼                                ▼
-//!    Failed  ◄───────────────────── no timestamp                   Undetermined
-//! ```
-//!
-//! Prewrites that [commit by themselves](super::mode) go from the first phase straight to the end.
-//!
+//! No I/O: the committer passes in events and executes the steps that it gets back.
 //! (client-go: `twoPhaseCommitter.execute`, `setUndeterminedErr`)
+
+mod planted;
 
 use tikv_proto::kvrpcpb;
 
 use crate::base::error::{Error, Undetermined};
 use crate::base::key::Key;
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::{LOGICAL_BITS, Timestamp};
+use crate::plant;
 use crate::txn::key_error::{KeyFailure, is_lock_not_found};
 
-/// By how much the lowest commit timestamp that TiKV demands may lie above the one it refused.
-/// More is no clock's doing.
+/// The maximum gap between a rejected commit timestamp and the `min_commit_ts` that TiKV requires.
+/// Clock drift cannot explain a larger one.
 const MAX_COMMIT_TS_GAP: u64 = 3_600_000 << LOGICAL_BITS;
 
 /// The state of one commit.
@@ -34,58 +24,49 @@ pub(crate) enum Phase {
     Prewriting,
     /// Every key is locked; a commit timestamp is being fetched.
     FetchingCommitTs,
-    /// The primary is being committed: the moment of decision.
-    CommittingPrimary {
-        /// The timestamp in the request that is under way.
-        commit_ts: Timestamp,
-    },
-    /// Nothing more can change.
+    /// The primary is being committed at this timestamp, which decides the transaction.
+    CommittingPrimary(Timestamp),
+    /// The outcome is final.
     Ended,
 }
 
-/// What can happen to a commit.
+/// An input of [`Phase`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum CommitEvent {
     /// All locks are written.
     Prewritten,
     /// The prewrites have committed the transaction.
     CommittedByPrewrites(Timestamp),
-    /// Some lock could not be written.
-    PrewriteFailed {
-        /// Why.
-        error: Error,
-        /// Whether the prewrites may have committed the transaction all the same.
-        may_be_committed: bool,
-    },
-    /// A timestamp has come.
+    /// A lock could not be written, and the transaction is not committed.
+    PrewriteFailed(Error),
+    /// The prewrites ended in an error, but may have committed the transaction.
+    PrewriteUncertain(Error),
+    /// PD has returned a commit timestamp.
     CommitTs(Timestamp),
     /// No timestamp, or no permission to use it.
     NoCommitTs(Error),
     /// The primary is committed.
     PrimaryCommitted,
-    /// The primary's store refused: a definite answer.
+    /// The primary's store has rejected the commit, and no earlier attempt was applied.
     PrimaryRefused(KeyFailure),
-    /// The request to commit the primary ended without an answer.
-    PrimaryUnanswered {
-        /// Why.
-        error: Error,
-        /// Whether a store may have executed it.
-        may_be_applied: bool,
-    },
+    /// The request to commit the primary failed, and no store has executed it.
+    PrimaryFailed(Error),
+    /// The request to commit the primary ended in an error, but may have been executed.
+    PrimaryUncertain(Error),
 }
 
-/// What to do now.
+/// The next action of the committer.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Step {
     /// Fetch a commit timestamp that is above this one.
     FetchTimestamp(Timestamp),
     /// Commit the primary with it.
     CommitPrimary(Timestamp),
-    /// Answer the caller that it is committed, and commit the other keys in the background.
+    /// Report success, and commit the other keys in the background.
     Finish(Timestamp),
-    /// Answer the caller, and remove the locks in the background.
+    /// Report the error, and remove the locks in the background.
     RollBack(Error),
-    /// Answer the caller that the outcome is not known, and touch nothing.
+    /// Report that the outcome is unknown, and leave the locks.
     LeaveUndetermined(Error),
 }
 
@@ -94,73 +75,40 @@ pub(crate) enum Step {
 pub(crate) struct InvalidTransition;
 
 impl Phase {
-    /// Goes on by one event. `primary` and `start_ts` are those of the transaction.
+    /// Applies one event. `primary` and `start_ts` are those of the transaction.
     pub(crate) fn on(
         &mut self,
         event: CommitEvent,
         primary: &Key,
         start_ts: Timestamp,
     ) -> Result<Step, InvalidTransition> {
-        let (next, step) = match (&*self, event) {
-            (Phase::Prewriting, CommitEvent::Prewritten)
-                if planted(Bug::CommitWithoutTimestamp) =>
-            {
-                let commit_ts = start_ts.next();
-                let next = Phase::CommittingPrimary { commit_ts };
-                (next, Step::CommitPrimary(commit_ts))
-            }
-            (Phase::Prewriting, CommitEvent::Prewritten) => {
-                (Phase::FetchingCommitTs, Step::FetchTimestamp(start_ts))
-            }
-            (Phase::Prewriting, CommitEvent::CommittedByPrewrites(commit_ts)) => {
-                (Phase::Ended, Step::Finish(commit_ts))
-            }
-            (
-                Phase::Prewriting,
-                CommitEvent::PrewriteFailed {
-                    error,
-                    may_be_committed,
-                },
-            ) => {
-                let commit_ts = Timestamp::ZERO;
-                let step = unanswered(start_ts, commit_ts, error, may_be_committed);
-                (Phase::Ended, step)
-            }
-            (Phase::FetchingCommitTs, CommitEvent::NoCommitTs(error)) => {
-                (Phase::Ended, Step::RollBack(error))
-            }
-            (_, CommitEvent::CommitTs(commit_ts)) if planted(Bug::AcknowledgeBeforeCommit) => {
-                (Phase::Ended, Step::Finish(commit_ts))
-            }
-            (Phase::FetchingCommitTs, CommitEvent::CommitTs(commit_ts)) => (
-                Phase::CommittingPrimary { commit_ts },
-                Step::CommitPrimary(commit_ts),
-            ),
-            (Phase::CommittingPrimary { commit_ts }, CommitEvent::PrimaryCommitted)
-                if planted(Bug::SecondariesAtAnotherTime) =>
-            {
-                (Phase::Ended, Step::Finish(commit_ts.next()))
-            }
-            (Phase::CommittingPrimary { commit_ts }, CommitEvent::PrimaryCommitted) => {
-                (Phase::Ended, Step::Finish(*commit_ts))
-            }
-            (Phase::CommittingPrimary { .. }, CommitEvent::PrimaryRefused(failure)) => {
-                refused(failure, primary)
-            }
-            (
-                Phase::CommittingPrimary { commit_ts },
-                CommitEvent::PrimaryUnanswered {
-                    error,
-                    may_be_applied,
-                },
-            ) => (
-                Phase::Ended,
-                unanswered(start_ts, *commit_ts, error, may_be_applied),
-            ),
-            _ => return Err(InvalidTransition),
-        };
-        *self = next;
+        let step;
+        (*self, step) = self.transition(event, primary, start_ts)?;
         Ok(step)
+    }
+
+    fn transition(
+        &self,
+        event: CommitEvent,
+        primary: &Key,
+        start_ts: Timestamp,
+    ) -> Result<(Phase, Step), InvalidTransition> {
+        plant!(planted::transition(self, &event, start_ts).map(Ok));
+        use {CommitEvent::*, Phase::*, Step::*};
+        let leave = |commit_ts, error| LeaveUndetermined(undetermined(start_ts, commit_ts, error));
+        Ok(match (self, event) {
+            (Prewriting, Prewritten) => (FetchingCommitTs, FetchTimestamp(start_ts)),
+            (Prewriting, CommittedByPrewrites(commit_ts)) => (Ended, Finish(commit_ts)),
+            (Prewriting, PrewriteFailed(error)) => (Ended, RollBack(error)),
+            (Prewriting, PrewriteUncertain(error)) => (Ended, leave(Timestamp::ZERO, error)),
+            (FetchingCommitTs, NoCommitTs(error)) => (Ended, RollBack(error)),
+            (FetchingCommitTs, CommitTs(ts)) => (CommittingPrimary(ts), CommitPrimary(ts)),
+            (CommittingPrimary(ts), PrimaryCommitted) => (Ended, Finish(*ts)),
+            (CommittingPrimary(_), PrimaryRefused(failure)) => refused(failure, primary),
+            (CommittingPrimary(_), PrimaryFailed(error)) => (Ended, RollBack(error)),
+            (CommittingPrimary(ts), PrimaryUncertain(error)) => (Ended, leave(*ts, error)),
+            _ => return Err(InvalidTransition),
+        })
     }
 }
 
@@ -179,18 +127,18 @@ fn refused(failure: KeyFailure, primary: &Key) -> (Phase, Step) {
     }
 }
 
-/// What the refusal of a commit of the primary proves about earlier attempts without an answer.
+/// The evidence that a rejected commit of the primary gives about earlier lost attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
     /// None of them was applied.
     NotCommitted,
-    /// There is no record of a commit: none was applied, unless the record is garbage by now.
+    /// There is no commit record: none was applied, unless GC has removed the record.
     NoRecord,
-    /// Nothing, as the refusal of a store that is shutting down.
+    /// No evidence, as from a store that is shutting down.
     None,
 }
 
-/// A commit that was applied is confirmed when it is repeated, as long as its record is there.
+/// TiKV confirms a repeated commit as long as the record of the first one exists.
 pub(crate) fn proof(refusal: &kvrpcpb::KeyError) -> Proof {
     if refusal.commit_ts_expired.is_some() {
         Proof::NotCommitted
@@ -201,139 +149,73 @@ pub(crate) fn proof(refusal: &kvrpcpb::KeyError) -> Proof {
     }
 }
 
-fn unanswered(
-    start_ts: Timestamp,
-    commit_ts: Timestamp,
-    error: Error,
-    may_be_applied: bool,
-) -> Step {
-    match may_be_applied {
-        true if planted(Bug::FailAfterLostCommit) => Step::RollBack(error),
-        true if planted(Bug::SucceedAfterLostCommit) && !commit_ts.is_zero() => {
-            Step::Finish(commit_ts)
-        }
-        true => Step::LeaveUndetermined(Error::Undetermined(Box::new(Undetermined::new(
-            start_ts, commit_ts, error,
-        )))),
-        false => Step::RollBack(error),
-    }
+/// The error of a transaction that may be committed, at `commit_ts` if that is not zero.
+pub(super) fn undetermined(start_ts: Timestamp, commit_ts: Timestamp, cause: Error) -> Error {
+    Error::Undetermined(Box::new(Undetermined::new(start_ts, commit_ts, cause)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{CommitEvent::*, Phase::*, Step::*, *};
 
     const START: Timestamp = Timestamp::from_u64(10);
     const TS: Timestamp = Timestamp::from_u64(20);
 
-    fn committing() -> Phase {
-        Phase::CommittingPrimary { commit_ts: TS }
-    }
-
     fn expired(key: &str, min_commit_ts: u64) -> CommitEvent {
-        CommitEvent::PrimaryRefused(KeyFailure::CommitTsExpired {
+        PrimaryRefused(KeyFailure::CommitTsExpired {
             key: key.into(),
             attempted: TS,
             min_commit_ts: min_commit_ts.into(),
         })
     }
 
-    fn undetermined(commit_ts: Timestamp, cause: Error) -> Error {
-        Error::Undetermined(Box::new(Undetermined::new(START, commit_ts, cause)))
-    }
-
     #[test]
     fn the_table_of_transitions() {
-        let lost = |may_be_applied| CommitEvent::PrimaryUnanswered {
-            error: Error::Closed,
-            may_be_applied,
-        };
-        let not_prewritten = |may_be_committed| CommitEvent::PrewriteFailed {
-            error: Error::Closed,
-            may_be_committed,
-        };
+        let error = || Error::Closed;
         let restart = || Error::Restart {
             message: "lock not found".into(),
         };
-        for (phase, event, next, step) in [
+        let fatal = PrimaryRefused(KeyFailure::Fatal(restart()));
+        let unknown = |ts| {
+            let error = Undetermined::new(START, ts, Error::Closed);
+            LeaveUndetermined(Error::Undetermined(Box::new(error)))
+        };
+        let check = |phase: Phase, rows: &[(CommitEvent, Phase, Step)]| {
+            for (event, next, step) in rows {
+                let mut at = phase.clone();
+                let got = at.on(event.clone(), &"p".into(), START);
+                assert_eq!((got.as_ref(), &at), (Ok(step), next), "{phase:?} {event:?}");
+            }
+        };
+        let rows = [
+            (Prewritten, FetchingCommitTs, FetchTimestamp(START)),
+            (PrewriteFailed(error()), Ended, RollBack(error())),
+            (PrewriteUncertain(error()), Ended, unknown(Timestamp::ZERO)),
+            (CommittedByPrewrites(TS), Ended, Finish(TS)),
+        ];
+        check(Prewriting, &rows);
+        let rows = [
+            (CommitTs(TS), CommittingPrimary(TS), CommitPrimary(TS)),
+            (NoCommitTs(error()), Ended, RollBack(error())),
+        ];
+        check(FetchingCommitTs, &rows);
+        let pushed_to = |ts| {
             (
-                Phase::Prewriting,
-                CommitEvent::Prewritten,
-                Phase::FetchingCommitTs,
-                Step::FetchTimestamp(START),
-            ),
-            (
-                Phase::Prewriting,
-                not_prewritten(false),
-                Phase::Ended,
-                Step::RollBack(Error::Closed),
-            ),
-            (
-                Phase::Prewriting,
-                not_prewritten(true),
-                Phase::Ended,
-                Step::LeaveUndetermined(undetermined(Timestamp::ZERO, Error::Closed)),
-            ),
-            (
-                Phase::Prewriting,
-                CommitEvent::CommittedByPrewrites(TS),
-                Phase::Ended,
-                Step::Finish(TS),
-            ),
-            (
-                Phase::FetchingCommitTs,
-                CommitEvent::CommitTs(TS),
-                committing(),
-                Step::CommitPrimary(TS),
-            ),
-            (
-                Phase::FetchingCommitTs,
-                CommitEvent::NoCommitTs(Error::Closed),
-                Phase::Ended,
-                Step::RollBack(Error::Closed),
-            ),
-            (
-                committing(),
-                CommitEvent::PrimaryCommitted,
-                Phase::Ended,
-                Step::Finish(TS),
-            ),
+                expired("p", ts),
+                FetchingCommitTs,
+                FetchTimestamp(ts.into()),
+            )
+        };
+        let rows = [
+            (PrimaryCommitted, Ended, Finish(TS)),
             // Nearly an hour later.
-            (
-                committing(),
-                expired("p", 3_599_000 << 18),
-                Phase::FetchingCommitTs,
-                Step::FetchTimestamp(Timestamp::new(3_599_000, 0)),
-            ),
-            (
-                committing(),
-                expired("p", 30),
-                Phase::FetchingCommitTs,
-                Step::FetchTimestamp(30.into()),
-            ),
-            (
-                committing(),
-                CommitEvent::PrimaryRefused(KeyFailure::Fatal(restart())),
-                Phase::Ended,
-                Step::RollBack(restart()),
-            ),
-            (
-                committing(),
-                lost(true),
-                Phase::Ended,
-                Step::LeaveUndetermined(undetermined(TS, Error::Closed)),
-            ),
-            (
-                committing(),
-                lost(false),
-                Phase::Ended,
-                Step::RollBack(Error::Closed),
-            ),
-        ] {
-            let mut at = phase.clone();
-            let got = at.on(event.clone(), &"p".into(), START);
-            assert_eq!((got, at), (Ok(step), next), "{phase:?} {event:?}");
-        }
+            pushed_to(3_599_000 << 18),
+            pushed_to(30),
+            (fatal, Ended, RollBack(restart())),
+            (PrimaryUncertain(error()), Ended, unknown(TS)),
+            (PrimaryFailed(error()), Ended, RollBack(error())),
+        ];
+        check(CommittingPrimary(TS), &rows);
     }
 
     #[test]
@@ -342,9 +224,9 @@ mod tests {
             expired("another", 30),
             expired("p", TS.as_u64() + MAX_COMMIT_TS_GAP + 1),
         ] {
-            let step = committing().on(event.clone(), &"p".into(), START);
+            let step = CommittingPrimary(TS).on(event.clone(), &"p".into(), START);
             assert!(
-                matches!(step, Ok(Step::RollBack(Error::Protocol { .. }))),
+                matches!(step, Ok(RollBack(Error::Protocol { .. }))),
                 "{event:?} {step:?}"
             );
         }
@@ -353,10 +235,10 @@ mod tests {
     #[test]
     fn what_cannot_happen_is_refused_and_changes_nothing() {
         for (phase, event) in [
-            (Phase::Prewriting, CommitEvent::PrimaryCommitted),
-            (Phase::FetchingCommitTs, CommitEvent::Prewritten),
-            (committing(), CommitEvent::CommitTs(TS)),
-            (Phase::Ended, CommitEvent::PrimaryCommitted),
+            (Prewriting, PrimaryCommitted),
+            (FetchingCommitTs, Prewritten),
+            (CommittingPrimary(TS), CommitTs(TS)),
+            (Ended, PrimaryCommitted),
         ] {
             let mut at = phase.clone();
             assert_eq!(at.on(event, &"p".into(), START), Err(InvalidTransition));

@@ -1,39 +1,87 @@
-//! One generation of a pipelined transaction's writes on its way to TiKV. (client-go: `actionPipelinedFlush`)
+//! Sends one generation of a pipelined transaction's writes. (client-go: `actionPipelinedFlush`)
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, select};
 use tikv_proto::kvrpcpb;
 
-use super::pipeline::Pipeline;
+use super::progress::{FlushProgress, unless_rolled_back};
 use crate::base::boxed::boxed;
+use crate::base::config::TxnConfig;
 use crate::base::error::{Error, Result};
-use crate::base::key::Key;
+use crate::base::sync::Mutex;
+use crate::base::time::{Instant, Timestamp};
 use crate::call::Call;
-use crate::commit::{LockConflicts, Mutations, judge_prewrite};
-use crate::dispatch::{Batch, BatchOutcome, BatchWork, Kind, SendOptions};
+use crate::cluster::Cluster;
+use crate::commit::mutation::Mutations;
+use crate::commit::prewrite::{LockConflicts, judge};
+use crate::dispatch::{Batch, BatchOutcome, BatchWork, Kind, Policy, SendOptions, fan_out};
 use crate::driver::io::Io;
+use crate::plant;
 use crate::txn::lock::TxnLock;
+use crate::txn::lock::heartbeat::{PrimaryLock, keep_alive};
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
+use crate::txn::resolver::LockResolver;
 
 /// Writes the locks of one generation.
 pub(super) struct Flush<'a> {
     pub(super) io: &'a Io<'a>,
-    pub(super) pipeline: &'a Pipeline,
+    pub(super) cluster: &'a Arc<Cluster>,
+    pub(super) resolver: &'a Arc<LockResolver>,
+    pub(super) progress: &'a Mutex<FlushProgress>,
+    pub(super) config: &'a TxnConfig,
+    pub(super) start_ts: Timestamp,
+    /// The start of the transaction on the driver's clock.
+    pub(super) began: Instant,
+    pub(super) assertion_level: kvrpcpb::AssertionLevel,
     pub(super) mutations: &'a Mutations,
-    pub(super) primary: Key,
-    /// Counts from 1. TiKV ignores a mutation if it has one of the same key and of this generation, or a later one.
+    pub(super) primary: PrimaryLock,
+    /// Counts from 1. TiKV ignores a mutation unless its generation is newer than that of the lock.
     pub(super) generation: u64,
-    pub(super) lock_ttl: Duration,
-    /// The primary, if it is still to be locked, and the weight of a full batch.
-    pub(super) alone: Option<(usize, usize)>,
+    /// Whether the primary is still to be locked.
+    pub(super) is_first: bool,
+}
+
+impl Flush<'_> {
+    /// Sends all batches. The first flush also sends heartbeats through `beats`, from `due` on.
+    pub(super) async fn run(
+        &self,
+        call: &mut Call<'_>,
+        concurrency: usize,
+        beats: &Call<'_>,
+        due: Instant,
+    ) -> Result<()> {
+        let policy = Policy {
+            batch_limit: self.config.commit_batch_bytes,
+            concurrency,
+            // Readers can bypass the other locks only once the primary is locked.
+            first: self.is_first.then(|| self.mutations.primary()),
+            continue_on_error: false,
+        };
+        let all = (0..self.mutations.len()).collect();
+        let mut flushing = pin!(fan_out(self.cluster, call, self, all, policy));
+        if self.is_first {
+            let alive = keep_alive(beats, self.cluster, self.primary.clone(), due, || true);
+            if let Either::Left((flushed, _)) = select(flushing.as_mut(), pin!(alive)).await {
+                return Ok(flushed?);
+            }
+        }
+        Ok(flushing.await?)
+    }
+
+    fn generation(&self) -> u64 {
+        plant!(RepeatGeneration => 1);
+        self.generation
+    }
 }
 
 impl BatchWork for Flush<'_> {
     type Request = kvrpcpb::FlushRequest;
     type Blocker = Vec<TxnLock>;
-    /// The locks that were said to be gone after the last request.
+    /// The locks that were reported as resolved after the last request.
     type State = Vec<TxnLock>;
 
     fn key(&self, item: usize) -> &[u8] {
@@ -41,32 +89,26 @@ impl BatchWork for Flush<'_> {
     }
 
     fn weight(&self, item: usize) -> usize {
-        match self.alone {
-            // If one key of a flush is locked by another transaction, TiKV still locks the others.
-            Some((primary, full)) if primary == item => full,
-            _ => Mutations::weight(&self.mutations.items()[item]),
+        match self.is_first && item == self.mutations.primary() {
+            // The primary gets a batch of its own: if one key is blocked, TiKV locks the others.
+            true => self.config.commit_batch_bytes,
+            false => Mutations::weight(&self.mutations.items()[item]),
         }
     }
 
     fn request(&self, batch: &Batch<Vec<TxnLock>>) -> kvrpcpb::FlushRequest {
-        let Pipeline {
-            start_ts, began, ..
-        } = *self.pipeline;
-        // As of now: a lock that is written again gets this TTL, whatever heartbeats have made of the last one.
-        let oracle = &self.pipeline.cluster.oracle;
-        let age = oracle.txn_age(start_ts, began, self.io.now());
-        let items = batch
-            .items
-            .iter()
-            .map(|item| &self.mutations.items()[*item]);
+        let (oracle, start_ts) = (&self.cluster.oracle, self.start_ts);
+        // The current age: a rewritten lock gets this TTL, even if heartbeats had extended it.
+        let age = oracle.txn_age(start_ts, self.began, self.io.now());
+        let mutation = |item: &usize| self.mutations.items()[*item].clone();
         kvrpcpb::FlushRequest {
-            mutations: items.cloned().collect(),
-            primary_key: self.primary.as_bytes().clone(),
+            mutations: batch.items.iter().map(mutation).collect(),
+            primary_key: self.primary.key.as_bytes().clone(),
             start_ts: start_ts.as_u64(),
             min_commit_ts: start_ts.next().as_u64(),
-            generation: self.generation,
-            lock_ttl: millis(age + self.lock_ttl),
-            assertion_level: self.pipeline.assertion_level.into(),
+            generation: self.generation(),
+            lock_ttl: millis(age + self.config.lock_ttl),
+            assertion_level: self.assertion_level.into(),
             ..Default::default()
         }
     }
@@ -80,7 +122,7 @@ impl BatchWork for Flush<'_> {
 
     fn on_locks_sent(&self, items: &[usize]) {
         if let (Some(first), Some(last)) = (items.first(), items.last()) {
-            let mut progress = self.pipeline.progress.lock();
+            let mut progress = self.progress.lock();
             progress.extend_range(self.key(*first), self.key(*last));
         }
     }
@@ -88,15 +130,15 @@ impl BatchWork for Flush<'_> {
     fn on_answer(
         &self,
         _: &mut Batch<Vec<TxnLock>>,
-        answer: kvrpcpb::FlushResponse,
+        response: kvrpcpb::FlushResponse,
     ) -> Result<BatchOutcome<Vec<TxnLock>>> {
-        judge_prewrite(answer.errors, self.pipeline.start_ts, LockConflicts::Newer).answer()
+        judge(response.errors, self.start_ts, LockConflicts::Newer).into_outcome()
     }
 
     /// The rollback leaves no record on keys without a lock, so it must not overtake a request.
     fn on_failure(&self, error: &Error) -> Option<Duration> {
-        self.pipeline.progress.lock().fail(error.clone());
-        Some(self.lock_ttl)
+        self.progress.lock().fail(error.clone());
+        Some(self.config.lock_ttl)
     }
 
     fn wait_for_blocker<'a>(
@@ -106,14 +148,10 @@ impl BatchWork for Flush<'_> {
         locks: Vec<TxnLock>,
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
-            let (pipeline, start_ts) = (self.pipeline, self.pipeline.start_ts);
-            let waiting = pipeline.resolver.wait_for_locks(
-                call,
-                LockCaller::Writer { start_ts },
-                locks,
-                cleared,
-            );
-            pipeline.unless_rolled_back(waiting).await?
+            let start_ts = self.start_ts;
+            let caller = LockCaller::Writer { start_ts };
+            let waiting = self.resolver.wait_for_locks(call, caller, locks, cleared);
+            unless_rolled_back(self.progress, waiting).await?
         })
     }
 }

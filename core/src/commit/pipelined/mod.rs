@@ -1,19 +1,21 @@
-//! Pipelined transactions: their writes are flushed to TiKV, as locks, while they run, so that they may be
-//! larger than this process's memory.
+//! Pipelined transactions: their writes are flushed to TiKV as locks while they run, so that they
+//! may be larger than the memory of the process.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `plan` | when the buffer is flushed |
-//! | `flush` | one generation of writes, sent to TiKV |
-//! | `pipeline` | what a transaction has flushed: reads of it, its failure, its end |
+//! | `plan` | the conditions for a flush, and the write throttle |
+//! | `progress` | the state that a transaction shares with its running flush |
+//! | `flush` | the requests of one generation of writes |
+//! | `pipeline` | the start of flushes, reads of flushed writes, commit and rollback |
 //!
-//! Generations are flushed one after the other, since a key may be written in several of them. The commit
-//! flushes the last one and commits the primary, as any other commit does. All other locks are then found by
-//! the range in which they are. (client-go: `PipelinedMemDB`, `actionPipelinedFlush`)
+//! Generations are flushed one after the other, since several may write the same key. The commit
+//! flushes the last one and commits the primary as usual. All other locks are then found by their
+//! key range. (client-go: `PipelinedMemDB`, `actionPipelinedFlush`)
 
 mod flush;
 mod pipeline;
 mod plan;
+mod progress;
 
 pub(crate) use pipeline::{LOCKS_IN_PIPELINE, Pipeline};
 pub(crate) use plan::PipelineOptions;

@@ -1,38 +1,40 @@
-//! What a pipelined transaction has flushed: how it is read, how it fails, and how it ends.
+//! The flushed writes of a pipelined transaction: starts flushes, reads them back, and ends them.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{AbortHandle, Abortable, BoxFuture, Either, join, select};
+use futures_util::future::{BoxFuture, join};
 use tikv_proto::kvrpcpb::{self, Op};
 
 use super::flush::Flush;
-use super::plan::{FlushTime, Next, PipelineOptions, next};
+use super::plan::{Next, PipelineOptions, next};
+use super::progress::{FlushProgress, lost_locks, unless_rolled_back};
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange};
-use crate::base::planted_bug::{Bug, planted};
-use crate::base::sync::Mutex;
+use crate::base::key::Key;
+use crate::base::sync::{Counted, Mutex};
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::Why;
 use crate::call::{Call, CallOptions};
-use crate::cluster::{BackgroundTask, Cluster, Counted, LookupKey};
+use crate::cluster::{BackgroundTask, Cluster, LookupKey};
 use crate::commit::Mutations;
 use crate::commit::flushed::FlushedLocks;
+use crate::commit::prewrite::check_age;
 use crate::dispatch::{
     KeyWork, Kind, Policy, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
 };
 use crate::driver::io::Io;
 use crate::routing::CachedRegion;
 use crate::task::key_queue::{KeyQueues, Turn};
-use crate::task::singleflight::until;
+use crate::task::wait::until;
 use crate::telemetry::metrics::Measure;
 use crate::txn::buffer::MemBuffer;
 use crate::txn::key_error::KeyFailure;
-use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
+use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock};
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::LockResolver;
 use crate::txn::unattended::{self, Abandoned};
@@ -41,14 +43,14 @@ use crate::txn::unattended::{self, Abandoned};
 pub(crate) struct Pipeline {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) resolver: Arc<LockResolver>,
-    /// What is not being flushed yet.
+    /// The writes whose flush has not begun.
     pub(crate) buffer: Arc<Mutex<MemBuffer>>,
     pub(crate) start_ts: Timestamp,
-    /// When the transaction began, on the driver's clock.
+    /// The start of the transaction on the driver's clock.
     pub(crate) began: Instant,
     pub(crate) options: PipelineOptions,
     pub(crate) assertion_level: kvrpcpb::AssertionLevel,
-    /// How many flushes have begun. Changes only while the buffer is locked.
+    /// The number of flushes begun. Changes only while the buffer is locked.
     pub(crate) generation: AtomicU64,
     /// Whether a deletion was flushed.
     pub(crate) has_deletions: AtomicBool,
@@ -59,68 +61,10 @@ pub(crate) struct Pipeline {
     pub(crate) abandoned: Abandoned,
 }
 
-/// How far a transaction has been flushed.
-#[derive(Default)]
-pub(crate) struct FlushProgress {
-    /// What is being flushed.
-    flushing: Option<Arc<MemBuffer>>,
-    /// The first key that was locked, and what is done to it. All locks name it.
-    primary: Option<kvrpcpb::Mutation>,
-    /// All keys that were sent are in it.
-    range: Option<KeyRange>,
-    heartbeats: Option<Heartbeats>,
-    time: FlushTime,
-    /// Ends what a flush waits for.
-    waits: Vec<AbortHandle>,
-    /// Why the transaction can't be committed any more.
-    failure: Option<Error>,
-    /// Whether a commit or a rollback has taken over.
-    has_ended: bool,
-}
-
-/// What a commit takes over.
+/// The primary and the locks that a commit takes over.
 pub(crate) struct Flushed {
     pub(crate) primary: kvrpcpb::Mutation,
     pub(crate) locks: FlushedLocks,
-}
-
-impl FlushProgress {
-    fn check(&self) -> Result<()> {
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
-        }
-        match &self.heartbeats {
-            Some(heartbeats) if heartbeats.are_lost() => Err(lost_locks()),
-            _ => Ok(()),
-        }
-    }
-
-    /// As [`check`](Self::check), for calls that write or commit.
-    fn check_open(&self) -> Result<()> {
-        self.check()?;
-        match self.has_ended {
-            true => Err(Error::TransactionEnded),
-            false => Ok(()),
-        }
-    }
-
-    /// The transaction can't be committed any more. Nobody has to wait for its locks, and its flush for nobody.
-    pub(super) fn fail(&mut self, error: Error) {
-        self.failure.get_or_insert(error);
-        self.heartbeats = None;
-        self.waits.drain(..).for_each(|wait| wait.abort());
-    }
-
-    pub(super) fn extend_range(&mut self, first: &[u8], last: &[u8]) {
-        let (mut start, mut end) = (Key::from(first.to_vec()), Key::from(last.to_vec()).next());
-        if let Some(range) = &self.range {
-            start = start.min(range.start().clone());
-            end = range
-                .end()
-                .map_or(end.clone(), |before| end.max(before.clone()));
-        }
-        self.range = Some(KeyRange::new(start, Some(end)));
-    }
 }
 
 impl Pipeline {
@@ -131,7 +75,7 @@ impl Pipeline {
         call_options: &Arc<CallOptions>,
     ) -> Result<()> {
         let flush = loop {
-            // Not behind the removal of the locks.
+            // Fail at once, rather than wait behind the removal of the locks.
             self.progress.lock().check_open()?;
             self.wait_for_flush(io, call_options).await?;
             let mut progress = self.progress.lock();
@@ -154,7 +98,8 @@ impl Pipeline {
         self.progress.lock().check()
     }
 
-    /// To be called before each write: flushes if there is enough to flush, and waits if there is too much.
+    /// Runs before each write: starts a flush if the buffer is large enough, and waits if it is
+    /// full.
     ///
     /// # Errors
     ///
@@ -170,17 +115,10 @@ impl Pipeline {
                 progress.check_open()?;
                 let mut buffer = self.buffer.lock();
                 let is_flushing = progress.flushing.is_some();
-                let next = match buffer.stage_depth() > 0 {
-                    // What may still be undone can't be flushed.
-                    true => Next::Write,
-                    false => next(
-                        &call_options.config.txn,
-                        buffer.len(),
-                        buffer.used(),
-                        is_flushing,
-                    ),
-                };
-                match next {
+                let (config, keys, bytes) = (&call_options.config.txn, buffer.len(), buffer.used());
+                match next(config, keys, bytes, is_flushing) {
+                    // Writes that may still be undone cannot be flushed.
+                    _ if buffer.stage_depth() > 0 => return Ok(()),
                     Next::Write => return Ok(()),
                     Next::Flush => Some(self.begin_flush(&mut progress, &mut buffer)?),
                     Next::Wait => None,
@@ -198,21 +136,16 @@ impl Pipeline {
 
     async fn wait_for_flush(&self, io: &Io<'_>, call_options: &CallOptions) -> Result<()> {
         let turn = self.key_queues.enter(Key::EMPTY);
-        until(
-            io,
-            call_options.deadline(io.began()),
-            Why::Flush,
-            turn.wait(),
-        )
-        .await
+        let deadline = call_options.deadline(io.began());
+        until(io, deadline, Why::Flush, turn.wait()).await
     }
 
-    /// How many flushes have begun. What was written before the last one can't be undone.
+    /// The number of flushes begun. Writes before the last one cannot be undone.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Bytes that the writes take: those in the buffer, and those that are being flushed.
+    /// The bytes of memory used by the buffer and by the writes that are being flushed.
     pub(crate) fn memory(&self) -> usize {
         let progress = self.progress.lock();
         let flushing = progress.flushing.as_ref();
@@ -224,7 +157,8 @@ impl Pipeline {
         self.has_deletions.load(Ordering::Acquire)
     }
 
-    /// Takes the writes out of the buffer. What is returned must be dropped or spawned without these locks.
+    /// Takes the writes out of the buffer. Release both mutexes before spawning or dropping the
+    /// result.
     fn begin_flush(
         self: &Arc<Self>,
         progress: &mut FlushProgress,
@@ -254,20 +188,6 @@ impl Pipeline {
         })
     }
 
-    /// Waits for something that a flush needs, unless the transaction is rolled back meanwhile.
-    pub(super) async fn unless_rolled_back<F: Future>(&self, wait: F) -> Result<F::Output> {
-        let (handle, registration) = AbortHandle::new_pair();
-        {
-            let mut progress = self.progress.lock();
-            if progress.has_ended || progress.failure.is_some() {
-                return Err(Error::TransactionEnded);
-            }
-            progress.waits.push(handle);
-        }
-        let waited = Abortable::new(wait, registration).await;
-        waited.map_err(|_| Error::TransactionEnded)
-    }
-
     async fn flush(
         &self,
         io: &Io<'_>,
@@ -282,94 +202,40 @@ impl Pipeline {
         if mutations.items().iter().any(is_lock) {
             return Err(Error::invalid_argument(LOCKS_IN_PIPELINE));
         }
-        let (primary, is_first, pause) = {
+        let (is_first, primary, delay) = {
             let mut progress = self.progress.lock();
             let is_first = progress.primary.is_none();
-            // Keys of which only the absence is checked are not locked, and can't be the primary.
-            if is_first && !mutations.to_commit().is_empty() {
-                progress.primary = Some(kvrpcpb::Mutation {
-                    value: Bytes::new(),
-                    ..mutations.items()[mutations.primary()].clone()
-                });
-            }
-            let primary = progress
-                .primary
-                .as_ref()
-                .map(|primary| primary.key.clone().into());
-            let primary = primary.unwrap_or_else(|| mutations.primary_key());
-            (
-                primary,
-                is_first,
-                progress.time.pause(self.options.write_throttle),
-            )
+            let delay = progress.time.delay(self.options.write_throttle);
+            (is_first, progress.choose_primary(&mutations), delay)
         };
-        if !pause.is_zero() {
-            let end = io.sleep_until(io.now() + pause, Why::WriteThrottle);
-            self.unless_rolled_back(end).await?;
-        }
-        let mut call = Call::new(io, call_options, budget::PREWRITE_MS).in_background();
-        if !pause.is_zero() {
-            call.record(&Measure::WriteThrottle(pause));
-        }
-        let (items, weight) = (mutations.items(), Mutations::weight);
-        let split = presplit(&self.cluster, &call, items, |item| &item.key, weight);
-        self.unless_rolled_back(split).await?;
-        let (began, ttl) = (io.now(), call_options.config.txn.lock_ttl);
-        let age = self
-            .cluster
-            .oracle
-            .txn_age(self.start_ts, self.began, began);
-        let limit = call_options.config.txn.max_age;
-        if age > limit {
-            return Err(Error::TransactionTooOld { age, limit });
-        }
+        let mut call = self.prepare(io, call_options, &mutations, delay).await?;
+        let (began, config) = (io.now(), &call_options.config.txn);
+        let oracle = &self.cluster.oracle;
+        check_age(oracle.txn_age(self.start_ts, self.began, began), config)?;
         let work = Flush {
             io,
-            pipeline: self,
-            mutations: &mutations,
-            primary: primary.clone(),
-            generation: match planted(Bug::RepeatGeneration) {
-                true => 1,
-                false => generation,
-            },
-            lock_ttl: ttl,
-            alone: is_first.then(|| {
-                (
-                    mutations.primary(),
-                    call_options.config.txn.commit_batch_bytes,
-                )
-            }),
-        };
-        let beats = Call::new(io, call_options, 0).in_background();
-        let policy = Policy {
-            batch_limit: call_options.config.txn.commit_batch_bytes,
-            concurrency: self.options.flush_concurrency,
-            // Readers can pass the other locks only once the primary is locked.
-            first: is_first.then(|| mutations.primary()),
-            continue_on_error: false,
-        };
-        let all = (0..mutations.len()).collect();
-        let mut flushing = pin!(fan_out(&self.cluster, &mut call, &work, all, policy));
-        let due = began + ttl / 2;
-        let mut lock = PrimaryLock {
-            key: primary,
+            cluster: &self.cluster,
+            resolver: &self.resolver,
+            progress: &self.progress,
+            config,
             start_ts: self.start_ts,
-            is_locked: false,
-            raises_min_commit_ts: true,
-            max_life: MAX_LIFE_PIPELINED,
-            margin: ttl / 2,
+            began: self.began,
+            assertion_level: self.assertion_level,
+            mutations: &mutations,
+            primary: PrimaryLock {
+                key: primary,
+                start_ts: self.start_ts,
+                is_locked: false,
+                raises_min_commit_ts: true,
+                max_life: MAX_LIFE_PIPELINED,
+                margin: config.lock_ttl / 2,
+            },
+            generation,
+            is_first,
         };
-        let flushed = match is_first {
-            true => {
-                let alive = keep_alive(&beats, &self.cluster, lock.clone(), due, || true);
-                match select(flushing.as_mut(), pin!(alive)).await {
-                    Either::Left((flushed, _)) => flushed,
-                    Either::Right(_) => flushing.await,
-                }
-            }
-            false => flushing.await,
-        };
-        flushed?;
+        let beats = Call::new(io, call_options, budget::UNLIMITED).in_background();
+        let (due, concurrency) = (began + config.lock_ttl / 2, self.options.flush_concurrency);
+        work.run(&mut call, concurrency, &beats, due).await?;
         let time = io.now() - began;
         beats.record(&Measure::Flush {
             keys: mutations.len() as u64,
@@ -379,21 +245,38 @@ impl Pipeline {
         let mut progress = self.progress.lock();
         progress.time.add(time);
         if is_first && progress.primary.is_some() && !progress.has_ended {
+            let (mut lock, cluster) = (work.primary, self.cluster.clone());
             lock.is_locked = true;
-            let cluster = self.cluster.clone();
-            progress.heartbeats = Some(Heartbeats::start(
-                io,
-                call_options.clone(),
-                cluster,
-                lock,
-                due,
-            ));
+            let heartbeats = Heartbeats::start(io, call_options.clone(), cluster, lock, due);
+            progress.heartbeats = Some(heartbeats);
         }
         Ok(())
     }
 
-    /// What this transaction has written to keys that its buffer does not know: `None` for nothing, empty for
-    /// a deletion. (client-go: `BufferBatchGetter`)
+    /// Waits for the write throttle and presplits the regions. Returns the call of the flush.
+    async fn prepare<'a>(
+        &self,
+        io: &'a Io<'_>,
+        call_options: &'a CallOptions,
+        mutations: &Mutations,
+        delay: Duration,
+    ) -> Result<Call<'a>> {
+        if !delay.is_zero() {
+            let end = io.sleep_until(io.now() + delay, Why::WriteThrottle);
+            unless_rolled_back(&self.progress, end).await?;
+        }
+        let call = Call::new(io, call_options, budget::PREWRITE_MS).in_background();
+        if !delay.is_zero() {
+            call.record(&Measure::WriteThrottle(delay));
+        }
+        let (items, weight) = (mutations.items(), Mutations::weight);
+        let split = presplit(&self.cluster, &call, items, |item| &item.key, weight);
+        unless_rolled_back(&self.progress, split).await?;
+        Ok(call)
+    }
+
+    /// Reads the transaction's own writes to keys that are not in its buffer: `None` for no write,
+    /// empty for a deletion. (client-go: `BufferBatchGetter`)
     pub(crate) async fn read(
         &self,
         io: &Io<'_>,
@@ -429,12 +312,12 @@ impl Pipeline {
         unknown.dedup();
         let flushed = self.read_flushed(io, call_options, &unknown).await?;
         if flushed.len() < unknown.len() {
-            // What is not found was never written, or others have removed its lock. The primary goes first.
+            // A missing key was never written, or others removed its lock, after the primary's.
             self.check_primary(io, call_options).await?;
         }
         for (key, found) in keys.iter().zip(&mut found) {
-            if let Ok(place) = flushed.binary_search_by(|(at, _)| at.cmp(key)) {
-                *found = Some(flushed[place].1.clone());
+            if let Ok(index) = flushed.binary_search_by(|(at, _)| at.cmp(key)) {
+                *found = Some(flushed[index].1.clone());
             }
         }
         Ok(found)
@@ -446,26 +329,16 @@ impl Pipeline {
             // A clone may have ended the transaction during the read.
             progress.check_open()?;
             // Heartbeats start once the primary is locked.
-            let primary = progress
-                .primary
-                .as_ref()
-                .filter(|_| progress.heartbeats.is_some());
-            primary.map(|primary| Key::from(primary.key.clone()))
+            match (&progress.primary, &progress.heartbeats) {
+                (Some(primary), Some(_)) => Key::from(primary.key.clone()),
+                _ => return Ok(()),
+            }
         };
-        let Some(primary) = primary else {
-            return Ok(());
-        };
-        match self
-            .read_flushed(io, call_options, &[primary])
-            .await?
-            .is_empty()
-        {
-            true => Err(lost_locks()),
-            false => Ok(()),
-        }
+        let found = self.read_flushed(io, call_options, &[primary]).await?;
+        found.first().map(drop).ok_or_else(lost_locks)
     }
 
-    /// What the locks of this transaction hold, sorted by key.
+    /// Reads the values in the transaction's locks, sorted by key.
     async fn read_flushed(
         &self,
         io: &Io<'_>,
@@ -484,7 +357,7 @@ impl Pipeline {
             items: keys,
             key: key_of,
             weight: |_: &Key| 1,
-            // Only leaders have the locks of a moment ago.
+            // Only leaders are certain to have the latest locks.
             options: SendOptions::new(Kind::Write),
             request: |keys: Vec<&Key>| kvrpcpb::BufferBatchGetRequest {
                 keys: to_bytes(keys),
@@ -512,8 +385,8 @@ impl Pipeline {
         Ok(found)
     }
 
-    /// Flushes what is left, and gives the locks to the commit, which ends them whatever its outcome is. `None`
-    /// if nothing was flushed: what there is to commit is in the buffer.
+    /// Flushes the remaining writes, and hands the locks to the commit, which releases them
+    /// whatever its outcome. `None` if nothing was flushed, so that all writes are in the buffer.
     ///
     /// # Errors
     ///
@@ -523,27 +396,26 @@ impl Pipeline {
         io: &Io<'_>,
         call_options: &Arc<CallOptions>,
     ) -> Result<Option<Flushed>> {
-        let waits = !planted(Bug::CommitBeforeFlush);
         loop {
-            let flush = {
+            let (flush, waits) = {
                 let mut progress = self.progress.lock();
                 progress.check_open()?;
                 if self.generation() == 0 {
                     progress.has_ended = true;
                     return Ok(None);
                 }
-                if progress.flushing.is_none() || !waits {
+                let mut flush = None;
+                if !progress.blocks_commit() {
                     let mut buffer = self.buffer.lock();
                     if buffer.is_empty() {
                         if self.cluster.background.is_closed() {
                             return Err(Error::Closed);
                         }
-                        return Ok(progress.hand_over(self));
+                        return Ok(self.hand_over(&mut progress));
                     }
-                    Some(self.begin_flush(&mut progress, &mut buffer)?)
-                } else {
-                    None
+                    flush = Some(self.begin_flush(&mut progress, &mut buffer)?);
                 }
+                (flush, progress.blocks_commit())
             };
             if let Some(flush) = flush {
                 flush.spawn(io, call_options.clone());
@@ -554,22 +426,20 @@ impl Pipeline {
         }
     }
 
-    /// Ends the transaction. What is returned removes its locks, once the running flush has ended. `None`:
-    /// there are none, or it has ended already.
+    /// Ends the transaction. Returns a task that removes its locks after the running flush, or
+    /// `None` if there are no locks or it has ended already.
     pub(crate) fn roll_back(
         self: &Arc<Self>,
         call_options: Arc<CallOptions>,
     ) -> Option<impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<>> {
         {
             let mut progress = self.progress.lock();
-            // After a failed flush the removal has begun by itself, and is only waited for.
+            // After a failed flush the removal has begun already, and is only awaited.
             let has_ended = std::mem::replace(&mut progress.has_ended, true);
             if (has_ended && progress.failure.is_none()) || self.generation() == 0 {
                 return None;
             }
-            // Nobody has to wait for the locks any more, and the flush for nobody.
-            progress.heartbeats = None;
-            progress.waits.drain(..).for_each(|wait| wait.abort());
+            progress.stop();
         }
         self.abandoned.set();
         let (pipeline, running) = (self.clone(), self.cluster.background.enter());
@@ -580,7 +450,8 @@ impl Pipeline {
                 turn.wait().await;
                 let (flushed, has_failed) = {
                     let mut progress = pipeline.progress.lock();
-                    (progress.hand_over(&pipeline), progress.failure.is_some())
+                    let flushed = pipeline.hand_over(&mut progress);
+                    (flushed, progress.failure.is_some())
                 };
                 let Some(Flushed { primary, locks }) = flushed else {
                     return;
@@ -601,8 +472,8 @@ impl Pipeline {
         })
     }
 
-    /// Writes a rollback record, whether the primary is locked or not. Requests of a failed flush may still be
-    /// under way: they can't lock the primary then, so others need not wait for the locks that they leave.
+    /// Writes a rollback record, whether the primary is locked or not. Requests of a failed flush
+    /// that are still in flight then cannot lock it, so others need not wait for their locks.
     async fn roll_back_primary(&self, io: &Io<'_>, call_options: &CallOptions, primary: Bytes) {
         let mut call = Call::new(io, call_options, budget::CLEANUP_MS).in_background();
         let request = |_: &CachedRegion| kvrpcpb::BatchRollbackRequest {
@@ -612,51 +483,37 @@ impl Pipeline {
         };
         let (key, options) = (Key::from(primary.clone()), SendOptions::new(Kind::Write));
         // If this rollback fails, a late lock expires by its TTL.
-        let _ = send_to(
-            &self.cluster,
-            &mut call,
-            LookupKey::At(&key),
-            &options,
-            request,
-        )
-        .await;
+        let key = LookupKey::At(&key);
+        let _ = send_to(&self.cluster, &mut call, key, &options, request).await;
     }
-}
 
-impl FlushProgress {
-    fn hand_over(&mut self, pipeline: &Pipeline) -> Option<Flushed> {
-        self.has_ended = true;
-        self.heartbeats = None;
-        let (primary, range) = (self.primary.take()?, self.range.take()?);
+    fn hand_over(&self, progress: &mut FlushProgress) -> Option<Flushed> {
+        progress.has_ended = true;
+        progress.heartbeats = None;
+        let (primary, range) = (progress.primary.take()?, progress.range.take()?);
         let locks = FlushedLocks {
-            start_ts: pipeline.start_ts,
+            start_ts: self.start_ts,
             range,
-            concurrency: pipeline.options.resolve_concurrency,
+            concurrency: self.options.resolve_concurrency,
         };
         Some(Flushed { primary, locks })
     }
 }
 
-fn lost_locks() -> Error {
-    Error::Restart {
-        message: "the transaction has lost its locks, which had expired".into(),
-    }
-}
-
-/// A lock would replace what was flushed for the key before, and TiKV panics when it is read back.
+/// A lock would replace the key's flushed write, and TiKV panics when it is read back.
 pub(crate) const LOCKS_IN_PIPELINE: &str =
     "a pipelined transaction locks the keys that it writes, and cannot lock others";
 
-/// How many keys one request reads.
+/// The maximum number of keys that one request reads.
 const BATCH_SIZE: usize = 5120;
 
-/// A flush that has begun. Its end is noted also if the driver drops it.
+/// A flush that has begun. Its end is recorded even if the driver drops it.
 struct RunningFlush {
     pipeline: Arc<Pipeline>,
     generation: u64,
     writes: Arc<MemBuffer>,
     result: Result<()>,
-    // Dropped after the end was noted.
+    // Dropped after the end is recorded.
     _turn: Turn,
     _running: BackgroundTask,
     _queued: Counted,
@@ -673,7 +530,7 @@ impl RunningFlush {
                 let flushed = unattended::limit_after(&io, &pipeline.cluster, abandoned, flush);
                 flushed.await.and_then(|flushed| flushed)
             };
-            // The application may be busy elsewhere, while others wait for locks that can't be committed.
+            // Roll back at once: the application may be busy while others wait for the locks.
             let removal = this.result.as_ref().err().and_then(|error| {
                 pipeline.progress.lock().fail(error.clone());
                 pipeline.roll_back(call_options)

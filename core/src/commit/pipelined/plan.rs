@@ -1,15 +1,15 @@
-//! When the buffer of a pipelined transaction is flushed, and how fast.
+//! The conditions for a flush of a pipelined transaction, and its write throttle.
 
 use std::time::Duration;
 
 use crate::base::config::TxnConfig;
 
-/// How a pipelined transaction writes to TiKV.
+/// The options of a pipelined transaction.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct PipelineOptions {
-    /// How many requests of one flush may be under way at once.
+    /// The maximum number of requests in flight for one flush.
     pub(crate) flush_concurrency: usize,
-    /// How many regions are asked at once to commit or remove the locks.
+    /// The maximum number of regions whose locks are committed or removed concurrently.
     pub(crate) resolve_concurrency: usize,
     /// The share of time in which nothing is flushed.
     pub(crate) write_throttle: f64,
@@ -25,18 +25,18 @@ impl Default for PipelineOptions {
     }
 }
 
-/// What follows after a write.
+/// The action before the next write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// More can be written.
     Write,
     /// The buffer is to be flushed.
     Flush,
-    /// It is to be flushed as soon as the flush that is running has ended.
+    /// The buffer is to be flushed as soon as the running flush has ended.
     Wait,
 }
 
-/// What follows once the buffer has so many keys and bytes. (client-go: `PipelinedMemDB.needFlush`)
+/// The action for a buffer of this size. (client-go: `PipelinedMemDB.needFlush`)
 pub(super) fn next(config: &TxnConfig, keys: usize, bytes: usize, is_flushing: bool) -> Next {
     let is_full = bytes >= config.flush_max_bytes;
     let is_worth_it = bytes >= config.flush_min_bytes && keys >= config.flush_min_keys;
@@ -47,11 +47,11 @@ pub(super) fn next(config: &TxnConfig, keys: usize, bytes: usize, is_flushing: b
     }
 }
 
-/// How long the flushes of a transaction take.
+/// The moving average of a transaction's flush times.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FlushTime(Option<Duration>);
 
-/// How much the latest flush counts (client-go: `ewma.NewMovingAverage(10)`).
+/// The weight of the latest flush (client-go: `ewma.NewMovingAverage(10)`).
 const LATEST_WEIGHT: f64 = 2.0 / 11.0;
 
 impl FlushTime {
@@ -62,8 +62,8 @@ impl FlushTime {
         });
     }
 
-    /// The pause before the next flush, if nothing is to be written for this share of the time.
-    pub(super) fn pause(self, write_throttle: f64) -> Duration {
+    /// The delay before the next flush, so that nothing is written for this share of the time.
+    pub(super) fn delay(self, write_throttle: f64) -> Duration {
         let mean = self.0.unwrap_or_default();
         mean.mul_f64(write_throttle / (1.0 - write_throttle))
     }
@@ -94,12 +94,12 @@ mod tests {
     #[test]
     fn flushes_pause_for_a_share_of_the_time() {
         let mut time = FlushTime::default();
-        assert_eq!(time.pause(0.5), Duration::ZERO);
+        assert_eq!(time.delay(0.5), Duration::ZERO);
         time.add(Duration::from_millis(110));
-        assert_eq!(time.pause(0.0), Duration::ZERO);
-        assert_eq!(time.pause(0.5), Duration::from_millis(110));
-        assert_eq!(time.pause(0.9).as_millis(), 990);
+        assert_eq!(time.delay(0.0), Duration::ZERO);
+        assert_eq!(time.delay(0.5), Duration::from_millis(110));
+        assert_eq!(time.delay(0.9).as_millis(), 990);
         time.add(Duration::ZERO);
-        assert_eq!(time.pause(0.5).as_millis(), 90);
+        assert_eq!(time.delay(0.5).as_millis(), 90);
     }
 }
