@@ -16,10 +16,10 @@ use crate::base::config::ProtocolConfig;
 use crate::base::error::refusal::refused;
 use crate::base::error::{Error, Result, Undetermined};
 use crate::base::key::{Key, KeyRange, KvPair, Value};
-use crate::base::sync::Mutex;
+use crate::base::sync::{Counted, Mutex};
 use crate::base::time::Timestamp;
 use crate::call::Call;
-use crate::cluster::{Cluster, Counted, LookupKey};
+use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
     BatchWork, CheckedStore, Failed, KeyWork, Kind, Need, Page, Policy, ScanCursor, SendOptions,
     fan_out, index_of, key_of, require, response_to, send_to, to_bytes,
@@ -322,7 +322,7 @@ impl Raw<'_> {
                 cf: self.cf(),
                 ..Default::default()
             },
-            on_answer: |_, response: kvrpcpb::RawBatchGetResponse| {
+            on_response: |_, response: kvrpcpb::RawBatchGetResponse| {
                 let (mut found, mut next) = (found.lock(), 0);
                 for pair in response.pairs {
                     if let Some(error) = pair.error {
@@ -358,7 +358,7 @@ impl Raw<'_> {
                 for_cas: self.options.atomic,
                 ..Default::default()
             },
-            on_answer: |_, response: kvrpcpb::RawBatchPutResponse| refused(&response.error),
+            on_response: |_, response: kvrpcpb::RawBatchPutResponse| refused(&response.error),
         };
         let _queued = self.admit(pairs.iter().map(work.weight).sum())?;
         let done = self.in_batches(call, &work, pairs.len(), BATCH_BYTES).await;
@@ -382,7 +382,7 @@ impl Raw<'_> {
                 for_cas: self.options.atomic,
                 ..Default::default()
             },
-            on_answer: |_, response: kvrpcpb::RawBatchDeleteResponse| refused(&response.error),
+            on_response: |_, response: kvrpcpb::RawBatchDeleteResponse| refused(&response.error),
         };
         let _queued = self.admit(keys.iter().map(|key| key.len()).sum())?;
         let done = self.in_batches(call, &work, keys.len(), BATCH_KEYS).await;
@@ -417,7 +417,7 @@ impl Raw<'_> {
         if self.cluster.background.is_closed() {
             return Err(Error::Closed);
         }
-        let Some(lookup) = cursor.place() else {
+        let Some(lookup) = cursor.lookup_key() else {
             return Ok(Page::owned(Vec::new()));
         };
         let limit = limit.min(PAGE_MAX);

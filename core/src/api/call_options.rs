@@ -75,10 +75,9 @@ macro_rules! call_options {
             #[doc = concat!(" Returns a clone with", $first)]
             $(#[$rest])*
             pub fn $with(&self, $arg: $type) -> Self {
-                let mut changed = self.clone();
-                let $call_options = std::sync::Arc::make_mut(&mut changed.call_options);
-                $change;
-                changed
+                self.with(|$call_options| {
+                    $change;
+                })
             }
         )*}
     };
@@ -107,7 +106,7 @@ macro_rules! call_options {
             #[doc = concat!(" Sets", $first)]
             $(#[$rest])*
             pub fn $bare(mut self, $arg: $type) -> Self {
-                let $call_options = std::sync::Arc::make_mut(&mut self.sender.regions.call_options);
+                let $call_options = self.sender.handle.options_mut();
                 $change;
                 self
             }

@@ -19,19 +19,20 @@ use crate::base::time::Instant;
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::{Call, CallOptions, Observers};
 use crate::cluster::Cluster;
+use crate::dispatch::Handle;
 use crate::driver::Driver;
 use crate::driver::io::Io;
 use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
 use crate::routing::store::{Engine, Liveness};
-use crate::task::singleflight::until;
+use crate::task::wait::until;
 
 /// Connects to PD, enters the keyspace, and starts refreshing the list of stores.
 pub(super) fn connect(
-    driver: &Arc<dyn Driver>,
+    driver: Arc<dyn Driver>,
     pd: Endpoints,
     mode: KeyMode,
     mut config: ProtocolConfig,
-) -> BoxFuture<'_, Result<Arc<Cluster>>> {
+) -> BoxFuture<'static, Result<Handle>> {
     boxed(async move {
         let tls = pd.tls;
         let (urls, keyspace) = pd.parse()?;
@@ -43,7 +44,7 @@ pub(super) fn connect(
         }
         let mut call_options = Arc::new(call_options);
         let pd = Arc::new(PdClient::new(urls, tls, mode, call_options.clone())?);
-        let io = Io::new(driver, "connect");
+        let io = Io::new(&driver, "connect");
         let until = io.now() + call_options.config.connect_timeout;
         let found = boxed(find_leader(&io, &pd, &call_options, until)).await;
         found.map_err(|error| with_tls_hint(error, tls))?;
@@ -62,7 +63,11 @@ pub(super) fn connect(
             }
         };
         cluster.stores.keep_current(&io, &cluster.background, sweep);
-        Ok(cluster)
+        Ok(Handle {
+            driver: driver.clone(),
+            call_options: cluster.call_options.clone(),
+            cluster,
+        })
     })
 }
 
@@ -130,7 +135,7 @@ async fn find_leader(
             Err(Error::Closed) => return Err(Error::Closed),
             // The error names the endpoints: a wrong address is the likely cause.
             Err(_) => {
-                let cause = last.unwrap_or_else(|| pd.no_answer().at(None));
+                let cause = last.unwrap_or_else(|| pd.timeout_error().at(None));
                 return Err(call.deadline_exceeded(Why::Connect, Some(cause)));
             }
         }
@@ -158,7 +163,14 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
 }
 
 /// Waits until PD returns timestamps and every store that sends heartbeats to PD responds.
-pub(super) async fn ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant) -> Result<()> {
+pub(super) fn ready(handle: &Handle, timeout: Duration) -> BoxFuture<'_, Result<()>> {
+    boxed(async move {
+        let io = Io::new(&handle.driver, "ready");
+        probe_until_ready(&io, &handle.cluster, io.now() + timeout).await
+    })
+}
+
+async fn probe_until_ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant) -> Result<()> {
     let mut call =
         Call::new(io, &cluster.call_options, budget::UNLIMITED).with_deadline(Some(deadline));
     loop {
@@ -173,7 +185,7 @@ pub(super) async fn ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant
             .collect();
         let probes = stores.iter().map(|store| {
             let probed = call.wait(Why::Readiness, cluster.stores.probe(io, store));
-            probed.map_err(|error| error.or_last(|| store.no_answer()))
+            probed.map_err(|error| error.or_last(|| store.timeout_error()))
         });
         let found: Vec<Liveness> = try_join_all(probes).await?;
         let unreachable = found.iter().position(|found| *found != Liveness::Reachable);
@@ -203,16 +215,13 @@ fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
 const DISCONNECTED_NANOS: i64 = 20_000_000_000;
 
 /// Rejects new calls, and waits up to `grace` for background tasks.
-pub(super) fn close<'a>(
-    io: &'a Io<'_>,
-    cluster: &'a Arc<Cluster>,
-    grace: Duration,
-) -> BoxFuture<'a, Closed> {
+pub(super) fn close(handle: &Handle, grace: Duration) -> BoxFuture<'_, Closed> {
     boxed(async move {
+        let (io, cluster) = (Io::new(&handle.driver, "close"), &handle.cluster);
         cluster.background.close();
         let deadline = Some(io.now() + grace);
         let idle = cluster.background.idle();
-        let _ = until(io, deadline, Why::CloseGrace, idle).await;
+        let _ = until(&io, deadline, Why::CloseGrace, idle).await;
         Closed {
             left: cluster.background.unfinished(),
         }

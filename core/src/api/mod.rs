@@ -9,14 +9,14 @@
 //! | a read option (replicas, isolation) | `read/options.rs` |
 //! | a transaction option (mode, commit protocol, hooks) | `transaction/options.rs` |
 //! | a call option of every type (priority, resource group) | `call_options.rs` |
-//! | an admin call (regions, locks, timestamps, PD) | `admin/`, with its context in `handle.rs` |
+//! | an admin call (regions, locks, timestamps, PD) | `admin/`, on a `dispatch::Handle` |
 //! | a get or a scan | `read/` |
 //! | a call of a transaction | `transaction/` |
 //! | the retry loop of transactions | `transact/`, `call_errors.rs` |
 //! | the start of a transaction or a snapshot | `transaction_client.rs`, `shared.rs` |
 //! | a raw call | `raw_client.rs`, with its request in `crate::raw` |
-//! | arbitrary requests to TiKV | `send/` |
-//! | garbage collection | `gc/` |
+//! | arbitrary requests to TiKV | `send.rs`, sent by `txn::send` |
+//! | garbage collection | `gc/`, with its protocol in `txn::gc` |
 //! | connecting, readiness, closing | `connect.rs`, `endpoints/` |
 //! | timers and tasks for applications | `runtime.rs` |
 //! | the cost limits of a get | `hot_path_tests.rs` |
@@ -47,22 +47,26 @@ pub use admin::locks::{
 };
 pub use admin::oracle::Oracle;
 pub use admin::pd::{Burstable, KeyspaceInfo, Pd, ResourceGroup};
-pub use admin::range_task::{Progress, RangeTask};
+pub use admin::range_task::RangeTask;
 pub use admin::regions::{Peer, Region, RegionEpoch, Regions, Store};
 pub use admin::split::Split;
 pub use endpoints::Endpoints;
-pub use gc::{Barrier, Gc, GcReport, GcRun, GcWorker};
+pub use gc::{Barrier, Gc, GcRun, GcWorker};
 pub use raw_client::RawClient;
 pub use read::scan::Scan;
 pub use read::snapshot::Snapshot;
 pub use runtime::{JoinHandle, Runtime};
-pub use send::{Replies, Reply, Request};
+pub use send::{Replies, Request};
 pub use transaction::lock_keys::{LockKeys, LockedKeys};
 pub use transaction::scan_for_update::ScanForUpdate;
 pub use transaction::{
     AssertionLevel, DiskFullPolicy, FairLocking, Mode, Savepoint, Transaction, TransactionOptions,
 };
 pub use transaction_client::TransactionClient;
+
+pub use crate::dispatch::Progress;
+pub use crate::txn::gc::GcReport;
+pub use crate::txn::send::Reply;
 
 /// The result of closing a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -23,13 +23,13 @@ use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange, Value};
 use crate::base::keyspace::KeyMode;
 use crate::call::{Call, CallOptions};
-use crate::cluster::Cluster;
+use crate::dispatch::Handle;
 use crate::driver::Driver;
 use crate::driver::io::Io;
 use crate::raw::{
     Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, split_delete_range, whole_seconds,
 };
-use crate::txn::resolver::LockResolver;
+use crate::txn::snapshot::ReadServices;
 use crate::wire::command::TikvRequest;
 
 /// A client for TiKV's raw key-value API (client-go: `rawkv.Client`).
@@ -59,10 +59,8 @@ use crate::wire::command::TikvRequest;
 /// ```
 #[derive(Clone)]
 pub struct RawClient {
-    driver: Arc<dyn Driver>,
-    cluster: Arc<Cluster>,
+    handle: Handle,
     options: RawOptions,
-    call_options: Arc<CallOptions>,
 }
 
 impl RawClient {
@@ -92,13 +90,9 @@ impl RawClient {
         pd: impl Into<Endpoints>,
         config: ProtocolConfig,
     ) -> Result<Self> {
-        let cluster = connect(&driver, pd.into(), KeyMode::Raw, config).await?;
-        Ok(RawClient {
-            driver,
-            call_options: cluster.call_options.clone(),
-            cluster,
-            options: RawOptions::default(),
-        })
+        let handle = connect(driver, pd.into(), KeyMode::Raw, config).await?;
+        let options = RawOptions::default();
+        Ok(RawClient { handle, options })
     }
 
     /// Returns a client that uses this column family. TiKV supports them only with API version 1.
@@ -124,19 +118,23 @@ impl RawClient {
 
     /// Returns a client whose calls fail if they take longer than `timeout`.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
+        self.with(|call_options| call_options.timeout = Some(timeout))
+    }
+
+    fn with(&self, change: impl FnOnce(&mut CallOptions)) -> Self {
         let mut client = self.clone();
-        Arc::make_mut(&mut client.call_options).timeout = Some(timeout);
+        change(client.handle.options_mut());
         client
     }
 
     /// Returns the driver's timers, tasks and clock, for code that also runs under simulation.
     pub fn runtime(&self) -> Runtime {
-        Runtime::new(self.driver.clone())
+        Runtime::new(self.handle.driver.clone())
     }
 
     /// Returns the driver. Clients that connect on it share the connections of this one.
     pub fn driver(&self) -> Arc<dyn Driver> {
-        self.driver.clone()
+        self.handle.driver.clone()
     }
 
     /// Reads the value of a key. Returns `None` if the key does not exist; a key with an empty
@@ -527,22 +525,26 @@ impl RawClient {
     /// ```
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         let source = ScanSource::Raw {
-            cluster: self.cluster.clone(),
+            cluster: self.handle.cluster.clone(),
             options: self.options,
         };
-        let call_options = self.call_options.clone();
-        Scan::new(self.driver.clone(), source, range.into(), call_options)
+        let call_options = self.handle.call_options.clone();
+        Scan::new(
+            self.handle.driver.clone(),
+            source,
+            range.into(),
+            call_options,
+        )
     }
 
     /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
-        let (driver, cluster) = (self.driver.clone(), self.cluster.clone());
-        Regions::new(driver, cluster, self.call_options.clone())
+        Regions::new(self.handle.clone())
     }
 
     /// Returns the API of PD, which manages the cluster.
     pub fn pd(&self) -> Pd {
-        Pd::new(self.regions())
+        Pd::new(self.handle.clone())
     }
 
     /// Prepares an arbitrary request to TiKV, such as a
@@ -561,8 +563,8 @@ impl RawClient {
     /// # }
     /// ```
     pub fn send<M: TikvRequest>(&self, message: M) -> Request<M> {
-        let resolver = LockResolver::new(self.cluster.clone());
-        Request::new(self.regions(), Arc::new(resolver), Arc::default(), message)
+        let services = ReadServices::new(self.handle.cluster.clone());
+        Request::new(self.handle.clone(), Arc::new(services), message)
     }
 
     /// Waits until PD returns timestamps and every TiKV store that sends heartbeats to PD responds.
@@ -576,7 +578,7 @@ impl RawClient {
     ///
     /// Safe at any time: the call changes no data.
     pub async fn ready(&self, timeout: Duration) -> Result<()> {
-        self.until_ready(timeout).await
+        ready(&self.handle, timeout).await
     }
 
     /// Closes this client and all its clones: later calls fail with [`Error::Closed`]. Waits up to
@@ -587,7 +589,7 @@ impl RawClient {
     /// The first poll closes the client. Background work continues until the last client is
     /// dropped.
     pub async fn close(self, grace: Duration) -> Closed {
-        close(&Io::new(&self.driver, "close"), &self.cluster, grace).await
+        close(&self.handle, grace).await
     }
 }
 
@@ -597,17 +599,15 @@ call_options!(clone RawClient);
 impl RawClient {
     fn begin(&self, label: &'static str) -> Result<(Io<'_>, Raw<'_>)> {
         let raw = Raw {
-            cluster: &self.cluster,
+            cluster: &self.handle.cluster,
             options: &self.options,
         };
-        match self.cluster.background.is_closed() {
-            true => Err(Error::Closed),
-            false => Ok((Io::new(&self.driver, label), raw)),
-        }
+        self.handle.check_open()?;
+        Ok((Io::new(&self.handle.driver, label), raw))
     }
 
     fn call<'a>(&'a self, io: &'a Io<'a>) -> Call<'a> {
-        Call::new(io, &self.call_options, budget::RAW_MS)
+        Call::new(io, &self.handle.call_options, budget::RAW_MS)
     }
 
     fn get_key(&self, key: Key) -> BoxFuture<'_, Result<Option<Bytes>>> {
@@ -678,7 +678,7 @@ impl RawClient {
 
     fn delete_all(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
-            let (range, last) = split_delete_range(&self.call_options.config, range)?;
+            let (range, last) = split_delete_range(&self.handle.call_options.config, range)?;
             let mut client = self.with_one_deadline();
             client.options.atomic = false;
             let request = kvrpcpb::RawDeleteRangeRequest {
@@ -719,10 +719,8 @@ impl RawClient {
 
     /// Returns a client whose calls share one timeout, which begins now.
     fn with_one_deadline(&self) -> Self {
-        let mut client = self.clone();
-        Arc::make_mut(&mut client.call_options).until =
-            self.call_options.deadline(self.driver.now());
-        client
+        let until = self.handle.call_options.deadline(self.handle.driver.now());
+        self.with(|call_options| call_options.until = until)
     }
 
     /// Sends a request to each region of a range.
@@ -733,21 +731,14 @@ impl RawClient {
         range: KeyRange,
     ) -> Replies<M::Response> {
         let request = self.send(message).of_call(call).over([range]);
-        let concurrency = self.call_options.config.requests.raw_concurrency;
+        let concurrency = self.handle.call_options.config.requests.raw_concurrency;
         request.concurrency(concurrency).stream()
-    }
-
-    fn until_ready(&self, timeout: Duration) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            let io = Io::new(&self.driver, "ready");
-            ready(&io, &self.cluster, io.now() + timeout).await
-        })
     }
 }
 
 impl fmt::Debug for RawClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let cluster = self.cluster.pd.cluster_id();
+        let cluster = self.handle.cluster.pd.cluster_id();
         f.debug_struct("RawClient")
             .field("cluster_id", &cluster)
             .finish_non_exhaustive()

@@ -17,7 +17,7 @@ use crate::base::time::Instant;
 use crate::base::wait_reason::Why;
 use crate::driver::contract::Driver;
 use crate::driver::io::Io;
-use crate::task::shared_load::AbortOnDrop;
+use crate::task::wait::AbortOnDrop;
 
 /// Timers, tasks and a clock: tokio's in production, virtual ones under simulation. Cheap to clone.
 ///

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::gc::Barriers;
 use crate::base::time::Timestamp;
 use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
 use crate::task::key_queue::KeyQueues;
+use crate::txn::gc::barriers::Barriers;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
@@ -16,28 +16,24 @@ pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
     pub(super) resolver: Arc<LockResolver>,
     pub(super) safe_point: Arc<SafePoint>,
-    read_services: Arc<ReadServices>,
+    pub(super) read_services: Arc<ReadServices>,
     pub(super) key_queues: Arc<KeyQueues>,
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
-    pub(super) barriers: Barriers,
+    pub(super) barriers: Arc<Barriers>,
 }
 
 impl Shared {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         let latches = cluster.call_options.config.txn.local_latches;
-        let read_services = Arc::new(ReadServices {
-            cluster: cluster.clone(),
-            resolver: Arc::new(LockResolver::new(cluster.clone())),
-            safe_point: Arc::default(),
-        });
+        let read_services = Arc::new(ReadServices::new(cluster.clone()));
         Shared {
             resolver: read_services.resolver.clone(),
             safe_point: read_services.safe_point.clone(),
             read_services,
             key_queues: Arc::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
-            barriers: Barriers::default(),
+            barriers: Arc::default(),
             cluster,
         }
     }

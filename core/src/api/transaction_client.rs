@@ -11,7 +11,6 @@ use super::admin::oracle::Oracle;
 use super::admin::pd::Pd;
 use super::admin::regions::Regions;
 use super::connect::{close, connect, ready};
-use super::gc::Gc;
 use super::read::snapshot::Snapshot;
 use super::runtime::Runtime;
 use super::send::Request;
@@ -21,15 +20,14 @@ use super::{Closed, Endpoints};
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::config::ProtocolConfig;
-use crate::base::error::{Error, Feature, Result};
+use crate::base::error::{Feature, Result};
 use crate::base::keyspace::KeyMode;
-use crate::base::random::Random;
 use crate::base::time::{Instant, Timestamp};
-use crate::call::{Call, CallOptions};
-use crate::cluster::TimestampSource;
+use crate::call::CallOptions;
+use crate::dispatch::Handle;
 use crate::driver::Driver;
 use crate::driver::io::Io;
-use crate::plant;
+use crate::txn::timestamps::{before, new_timestamp};
 use crate::wire::command::TikvRequest;
 
 /// A client for TiKV's transactional API (client-go: `txnkv.Client`, `KVStore`).
@@ -56,9 +54,8 @@ use crate::wire::command::TikvRequest;
 /// ```
 #[derive(Clone)]
 pub struct TransactionClient {
-    driver: Arc<dyn Driver>,
+    pub(super) handle: Handle,
     shared: Arc<Shared>,
-    pub(super) call_options: Arc<CallOptions>,
 }
 
 impl TransactionClient {
@@ -88,55 +85,45 @@ impl TransactionClient {
         pd: impl Into<Endpoints>,
         config: ProtocolConfig,
     ) -> Result<Self> {
-        let cluster = connect(&driver, pd.into(), KeyMode::Txn, config).await?;
-        Ok(TransactionClient {
-            driver,
-            call_options: cluster.call_options.clone(),
-            shared: Arc::new(Shared::new(cluster)),
-        })
+        let handle = connect(driver, pd.into(), KeyMode::Txn, config).await?;
+        let shared = Arc::new(Shared::new(handle.cluster.clone()));
+        Ok(TransactionClient { handle, shared })
     }
 
     /// Returns a client whose calls fail if they take longer than `timeout`. For
     /// [`transact`](Self::transact) the timeout covers all attempts together. If it expires during
     /// a commit that may have taken effect, the call fails as
-    /// [undetermined](Error::is_undetermined) and the commit continues in the background.
+    /// [undetermined](crate::Error::is_undetermined) and the commit continues in the background.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
+        self.with(|call_options| call_options.timeout = Some(timeout))
+    }
+
+    fn with(&self, change: impl FnOnce(&mut CallOptions)) -> Self {
         let mut client = self.clone();
-        Arc::make_mut(&mut client.call_options).timeout = Some(timeout);
+        change(client.handle.options_mut());
         client
     }
 
     /// Returns the driver's timers, tasks and clock, for code that also runs under simulation.
     pub fn runtime(&self) -> Runtime {
-        Runtime::new(self.driver.clone())
+        Runtime::new(self.handle.driver.clone())
     }
 
     /// Returns the driver. Clients that connect on it share the connections of this one.
     pub fn driver(&self) -> Arc<dyn Driver> {
-        self.driver.clone()
+        self.handle.driver.clone()
     }
 
     pub(super) fn io(&self, label: &'static str) -> Io<'_> {
-        Io::new(&self.driver, label)
+        Io::new(&self.handle.driver, label)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.call_options.deadline(self.driver.now())
-    }
-
-    pub(super) fn random(&self) -> &Random {
-        self.call_options.random()
+        self.handle.call_options.deadline(self.handle.driver.now())
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
         &self.shared
-    }
-
-    fn check_open(&self) -> Result<()> {
-        match self.shared.cluster.background.is_closed() {
-            true => Err(Error::Closed),
-            false => Ok(()),
-        }
     }
 
     /// Begins an optimistic transaction.
@@ -194,33 +181,33 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// PD returned no timestamp in time, or the client is closed. [`Error::InvalidArgument`]: an
+    /// PD returned no timestamp in time, or the client is closed. [`Error::InvalidArgument`](crate::Error::InvalidArgument): an
     /// option has no effect in this transaction mode, or the start timestamp is zero or in the
-    /// future. [`Error::Unsupported`]: the transaction is pipelined, and a store is too old to
+    /// future. [`Error::Unsupported`](crate::Error::Unsupported): the transaction is pipelined, and a store is too old to
     /// support that.
     ///
     /// # Dropping the future
     ///
     /// No transaction begins.
     pub async fn begin_with(&self, options: TransactionOptions) -> Result<Transaction> {
-        self.check_open()?;
+        self.handle.check_open()?;
         options.check()?;
         let start_ts = match options.start_ts {
             given if options.mode == Mode::Pipelined => self.start_of_pipelined(given).await?,
             Some(start_ts) => start_ts,
             None => self.current_timestamp().await?,
         };
-        let oracle = &self.shared.cluster.oracle;
+        let oracle = &self.handle.cluster.oracle;
         // A lock with a timestamp in the future can crash TiKV.
         let only_reads = options.mode == Mode::Optimistic && start_ts == Timestamp::MAX;
         if !only_reads && !oracle.has_reached(start_ts) {
-            let io = self.io("begin");
-            let mut call = Call::new(&io, &self.call_options, budget::TSO_MS);
+            let scope = self.handle.scope(self.io("begin"));
+            let mut call = scope.call(budget::TSO_MS);
             boxed(oracle.check_reached(&mut call, start_ts)).await?;
         }
-        let mut call_options = self.call_options.clone();
+        let mut call_options = self.handle.call_options.clone();
         options.set_context(&mut call_options);
-        let (driver, shared) = (self.driver.clone(), self.shared.clone());
+        let (driver, shared) = (self.handle.driver.clone(), self.shared.clone());
         Ok(Transaction::new(
             driver,
             shared,
@@ -233,8 +220,8 @@ impl TransactionClient {
     /// Checks that all stores support pipelined transactions, and returns the start timestamp.
     fn start_of_pipelined(&self, given: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
-            let (io, cluster) = (self.io("begin"), &self.shared.cluster);
-            let mut call = Call::new(&io, &self.call_options, budget::TSO_MS);
+            let (scope, cluster) = (self.handle.begin("begin")?, &self.handle.cluster);
+            let mut call = scope.call(budget::TSO_MS);
             cluster
                 .stores
                 .require(&call, Feature::PipelinedTransactions)
@@ -263,7 +250,7 @@ impl TransactionClient {
     /// Returns a snapshot of the data at `version`.
     ///
     /// [`Timestamp::MAX`] reads the newest value of each key separately. Reads at any other
-    /// timestamp that PD's clock has not reached are [invalid](Error::InvalidArgument), because
+    /// timestamp that PD's clock has not reached are [invalid](crate::Error::InvalidArgument), because
     /// they would not be repeatable.
     ///
     /// ```
@@ -278,7 +265,11 @@ impl TransactionClient {
     /// ```
     pub fn snapshot_at(&self, version: Timestamp) -> Snapshot {
         let reads = Arc::new(self.shared.reads(version));
-        Snapshot::new(self.driver.clone(), reads, self.call_options.clone())
+        Snapshot::new(
+            self.handle.driver.clone(),
+            reads,
+            self.handle.call_options.clone(),
+        )
     }
 
     /// Returns a snapshot of the data as it was `age` ago, for stale reads: any replica that has
@@ -315,7 +306,6 @@ impl TransactionClient {
     ///
     /// Safe at any time: the call changes no data.
     pub async fn stale_snapshot(&self, age: Duration) -> Result<Snapshot> {
-        self.check_open()?;
         let version = self.timestamp_of_past(age).await?;
         Ok(self.snapshot_at(version).with_stale_read(true))
     }
@@ -330,36 +320,33 @@ impl TransactionClient {
     ///
     /// Safe at any time: the call changes no data.
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
-        self.check_open()?;
-        let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
-        let mut call = Call::new(&io, &self.call_options, budget::TSO_MS);
+        let (scope, oracle) = (self.handle.begin("timestamp")?, &self.handle.cluster.oracle);
+        let mut call = scope.call(budget::TSO_MS);
         new_timestamp(oracle, &mut call).await
     }
 
     /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
-        let cluster = self.shared.cluster.clone();
-        Regions::new(self.driver.clone(), cluster, self.call_options.clone())
+        Regions::new(self.handle())
+    }
+
+    pub(super) fn handle(&self) -> Handle {
+        self.handle.clone()
     }
 
     /// Returns the timestamp oracle, for low-resolution, safe and external timestamps.
     pub fn oracle(&self) -> Oracle {
-        Oracle::new(self.regions())
+        Oracle::new(self.handle())
     }
 
     /// Returns the API of PD, which manages the cluster.
     pub fn pd(&self) -> Pd {
-        Pd::new(self.regions())
+        Pd::new(self.handle())
     }
 
     /// Returns the API that scans and resolves the locks in the cluster.
     pub fn locks(&self) -> Locks {
-        Locks::new(self.regions(), self.shared.resolver.clone())
-    }
-
-    /// Garbage collection: the removal of old versions.
-    pub fn gc(&self) -> Gc {
-        Gc::new(self)
+        Locks::new(self.handle(), self.shared.read_services.clone())
     }
 
     /// Prepares an arbitrary request to TiKV or TiFlash, such as a coprocessor request. See
@@ -378,13 +365,7 @@ impl TransactionClient {
     /// # }
     /// ```
     pub fn send<M: TikvRequest>(&self, message: M) -> Request<M> {
-        let (resolver, safe_point) = (&self.shared.resolver, &self.shared.safe_point);
-        Request::new(
-            self.regions(),
-            resolver.clone(),
-            safe_point.clone(),
-            message,
-        )
+        Request::new(self.handle(), self.shared.read_services.clone(), message)
     }
 
     /// Waits until PD returns timestamps and every TiKV store that sends heartbeats to PD responds.
@@ -399,10 +380,10 @@ impl TransactionClient {
     ///
     /// Safe at any time: the call changes no data.
     pub async fn ready(&self, timeout: Duration) -> Result<()> {
-        self.until_ready(timeout).await
+        ready(&self.handle, timeout).await
     }
 
-    /// Closes this client and all its clones: later reads and commits fail with [`Error::Closed`],
+    /// Closes this client and all its clones: later reads and commits fail with [`Error::Closed`](crate::Error::Closed),
     /// also those of open transactions and snapshots. Waits up to `grace` for the commits, lock
     /// calls and rollbacks that are still running, and returns how many had not finished. A running
     /// [`transact`](Self::transact) fails, so wait for those calls first.
@@ -417,20 +398,19 @@ impl TransactionClient {
     /// The first poll closes the client. Background work continues until the last client is
     /// dropped.
     pub async fn close(self, grace: Duration) -> Closed {
-        close(&self.io("close"), &self.shared.cluster, grace).await
+        close(&self.handle, grace).await
     }
 }
 
 call_options!(clone TransactionClient);
 
-/// The non-generic parts of the calls, which are compiled once.
 impl TransactionClient {
     /// Returns the timestamp of `age` ago by PD's clock. Uses an estimate if that is certainly in
     /// the past.
     fn timestamp_of_past(&self, age: Duration) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
-            let (io, oracle) = (self.io("timestamp"), &self.shared.cluster.oracle);
-            let mut call = Call::new(&io, &self.call_options, budget::TSO_MS);
+            let (scope, oracle) = (self.handle.begin("timestamp")?, &self.handle.cluster.oracle);
+            let mut call = scope.call(budget::TSO_MS);
             let known = oracle.low_resolution(&mut call).await?;
             let since = oracle.age_of(known, call.now()).as_millis();
             let since = u64::try_from(since).unwrap_or(u64::MAX);
@@ -443,52 +423,13 @@ impl TransactionClient {
             }
         })
     }
-
-    fn until_ready(&self, timeout: Duration) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            let io = self.io("ready");
-            ready(&io, &self.shared.cluster, io.now() + timeout).await
-        })
-    }
-}
-
-/// The timestamp of `age` ago.
-pub(super) fn before(now: Timestamp, age: Duration) -> Result<Timestamp> {
-    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-    match now.physical_ms().checked_sub(age_ms) {
-        None | Some(0) => Err(Error::invalid_argument(format!(
-            "{age:?} ago is before the first timestamp"
-        ))),
-        Some(ms) => Ok(Timestamp::new(ms, 0)),
-    }
-}
-
-/// Fetches a timestamp that is above those of all finished commits.
-async fn new_timestamp(oracle: &TimestampSource, call: &mut Call<'_>) -> Result<Timestamp> {
-    plant!(BeginInThePast => boxed(oracle.low_resolution(call)).await);
-    oracle.timestamp(call).await
 }
 
 impl fmt::Debug for TransactionClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let cluster = self.shared.cluster.pd.cluster_id();
+        let cluster = self.handle.cluster.pd.cluster_id();
         f.debug_struct("TransactionClient")
             .field("cluster_id", &cluster)
             .finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pd_oracle_get_stale_timestamp() {
-        let now = Timestamp::new(10_000, 7);
-        let ago = |ms| before(now, Duration::from_millis(ms));
-        assert_eq!(ago(0), Ok(Timestamp::new(10_000, 0)));
-        assert_eq!(ago(9_000), Ok(Timestamp::new(1_000, 0)));
-        assert!(ago(10_000).is_err() && ago(10_001).is_err());
-        assert!(before(now, Duration::MAX).is_err());
     }
 }

@@ -128,3 +128,5 @@ impl Snapshot {
         snapshot
     }
 }
+
+call_options!(clone Snapshot);

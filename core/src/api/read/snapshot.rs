@@ -191,8 +191,6 @@ impl Snapshot {
     }
 }
 
-call_options!(clone Snapshot);
-
 impl fmt::Debug for Snapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Snapshot({})", self.reads.version())

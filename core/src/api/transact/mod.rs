@@ -6,7 +6,6 @@ mod queue;
 use std::borrow::Cow;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -14,13 +13,13 @@ use self::queue::QueuePolicy;
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
 use crate::base::error::{DeadlineExceeded, Error, Result};
+use crate::base::sync::Gauge;
 use crate::base::time::Instant;
 use crate::base::wait_reason::{BackoffKind, Why};
-use crate::call::PendingCalls;
 use crate::driver::io::Io;
 use crate::plant;
 use crate::task::key_queue::Turn;
-use crate::task::singleflight::until;
+use crate::task::wait::until;
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 
 /// The longest time that a call may block others at the head of a queue. It may be waiting for
@@ -268,9 +267,9 @@ impl TransactionClient {
     /// Returns a client whose calls end at `until` at the latest, and are counted while pending.
     fn with_deadline(&self, until: Option<Instant>) -> Cow<'_, Self> {
         let mut client = Cow::Borrowed(self);
-        if until != self.call_options.until {
-            let call_options = Arc::make_mut(&mut client.to_mut().call_options);
-            (call_options.until, call_options.pending) = (until, Some(PendingCalls::default()));
+        if until != self.handle.call_options.until {
+            let call_options = client.to_mut().handle.options_mut();
+            (call_options.until, call_options.pending) = (until, Some(Gauge::default()));
         }
         client
     }
@@ -283,7 +282,7 @@ impl TransactionClient {
             ended => return ended,
         };
         // The error of a pending call says which server it was waiting for.
-        let pending = self.call_options.pending.as_ref();
+        let pending = self.handle.call_options.pending.as_ref();
         let returned = poll_fn(|cx| match body.as_mut().poll(cx) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending if pending.is_some_and(|calls| calls.count() > 0) => Poll::Pending,
@@ -297,7 +296,7 @@ impl TransactionClient {
     /// Backs off after a conflict. `took` is the duration of the attempt.
     async fn back_off(&self, io: &Io<'_>, took: Duration) -> Result<()> {
         let micros = took.min(BACKOFF_MAX).as_micros() as u64;
-        let micros = micros / 10 + self.random().below(micros.max(1));
+        let micros = micros / 10 + self.handle.call_options.random().below(micros.max(1));
         let why = Why::Backoff(BackoffKind::TxnLockFast);
         let end = io.now() + Duration::from_micros(micros);
         until(io, self.deadline(), why, io.sleep_until(end, why)).await

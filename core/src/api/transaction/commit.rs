@@ -17,7 +17,7 @@ use crate::call::Call;
 use crate::commit::latch::Latched;
 use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit};
 use crate::driver::io::{Io, spawn};
-use crate::task::singleflight::{detached, until};
+use crate::task::wait::{detached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::pessimistic::HandedOver;
 

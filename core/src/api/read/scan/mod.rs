@@ -24,9 +24,9 @@ use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange, KvPair};
-use crate::base::sync::Mutex;
+use crate::base::sync::{Counted, Mutex};
 use crate::base::time::Instant;
-use crate::call::{Call, CallOptions, PendingCall};
+use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::dispatch::{Page, ScanCursor};
 use crate::driver::Driver;
@@ -97,7 +97,7 @@ pub struct Scan {
     /// Whether the stream has restarted the timeout of the next row.
     is_resumed: bool,
     /// Set while the stream's next row is pending.
-    pending: Option<PendingCall>,
+    pending: Option<Counted>,
     /// Set once a page had writes of the transaction.
     rewind: Option<Box<Rewind>>,
 }
@@ -105,7 +105,7 @@ pub struct Scan {
 /// A call of [`Scan::try_next`] or [`Scan::next_page`], until it returns or is dropped.
 struct ScanCall<'a> {
     scan: &'a mut Scan,
-    _pending: Option<PendingCall>,
+    _pending: Option<Counted>,
 }
 
 impl<'a> ScanCall<'a> {
