@@ -12,31 +12,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::PessimisticLockRequest;
 
-use super::pending::{PendingCall, PendingCalls};
 use crate::base::error::{Error, TransportError};
-use crate::base::sync::Mutex;
+use crate::base::sync::{Counted, Gauge, Mutex};
 use crate::base::wait_reason::Why;
 use crate::driver::action::{Action, Reply, Rpc};
 use crate::driver::io::{Io, Perform};
 use crate::driver::responder::ReplySlot;
-use crate::task::singleflight::until;
+use crate::task::wait::until;
 
-/// How many late requests a client keeps open. The locks of further ones expire by their TTL.
+/// The maximum number of late requests that a client keeps open. The locks of further ones expire by their TTL.
 const OPEN_MAX: usize = 256;
 
 /// The late requests of one lock call.
 pub(crate) struct LateRequests {
-    /// How long a request is kept open. After the lock TTL, its lock would be expired on arrival.
+    /// The time for which a request is kept open. After the lock TTL, its lock would be expired on arrival.
     limit: Duration,
-    /// Those of the whole client.
-    all: PendingCalls,
+    /// Counts the late requests of the whole client.
+    all: Gauge,
     requests: Mutex<Vec<LateRequest>>,
 }
 
 struct LateRequest {
     reply: Arc<ReplySlot>,
     keys: Vec<Bytes>,
-    _counted: PendingCall,
+    _counted: Counted,
 }
 
 /// Keeps a request open that is still in flight when its attempt times out, or when its task is stopped.
@@ -57,14 +56,14 @@ impl Drop for KeepOpen<'_, '_> {
             self.late.requests.lock().push(LateRequest {
                 reply,
                 keys: keys.map(|it| Bytes::copy_from_slice(&it.key)).collect(),
-                _counted: self.late.all.enter(),
+                _counted: self.late.all.add(1),
             });
         }
     }
 }
 
 impl LateRequests {
-    pub(crate) fn new(limit: Duration, all: PendingCalls) -> Self {
+    pub(crate) fn new(limit: Duration, all: Gauge) -> Self {
         LateRequests {
             limit,
             all,

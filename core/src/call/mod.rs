@@ -1,30 +1,33 @@
-//! What travels with a call: the options of its client, the driver, and how long it may go on.
+//! The context of one call: its options, driver, deadline and backoff budget.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `mod` | [`Call`], which sends every request and performs every backoff |
+//! | `options` | [`CallOptions`]: a new option of calls goes here |
+//! | `observe` | interceptors, statistics and metrics of requests |
+//! | `late` | lock requests that are still in flight after their timeout |
+//! | `source`, `trace` | the request source and the trace context |
 
 mod late;
 mod observe;
-mod pending;
+mod options;
 mod source;
 mod trace;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
-use prost::Message;
-use tikv_proto::kvrpcpb;
 
 use crate::backoff::Backoffer;
 use crate::base::boxed::boxed;
-use crate::base::config::{Priority, ProtocolConfig};
+use crate::base::config::ProtocolConfig;
 use crate::base::error::{Error, Result, TransportError, Unavailable};
-use crate::base::random::Random;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::driver::action::{Action, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::driver::io::Io;
-use crate::replica::{Isolation, ReadOptions};
-use crate::task::singleflight::until;
+use crate::task::wait::until;
 use crate::telemetry::metrics::Measure;
 use crate::wire::batch_commands::mux::PRIORITY_HIGH;
 use crate::wire::command::{Command, Decoding, Response};
@@ -32,151 +35,35 @@ use crate::wire::command::{Command, Decoding, Response};
 pub(crate) use self::late::LateRequests;
 pub use self::observe::Interceptor;
 pub(crate) use self::observe::Observers;
-pub(crate) use self::pending::{PendingCall, PendingCalls};
+pub(crate) use self::options::CallOptions;
 pub use self::source::RequestSource;
 pub(crate) use self::source::{ReadTarget, label_of_read};
 pub use self::trace::TraceContext;
 
-/// The options that all calls of a client, snapshot or transaction have in common.
-///
-/// A new option is a field here, or one of the request context, and its setter.
-#[derive(Clone, Debug)]
-pub(crate) struct CallOptions {
-    pub(crate) config: Arc<ProtocolConfig>,
-    random: Arc<Random>,
-    /// How long each call may take.
-    pub(crate) timeout: Option<Duration>,
-    /// When all of them must have ended.
-    pub(crate) until: Option<Instant>,
-    /// Set by `transact`, which waits for these calls at `until`.
-    pub(crate) pending: Option<PendingCalls>,
-    /// What reads want. Nothing else looks at it.
-    pub(crate) reads: ReadOptions,
-    /// The source of reads, which are also labelled with the replica that is asked. Other requests have it
-    /// in their context.
-    pub(crate) source: Option<Arc<str>>,
-    priority: Priority,
-    /// The resource group whose request units are used. It is in `context`, too.
-    pub(crate) resource_group: Option<Arc<kvrpcpb::ResourceControlContext>>,
-    /// What looks at the requests, if anything does.
-    observers: Option<Arc<Observers>>,
-    /// A part of each request's context, encoded.
-    context: Bytes,
-}
-
-impl CallOptions {
-    pub(crate) fn new(config: ProtocolConfig, seed: u64) -> Self {
-        CallOptions {
-            config: Arc::new(config),
-            random: Arc::new(Random::new(seed)),
-            timeout: None,
-            until: None,
-            pending: None,
-            reads: ReadOptions::default(),
-            source: None,
-            priority: Priority::Normal,
-            resource_group: None,
-            observers: None,
-            context: Bytes::new(),
-        }
-    }
-
-    /// A clone with its own copy of `context`, so that its requests do not contend on that reference count.
-    pub(crate) fn unshared(&self) -> Self {
-        CallOptions {
-            context: Bytes::copy_from_slice(&self.context),
-            ..self.clone()
-        }
-    }
-
-    /// When a call has to end that begins now.
-    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let own = self.timeout.map(|timeout| now + timeout);
-        own.into_iter().chain(self.until).min()
-    }
-
-    /// Counts a call of the application as pending until the result is dropped.
-    pub(crate) fn enter(&self) -> Option<PendingCall> {
-        self.pending.as_ref().map(PendingCalls::enter)
-    }
-
-    pub(crate) fn set_priority(&mut self, priority: Priority) {
-        self.priority = priority;
-        self.set_context(|context| context.priority = priority.to_wire().into());
-    }
-
-    pub(crate) fn set_source(&mut self, source: &RequestSource) {
-        let label = source.to_string();
-        self.source = Some(label.as_str().into());
-        self.set_context(|context| context.request_source = label);
-    }
-
-    /// Changes the resource group; an empty name for none.
-    pub(crate) fn set_resource_group(&mut self, name: String) {
-        self.set_context(|context| {
-            context.resource_control_context = Some(kvrpcpb::ResourceControlContext {
-                resource_group_name: name,
-                ..Default::default()
-            });
-        });
-    }
-
-    /// Changes what looks at the requests.
-    pub(crate) fn set_observers(&mut self, change: impl FnOnce(&mut Observers)) {
-        change(Arc::make_mut(self.observers.get_or_insert_default()));
-    }
-
-    pub(crate) fn set_isolation(&mut self, isolation: Isolation) {
-        self.reads.isolation = isolation;
-        self.set_context(|context| context.isolation_level = isolation.to_wire().into());
-    }
-
-    /// Changes what requests to stores say of themselves.
-    pub(crate) fn set_context(&mut self, change: impl FnOnce(&mut kvrpcpb::Context)) {
-        // What was encoded here can be decoded.
-        let mut context = kvrpcpb::Context::decode(self.context.clone()).unwrap_or_default();
-        change(&mut context);
-        let group = &context.resource_control_context;
-        let group = group
-            .as_ref()
-            .filter(|it| !it.resource_group_name.is_empty());
-        self.resource_group = group.cloned().map(Arc::new);
-        self.context = context.encode_to_vec().into();
-    }
-
-    pub(crate) fn context(&self) -> &Bytes {
-        &self.context
-    }
-
-    pub(crate) fn random(&self) -> &Random {
-        &self.random
-    }
-}
-
-/// A call of a user, or a part of one that runs beside others, or a piece of background work.
+/// One API call, a concurrent part of one, or a piece of background work.
 pub(crate) struct Call<'a> {
     io: &'a Io<'a>,
     call_options: &'a CallOptions,
     backoff: Backoffer,
-    /// Whether reads no longer go to another replica when one takes long.
+    /// Whether the attempt timeout of reads is off, so that a slow replica is awaited.
     attempt_timeout_disabled: bool,
-    /// Whether nobody waits for it.
+    /// Whether it runs without a caller.
     is_background: bool,
     /// Whether a request that takes locks may have left the process.
     has_sent_locks: bool,
     decoding: Decoding,
-    /// When the last request ended, or the call began.
+    /// The end of the last request, or the start of the call.
     ended_at: Instant,
-    /// The store that got the last request, 0 for PD.
-    last_store: u64,
+    /// The store that got the last request; `None` for PD, or before the first request.
+    last_store: Option<u64>,
     /// Takes the lock requests that time out.
     late: Option<&'a LateRequests>,
     /// Dropped when the call ends.
-    kept: Option<Box<dyn Send + Sync>>,
+    guard: Option<Box<dyn Send + Sync>>,
 }
 
 impl<'a> Call<'a> {
-    /// Begins a call that may pause for `budget_ms` in all (see `backoff::budget`) and has the timeout
+    /// Begins a call that may back off for `budget_ms` in total (see `backoff::budget`) and has the timeout
     /// of its call options.
     pub(crate) fn new(io: &'a Io<'a>, call_options: &'a CallOptions, budget_ms: u32) -> Self {
         let backoff = Backoffer::new(budget_ms, call_options.config.backoff_weight);
@@ -192,13 +79,13 @@ impl<'a> Call<'a> {
                 pages: false,
             },
             ended_at: io.began(),
-            last_store: 0,
+            last_store: None,
             late: None,
-            kept: None,
+            guard: None,
         }
     }
 
-    /// The same call, which nobody waits for. It has no deadline, and its budget counts only backoff: an open
+    /// Marks the call as background work. It has no deadline, and its budget counts only backoff: an open
     /// transaction or `txn::unattended` has to limit its time.
     pub(crate) fn in_background(mut self) -> Self {
         self.is_background = true;
@@ -214,13 +101,13 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// The same call, whose lock requests stay open in `late` when they time out.
+    /// Keeps the call's lock requests open in `late` when they time out.
     pub(crate) fn with_late_requests(mut self, late: &'a LateRequests) -> Self {
         self.late = Some(late);
         self
     }
 
-    /// The next step of the same call, with a budget of its own.
+    /// The next step of this call, with the same deadline and a backoff budget of its own.
     pub(crate) fn step(&self, budget_ms: u32) -> Self {
         let step = Call::new(self.io, self.call_options, budget_ms).with_deadline(self.deadline());
         Call {
@@ -229,23 +116,23 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// A part of this call that runs beside others. It knows what was waited so far.
+    /// A concurrent part of this call, which starts with the backoff time used so far.
     pub(crate) fn split(&self) -> Self {
         Call {
             backoff: self.backoff.split(),
-            kept: None,
+            guard: None,
             ..*self
         }
     }
 
-    /// Takes over what a part has waited. The last part to end counts, which is the slowest.
+    /// Takes over the backoff time of a part. The last part to end counts, which is the slowest.
     pub(crate) fn merge(&mut self, part: &Call<'_>) {
         self.backoff.merge(&part.backoff);
     }
 
     /// Keeps `guard` until this call ends or another guard replaces it. Calls from [`split`](Self::split) have their own.
     pub(crate) fn keep(&mut self, guard: impl Send + Sync + 'static) {
-        self.kept = Some(Box::new(guard));
+        self.guard = Some(Box::new(guard));
     }
 
     pub(crate) fn io(&self) -> &'a Io<'a> {
@@ -268,42 +155,39 @@ impl<'a> Call<'a> {
         self.backoff.deadline()
     }
 
-    /// How long a replica may take to answer a read before another one is asked; `None` for as long as
-    /// the client's options say.
+    /// The time after which a read is sent to another replica; `None` for the client's request timeout.
     pub(crate) fn attempt_timeout(&self) -> Option<Duration> {
         let own = self.call_options.reads.attempt_timeout;
         own.filter(|_| !self.attempt_timeout_disabled)
     }
 
-    /// No replica has answered within the [`attempt_timeout`](Self::attempt_timeout): the next attempts
-    /// may take as long as others.
+    /// Disables the attempt timeout, after no replica has responded within the [`attempt_timeout`](Self::attempt_timeout). Later attempts get the normal request timeout.
     pub(crate) fn end_attempt_timeout(&mut self) {
         self.attempt_timeout_disabled = true;
     }
 
-    /// When the last request of this very call ended, not of its parts. Right after it, cheaper than
+    /// The end of the last request of this call, excluding its parts. Right after it, cheaper than
     /// [`now`](Self::now).
     pub(crate) fn ended_at(&self) -> Instant {
         self.ended_at
     }
 
-    /// The store that got the last request of this very call, not of its parts; 0 for PD.
-    pub(crate) fn last_store(&self) -> u64 {
+    /// The store that got the last request of this call, excluding its parts; `None` for PD.
+    pub(crate) fn last_store(&self) -> Option<u64> {
         self.last_store
     }
 
-    /// Whether a request of this very call that takes locks may have left the process, since this was last called.
+    /// Whether this call (excluding its parts) may have sent a request that takes locks. Resets the flag.
     pub(crate) fn take_sent_locks(&mut self) -> bool {
         std::mem::take(&mut self.has_sent_locks)
     }
 
-    /// How many requests this call has sent, without those of its parts.
+    /// The number of requests that this call has sent, excluding its parts.
     pub(crate) fn attempts(&self) -> u32 {
         self.backoff.attempts()
     }
 
-    /// When to give up one request that is sent `now` and may take `timeout`: no later than the caller
-    /// does.
+    /// The deadline of a request that is sent `now` with `timeout`, capped by the call's deadline.
     ///
     /// # Errors
     ///
@@ -313,7 +197,7 @@ impl<'a> Call<'a> {
         Ok(self.backoff.request_deadline(now, timeout))
     }
 
-    /// Whether there is time left, after `last` went wrong.
+    /// Checks that there is time left after the error `last`.
     ///
     /// # Errors
     ///
@@ -322,7 +206,7 @@ impl<'a> Call<'a> {
         self.backoff.check(self.now(), Some(last))
     }
 
-    /// The deadline passed while waiting for `waiting_for`, after `last` went wrong.
+    /// The error for a deadline that passed during `waiting_for`, with `last` as its cause.
     pub(crate) fn deadline_exceeded(&self, waiting_for: Why, last: Option<Error>) -> Error {
         self.backoff.deadline_exceeded(waiting_for, last)
     }
@@ -336,7 +220,7 @@ impl<'a> Call<'a> {
     ///
     /// # Errors
     ///
-    /// No response came, or none that can be read.
+    /// There was no response, or it could not be decoded.
     #[expect(clippy::manual_async_fn, reason = "it would keep the request twice")]
     pub(crate) fn send(
         &mut self,
@@ -352,7 +236,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Hands a request to the driver, and waits for the reply.
+    /// Passes a request to the driver, and waits for the reply.
     fn perform<'r>(
         &'r mut self,
         rpc: Rpc<'r>,
@@ -392,7 +276,7 @@ impl<'a> Call<'a> {
         self.io.response(rpc, reply, self.decoding)
     }
 
-    /// The application gets the responses of this call as they are, execution details included.
+    /// Keeps the execution details in the responses, which the application gets unchanged.
     pub(crate) fn keep_details(&mut self) {
         self.decoding.details = true;
     }
@@ -402,7 +286,7 @@ impl<'a> Call<'a> {
         self.decoding.pages = true;
     }
 
-    /// Sends a request that is answered by a stream, once. The server has to accept it before its deadline.
+    /// Sends a request with a streaming response, once. The server has to accept it before its deadline.
     ///
     /// # Errors
     ///
@@ -415,10 +299,10 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// The request with its priority, which counts as an attempt.
+    /// Counts the request as an attempt, and sets its priority.
     fn count<'r>(&mut self, mut rpc: Rpc<'r>) -> Rpc<'r> {
         self.backoff.count_attempt();
-        self.last_store = rpc.to.store_id().unwrap_or_default();
+        self.last_store = rpc.to.store_id();
         rpc.priority = self.call_options.priority.in_queue().max(rpc.priority);
         if rpc.command.ignores_limit() {
             rpc.priority = rpc.priority.max(PRIORITY_HIGH);
@@ -450,7 +334,7 @@ impl<'a> Call<'a> {
         granted
     }
 
-    /// Reports this call if it is slow by now, after a wait for something that is no request of its own.
+    /// Reports this call if it is slow after a wait for something other than its own request.
     pub(crate) fn report_if_slow(&self) {
         if self.io.is_slow(self.now()) {
             self.report_slow((None, None), Duration::ZERO, None);
@@ -459,22 +343,22 @@ impl<'a> Call<'a> {
 
     fn report_slow(
         &self,
-        place: (Option<u64>, Option<u64>),
+        target: (Option<u64>, Option<u64>),
         queued: Duration,
         cause: Option<Error>,
     ) {
         let cause = cause.as_ref().or(self.backoff.last_cause());
-        let known = cause.map(Error::place).unwrap_or_default();
-        let place = (place.0.or(known.0), place.1.or(known.1));
+        let known = cause.map(Error::region_and_store).unwrap_or_default();
+        let target = (target.0.or(known.0), target.1.or(known.1));
         let attempts = self.backoff.attempts();
-        self.io.report_if_slow(0, attempts, place, queued, cause);
+        self.io.report_if_slow(0, attempts, target, queued, cause);
     }
 
-    /// Waits because of `cause`, before something is tried again.
+    /// Backs off before a retry because of `cause`.
     ///
     /// # Errors
     ///
-    /// The budget is used up, or the deadline has passed, or will have passed by the end of the pause.
+    /// The budget is used up, or the deadline has passed, or will have passed by the end of the backoff.
     pub(crate) fn back_off(
         &mut self,
         kind: BackoffKind,
@@ -496,20 +380,20 @@ impl<'a> Call<'a> {
     ) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let (io, now) = (self.io, self.now());
-            let place = cause.place();
+            let target = cause.region_and_store();
             let random = self.call_options.random();
-            let pause = self.backoff.next(kind, cause, cap, now, random)?;
+            let delay = self.backoff.next(kind, cause, cap, now, random)?;
             if let Some(cause) = self.backoff.last_cause() {
-                io.report_retry(kind, pause, cause);
+                io.report_retry(kind, delay, cause);
                 let (failures, attempts) = (self.backoff.failures(), self.backoff.attempts());
-                io.report_if_slow(failures, attempts, place, Duration::ZERO, Some(cause));
+                io.report_if_slow(failures, attempts, target, Duration::ZERO, Some(cause));
             }
             let timer = self.timer();
-            if !pause.is_zero() {
-                io.sleep_until(now + pause, Why::Backoff(kind)).await;
+            if !delay.is_zero() {
+                io.sleep_until(now + delay, Why::Backoff(kind)).await;
             }
             timer.stop(self, |pause| Measure::Backoff { kind, pause });
-            self.backoff.slept(kind, pause);
+            self.backoff.slept(kind, delay);
             match self.backoff.is_past_deadline(io.now()) {
                 true => Err(self.deadline_exceeded(Why::Backoff(kind), None)),
                 false => Ok(()),
@@ -526,7 +410,7 @@ impl<'a> Call<'a> {
         !self.backoff.is_exhausted(gave_up.reason)
     }
 
-    /// Waits for something that others may wait for too, but no longer than to the call's deadline.
+    /// Waits for a future, such as shared work, until the call's deadline.
     ///
     /// # Errors
     ///
@@ -540,7 +424,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// How long a request waited in this process.
+/// The time for which a request was queued in this process.
 fn queued(reply: Option<&Reply>) -> Duration {
     match reply {
         Some(Reply::Response(Ok(received))) => received.queued,
@@ -562,7 +446,7 @@ mod tests {
         let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
         call_options.timeout = Some(Duration::from_millis(3));
         let cause = || Error::protocol("test");
-        let mut call = Call::new(&io, &call_options, 0);
+        let mut call = Call::new(&io, &call_options, crate::backoff::budget::UNLIMITED);
         let none = Some(Duration::ZERO);
         let late = driver.block_on(async {
             call.back_off_at_most(none, BackoffKind::TxnLock, cause())
@@ -573,25 +457,5 @@ mod tests {
         assert!(matches!(late, Err(Error::DeadlineExceeded(_))), "{late:?}");
         let why = Why::Backoff(BackoffKind::RegionMiss);
         assert_eq!(driver.sleeps(), [(2, why), (3, why)]);
-    }
-
-    #[test]
-    fn the_earlier_of_two_limits_is_the_deadline() {
-        let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
-        let now = Instant::from_millis(10);
-        assert_eq!(call_options.deadline(now), None);
-        call_options.timeout = Some(Duration::from_millis(5));
-        assert_eq!(call_options.deadline(now), Some(Instant::from_millis(15)));
-        call_options.until = Some(Instant::from_millis(12));
-        assert_eq!(call_options.deadline(now), call_options.until);
-    }
-
-    #[test]
-    fn a_setting_of_the_context_keeps_the_others() {
-        let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
-        call_options.set_context(|context| context.not_fill_cache = true);
-        call_options.set_context(|context| context.request_source = "test".into());
-        let context = kvrpcpb::Context::decode(call_options.context().clone()).unwrap();
-        assert!(context.not_fill_cache && context.request_source == "test");
     }
 }

@@ -1,8 +1,8 @@
-//! Where requests come from: the label by which TiKV's metrics and limits tell them apart.
+//! The request source: a label that distinguishes requests in TiKV's metrics and limits.
 
 use std::fmt;
 
-/// What requests are for: a label in TiKV's metrics. By its last part TiKV also recognises the background
+/// The source of requests: a label in TiKV's metrics. TiKV also uses its last part to recognise the background
 /// tasks of a resource group (client-go: `util.RequestSource`).
 ///
 /// ```
@@ -20,7 +20,7 @@ pub struct RequestSource {
 }
 
 impl RequestSource {
-    /// Requests that users of the application have caused. So is a plain name, such as `"ddl"`.
+    /// A source for requests caused by the application's users. A plain name, such as `"ddl"`, converts to this.
     pub fn external(kind: impl Into<String>) -> Self {
         RequestSource {
             is_internal: false,
@@ -29,7 +29,7 @@ impl RequestSource {
         }
     }
 
-    /// Requests that the application sends for its own upkeep, such as `"gc"`.
+    /// A source for the application's own maintenance, such as `"gc"`.
     pub fn internal(kind: impl Into<String>) -> Self {
         RequestSource {
             is_internal: true,
@@ -37,7 +37,7 @@ impl RequestSource {
         }
     }
 
-    /// The task that they are a part of, such as `"import"` (client-go: `ExplicitRequestSourceType`).
+    /// Sets the task that the requests belong to, such as `"import"` (client-go: `ExplicitRequestSourceType`).
     pub fn task(mut self, task: impl Into<String>) -> Self {
         self.task = task.into();
         self
@@ -72,12 +72,12 @@ impl fmt::Display for RequestSource {
     }
 }
 
-/// Whether a label is that of the application's own upkeep.
+/// Whether a label names an internal source.
 pub(crate) fn is_internal(label: &str) -> bool {
     label.starts_with("internal_")
 }
 
-/// Which replica a read was sent to, and how.
+/// The target replica and the kind of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadTarget {
     pub(crate) is_leader: bool,
@@ -90,8 +90,7 @@ impl ReadTarget {
     }
 }
 
-/// The label of a read from `source`: with the replica that it is sent to, and for a retry also the one
-/// that was asked first. (client-go: `patchRequestSource`)
+/// The label of a read from `source`: with the replica that it is sent to, and for a retry also the first target. (client-go: `patchRequestSource`)
 pub(crate) fn label_of_read(source: &str, first: ReadTarget, retry: Option<ReadTarget>) -> String {
     let stale = if first.is_stale { "stale_" } else { "" };
     let replica = first.replica();

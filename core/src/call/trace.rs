@@ -1,29 +1,28 @@
-//! The trace of the application that requests belong to.
+//! The application's trace context, sent with each request.
 
 use bytes::Bytes;
 
-/// The trace that requests belong to. It is sent along with each, so that a server that traces requests
-/// files its events under the same id (client-go: `ContextWithTraceID`, `TraceControlFlags`).
+/// The trace that requests belong to. It is sent with each request, so that a server with tracing records its events under the same id (client-go: `ContextWithTraceID`, `TraceControlFlags`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct TraceContext {
     /// Identifies the trace, such as the 16 bytes of an OpenTelemetry trace id.
     pub id: Bytes,
-    /// What the server records: a sum of the constants of this type.
+    /// The events that the server records: a bitwise OR of the constants of this type.
     pub flags: u64,
 }
 
 impl TraceContext {
-    /// Each event is written to the log at once, not only after something went wrong.
+    /// Logs each event immediately, not only after a failure.
     pub const IMMEDIATE_LOG: u64 = 1;
-    /// That requests come and are answered.
+    /// Records request and response events.
     pub const REQUESTS: u64 = 1 << 1;
-    /// How a write is carried out.
+    /// Records the execution details of writes.
     pub const WRITE_DETAILS: u64 = 1 << 2;
-    /// How a read is carried out.
+    /// Records the execution details of reads.
     pub const READ_DETAILS: u64 = 1 << 3;
 
-    /// A trace of which the server records requests alone.
+    /// Creates a trace for which the server records only request events.
     pub fn new(id: impl Into<Bytes>) -> Self {
         TraceContext {
             id: id.into(),
@@ -31,7 +30,7 @@ impl TraceContext {
         }
     }
 
-    /// The same trace, recorded as these flags say.
+    /// Sets the flags that select what the server records.
     pub fn flags(mut self, flags: u64) -> Self {
         self.flags = flags;
         self

@@ -1,10 +1,6 @@
-//! Queues in which calls wait for their turn, one for each key.
+//! FIFO queues of calls, one for each key.
 //!
-//! Two things wait here. The lock calls and the commit of one pessimistic transaction, which run one after
-//! the other, in the queue of the empty key. And the repeated transactions of one client, in the queue of
-//! the key over which they failed: an optimistic transaction fails whenever another one was faster, so on a
-//! busy key some would fail again and again. One that has failed is repeated when it is at the head; a first
-//! attempt that is about to write such a key gives way. Other clients are not bound by it.
+//! They have two uses. The lock calls and the commit of one pessimistic transaction run in sequence, in the queue of the empty key. The retried transactions of one client wait in the queue of the key on which they conflicted, because an optimistic transaction could otherwise starve on a hot key. A retry starts when it is at the head, and a first attempt that is about to write such a key yields. Other clients are not affected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -18,7 +14,7 @@ use crate::base::sync::{Mutex, MutexGuard};
 /// The queues of one client, or of one transaction.
 #[derive(Default)]
 pub(crate) struct KeyQueues {
-    /// How many queues there are: without any, no lock is taken.
+    /// The number of queues: without any, no lock is taken.
     len: AtomicUsize,
     /// Numbers the tickets.
     next: AtomicU64,
@@ -30,7 +26,7 @@ struct QueueEntry {
     waker: Option<Waker>,
 }
 
-/// A place in a queue; left when this is dropped.
+/// A position in a queue. Dropping it leaves the queue.
 pub(crate) struct Turn {
     key_queues: Arc<KeyQueues>,
     key: Key,
@@ -42,7 +38,7 @@ impl KeyQueues {
         self.queues.lock()
     }
 
-    /// Takes the last place in the queue of `key`.
+    /// Joins the end of the queue of `key`.
     pub(crate) fn enter(self: &Arc<Self>, key: Key) -> Turn {
         let mut queues = self.lock();
         let queue = queues.entry(key.clone()).or_default();
@@ -62,8 +58,8 @@ impl KeyQueues {
         let Some(queue) = queues.get_mut(key) else {
             return;
         };
-        if let Some(place) = find(queue, number) {
-            queue.remove(place);
+        if let Some(index) = find(queue, number) {
+            queue.remove(index);
         }
         let next = queue.front_mut().and_then(|head| head.waker.take());
         if queue.is_empty() {
@@ -109,7 +105,7 @@ impl Turn {
         head.map(|head| head.number)
     }
 
-    /// Takes the head out of the queue, if it has this number still.
+    /// Removes the head of the queue, if it still has this number.
     pub(crate) fn pass_over(&self, head: u64) {
         if self.head() == Some(head) {
             self.key_queues.leave(&self.key, head);
@@ -126,8 +122,8 @@ impl Turn {
             match find(queue, self.number) {
                 // A skipped waiter has left the queue and must not block.
                 None | Some(0) => Poll::Ready(()),
-                Some(place) => {
-                    queue[place].waker = Some(cx.waker().clone());
+                Some(index) => {
+                    queue[index].waker = Some(cx.waker().clone());
                     Poll::Pending
                 }
             }
@@ -136,7 +132,7 @@ impl Turn {
     }
 }
 
-/// The place of a ticket. Numbers are given under the lock of the queues, so each queue is sorted.
+/// The index of a ticket. Numbers are assigned under the lock of the queues, so each queue is sorted.
 fn find(queue: &VecDeque<QueueEntry>, number: u64) -> Option<usize> {
     queue
         .binary_search_by_key(&number, |ticket| ticket.number)

@@ -1,5 +1,13 @@
-//! Coordination of concurrent calls: work that they share, and queues in which they wait.
+//! Coordination of concurrent calls: shared work, queues and deadlines.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `singleflight` | shared work that runs to its end, even without waiters |
+//! | `shared_load` | shared loads that end with their last waiter, after a grace period |
+//! | `key_queue` | a FIFO queue for each key |
+//! | `wait` | `until`, `detached` and `AbortOnDrop` |
 
 pub(crate) mod key_queue;
 pub(crate) mod shared_load;
 pub(crate) mod singleflight;
+pub(crate) mod wait;

@@ -18,21 +18,12 @@ use crate::base::sync::Mutex;
 use crate::base::wait_reason::Why;
 use crate::driver::io::Io;
 
-/// How long a load may run without a waiter: long enough for its few requests, however slow a working PD is.
+/// The time for which a load may run without a waiter: long enough for its few requests, however slow a working PD is.
 pub(crate) fn grace_period(config: &ProtocolConfig) -> Duration {
     config.pd.timeout.saturating_mul(5)
 }
 
-/// Aborts work when its owner is dropped.
-pub(crate) struct AbortOnDrop(pub(crate) AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-/// The loads in flight, by what they load.
+/// The loads in flight, by key.
 pub(crate) struct Loads<K, V> {
     table: Mutex<LoadTable<K, V>>,
     grace_period: Duration,
@@ -41,7 +32,7 @@ pub(crate) struct Loads<K, V> {
 
 struct LoadTable<K, V> {
     running: BTreeMap<K, Load<V>>,
-    /// How many of them have no waiter.
+    /// The number of loads without a waiter.
     unattended: usize,
 }
 

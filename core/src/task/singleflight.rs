@@ -1,22 +1,17 @@
-//! Work that several callers want at the same time and that is done once.
+//! Deduplicates work that several callers request concurrently.
 //!
-//! The work runs as an operation of its own, so it ends whatever becomes of the caller that
-//! started it; callers wait for its result without an action. Nothing is kept once it is done.
+//! The work runs as an operation of its own, so it completes even if the caller that started it is cancelled; callers wait for its result without an action. Nothing is kept once it is done.
 //! (client-go: `singleflight.Group`)
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use futures_util::future::{Either, select};
 use smallvec::SmallVec;
 
-use crate::base::error::{DeadlineExceeded, Error, Result};
-use crate::base::sync::{Mutex, MutexGuard};
-use crate::base::time::Instant;
-use crate::base::wait_reason::Why;
+use crate::base::error::{Error, Result};
+use crate::base::sync::Mutex;
 use crate::driver::io::Io;
 
 /// The work was dropped before its end: the driver is closed, or the work panicked.
@@ -30,7 +25,7 @@ impl From<Dropped> for Error {
     }
 }
 
-/// The work under way, by what it is for.
+/// The work in flight, by key.
 pub(crate) struct Flights<K, V> {
     running: Mutex<BTreeMap<K, Arc<Flight<V>>>>,
 }
@@ -48,7 +43,7 @@ where
     K: Ord + Clone + Send + 'static,
     V: Clone + Send + 'static,
 {
-    /// Starts the work named `key` if nobody has. The future waits for it, and may be dropped.
+    /// Starts the work named `key` unless it is in flight. The future waits for it, and may be dropped.
     ///
     /// # Errors
     ///
@@ -81,7 +76,7 @@ where
     }
 
     fn enter(&self, key: &K) -> (Arc<Flight<V>>, bool) {
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock();
         match running.get(key) {
             Some(flight) => (flight.clone(), false),
             None => {
@@ -90,54 +85,6 @@ where
                 (flight, true)
             }
         }
-    }
-}
-
-/// Runs work as an operation of its own and waits for its result: the work ends whatever becomes
-/// of the caller.
-///
-/// # Errors
-///
-/// The work was dropped. What it had asked for by then may be done.
-pub(crate) async fn detached<V, F, Fut>(
-    io: &Io<'_>,
-    label: &'static str,
-    work: F,
-) -> Result<V, Dropped>
-where
-    V: Clone + Send + 'static,
-    F: FnOnce(Io<'static>) -> Fut + Send + 'static,
-    Fut: Future<Output = V> + Send + 'static,
-{
-    let flight = Arc::<Flight<V>>::default();
-    flight.run(io, label, work);
-    flight.wait().await
-}
-
-/// Waits for something that has no deadline of its own, but no longer than the caller does.
-///
-/// # Errors
-///
-/// [`Error::DeadlineExceeded`] that says what was waited for; [`Error::Closed`] if the driver was
-/// closed, which ends every sleep.
-pub(crate) async fn until<F: Future>(
-    io: &Io<'_>,
-    deadline: Option<Instant>,
-    waiting_for: Why,
-    future: F,
-) -> Result<F::Output> {
-    let Some(deadline) = deadline else {
-        return Ok(future.await);
-    };
-    let timer = pin!(io.sleep_until(deadline, Why::CallerDeadline));
-    match select(pin!(future), timer).await {
-        Either::Left((output, _)) => Ok(output),
-        Either::Right(_) if io.now() < deadline => Err(Error::Closed),
-        Either::Right(_) => Err(Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(
-            waiting_for,
-            0,
-            None,
-        )))),
     }
 }
 
@@ -175,7 +122,7 @@ struct FlightWaiter<'a, V> {
 
 impl<V: Clone> FlightWaiter<'_, V> {
     fn poll(&mut self, waker: &Waker) -> Poll<Result<V, Dropped>> {
-        match &mut *lock(&self.flight.state) {
+        match &mut *self.flight.state.lock() {
             FlightState::Ended(result) => {
                 self.slot = None;
                 Poll::Ready(result.clone())
@@ -196,7 +143,7 @@ impl<V> Drop for FlightWaiter<'_, V> {
     fn drop(&mut self) {
         let Some(slot) = self.slot else { return };
         // Dropped outside of the lock: the last waker may drop its task.
-        let _waker = match &mut *lock(&self.flight.state) {
+        let _waker = match &mut *self.flight.state.lock() {
             FlightState::Running(wakers) => {
                 wakers.free.push(slot);
                 wakers.slots[slot].take()
@@ -245,8 +192,8 @@ impl<V: Clone> Flight<V> {
     }
 
     fn end(&self, result: Result<V, Dropped>) {
-        let landed = FlightState::Ended(result);
-        let before = std::mem::replace(&mut *lock(&self.state), landed);
+        let ended = FlightState::Ended(result);
+        let before = std::mem::replace(&mut *self.state.lock(), ended);
         if let FlightState::Running(wakers) = before {
             wakers.slots.into_iter().flatten().for_each(Waker::wake);
         }
@@ -258,13 +205,13 @@ struct CompletionGuard<V: Clone>(Arc<Flight<V>>);
 
 impl<V: Clone> Drop for CompletionGuard<V> {
     fn drop(&mut self) {
-        if matches!(*lock(&self.0.state), FlightState::Running(_)) {
+        if matches!(*self.0.state.lock(), FlightState::Running(_)) {
             self.0.end(Err(Dropped));
         }
     }
 }
 
-/// The place of a flight in the table, which it leaves when this is dropped.
+/// Removes a flight from the table when dropped.
 struct FlightEntry<K: Ord, V> {
     flights: Arc<Flights<K, V>>,
     key: K,
@@ -272,19 +219,19 @@ struct FlightEntry<K: Ord, V> {
 
 impl<K: Ord, V> Drop for FlightEntry<K, V> {
     fn drop(&mut self) {
-        lock(&self.flights.running).remove(&self.key);
+        self.flights.running.lock().remove(&self.key);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::base::time::Instant;
+    use crate::base::wait_reason::Why;
     use crate::driver::Driver;
     use crate::driver::test_driver::TestDriver;
 
@@ -322,7 +269,7 @@ mod tests {
     fn waiters_that_leave_free_their_slots() {
         let flight = Flight::<()>::default();
         (0..100).for_each(|_| assert!(flight.wait().now_or_never().is_none()));
-        let state = lock(&flight.state);
+        let state = flight.state.lock();
         assert!(matches!(&*state, FlightState::Running(it) if matches!(it.slots[..], [None])));
     }
 
@@ -334,6 +281,6 @@ mod tests {
         assert!(waiting.as_mut().now_or_never().is_none());
         drop(test.take_tasks());
         assert_eq!(waiting.now_or_never(), Some(Err(Dropped)));
-        assert!(lock(&flights.running).is_empty());
+        assert!(flights.running.lock().is_empty());
     }
 }

@@ -1,7 +1,6 @@
-//! What TiKV says is wrong with a key, sorted into the one thing each error means.
+//! Classifies the key errors that TiKV returns.
 //!
-//! A server may fill several fields of one `KeyError` (a conflict comes with a text, too); the
-//! order of the questions here decides. (client-go: `ExtractKeyErr`)
+//! A server may fill several fields of one `KeyError` (a conflict comes with a text, too); the first field that is checked here takes precedence. (client-go: `ExtractKeyErr`)
 
 use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 
@@ -19,7 +18,7 @@ use crate::base::time::Timestamp;
 pub(crate) enum KeyFailure {
     /// Another transaction holds a lock, or several share one.
     Locked(Vec<TxnLock>),
-    /// A key that must not exist does.
+    /// A key exists although it must not.
     AlreadyExists(Key),
     /// A commit must take a higher timestamp.
     CommitTsExpired {
@@ -27,14 +26,14 @@ pub(crate) enum KeyFailure {
         attempted: Timestamp,
         min_commit_ts: Timestamp,
     },
-    /// What was asked about is not the primary of its transaction, by the lock that is there.
+    /// The lock on the checked key names another key as its primary.
     PrimaryMismatch {
         /// It is a shared lock. TiKV has not looked for the transaction then, which may be another one.
         is_shared: bool,
     },
-    /// A transaction was not found, and its absence was not to be made final.
+    /// A transaction was not found, and the request did not allow a rollback record.
     TxnNotFound,
-    /// Nothing but to give up.
+    /// An error that cannot be retried.
     Fatal(Error),
 }
 
@@ -66,7 +65,7 @@ impl From<kvrpcpb::KeyError> for KeyFailure {
 }
 
 impl KeyFailure {
-    /// The failure as an error, where nothing can be done about it.
+    /// The failure as an error, for callers that cannot handle it.
     pub(crate) fn into_error(self) -> Error {
         match self {
             KeyFailure::Fatal(error) => error,
@@ -184,6 +183,14 @@ fn reason(reason: Reason) -> ConflictReason {
         Reason::RcCheckTs => ConflictReason::ReadCommittedCheck,
         Reason::LazyUniquenessCheck => ConflictReason::LazyUniquenessCheck,
     }
+}
+
+/// The error for writing or exclusively locking a key that is locked in share mode.
+pub(crate) fn lock_upgrade_error(key: &Key) -> Error {
+    Error::invalid_argument(format!(
+        "key {key} is locked in share mode, so that a pessimistic transaction can read it but not write it: upgrading \
+         a shared lock to an exclusive lock is not supported"
+    ))
 }
 
 #[cfg(test)]

@@ -1,10 +1,31 @@
-//! Transactions: what they keep in memory, and the protocols by which they read, lock and commit.
+//! The transactional protocol except for the commit: buffer, reads, locks and GC.
+//!
+//! Only [`buffer`] is public.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `buffer` | the write buffer |
+//! | `snapshot` | reads at a timestamp |
+//! | `pessimistic` | pessimistic locking |
+//! | `lock` | lock types, decisions about locks, TTLs and heartbeats |
+//! | `resolver` | resolution of other transactions' locks |
+//! | `key_error` | classification of TiKV's key errors |
+//! | `safe_point` | the check of reads against the GC safe point |
+//! | `lock_scan` | scanning and resolving the locks of a range |
+//! | `gc` | garbage collection |
+//! | `send` | requests that the application has built |
+//! | `timestamps` | the start timestamps of transactions, snapshots and GC rounds |
+//! | `unattended` | limits for work without a caller |
 
 pub mod buffer;
+pub(crate) mod gc;
 pub(crate) mod key_error;
 pub(crate) mod lock;
+pub(crate) mod lock_scan;
 pub(crate) mod pessimistic;
 pub(crate) mod resolver;
 pub(crate) mod safe_point;
+pub(crate) mod send;
 pub(crate) mod snapshot;
+pub(crate) mod timestamps;
 pub(crate) mod unattended;

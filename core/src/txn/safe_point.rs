@@ -1,7 +1,6 @@
-//! Keeps reads away from versions that are being garbage collected.
+//! Rejects reads of versions that GC may have removed.
 //!
-//! Below the cluster's safe point values disappear without an error: a read of such a version finds
-//! less than there was. TiKV does not check that, its clients must.
+//! Below the cluster's safe point a read may miss values without an error. TiKV does not check that, so its clients must.
 //! (client-go: `KVStore.CheckVisibility`, `runSafePointUpdater`)
 
 use std::sync::Arc;
@@ -11,7 +10,6 @@ use std::time::Duration;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::sync::{Mutex, MutexGuard};
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::{BackoffKind, Why};
@@ -19,13 +17,15 @@ use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::io::Io;
 use crate::pd::is_lasting_refusal;
-use crate::task::singleflight::{Flights, until};
+use crate::plant;
+use crate::task::singleflight::Flights;
+use crate::task::wait::until;
 
 /// A snapshot of this age may be below the safe point.
 const OLD: Duration = Duration::from_secs(1);
-/// For reads of an old snapshot the safe point must have been fetched so recently.
+/// The maximum age of the cached safe point for reads of an old snapshot.
 const FRESH: Duration = Duration::from_secs(1);
-/// While PD does not answer, one fetched so long ago will do: garbage is collected later than that
+/// The maximum age while PD does not respond. GC waits longer than that
 /// (client-go: `gcSafePointCacheInterval`, less a margin for clocks).
 const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
 
@@ -42,9 +42,9 @@ pub(crate) struct SafePoint {
 #[derive(Clone, Copy, Default)]
 struct CachedSafePoint {
     safe_point: Timestamp,
-    /// When PD was asked for it.
+    /// The time of the request to PD.
     at: Option<Instant>,
-    /// PD has not answered since.
+    /// Whether a later request to PD has failed.
     failed: bool,
 }
 
@@ -59,12 +59,11 @@ impl SafePoint {
         self.known.lock()
     }
 
-    /// Checks, after a read, that everything visible to `version` was still there. Returns until when
-    /// the answer holds for further reads.
+    /// Checks, after a read, that everything visible to `version` was still there. Returns the time until which the result is valid for further reads.
     ///
     /// # Errors
     ///
-    /// [`Error::SnapshotTooOld`]; or an old version was read and PD has not answered for long.
+    /// [`Error::SnapshotTooOld`]; or an old version was read and PD has not responded for too long.
     pub(crate) async fn check(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -83,11 +82,11 @@ impl SafePoint {
         let mut known = *self.known();
         if !known.is_fresh(now, FRESH) {
             // If the last request to PD failed, use an older value instead of waiting for PD again.
-            let patience = match known.failed && known.is_fresh(now, FRESH_WITHOUT_PD) {
+            let deadline = match known.failed && known.is_fresh(now, FRESH_WITHOUT_PD) {
                 true => Some(now),
                 false => call.deadline(),
             };
-            let loaded = boxed(self.load(call.io(), cluster, patience)).await;
+            let loaded = boxed(self.load(call.io(), cluster, deadline)).await;
             known = *self.known();
             if loaded.is_err() && !known.is_fresh(call.now(), FRESH_WITHOUT_PD) {
                 // Another caller may have sent the request long ago.
@@ -95,7 +94,7 @@ impl SafePoint {
                 known = *self.known();
             }
         }
-        match version < known.safe_point && !planted(Bug::IgnoreSafePoint) {
+        match is_too_old(version, known.safe_point) {
             true => Err(Error::SnapshotTooOld {
                 start_ts: version,
                 safe_point: known.safe_point,
@@ -134,7 +133,7 @@ impl SafePoint {
             .loads
             .join(io, "load_safe_point", (), move |io| async move {
                 let at = io.now();
-                let mut call = Call::new(&io, &cluster.call_options, 0);
+                let mut call = Call::new(&io, &cluster.call_options, budget::UNLIMITED);
                 let loaded = cluster.pd.gc_state_once(&mut call).await;
                 let mut known = this.known();
                 known.failed = loaded.is_err();
@@ -148,4 +147,10 @@ impl SafePoint {
             });
         until(io, deadline, Why::Response, load).await??
     }
+}
+
+/// Whether GC may have removed versions that a read at `version` needs.
+fn is_too_old(version: Timestamp, safe_point: Timestamp) -> bool {
+    plant!(IgnoreSafePoint => false);
+    version < safe_point
 }

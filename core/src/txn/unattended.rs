@@ -16,13 +16,13 @@ use crate::base::boxed::boxed;
 use crate::base::config::ProtocolConfig;
 use crate::base::error::{DeadlineExceeded, Error, Result};
 use crate::base::key::Key;
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::Instant;
 use crate::base::wait_reason::Why;
 use crate::cluster::Cluster;
 use crate::driver::io::Io;
 use crate::driver::task_progress::TaskProgress;
-use crate::task::singleflight::until;
+use crate::plant;
+use crate::task::wait::until;
 
 /// Runs work for which no caller waits, in a background task, as long as it makes progress.
 ///
@@ -48,8 +48,7 @@ pub(crate) async fn limit_after<F: Future>(
     abandoned: impl Future<Output = ()>,
     work: F,
 ) -> Result<F::Output> {
-    let progress = io.task_progress();
-    let progress = progress.filter(|_| !planted(Bug::UnboundedBackground));
+    let progress = watched_progress(io);
     // From now on, because a request that hangs was usually sent before the caller left.
     progress.inspect(|progress| progress.start());
     let stopped = async {
@@ -63,6 +62,12 @@ pub(crate) async fn limit_after<F: Future>(
         Either::Left((error, _)) => Err(error),
         Either::Right((output, _)) => Ok(output),
     }
+}
+
+/// The progress by which the work is limited; `None` if it has no limit.
+fn watched_progress<'a>(io: &'a Io<'_>) -> Option<&'a TaskProgress> {
+    plant!(UnboundedBackground => None);
+    io.task_progress()
 }
 
 /// Returns when the work has to stop.
@@ -108,7 +113,7 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error
         };
         if !goes_on {
             cluster.background.on_stopped();
-            let last = quietest.map(|store| store.no_answer());
+            let last = quietest.map(|store| store.timeout_error());
             return Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(
                 Why::Response,
                 0,

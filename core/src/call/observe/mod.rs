@@ -1,5 +1,4 @@
-//! Shows the requests of a call to the interceptors and statistics of its caller. A call without any does not
-//! come here. (client-go: `interceptor.RPCInterceptor`, `SetRuntimeStats`)
+//! Passes the requests of a call to its interceptors and statistics. Calls without any skip this module. (client-go: `interceptor.RPCInterceptor`, `SetRuntimeStats`)
 
 #[cfg(test)]
 mod tests;
@@ -19,17 +18,17 @@ use crate::base::time::{Instant, Timestamp};
 use crate::driver::action::{ResponseStream, Rpc};
 use crate::routing::RegionError;
 use crate::telemetry::event::Event;
-use crate::telemetry::metrics::{EndedRequest, Measure, ReadFrom, RequestInfo, ResponseInfo};
+use crate::telemetry::metrics::{
+    EndedRequest, Measure, PD_STORE_ID, ReadFrom, RequestInfo, ResponseInfo,
+};
 use crate::telemetry::stats::{ServerStats, Stats};
 use crate::wire::command::{Command, RegionResponse, RequestEncoder, Response};
 use crate::wire::context::RequestContext;
 
-/// Sees each request to TiKV that the calls of its caller send: every attempt by itself, and those that
-/// follow in the background (client-go: `interceptor.RPCInterceptor`).
+/// A hook for each request to TiKV that the calls it is set on send, including each retry and their background requests (client-go: `interceptor.RPCInterceptor`).
 ///
-/// Of several the one that was added first is the outermost: it sees requests first and responses last. Both
-/// methods are called in the middle of a call, so they must not wait for anything. Requests to PD, and the
-/// probes of stores, are not shown.
+/// The interceptor that was added first is the outermost: it sees requests first and responses last. Both
+/// methods are called in the middle of a call, so they must not block. Requests to PD, and store health probes, are not intercepted.
 ///
 /// ```
 /// use tikv_core::interceptor::{Interceptor, RequestInfo};
@@ -52,7 +51,7 @@ use crate::wire::context::RequestContext;
 /// }
 /// ```
 pub trait Interceptor: Send + Sync + 'static {
-    /// A request is about to be sent. Of what it is shown, an interceptor can change the
+    /// Runs before a request is sent. An interceptor can change its
     /// [resource tag](RequestInfo::resource_tag) (client-go: `ResourceGroupTagger`).
     ///
     /// # Errors
@@ -63,7 +62,7 @@ pub trait Interceptor: Send + Sync + 'static {
         Ok(())
     }
 
-    /// The request was answered, or failed. Not called if [`on_request`](Self::on_request) refused it, nor if
+    /// Runs after a request got a response or failed. Not called if [`on_request`](Self::on_request) refused it, nor if
     /// the call was dropped meanwhile.
     fn on_response(&self, request: &RequestInfo, response: &Result<ResponseInfo>) {
         let _ = (request, response);
@@ -80,13 +79,13 @@ impl<T: Interceptor + ?Sized> Interceptor for Arc<T> {
     }
 }
 
-/// What looks at the requests of a caller.
+/// The interceptors and statistics of a caller.
 #[derive(Clone, Default)]
 pub(crate) struct Observers {
     /// The outermost first.
     interceptors: Vec<Arc<dyn Interceptor>>,
     stats: Option<Stats>,
-    /// Whether the driver wants to know what they cost.
+    /// Whether the driver collects metrics.
     is_measured: bool,
 }
 
@@ -103,7 +102,7 @@ impl Observers {
         self.is_measured = true;
     }
 
-    /// Asks the interceptors about a request. Returns its context if they have changed it.
+    /// Runs the interceptors on a request. Returns its context if they have changed it.
     fn on_request(
         &self,
         info: &mut RequestInfo,
@@ -113,14 +112,14 @@ impl Observers {
             return Ok(None);
         }
         let mut shared = match context {
-            // What was encoded by this crate can be decoded.
+            // Cannot fail: this crate encoded it.
             Some(context) => kvrpcpb::Context::decode(context.shared.clone()).unwrap_or_default(),
             None => kvrpcpb::Context::default(),
         };
         info.resource_tag = shared.resource_group_tag.clone();
-        for (place, interceptor) in self.interceptors.iter().enumerate() {
+        for (index, interceptor) in self.interceptors.iter().enumerate() {
             if let Err(error) = interceptor.on_request(info) {
-                self.on_response(place, info, &Err(error.clone()));
+                self.on_response(index, info, &Err(error.clone()));
                 return Err(TransportError::Refused(Box::new(error)));
             }
         }
@@ -135,7 +134,7 @@ impl Observers {
         }))
     }
 
-    /// Shows a response to the first `count` interceptors.
+    /// Passes a response to the first `count` interceptors.
     fn on_response(&self, count: usize, info: &RequestInfo, response: &Result<ResponseInfo>) {
         for interceptor in self.interceptors.iter().take(count).rev() {
             interceptor.on_response(info, response);
@@ -152,11 +151,11 @@ impl fmt::Debug for Observers {
     }
 }
 
-/// Measures a part of a call, if anybody wants to know.
+/// Measures a part of a call, if statistics or metrics are enabled.
 pub(crate) struct Timer(Option<Instant>);
 
 impl Timer {
-    /// The part has ended.
+    /// Records the elapsed time.
     pub(crate) fn stop(self, call: &Call<'_>, measure: impl FnOnce(Duration) -> Measure<'static>) {
         if let Some(began) = self.0 {
             call.record(&measure(call.now().since(began)));
@@ -165,7 +164,7 @@ impl Timer {
 }
 
 impl<'a> Call<'a> {
-    /// Who sees the requests of this call; `None` if they need not be described.
+    /// The observers of this call's requests; `None` if they need not be described.
     pub(super) fn observers(&self) -> Option<&'a Observers> {
         static ONLY_TRACED: Observers = Observers {
             interceptors: Vec::new(),
@@ -178,7 +177,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Adds a figure to the statistics of the caller and the metrics of the application, if there are any.
+    /// Adds a metric event to the statistics of the caller and the metrics of the application, if there are any.
     pub(crate) fn record(&self, measure: &Measure<'_>) {
         let Some(observers) = &self.call_options.observers else {
             return;
@@ -227,7 +226,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Sends a request and shows it, and its response, to the observers.
+    /// Sends a request and reports it and its response to the observers.
     pub(super) async fn send_observed(
         &mut self,
         observers: &Observers,
@@ -264,7 +263,7 @@ impl<'a> Call<'a> {
         sent
     }
 
-    /// As [`send_observed`](Self::send_observed), for a request that is answered by a stream.
+    /// As [`send_observed`](Self::send_observed), for a request with a streaming response.
     pub(super) async fn open_observed(
         &mut self,
         observers: &Observers,
@@ -291,7 +290,7 @@ impl<'a> Call<'a> {
             command: rpc.command.label(),
             start_ts: start_ts(rpc.command).map(Timestamp::from_u64),
             region: rpc.region(),
-            store: rpc.to.store_id().unwrap_or_default(),
+            store: rpc.to.store_id().unwrap_or(PD_STORE_ID),
             address: rpc.to.address().clone(),
             attempt: self.attempts(),
             bytes: RequestEncoder::new(rpc.context, rpc.command).len as u64,
@@ -365,7 +364,7 @@ fn start_ts(command: &Command) -> Option<u64> {
     })
 }
 
-/// What TiKV says of how it executed a request.
+/// The execution details that TiKV reports for a request.
 fn details(response: &Response) -> Option<&kvrpcpb::ExecDetailsV2> {
     let details = match response {
         Response::Get(response) => &response.exec_details_v2,

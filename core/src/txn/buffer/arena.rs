@@ -1,15 +1,15 @@
-//! Where the buffer's bytes lie: chunks that are filled one after the other.
+//! The storage of the buffer's bytes: chunks that are filled one after the other.
 //!
-//! Bytes are only ever appended at the end and only ever taken back from the end, so an undone
+//! Bytes are only ever appended at the end and only ever removed from the end, so an undone
 //! stage leaves the memory it used ready for the next one. A chunk belongs to the arena alone
 //! until [`Arena::seal`] makes it shareable: from then on its bytes are handed out without a copy
-//! and never change. A large piece lies in a buffer of its own, shareable from the start.
+//! and never change. A large piece is stored in a buffer of its own, shareable from the start.
 //!
 //! Deliberately absent: freeing single pieces, and knowledge of what the bytes mean.
 
 use bytes::Bytes;
 
-/// Pieces of this size and more lie by themselves, so that reading them never copies.
+/// Pieces of this size and more get their own allocation, so that reading them never copies.
 pub(super) const LARGE: usize = 4096;
 
 const CHUNK_FIRST: usize = 256;
@@ -26,7 +26,7 @@ pub(super) struct Arena {
     allocated: usize,
 }
 
-/// Where a piece begins. The holder of the place knows its length.
+/// The start of a piece. Its owner stores the length.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ArenaOffset {
     /// Index of the chunk, or [`IN_LARGE`].
@@ -55,44 +55,44 @@ impl Arena {
             };
         }
         let filling = self.chunk_with_room(len);
-        let mut place = ArenaOffset {
+        let mut offset = ArenaOffset {
             chunk: filling as u32,
             at: 0,
         };
         if let Some(Chunk::Open(chunk)) = self.chunks.get_mut(filling) {
-            place.at = chunk.len() as u32;
+            offset.at = chunk.len() as u32;
             chunk.extend_from_slice(bytes.as_slice());
         }
-        place
+        offset
     }
 
-    /// Writes `bytes` over the piece of the same length at `place`. Only for pieces that were
+    /// Writes `bytes` over the piece of the same length at `offset`. Only for pieces that were
     /// appended after the last [`Arena::seal`].
-    pub(super) fn overwrite(&mut self, place: ArenaOffset, bytes: ArenaInput<'_>) {
-        if place.chunk == IN_LARGE {
-            if let Some(piece) = self.large.get_mut(place.at as usize) {
+    pub(super) fn overwrite(&mut self, offset: ArenaOffset, bytes: ArenaInput<'_>) {
+        if offset.chunk == IN_LARGE {
+            if let Some(piece) = self.large.get_mut(offset.at as usize) {
                 *piece = bytes.into_shared();
             }
             return;
         }
-        let from = place.at as usize;
+        let from = offset.at as usize;
         let bytes = bytes.as_slice();
-        match self.chunks.get_mut(place.chunk as usize) {
+        match self.chunks.get_mut(offset.chunk as usize) {
             Some(Chunk::Open(chunk)) => chunk[from..from + bytes.len()].copy_from_slice(bytes),
             _ => debug_assert!(false, "a sealed piece is not overwritten"),
         }
     }
 
-    /// Takes back the piece at `place`, which is the last one.
-    pub(super) fn pop(&mut self, place: ArenaOffset) {
-        let at = place.at as usize;
-        if place.chunk == IN_LARGE {
+    /// Removes the piece at `offset`, which is the last one.
+    pub(super) fn pop(&mut self, offset: ArenaOffset) {
+        let at = offset.at as usize;
+        if offset.chunk == IN_LARGE {
             for piece in self.large.drain(at..) {
                 self.allocated -= piece.len();
             }
             return;
         }
-        self.filling = place.chunk as usize;
+        self.filling = offset.chunk as usize;
         if let Some(chunk) = self.chunks.get_mut(self.filling) {
             match chunk {
                 Chunk::Open(bytes) => bytes.truncate(at),
@@ -107,25 +107,25 @@ impl Arena {
         }
     }
 
-    /// The piece of `len` bytes at `place`.
-    pub(super) fn slice(&self, place: ArenaOffset, len: usize) -> &[u8] {
-        let at = place.at as usize;
-        if place.chunk == IN_LARGE {
+    /// The piece of `len` bytes at `offset`.
+    pub(super) fn slice(&self, offset: ArenaOffset, len: usize) -> &[u8] {
+        let at = offset.at as usize;
+        if offset.chunk == IN_LARGE {
             return &self.large[at];
         }
-        match &self.chunks[place.chunk as usize] {
+        match &self.chunks[offset.chunk as usize] {
             Chunk::Open(chunk) => &chunk[at..at + len],
             Chunk::Sealed(chunk, _) => &chunk[at..at + len],
         }
     }
 
-    /// The piece of `len` bytes at `place`, to keep. Copies only what is neither sealed nor large.
-    pub(super) fn bytes(&self, place: ArenaOffset, len: usize) -> Bytes {
-        let at = place.at as usize;
-        if place.chunk == IN_LARGE {
+    /// The piece of `len` bytes at `offset`, as an owned value. Copies only what is neither sealed nor large.
+    pub(super) fn bytes(&self, offset: ArenaOffset, len: usize) -> Bytes {
+        let at = offset.at as usize;
+        if offset.chunk == IN_LARGE {
             return self.large[at].clone();
         }
-        match &self.chunks[place.chunk as usize] {
+        match &self.chunks[offset.chunk as usize] {
             Chunk::Open(chunk) => Bytes::copy_from_slice(&chunk[at..at + len]),
             Chunk::Sealed(chunk, _) => chunk.slice(at..at + len),
         }
@@ -176,7 +176,7 @@ impl Arena {
     }
 }
 
-/// Bytes on their way into an arena.
+/// Bytes to be stored in an arena.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ArenaInput<'a> {
     /// Must be copied.
@@ -221,12 +221,12 @@ mod tests {
         let mut arena = Arena::default();
         let mut peak = 0;
         for round in 0..5 {
-            let places: Vec<ArenaOffset> = (0..100).map(|i| push(&mut arena, 500, i)).collect();
-            for (i, place) in places.iter().enumerate() {
-                assert_eq!(arena.slice(*place, 500), [i as u8; 500]);
+            let offsets: Vec<ArenaOffset> = (0..100).map(|i| push(&mut arena, 500, i)).collect();
+            for (i, offset) in offsets.iter().enumerate() {
+                assert_eq!(arena.slice(*offset, 500), [i as u8; 500]);
             }
-            for place in places.iter().rev() {
-                arena.pop(*place);
+            for offset in offsets.iter().rev() {
+                arena.pop(*offset);
             }
             if round == 0 {
                 peak = arena.allocated();
@@ -243,10 +243,10 @@ mod tests {
         let copied = arena.bytes(small, 10);
         assert_ne!(copied.as_ptr(), arena.slice(small, 10).as_ptr());
         arena.seal();
-        for (place, len) in [(small, 10), (large, LARGE)] {
+        for (offset, len) in [(small, 10), (large, LARGE)] {
             assert_eq!(
-                arena.bytes(place, len).as_ptr(),
-                arena.slice(place, len).as_ptr()
+                arena.bytes(offset, len).as_ptr(),
+                arena.slice(offset, len).as_ptr()
             );
         }
     }
@@ -255,8 +255,8 @@ mod tests {
     fn a_large_shareable_piece_is_kept_as_it_is() {
         let mut arena = Arena::default();
         let mine = Bytes::from(vec![7; LARGE]);
-        let place = arena.push(ArenaInput::Shared(&mine));
-        assert_eq!(arena.slice(place, LARGE).as_ptr(), mine.as_ptr());
+        let offset = arena.push(ArenaInput::Shared(&mine));
+        assert_eq!(arena.slice(offset, LARGE).as_ptr(), mine.as_ptr());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The buffer as it was before the first stage that is open.
+//! A view of the buffer from before its outermost open stage.
 //!
 //! A statement that reads what it writes must not see its own writes; it opens a stage and reads
 //! through such a snapshot. (client-go: `MemBufferSnapshot`)
@@ -7,15 +7,15 @@ use bytes::Bytes;
 
 use super::MemBuffer;
 use super::index::Range;
-use super::merge::Overlay;
+use super::overlay::Overlay;
 use super::table::{EntryId, RecordIndex};
 use crate::base::error::{Error, Result};
 use crate::base::key::KeyRange;
 
 /// A view of a buffer's values that writes in stages do not change.
 ///
-/// It holds no borrow; it is handed to the buffer with every read, which fails with
-/// [`Error::InvalidArgument`] once the view can no longer be shown: after a write outside of all
+/// It holds no borrow; it is passed to the buffer with every read, which fails with
+/// [`Error::InvalidArgument`] once the view is invalid: after a write outside of all
 /// stages, and after the outermost stage was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BufferSnapshot {
@@ -24,7 +24,7 @@ pub struct BufferSnapshot {
 }
 
 impl MemBuffer {
-    /// The view from before the outermost open stage; of now, if none is open
+    /// The view from before the outermost open stage, or of the current state if none is open
     /// (client-go: `GetSnapshot`).
     pub fn snapshot(&self) -> BufferSnapshot {
         BufferSnapshot {

@@ -1,8 +1,8 @@
-//! What is known of a key besides its value: 16 bits, and the operations that change them.
+//! The flags of a key: 16 bits, and the operations that change them.
 //!
 //! Flags belong to the key, not to one of its values, so stages and checkpoints do not roll them
 //! back, except when a key's first value is undone: then only [the persistent
-//! ones](KeyFlags::persistent) stay. Which combination makes sense is the caller's business; no
+//! ones](KeyFlags::persistent) stay. The caller is responsible for sensible combinations; no
 //! operation fails. (client-go: `kv.KeyFlags`, `kv.FlagsOp`)
 
 use std::fmt;
@@ -19,9 +19,9 @@ impl KeyFlags {
 
     /// The key is presumed absent, the check is left to the lock or prewrite request.
     pub const PRESUME_NOT_EXISTS: KeyFlags = KeyFlags(1 << 0);
-    /// The key holds a lock, or in an optimistic transaction wants one. Persistent.
+    /// The key is locked or, in an optimistic transaction, will be locked at commit. Persistent.
     pub const LOCKED: KeyFlags = KeyFlags(1 << 1);
-    /// The caller says that the key will need a lock.
+    /// The caller has marked the key as needing a lock.
     pub const NEED_LOCKED: KeyFlags = KeyFlags(1 << 2);
     /// The key had a value when it was locked. Persistent.
     pub const LOCKED_VALUE_EXISTS: KeyFlags = KeyFlags(1 << 3);
@@ -44,7 +44,7 @@ impl KeyFlags {
     pub const NEED_CONSTRAINT_CHECK_IN_PREWRITE: KeyFlags = KeyFlags(1 << 11);
     /// An earlier, finished statement presumed the key absent.
     pub const PREVIOUS_PRESUME_NOT_EXISTS: KeyFlags = KeyFlags(1 << 12);
-    /// The lock is a shared one; says something only together with [`KeyFlags::LOCKED`].
+    /// The lock is shared. Meaningful only together with [`KeyFlags::LOCKED`].
     /// Persistent.
     pub const LOCKED_IN_SHARE_MODE: KeyFlags = KeyFlags(1 << 13);
 
@@ -59,7 +59,7 @@ impl KeyFlags {
         self.0
     }
 
-    /// The flags with these bits; those that mean nothing are dropped.
+    /// The flags with these bits; undefined bits are dropped.
     pub const fn from_bits(bits: u16) -> Self {
         KeyFlags(bits & 0x3FFF)
     }
@@ -74,13 +74,13 @@ impl KeyFlags {
         self.0 == 0
     }
 
-    /// The flags that are set here or there.
+    /// The flags that are set in `self` or in `other`.
     #[must_use]
     pub const fn union(self, other: KeyFlags) -> Self {
         KeyFlags(self.0 | other.0)
     }
 
-    /// The flags that are set here and not there.
+    /// The flags that are set in `self` and not in `other`.
     #[must_use]
     pub const fn without(self, other: KeyFlags) -> Self {
         KeyFlags(self.0 & !other.0)
@@ -98,7 +98,7 @@ impl KeyFlags {
         self.0 & (Self::PRESUME_NOT_EXISTS.0 | Self::PREVIOUS_PRESUME_NOT_EXISTS.0) != 0
     }
 
-    /// Whether the key is locked, in whatever mode (client-go: `HasLocked`).
+    /// Whether the key is locked, in any mode (client-go: `HasLocked`).
     pub const fn is_locked(self) -> bool {
         self.contains(Self::LOCKED)
     }
@@ -108,7 +108,7 @@ impl KeyFlags {
         self.contains(Self::LOCKED.union(Self::LOCKED_IN_SHARE_MODE))
     }
 
-    /// What the transaction asserts about the key.
+    /// The transaction's assertion about the key.
     pub const fn assertion(self) -> Assertion {
         match (
             self.contains(Self::ASSERT_EXIST),
@@ -121,7 +121,7 @@ impl KeyFlags {
         }
     }
 
-    /// Whether an assertion was made, be it "unknown" (client-go: `HasAssertionFlags`).
+    /// Whether an assertion was made, including "unknown" (client-go: `HasAssertionFlags`).
     pub const fn has_assertion(self) -> bool {
         self.0 & (Self::ASSERT_EXIST.0 | Self::ASSERT_NOT_EXIST.0) != 0
     }
@@ -153,30 +153,30 @@ impl fmt::Debug for KeyFlags {
     }
 }
 
-/// What a transaction says about a key before its writes; TiKV checks it at prewrite.
+/// An assertion about the state of a key before the transaction's writes; TiKV checks it at prewrite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Assertion {
-    /// Nothing was said.
+    /// No assertion was made.
     #[default]
     None,
     /// The key exists.
     Exists,
     /// The key does not exist.
     NotExists,
-    /// It was said that nothing is known.
+    /// The state of the key is asserted to be unknown.
     Unknown,
 }
 
 /// One change of a key's flags (client-go: `kv.FlagsOp`).
 ///
-/// There is none that clears `PREWRITE_ONLY`, `IGNORED_IN_2PC`, `READABLE`, `NEWLY_INSERTED` or
+/// No operation clears `PREWRITE_ONLY`, `IGNORED_IN_2PC`, `READABLE`, `NEWLY_INSERTED` or
 /// `PREVIOUS_PRESUME_NOT_EXISTS`: they last as long as the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FlagOp {
     /// Presume the key absent, and check that when it is locked.
     SetPresumeKeyNotExists,
-    /// Take that back.
+    /// Reverts [`SetPresumeKeyNotExists`](Self::SetPresumeKeyNotExists).
     DelPresumeKeyNotExists,
     /// The key is locked.
     SetKeyLocked,
@@ -204,13 +204,13 @@ pub enum FlagOp {
     SetAssertExist,
     /// Assert that the key does not exist.
     SetAssertNotExist,
-    /// Assert that nothing is known.
+    /// Assert that the state of the key is unknown.
     SetAssertUnknown,
     /// Assert nothing.
     SetAssertNone,
     /// Check the key for conflicts at prewrite.
     SetNeedConstraintCheckInPrewrite,
-    /// Take that back.
+    /// Clears [`KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE`].
     DelNeedConstraintCheckInPrewrite,
     /// A finished statement presumed the key absent.
     SetPreviousPresumeKeyNotExists,

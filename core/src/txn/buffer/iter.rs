@@ -1,8 +1,7 @@
-//! The buffer in the order of its keys: iterators that borrow it, cursors that do not.
+//! Iteration in key order: iterators that borrow it, cursors that do not.
 //!
 //! The borrow checker keeps an [`Iter`] from outliving a write. An application that waits
-//! between two pages can't hold a borrow: its [`Cursor`] remembers where it stands, and notices
-//! when the buffer was written in between.
+//! between two pages can't hold a borrow: its [`Cursor`] stores its position, and detects that the buffer was written in between.
 
 use bytes::Bytes;
 
@@ -14,13 +13,13 @@ use super::table::EntryId;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
 
-/// Which way to go.
+/// The direction of a scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Direction {
-    /// From small keys to large ones.
+    /// Ascending key order.
     #[default]
     Forward,
-    /// From large keys to small ones.
+    /// Descending key order.
     Reverse,
 }
 
@@ -45,7 +44,7 @@ impl MemBuffer {
         }
     }
 
-    /// A cursor over the values and deletions in `range`. A page of it fails after a write.
+    /// A cursor over the values and deletions in `range`. Reading from it fails after a write.
     pub fn cursor(&self, range: impl Into<KeyRange>, direction: Direction) -> Cursor {
         Cursor::new(range.into(), direction, View::Now(self.write_seq))
     }
@@ -61,7 +60,7 @@ impl MemBuffer {
         Cursor::new(range.into(), direction, View::Before(*snapshot))
     }
 
-    /// As [`next_writes`](Self::next_writes), for buffers without empty values: [`Buffered`] takes one for a deletion.
+    /// As [`next_writes`](Self::next_writes), for buffers without empty values: [`Buffered`] treats an empty value as a deletion.
     #[deprecated(note = "takes an empty value for a deletion; use `next_writes`")]
     pub fn page(&self, cursor: &mut Cursor, limit: usize) -> Result<Vec<Buffered>> {
         let buffered = |Write { key, value }| Buffered {
@@ -72,7 +71,7 @@ impl MemBuffer {
         Ok(writes.into_iter().map(buffered).collect())
     }
 
-    /// The next at most `limit` (at least one) values and deletions of a cursor. Fewer mean that
+    /// Returns the next values and deletions of a cursor, up to `limit` (0 counts as 1). Fewer mean that
     /// it is [finished](Cursor::is_finished).
     ///
     /// Fails with [`Error::InvalidArgument`] when the buffer has been written since the cursor
@@ -136,7 +135,7 @@ impl MemBuffer {
     }
 }
 
-/// What the buffer knows of one key.
+/// One key of the buffer, with its value and flags.
 #[derive(Clone, Copy)]
 pub struct Entry<'a> {
     pub(super) buffer: &'a MemBuffer,
@@ -149,7 +148,7 @@ impl<'a> Entry<'a> {
         self.buffer.table.key(self.id)
     }
 
-    /// The key, to keep.
+    /// The key as an owned value.
     pub fn to_key(&self) -> Key {
         self.buffer.key_of(self.id)
     }
@@ -160,12 +159,12 @@ impl<'a> Entry<'a> {
         self.buffer.log.value(self.head()?)
     }
 
-    /// As [`Entry::value`], to keep.
+    /// As [`Entry::value`], but returns an owned value.
     pub fn to_value(&self) -> Option<Bytes> {
         self.buffer.log.value_bytes(self.head()?)
     }
 
-    /// Bytes of the newest value, also when it is discarded.
+    /// The length in bytes of the newest value, even if it is discarded.
     pub fn value_len(&self) -> usize {
         self.head().map_or(0, |at| self.buffer.log.len_at(at))
     }
@@ -218,8 +217,8 @@ impl std::fmt::Debug for Entry<'_> {
     }
 }
 
-/// A key of a buffer by number, with 16 bits for the holder's use
-/// (client-go: `MemKeyHandle`). Stays right whatever is written or undone, until the buffer is
+/// A compact reference to a key of a buffer, with 16 bits of user data
+/// (client-go: `MemKeyHandle`). It stays valid across writes and undos, until the buffer is
 /// reset or flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Handle {
@@ -228,12 +227,12 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// The holder's bits.
+    /// The user data.
     pub const fn user_data(self) -> u16 {
         self.user_data
     }
 
-    /// The same key, with other bits of the holder.
+    /// A handle of the same key with other user data.
     #[must_use]
     pub const fn with_user_data(self, user_data: u16) -> Self {
         Handle { user_data, ..self }
@@ -283,7 +282,7 @@ impl DoubleEndedIterator for Iter<'_> {
     }
 }
 
-/// A value or a deletion, taken out of the buffer.
+/// A value or a deletion, copied from the buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// The key.
@@ -315,7 +314,7 @@ impl Buffered {
     }
 }
 
-/// Where a scan of a buffer stands. Borrows nothing.
+/// The position of a scan in a buffer. It does not borrow the buffer.
 #[derive(Clone, Debug)]
 pub struct Cursor {
     rest: KeyRange,
@@ -326,7 +325,7 @@ pub struct Cursor {
 
 #[derive(Clone, Copy, Debug)]
 enum View {
-    /// The buffer as it is while its write number is this one.
+    /// The current buffer, as long as its `write_seq` has this value.
     Now(u64),
     Before(BufferSnapshot),
 }
@@ -341,17 +340,17 @@ impl Cursor {
         }
     }
 
-    /// Whether there is nothing left.
+    /// Whether the scan has reached its end.
     pub fn is_finished(&self) -> bool {
         self.finished
     }
 
-    /// Which way it goes.
+    /// The direction of the scan.
     pub fn direction(&self) -> Direction {
         self.direction
     }
 
-    /// What it has not visited yet.
+    /// The range that has not been scanned yet.
     pub fn rest(&self) -> &KeyRange {
         &self.rest
     }

@@ -1,7 +1,6 @@
 //! The value log: every value written, in the order of writing, each with the one it replaced.
 //!
-//! It is the undo log of stages and checkpoints: a position in it is a point in time, and going
-//! back means taking records from its end. (client-go: `MemdbVlog`)
+//! It is the undo log of stages and checkpoints: a position in it is a point in time, and an undo removes records from its end. (client-go: `MemdbVlog`)
 
 use bytes::Bytes;
 
@@ -28,7 +27,7 @@ pub(super) struct LogRecord {
     pub(super) entry: EntryId,
     /// Bytes of the value, or [`DELETION`].
     len: u32,
-    place: ArenaOffset,
+    offset: ArenaOffset,
 }
 
 /// The `len` of a deletion. No value is that long.
@@ -62,7 +61,7 @@ impl ValueLog {
         value: Option<ArenaInput<'_>>,
     ) -> RecordIndex {
         let len = value.as_ref().map(|value| value.as_slice().len());
-        let place = match value {
+        let offset = match value {
             Some(value) if len != Some(0) => self.values.push(value),
             _ => ArenaOffset::default(),
         };
@@ -74,7 +73,7 @@ impl ValueLog {
             prev,
             entry,
             len: len.map_or(DELETION, |len| len as u32),
-            place,
+            offset,
         });
         self.value_bytes += len.unwrap_or(0);
         position
@@ -83,16 +82,16 @@ impl ValueLog {
     /// Writes `value`, of the same length, over that of a record that is not sealed.
     pub(super) fn overwrite(&mut self, at: RecordIndex, value: ArenaInput<'_>) {
         debug_assert!(at >= self.sealed);
-        self.values.overwrite(self.record(at).place, value);
+        self.values.overwrite(self.record(at).offset, value);
     }
 
-    /// Takes back the last record.
+    /// Removes the last record.
     pub(super) fn pop(&mut self) -> Option<LogRecord> {
         let record = self.records.pop()?;
         self.sealed = self.sealed.min(self.records.len() as RecordIndex);
         self.value_bytes -= record.value_len();
         if record.value_len() > 0 {
-            self.values.pop(record.place);
+            self.values.pop(record.offset);
         }
         Some(record)
     }
@@ -112,17 +111,17 @@ impl ValueLog {
         match (self.discarded, record.value_len()) {
             (true, _) => None,
             (false, 0) => Some(&[]),
-            (false, len) => Some(self.values.slice(record.place, len)),
+            (false, len) => Some(self.values.slice(record.offset, len)),
         }
     }
 
-    /// As [`ValueLog::value`], to keep.
+    /// As [`ValueLog::value`], but returns an owned value.
     pub(super) fn value_bytes(&self, at: RecordIndex) -> Option<Bytes> {
         let record = self.record(at);
         match (self.discarded, record.value_len()) {
             (true, _) => None,
             (false, 0) => Some(Bytes::new()),
-            (false, len) => Some(self.values.bytes(record.place, len)),
+            (false, len) => Some(self.values.bytes(record.offset, len)),
         }
     }
 

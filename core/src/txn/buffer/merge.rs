@@ -1,26 +1,14 @@
-//! The union of a buffer and a snapshot: what a transaction reads.
+//! The union of a buffer and a snapshot: the data that a transaction reads.
 //!
-//! The buffer wins; its deletions hide rows and are not shown themselves. The rule is `judge`;
-//! the rest applies it to iterators and to batches. Pure: where the
-//! rows come from is the caller's business. (client-go: `KVUnionStore`, `UnionIter`)
+//! The buffer takes precedence: its deletions hide rows and are not returned themselves. The rule is `judge`; the rest applies it to iterators and batches. No I/O: the caller supplies the rows. (client-go: `KVUnionStore`, `UnionIter`)
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::iter::{Buffered, Direction, Write};
+pub use super::overlay::Overlay;
 use crate::base::key::{Key, KvPair};
-
-/// What the buffer says of a key that is read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Overlay {
-    /// The transaction wrote this value. The snapshot is not asked.
-    Value(Bytes),
-    /// The transaction deleted the key. The snapshot is not asked.
-    Deleted,
-    /// The transaction did not write the key. What the snapshot says holds.
-    Unknown,
-}
 
 /// Interprets the result of [`get`](super::MemBuffer::get), where an empty value is a deletion. For buffers with empty
 /// values, use [`lookup`](super::MemBuffer::lookup).
@@ -38,14 +26,13 @@ pub(crate) fn overlay_of_flushed(buffered: Option<Bytes>) -> Overlay {
     }
 }
 
-/// Judges the buffer's answers to a [batch](super::MemBuffer::batch_get): one verdict a key, and
-/// the keys to ask the snapshot for, each once, in the order given
+/// Interprets the results of a [batch](super::MemBuffer::batch_get): one [`Overlay`] per key, and the keys to read from the snapshot, each once, in the order given
 /// (client-go: `BufferBatchGetter`).
 #[deprecated(note = "takes an empty value for a deletion; use `MemBuffer::lookup`")]
 pub fn overlay_batch(keys: &[Key], buffered: Vec<Option<Bytes>>) -> (Vec<Overlay>, Vec<Key>) {
     let verdicts: Vec<Overlay> = buffered.into_iter().map(overlay_of_flushed).collect();
-    let ask = unwritten(keys, &verdicts);
-    (verdicts, ask)
+    let to_read = unwritten(keys, &verdicts);
+    (verdicts, to_read)
 }
 
 /// The keys that the transaction has not written, each once, in the order given.
@@ -58,7 +45,7 @@ pub(crate) fn unwritten(keys: &[Key], verdicts: &[Overlay]) -> Vec<Key> {
         .collect()
 }
 
-/// What to do with the first buffered entry and the first row of the snapshot.
+/// The next step of a merge, for the first buffered entry and the first row of the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MergeStep {
     /// Both sides are at their end.
@@ -112,7 +99,7 @@ pub fn merge(
     merge_writes(buffered.into_iter().map(Write::from), rows, direction)
 }
 
-/// Merges buffered writes and rows of a snapshot, both in `direction`, into what is visible.
+/// Merges buffered writes and rows of a snapshot, both in `direction`, into the visible rows.
 pub fn merge_writes(
     buffered: impl IntoIterator<Item = Write>,
     rows: impl IntoIterator<Item = KvPair>,

@@ -1,25 +1,23 @@
-//! The writes of a transaction before they leave for TiKV.
+//! The write buffer of a transaction.
 //!
-//! A [`MemBuffer`] is an ordered map from keys to values, deletions and [flags](KeyFlags). It
-//! nests: a [stage](MemBuffer::staging) is a set of writes that is [kept](MemBuffer::release) or
-//! [undone](MemBuffer::cleanup) as a whole, a [checkpoint](MemBuffer::checkpoint) is a moment to
-//! [go back to](MemBuffer::revert_to). Both cost what they touch. [`merge`] lays the buffer over
-//! what a snapshot of the cluster says.
+//! A [`MemBuffer`] is an ordered map from keys to values, deletions and [flags](KeyFlags). Writes can be undone: a [stage](MemBuffer::staging) is a set of writes that is [kept](MemBuffer::release) or
+//! [undone](MemBuffer::cleanup) as a whole, a [checkpoint](MemBuffer::checkpoint) is a state to [revert to](MemBuffer::revert_to). Both take time in proportion to the writes that they affect. [`merge`] lays the buffer over
+//! the rows of a snapshot of the cluster.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `flags` | what is known of a key besides its value |
+//! | `flags` | the flags of a key |
 //! | `mod` | the buffer: reads, sizes, memory |
 //! | `write` | sets, deletions, flag updates, limits |
-//! | `stages` | stages, checkpoints, history, the end of the values |
+//! | `stages` | stages, checkpoints, history, discarding the values |
 //! | `undos` | whether writes were undone after a reader copied them |
-//! | `iter` | iterators that borrow, cursors that do not |
+//! | `iter` | borrowing iterators and detached cursors |
 //! | `before` | the view from before the first open stage |
+//! | `overlay` | the result of a lookup |
 //! | `merge` | the union of buffer and snapshot |
 //! | `arena` `table` `log` `index` | bytes, entries, value log, order of keys |
 //!
-//! Nothing here locks, sends or waits. One owner writes (`&mut self`), readers share `&self`; who wants to
-//! share the buffer puts it into a lock. (client-go: `unionstore.MemBuffer`, `unionstore.MemDB`, `art.ART`)
+//! Nothing here locks, sends or waits. One owner writes (`&mut self`), readers share `&self`; to share the buffer for writing, put it behind a lock. (client-go: `unionstore.MemBuffer`, `unionstore.MemDB`, `art.ART`)
 
 mod arena;
 mod before;
@@ -28,6 +26,7 @@ mod index;
 mod iter;
 mod log;
 pub mod merge;
+mod overlay;
 mod stages;
 mod table;
 mod undos;
@@ -50,14 +49,14 @@ pub use write::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 
 use crate::base::error::{Error, Result};
 use crate::base::key::Key;
-use crate::base::planted_bug::{Bug, planted};
+use crate::plant;
 use index::Index;
 use log::ValueLog;
-use merge::Overlay;
+use overlay::Overlay;
 use table::{EntryId, EntryTable, RecordIndex};
 use undos::Undos;
 
-/// The writes of a transaction (client-go: `MemBuffer`).
+/// The write buffer of a transaction (client-go: `MemBuffer`).
 ///
 /// A key has a value, which may be empty, or a deletion, or neither. [`lookup`](Self::lookup),
 /// [`lookup_at`](Self::lookup_at), [`next_writes`](Self::next_writes) and [`Entry::is_delete`] tell an empty value from
@@ -84,7 +83,7 @@ pub struct MemBuffer {
     log: ValueLog,
     /// The position at which each open stage began, outermost first.
     stages: Vec<RecordIndex>,
-    /// The checkpoints that can be reverted to, one a position, oldest first.
+    /// The checkpoints that can be reverted to, one per position, oldest first.
     checkpoints: Vec<Checkpoint>,
     checkpoint_serial: u64,
     len: usize,
@@ -150,8 +149,8 @@ impl MemBuffer {
     }
 
     fn overlay_of(&self, record: Option<RecordIndex>) -> Overlay {
+        plant!(BlindToOwnWrites => Overlay::Unknown);
         match record {
-            Some(_) if planted(Bug::BlindToOwnWrites) => Overlay::Unknown,
             Some(at) => self
                 .log
                 .written(at)
@@ -184,29 +183,29 @@ impl MemBuffer {
         keys.into_iter().map(|key| self.get(key.as_ref())).collect()
     }
 
-    /// The flags of `key`, `None` if the buffer knows nothing of it (client-go: `GetFlags`).
+    /// The flags of `key`, `None` if the buffer has no entry for it (client-go: `GetFlags`).
     pub fn flags(&self, key: &[u8]) -> Option<KeyFlags> {
         self.entry(key).map(|entry| entry.flags())
     }
 
-    /// What the buffer knows of `key`.
+    /// The entry of `key`, with its value and flags.
     pub fn entry(&self, key: &[u8]) -> Option<Entry<'_>> {
         let id = self.find(key)?;
         (!self.table.slot(id).is_dead()).then_some(Entry { buffer: self, id })
     }
 
-    /// How many keys the buffer knows: those with a value, a deletion or only flags
+    /// The number of keys in the buffer: those with a value, a deletion or only flags
     /// (client-go: `Len`).
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether the buffer knows no key.
+    /// Whether the buffer has no keys.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Bytes of the keys the buffer knows and of their newest values (client-go: `Size`).
+    /// The size in bytes of the keys and of their newest values (client-go: `Size`).
     pub fn size(&self) -> usize {
         self.size
     }
@@ -222,8 +221,7 @@ impl MemBuffer {
         self.has_deletions
     }
 
-    /// Bytes allocated (client-go: `Mem`). Zero for a buffer that was never written to; what is
-    /// undone is kept for the next writes.
+    /// Bytes allocated (client-go: `Mem`). Zero for a buffer that was never written to; the memory of undone writes is kept for later ones.
     pub fn memory(&self) -> usize {
         self.table.allocated()
             + self.index.allocated()
@@ -232,14 +230,12 @@ impl MemBuffer {
             + self.checkpoints.capacity() * size_of::<Checkpoint>()
     }
 
-    /// Bytes in use: keys and values, replaced values included, with what each costs to keep
-    /// except for the index. Exact, where [`MemBuffer::memory`] grows in steps.
+    /// Bytes in use: keys and values, replaced values included, with their overhead, but without the index. Exact, where [`MemBuffer::memory`] grows in steps.
     pub fn used(&self) -> usize {
         self.table.used() + self.log.used()
     }
 
-    /// Makes what was written so far cheap to hand out: reads of it no longer copy. It can't be
-    /// overwritten in place any more, and its memory is not reused while a reader holds a part.
+    /// Seals the writes so far, so that reads share them without a copy. They can't be overwritten in place afterwards, and their memory is not reused while a reader holds a part.
     ///
     /// Called once, when the transaction is about to commit.
     pub fn seal(&mut self) {
@@ -247,7 +243,7 @@ impl MemBuffer {
         self.log.seal();
     }
 
-    /// How many lookups were answered by remembering the last key, and how many were not
+    /// The numbers of hits and misses in the cache of the last key
     /// (client-go: `GetCacheHitCount`, `GetCacheMissCount`).
     pub fn cache_hits_and_misses(&self) -> (u64, u64) {
         (
@@ -299,7 +295,7 @@ impl fmt::Debug for MemBuffer {
     }
 }
 
-/// The entry that was found or made last. A key is often read, written and flagged in a row.
+/// A cache of the entry that was last found or created. A key is often read, written and flagged in a row.
 ///
 /// Atomic, so that readers may share the buffer; a lost update costs a lookup and nothing else.
 struct LastEntry {
@@ -322,7 +318,7 @@ impl LastEntry {
     }
 
     /// Not a `fetch_add`, which costs more than the lookup saves: a count lost to a concurrent
-    /// reader matters to no one.
+    /// reader is harmless.
     fn count(counter: &AtomicU64) {
         let count = counter.load(Ordering::Relaxed);
         counter.store(count.wrapping_add(1), Ordering::Relaxed);

@@ -1,9 +1,8 @@
-//! Going back: stages, checkpoints, and the history they keep.
+//! Undoing writes: stages, checkpoints, and the history they keep.
 //!
 //! Undoing a value gives the key its previous one. Undoing a key's first value leaves its
 //! persistent flags, or a dead entry. Flags written in a stage on a key that had a value or flags
-//! before therefore stay; so it is in client-go, and a lock that was taken is not given back by
-//! undoing a statement.
+//! before therefore stay, as in client-go: undoing a statement does not release its locks.
 
 use super::MemBuffer;
 use super::iter::Entry;
@@ -27,13 +26,13 @@ impl StageHandle {
         StageHandle(depth)
     }
 
-    /// How many stages are open up to this one.
+    /// The depth of the stage: 1 for the outermost.
     pub const fn depth(self) -> usize {
         self.0
     }
 }
 
-/// A moment of a buffer's values to go back to (client-go: `MemDBCheckpoint`).
+/// A state of a buffer's values that can be restored (client-go: `MemDBCheckpoint`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     position: RecordIndex,
@@ -47,13 +46,13 @@ impl MemBuffer {
         StageHandle(self.stages.len())
     }
 
-    /// How many stages are open.
+    /// The number of open stages.
     pub fn stage_depth(&self) -> usize {
         self.stages.len()
     }
 
     /// Closes the innermost stage and keeps its writes (client-go: `Release`). Fails with
-    /// [`Error::InvalidArgument`] for another one.
+    /// [`Error::InvalidArgument`] for any other stage.
     pub fn release(&mut self, stage: StageHandle) -> Result<()> {
         if stage == StageHandle::NONE {
             return Ok(());
@@ -75,7 +74,7 @@ impl MemBuffer {
 
     /// Closes the innermost stage and undoes its writes (client-go: `Cleanup`).
     ///
-    /// A stage that is closed already is left alone; one that has open stages inside fails with
+    /// A stage that is closed already is ignored; one that has open stages inside fails with
     /// [`Error::InvalidArgument`].
     pub fn cleanup(&mut self, stage: StageHandle) -> Result<()> {
         let depth = self.stages.len();
@@ -95,7 +94,7 @@ impl MemBuffer {
         Ok(())
     }
 
-    /// A moment to [go back to](MemBuffer::revert_to) (client-go: `Checkpoint`).
+    /// Creates a checkpoint to [revert to](MemBuffer::revert_to) (client-go: `Checkpoint`).
     pub fn checkpoint(&mut self) -> Checkpoint {
         let position = self.log.end();
         match self.checkpoints.last() {
@@ -113,7 +112,7 @@ impl MemBuffer {
     /// Undoes every value written after `checkpoint` (client-go: `RevertToCheckpoint`). The same
     /// checkpoint may be reverted to again.
     ///
-    /// Fails with [`Error::InvalidArgument`] if the buffer has gone back beyond the checkpoint
+    /// Fails with [`Error::InvalidArgument`] if the buffer was reverted to an earlier state
     /// since, or if the checkpoint lies before the beginning of an open stage.
     pub fn revert_to(&mut self, checkpoint: Checkpoint) -> Result<()> {
         self.check_values()?;
@@ -154,7 +153,7 @@ impl MemBuffer {
         })
     }
 
-    /// The newest value of [the history](MemBuffer::history) that `accept` takes
+    /// The newest value of [the history](MemBuffer::history) for which `accept` returns `true`
     /// (client-go: `SelectValueHistory`).
     pub fn select_value_history(
         &self,
@@ -192,20 +191,20 @@ impl MemBuffer {
         }
     }
 
-    /// Frees the values, which no one needs once the commit can't fail any more
+    /// Frees the values, which are not needed once the commit can't fail any more
     /// (client-go: `DiscardValues`). Keys, flags, sizes and handles stay readable; reading values
     /// and writing fail with [`Error::TransactionEnded`].
     pub fn discard_values(&mut self) {
         self.log.discard();
     }
 
-    /// Makes the buffer new, except for its limits (client-go: `Reset`).
+    /// Clears the buffer, and keeps its limits (client-go: `Reset`).
     pub fn reset(&mut self) {
         self.take_writes();
     }
 
     /// The first record that may be overwritten in place: no stage, checkpoint or reader of
-    /// sealed values can ask for what it holds now.
+    /// sealed values needs its current value.
     pub(super) fn in_place_from(&self) -> RecordIndex {
         let stage = self.stages.last().copied().unwrap_or(0);
         let checkpoint = self.checkpoints.last().map_or(0, |newest| newest.position);

@@ -14,7 +14,7 @@ pub(super) type EntryId = u32;
 /// The number of a record of the value log, its position.
 pub(super) type RecordIndex = u32;
 
-/// Where a chain of records ends, or that there is none.
+/// Marks the end of a chain of records, or an empty chain.
 pub(super) const NO_RECORD: RecordIndex = RecordIndex::MAX;
 
 /// The number of entries reserved on the first write.
@@ -110,7 +110,7 @@ impl EntrySlot {
         (self.head != NO_RECORD).then_some(self.head)
     }
 
-    /// Gives the entry `flags` and life.
+    /// Sets the flags, and marks the entry as live.
     pub(super) fn set_flags(&mut self, flags: KeyFlags) {
         self.state = flags.bits();
     }

@@ -1,4 +1,4 @@
-//! Writes into the buffer, and what they may not exceed.
+//! Writes into the buffer, and their size limits.
 
 use bytes::Bytes;
 
@@ -8,14 +8,14 @@ use super::flags::{FlagOp, KeyFlags};
 use super::table::EntryId;
 use crate::base::error::{Error, Result};
 
-/// Bytes a key may have (client-go: `MaxKeyLen`).
+/// The maximum key size in bytes (client-go: `MaxKeyLen`).
 pub const KEY_SIZE_MAX: usize = u16::MAX as usize;
 
-/// Bytes a value may have: what client-go can keep in one block.
+/// The maximum value size in bytes, which is the capacity of one block in client-go.
 pub const VALUE_SIZE_MAX: usize = (128 << 20) - 20;
 
 impl MemBuffer {
-    /// Bytes that one entry and all together may have, zero for "any number"
+    /// Sets the maximum size in bytes of one entry and of all entries together; zero means no limit
     /// (client-go: `SetEntrySizeLimit`).
     pub fn set_limits(&mut self, entry: usize, total: usize) {
         let limit = |bytes| if bytes == 0 { usize::MAX } else { bytes };
@@ -23,7 +23,7 @@ impl MemBuffer {
         self.total_limit = limit(total);
     }
 
-    /// Bytes that a key may have, at most [`KEY_SIZE_MAX`].
+    /// Sets the maximum key size in bytes, at most [`KEY_SIZE_MAX`].
     pub fn set_key_limit(&mut self, bytes: usize) {
         self.key_limit = bytes.min(KEY_SIZE_MAX);
     }
@@ -84,7 +84,7 @@ impl MemBuffer {
     }
 
     /// As [`MemBuffer::put_with_flags`], but a value of 4 KiB and more is kept instead of copied.
-    /// What it is a slice of then lives as long as the buffer.
+    /// The allocation that it is a slice of then lives as long as the buffer.
     pub fn put_shared(&mut self, key: &[u8], value: &Bytes, ops: &[FlagOp]) -> Result<()> {
         self.write(key, Change::Value(ArenaInput::Shared(value)), ops)
     }
@@ -95,7 +95,7 @@ impl MemBuffer {
         self.put(key, value)
     }
 
-    /// Deletes a key, which need not be there (client-go: `Delete`). Fails as
+    /// Deletes a key, which need not exist (client-go: `Delete`). Fails as
     /// [`MemBuffer::put`].
     pub fn delete(&mut self, key: &[u8]) -> Result<()> {
         self.delete_with_flags(key, &[])
@@ -113,7 +113,7 @@ impl MemBuffer {
         self.delete(key)
     }
 
-    /// Writes a value of a key that is not there yet: TiKV checks that at the latest at prewrite.
+    /// Inserts a key that must not exist. TiKV checks that no later than at prewrite.
     ///
     /// A key that the buffer itself has deleted, without having presumed it absent, is simply
     /// written. Fails as [`MemBuffer::put`], and with [`Error::KeyExists`] if the buffer holds a
@@ -130,11 +130,11 @@ impl MemBuffer {
         self.put_with_flags(key, value, ops)
     }
 
-    /// Applies `ops` to the flags of a key, which need not be known before
+    /// Applies `ops` to the flags of a key, which need not be in the buffer
     /// (client-go: `UpdateFlags`).
     ///
     /// Fails with [`Error::KeyTooLarge`], and with [`Error::TransactionEnded`] once the values
-    /// are discarded. The limits do not count here: flags must not get lost.
+    /// are discarded. The entry and total size limits do not apply, so that flags are never lost.
     pub fn update_flags(&mut self, key: &[u8], ops: &[FlagOp]) -> Result<()> {
         self.write(key, Change::FlagsOnly, ops)
     }
@@ -277,9 +277,9 @@ impl MemBuffer {
         }
         let id = match self.index.locate(&self.table, key) {
             Ok(id) => id,
-            Err(place) => {
+            Err(position) => {
                 let id = self.table.push(key);
-                self.index.insert(&self.table, place, id);
+                self.index.insert(&self.table, position, id);
                 id
             }
         };
@@ -306,7 +306,7 @@ impl MemBuffer {
     }
 }
 
-/// What a write does to a key besides its flags.
+/// The effect of a write on the value of a key.
 enum Change<'a> {
     Value(ArenaInput<'a>),
     Deletion,

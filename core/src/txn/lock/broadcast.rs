@@ -1,5 +1,5 @@
-//! Tells all stores how a pipelined transaction stands. Its locks may be in any region, and a store that
-//! knows their transaction need not ask for its primary. Nothing depends on the delivery.
+//! Broadcasts the status of a pipelined transaction to all stores. Its locks may be in any region, and a store that
+//! knows their transaction need not check its primary. Nothing depends on the delivery.
 //! (client-go: `broadcastToAllStores`)
 
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tikv_proto::kvrpcpb;
 
+use crate::backoff::budget;
 use crate::base::wait_reason::Why;
 use crate::call::Call;
 use crate::cluster::Cluster;
@@ -15,10 +16,10 @@ use crate::driver::io::Io;
 use crate::routing::store::StoreEntry;
 use crate::wire::command::Command;
 
-/// How long a store may take to answer (client-go: `broadcastRpcTimeout`).
+/// The timeout of each request (client-go: `broadcastRpcTimeout`).
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Tells all stores after `delay`, in the background.
+/// Sends the status to all stores after `delay`, in the background.
 pub(crate) fn broadcast(
     io: &Io<'_>,
     cluster: &Arc<Cluster>,
@@ -50,7 +51,7 @@ pub(crate) fn broadcast(
 
 async fn send_status(io: &Io<'_>, cluster: &Cluster, store: &StoreEntry, command: &Command) {
     if let Some(endpoint) = store.endpoint() {
-        let mut call = Call::new(io, &cluster.call_options, 0);
+        let mut call = Call::new(io, &cluster.call_options, budget::UNLIMITED);
         let (command, deadline) = (command.clone(), io.now() + TIMEOUT);
         let sent = cluster.stores.send(&mut call, &endpoint, command, deadline);
         let _ = sent.await;

@@ -33,15 +33,15 @@ const RETRY: Duration = Duration::from_millis(500);
 pub(crate) struct PrimaryLock {
     pub(crate) key: Key,
     pub(crate) start_ts: Timestamp,
-    /// Whether it is known to be there. If not, it may still be written.
+    /// Whether the lock is known to exist. If not, it may still be written.
     pub(crate) is_locked: bool,
-    /// Whether heartbeats raise the lowest commit timestamp to PD's time, so that reads and followers of changes
+    /// Whether heartbeats raise the lowest commit timestamp to PD's time, so that reads and change data capture
     /// do not wait for a transaction that takes hours. Not while it commits: a heartbeat could raise it above the
     /// timestamp that is being fetched.
     pub(crate) raises_min_commit_ts: bool,
-    /// How old the transaction may become: `txn.max_lock_ttl`, or [`MAX_LIFE_PIPELINED`].
+    /// The maximum age of the transaction: `txn.max_lock_ttl`, or [`MAX_LIFE_PIPELINED`].
     pub(crate) max_life: Duration,
-    /// How long it lives after its first heartbeat is due.
+    /// The lock's remaining lifetime when its first heartbeat is due.
     pub(crate) margin: Duration,
 }
 
@@ -106,7 +106,7 @@ async fn extend_before(
     select(pin!(first), pin!(more)).await.factor_first().0
 }
 
-/// How long to wait for the response to a heartbeat before the next one, if the lock expires in `left`.
+/// The time to wait for the response to a heartbeat before the next one, if the lock expires in `left`.
 fn resend_after(left: Duration) -> Duration {
     (left / 2).max(RETRY)
 }
@@ -143,8 +143,8 @@ async fn extend(
         ..Default::default()
     };
     let options = SendOptions::new(Kind::Write);
-    let place = LookupKey::At(&lock.key);
-    let (_, reply) = send_to(cluster, &mut step(), place, &options, request).await?;
+    let key = LookupKey::At(&lock.key);
+    let (_, reply) = send_to(cluster, &mut step(), key, &options, request).await?;
     let is_locked = reply.error.is_none();
     if is_locked && lock.raises_min_commit_ts {
         let status = kvrpcpb::TxnStatus {
@@ -176,7 +176,7 @@ impl Heartbeats {
         let lost = Arc::new(AtomicBool::new(false));
         let noted = lost.clone();
         io.spawn("heartbeat", move |io| async move {
-            let call = Call::new(&io, &call_options, 0).in_background();
+            let call = Call::new(&io, &call_options, budget::UNLIMITED).in_background();
             let beats = keep_alive(&call, &cluster, lock, due, || true);
             if Abortable::new(beats, registration).await.is_ok() {
                 noted.store(true, Ordering::Relaxed);

@@ -1,10 +1,16 @@
-//! Locks of other transactions: what they mean, whose they are, and how to get past them.
+//! Locks in TiKV: those of other transactions, and the lifetime of a transaction's own.
+//! `txn::resolver` sends the requests that resolve locks. (client-go: `txnlock`)
 //!
-//! `status` holds what is known of a transaction and the cache of it, `verdict` decides about one
-//! lock, `resolver` asks and acts. (client-go: `txnlock`)
+//! | file | holds |
+//! |---|---|
+//! | `status` | the status of a lock holder, and its cache |
+//! | `verdict` | the decision about one lock |
+//! | `ttl`, `heartbeat` | the TTL of prewrite locks, and its extension |
+//! | `broadcast` | the status broadcast of a pipelined transaction |
 
 pub(crate) mod broadcast;
 pub(crate) mod heartbeat;
+mod planted;
 pub(crate) mod status;
 pub(crate) mod ttl;
 pub(crate) mod verdict;
@@ -22,20 +28,21 @@ use crate::base::time::Timestamp;
 pub(crate) struct TxnLock {
     pub(crate) key: Key,
     pub(crate) primary: Key,
-    /// The transaction: its start timestamp.
+    /// The start timestamp of the lock holder.
     pub(crate) txn: Timestamp,
     /// Milliseconds. Zero tells a writer to resolve the lock whatever its age.
     pub(crate) ttl_ms: u64,
-    /// How many keys the transaction locks in this region, as far as it told.
+    /// The number of keys that the transaction locks in this region, as it reported.
     pub(crate) txn_size: u64,
     pub(crate) kind: LockKind,
     pub(crate) use_async_commit: bool,
-    pub(crate) for_update_ts: Timestamp,
+    /// `None` for a lock of an optimistic transaction.
+    pub(crate) for_update_ts: Option<Timestamp>,
     pub(crate) min_commit_ts: Timestamp,
     pub(crate) secondaries: Vec<Key>,
 }
 
-/// What differs in how a lock is ended.
+/// The kind of a lock, which decides how it is resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LockKind {
     /// Written by a prewrite: it holds a value, a deletion or a mere lock.
@@ -45,7 +52,7 @@ pub(crate) enum LockKind {
 }
 
 impl TxnLock {
-    /// Reads a lock; a shared lock stands for those of its members.
+    /// Converts a reported lock. A shared lock expands to the locks of its members.
     pub(crate) fn expand(info: kvrpcpb::LockInfo) -> Vec<TxnLock> {
         if info.shared_lock_infos.is_empty() {
             return vec![TxnLock::from(info)];
@@ -79,7 +86,7 @@ impl From<kvrpcpb::LockInfo> for TxnLock {
             txn_size: info.txn_size,
             kind,
             use_async_commit: info.use_async_commit,
-            for_update_ts: info.lock_for_update_ts.into(),
+            for_update_ts: (info.lock_for_update_ts != 0).then(|| info.lock_for_update_ts.into()),
             min_commit_ts: info.min_commit_ts.into(),
             secondaries: info.secondaries.into_iter().map(Key::from).collect(),
         }

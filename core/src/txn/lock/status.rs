@@ -1,4 +1,4 @@
-//! What is known of a transaction whose lock was met, and the cache of what can never change.
+//! The status of a lock holder, and the cache of final statuses.
 //! (client-go: `txnlock.TxnStatus`, `LockResolver.getResolved`)
 
 use std::collections::VecDeque;
@@ -11,19 +11,18 @@ use super::TxnLock;
 use crate::base::error::{Error, Result};
 use crate::base::time::Timestamp;
 
-/// How a transaction stands.
+/// The status of the transaction that holds a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LockHolderStatus {
     /// Committed; final.
     Committed(Timestamp),
-    /// It was rolled back. For ever.
+    /// Rolled back; final.
     RolledBack,
     /// Its primary holds a lock that has not expired.
     Alive {
         /// Milliseconds.
         ttl_ms: u64,
-        /// Whether it can only commit after the reader's timestamp, so that the reader may look
-        /// past its locks.
+        /// Whether it can only commit after the reader's timestamp, so that the reader may ignore its locks.
         pushed: bool,
         /// The lock on the primary.
         primary: Option<Box<TxnLock>>,
@@ -42,8 +41,7 @@ impl LockHolderStatus {
         )
     }
 
-    /// Reads the answer of the store that holds the primary. The table of what action, TTL and
-    /// commit version mean together.
+    /// Interprets the action, TTL and commit version in the response of the primary's store.
     pub(crate) fn from_reply(reply: CheckTxnStatusResponse) -> Result<LockHolderStatus> {
         let action = Action::try_from(reply.action).map_err(|_| {
             Error::protocol(format!("unknown action {} of CheckTxnStatus", reply.action))
@@ -73,10 +71,10 @@ impl LockHolderStatus {
     }
 }
 
-/// How many transactions are remembered (client-go: `resolvedCacheSize`).
+/// The number of cached statuses (client-go: `resolvedCacheSize`).
 const CACHE_SIZE: usize = 2048;
 
-/// Transactions that have ended, the oldest is removed first.
+/// The statuses of ended transactions. The oldest is evicted first.
 #[derive(Default)]
 pub(crate) struct StatusCache {
     ended: HashMap<Timestamp, LockHolderStatus, FixedState>,
@@ -88,11 +86,11 @@ impl StatusCache {
         self.ended.get(&txn)
     }
 
-    /// Remembers an end. What is not final is not remembered.
+    /// Caches a status if it is final.
     ///
     /// # Errors
     ///
-    /// It is known to have ended otherwise, which violates the protocol.
+    /// A different outcome is cached, which violates the protocol.
     pub(crate) fn put(&mut self, txn: Timestamp, status: &LockHolderStatus) -> Result<()> {
         if !status.is_final() {
             return Ok(());

@@ -1,15 +1,15 @@
-//! How long a lock lives that its prewrite leaves behind.
+//! The TTL of prewrite locks.
 
 use std::time::Duration;
 
-/// The least a lock lives (client-go: `defaultLockTTL`).
+/// The minimum lock TTL (client-go: `defaultLockTTL`).
 const MIN_TTL_MS: u64 = 3_000;
 /// Milliseconds per square root of a mebibyte (client-go: `ttlFactor`).
 const TTL_FACTOR: f64 = 6_000.0;
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
 
 /// The TTL of the locks of a transaction of `size` bytes that began `elapsed` ago, in
-/// milliseconds: by the size, as a large one takes longer, but no more than `managed`, beyond
+/// milliseconds: it grows with the size, up to `managed`, beyond
 /// which a heartbeat keeps it alive.
 pub(crate) fn lock_ttl_ms(size: usize, elapsed: Duration, managed: Duration) -> u64 {
     let managed_ms = millis(managed).max(MIN_TTL_MS);

@@ -1,17 +1,16 @@
-//! Decides about one lock, once the status of its transaction is known: how to clean it up, and
-//! whether the request that met it can go on. No I/O, no clock.
+//! Decides from the status of a lock's transaction how to clean up the lock, and whether the blocked request can continue. No I/O, no clock.
 //! (client-go: `LockResolver.resolve` and `resolveLocks`)
 
 use super::status::LockHolderStatus;
-use super::{LockKind, TxnLock};
-use crate::base::planted_bug::{Bug, planted};
+use super::{LockKind, TxnLock, planted};
 use crate::base::time::Timestamp;
+use crate::plant;
 
-/// From how many keys in one region on a transaction is cleaned up by region instead of by key
+/// The number of keys in one region from which a transaction is cleaned up by region instead of by key
 /// (client-go: `bigTxnThreshold`, `liteResolveLocksThreshold`).
 const LITE_THRESHOLD: u64 = 512;
 
-/// Who met the lock.
+/// The kind of operation that encountered the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockCaller {
     /// A read of the version `ts`.
@@ -23,17 +22,17 @@ pub(crate) enum LockCaller {
     },
     /// A write of the transaction that began at `start_ts`.
     Writer {
-        /// When it began.
+        /// The start timestamp.
         start_ts: Timestamp,
     },
-    /// A scan of locks, or a question about one. It leaves open transactions alone.
+    /// A scan of locks, or a status check of one. It leaves open transactions alone.
     Inspector,
     /// A scan of locks that ends transactions before their locks expire.
     RollBackOpen,
 }
 
 impl LockCaller {
-    /// The timestamp that a live transaction is asked to commit after.
+    /// The timestamp that a live transaction is pushed to commit after.
     pub(crate) fn start_ts(self) -> Timestamp {
         match self {
             LockCaller::Reader { ts, .. } => ts,
@@ -53,22 +52,22 @@ impl LockCaller {
     }
 }
 
-/// How to get rid of a lock.
+/// The way to clean up a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockCleanup {
     /// Leave it alone.
     Nothing,
-    /// End this key as its transaction ended.
+    /// Commit or roll back this key.
     Key(TxnOutcome),
-    /// End every key of its transaction in this region.
+    /// Commit or roll back every key of its transaction in this region.
     Region(TxnOutcome),
-    /// Take the pessimistic lock away.
+    /// Remove the pessimistic lock.
     PessimisticRollback,
-    /// Ask the secondaries how the transaction ended, then end all its keys.
-    AskSecondaries,
+    /// Check the secondaries for the outcome, then resolve all keys of the transaction.
+    CheckSecondaries,
 }
 
-/// How a transaction ended.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TxnOutcome {
     Committed(Timestamp),
@@ -76,11 +75,9 @@ pub(crate) enum TxnOutcome {
 }
 
 impl TxnOutcome {
-    /// As requests have it, where zero means a rollback.
+    /// The `commit_version` of a request, where zero means a rollback.
     pub(crate) fn commit_version(self) -> u64 {
-        if planted(Bug::RollBackCommitted) {
-            return 0;
-        }
+        plant!(RollBackCommitted => 0);
         match self {
             TxnOutcome::Committed(ts) => ts.as_u64(),
             TxnOutcome::RolledBack => 0,
@@ -95,21 +92,21 @@ impl TxnOutcome {
     }
 }
 
-/// Whether the caller may go on.
+/// The condition under which the caller may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockAction {
     /// Once the lock is cleaned up.
     Cleared,
     /// At once, as if the lock were not there (`resolved_locks`).
     Ignore,
-    /// At once, reading what the lock holds (`committed_locks`).
+    /// At once, reading the locked value (`committed_locks`).
     Access,
     /// Not before the transaction ends or its lock expires, which takes this many milliseconds
     /// from now by the cached timestamp.
     Wait(u64),
 }
 
-/// By what a lock's age is measured: the newest known time of PD's oracle, in milliseconds.
+/// The clock for the age of locks: the newest known PD time, in milliseconds.
 /// It may lag, so a lock may be found expired late, but never early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LowResolution(pub(crate) u64);
@@ -123,8 +120,7 @@ impl LowResolution {
     }
 }
 
-/// What to do about a lock whose transaction stands at `status`. `async_commit_ended` says that
-/// its secondaries have been asked, so that an async-commit primary counts like any other.
+/// Decides on a lock whose transaction has `status`. `async_commit_ended` means that its secondaries have been checked, so that an async-commit primary counts like any other.
 pub(crate) fn judge(
     lock: &TxnLock,
     status: &LockHolderStatus,
@@ -132,9 +128,10 @@ pub(crate) fn judge(
     now: LowResolution,
     async_commit_ended: bool,
 ) -> (LockCleanup, LockAction) {
-    if planted(Bug::SkipLockResolution) && caller.is_reader() {
-        return (LockCleanup::Nothing, LockAction::Ignore);
-    }
+    plant!(
+        planted::skips_resolution(caller.is_reader())
+            .then_some((LockCleanup::Nothing, LockAction::Ignore))
+    );
     let ending = match status {
         LockHolderStatus::Alive {
             ttl_ms,
@@ -146,15 +143,8 @@ pub(crate) fn judge(
                 .as_ref()
                 .is_some_and(|primary| primary.use_async_commit);
             let may_end = wait == 0 || caller == LockCaller::RollBackOpen;
-            let asks_secondaries = is_async && !async_commit_ended && may_end;
-            if asks_secondaries && planted(Bug::RollBackByPrimary) {
-                return (
-                    LockCleanup::Key(TxnOutcome::RolledBack),
-                    LockAction::Cleared,
-                );
-            }
-            if asks_secondaries {
-                return (LockCleanup::AskSecondaries, LockAction::Cleared);
+            if is_async && !async_commit_ended && may_end {
+                return (async_commit_cleanup(), LockAction::Cleared);
             }
             return match caller {
                 LockCaller::Reader { .. } if *pushed => (LockCleanup::Nothing, LockAction::Ignore),
@@ -167,14 +157,18 @@ pub(crate) fn judge(
         LockHolderStatus::Committed(ts) => TxnOutcome::Committed(*ts),
         LockHolderStatus::RolledBack => TxnOutcome::RolledBack,
     };
-    (cleanup(lock, ending, caller), passage(ending, caller))
+    (cleanup(lock, ending, caller), action(ending, caller))
+}
+
+/// The cleanup of an expired async commit, whose primary alone does not decide the outcome.
+fn async_commit_cleanup() -> LockCleanup {
+    plant!(RollBackByPrimary => LockCleanup::Key(TxnOutcome::RolledBack));
+    LockCleanup::CheckSecondaries
 }
 
 fn cleanup(lock: &TxnLock, ending: TxnOutcome, caller: LockCaller) -> LockCleanup {
+    plant!(planted::skips_cleanup(caller.is_reader()).then_some(LockCleanup::Nothing));
     let lite = matches!(caller, LockCaller::Reader { lite: true, .. }) || caller.resolves_by_key();
-    if planted(Bug::NeverCleanUp) && caller.is_reader() {
-        return LockCleanup::Nothing;
-    }
     match lock.kind {
         LockKind::Pessimistic => LockCleanup::PessimisticRollback,
         LockKind::Prewrite if lite || lock.txn_size < LITE_THRESHOLD => LockCleanup::Key(ending),
@@ -182,17 +176,25 @@ fn cleanup(lock: &TxnLock, ending: TxnOutcome, caller: LockCaller) -> LockCleanu
     }
 }
 
-fn passage(ending: TxnOutcome, caller: LockCaller) -> LockAction {
+fn action(ending: TxnOutcome, caller: LockCaller) -> LockAction {
     match (caller, ending) {
         (LockCaller::Writer { .. } | LockCaller::Inspector | LockCaller::RollBackOpen, _) => {
             LockAction::Cleared
         }
-        (_, TxnOutcome::Committed(_)) if planted(Bug::ReadTheFuture) => LockAction::Access,
-        (_, TxnOutcome::Committed(_)) if planted(Bug::PassCommittedLocks) => LockAction::Ignore,
-        (LockCaller::Reader { ts, .. }, TxnOutcome::Committed(commit_ts)) if commit_ts <= ts => {
-            LockAction::Access
+        (LockCaller::Reader { ts, .. }, TxnOutcome::Committed(commit_ts)) => {
+            read_action(ts, commit_ts)
         }
-        (LockCaller::Reader { .. }, _) => LockAction::Ignore,
+        (LockCaller::Reader { .. }, TxnOutcome::RolledBack) => LockAction::Ignore,
+    }
+}
+
+/// The action of a read at `ts` that meets the lock of a committed transaction.
+fn read_action(ts: Timestamp, commit_ts: Timestamp) -> LockAction {
+    plant!(ReadTheFuture => LockAction::Access);
+    plant!(PassCommittedLocks => LockAction::Ignore);
+    match commit_ts <= ts {
+        true => LockAction::Access,
+        false => LockAction::Ignore,
     }
 }
 
@@ -209,7 +211,7 @@ mod tests {
             txn_size,
             kind,
             use_async_commit: false,
-            for_update_ts: Timestamp::ZERO,
+            for_update_ts: None,
             min_commit_ts: Timestamp::ZERO,
             secondaries: vec![],
         }
@@ -230,7 +232,7 @@ mod tests {
     #[test]
     fn the_table_of_locks() {
         use LockAction::{Access, Cleared, Ignore, Wait};
-        use LockCleanup::{AskSecondaries, Key, Nothing, PessimisticRollback, Region};
+        use LockCleanup::{CheckSecondaries, Key, Nothing, PessimisticRollback, Region};
         let small = lock(LockKind::Prewrite, 1);
         let big = lock(LockKind::Prewrite, LITE_THRESHOLD);
         let pessimistic = lock(LockKind::Pessimistic, 0);
@@ -288,7 +290,7 @@ mod tests {
                 alive(50, false, true),
                 reader,
                 1050,
-                (AskSecondaries, Cleared),
+                (CheckSecondaries, Cleared),
             ),
             (
                 &small,
@@ -309,7 +311,7 @@ mod tests {
                 alive(50, false, true),
                 LockCaller::RollBackOpen,
                 1000,
-                (AskSecondaries, Cleared),
+                (CheckSecondaries, Cleared),
             ),
             // Committed: below the version it is read, above it ignored.
             (
@@ -375,14 +377,14 @@ mod tests {
             let got = judge(lock, &status, caller, LowResolution(now), false);
             assert_eq!(got, expected, "{lock:?} {status:?} {caller:?} at {now}");
         }
-        let asked = judge(
+        let checked = judge(
             &small,
             &alive(50, false, true),
             writer,
             LowResolution(1050),
             true,
         );
-        assert_eq!(asked, (Nothing, Wait(0)));
+        assert_eq!(checked, (Nothing, Wait(0)));
     }
 
     #[test]

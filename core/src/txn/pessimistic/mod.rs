@@ -2,21 +2,26 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `plan` | which keys a call has to ask for |
-//! | `wait` | how long it waits for the locks of others |
-//! | `request` | what is sent |
-//! | `answer` | what an answer means |
-//! | `call` | sends it: one call for any number of keys |
-//! | `locks` | what a transaction knows of its locks, and how they end |
-//! | `statement` | the locks of a statement that may be run again: fair locking |
+//! | `start` | the entry of a lock call, `TxnLocks::lock` |
+//! | `plan` | the options of a call, and the keys that need a request |
+//! | `call` | the state and the results of a call |
+//! | `run` | its background task, with the rollback after a failure |
+//! | `batch` | the attempts of one batch |
+//! | `request`, `response` | the request, and the meaning of its response |
+//! | `wait` | the lock wait timeout |
+//! | `locks` | the locks of a transaction: primary, `for_update_ts`, heartbeats, removal |
+//! | `statement` | the locks of a statement that may be retried (fair locking) |
 //!
 //! (client-go: `actionPessimisticLock`, `actionPessimisticRollback`, `KVTxn.lockKeys`)
 
+mod batch;
 mod call;
 mod locks;
 mod plan;
 mod request;
 mod response;
+mod run;
+mod start;
 mod statement;
 mod wait;
 

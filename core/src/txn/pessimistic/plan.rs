@@ -1,4 +1,4 @@
-//! Which keys a lock call has to ask TiKV for, and what is known of the others. No I/O.
+//! Separates the keys that need a lock request from those that are locked already. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,13 +9,13 @@ use bytes::Bytes;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, Value};
 use crate::base::time::Timestamp;
-use crate::commit::no_upgrade;
 use crate::txn::buffer::KeyFlags;
+use crate::txn::key_error::lock_upgrade_error;
 
-/// What a lock call wants. (client-go: `kv.LockCtx`)
+/// The options of a lock call. (client-go: `kv.LockCtx`)
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LockOptions {
-    /// How long it waits for the locks of others; zero does not wait.
+    /// The lock wait timeout; zero does not wait.
     pub(crate) timeout: Duration,
     /// Whether it also reads the newest values.
     pub(crate) return_values: bool,
@@ -25,20 +25,20 @@ pub(crate) struct LockOptions {
     pub(crate) must_not_exist: bool,
     /// Whether other transactions may share the locks.
     pub(crate) shared: bool,
-    /// Newer commits are conflicts. `None`: they are none, and the newest version is locked.
+    /// Commits after this timestamp are conflicts. With `None`, there are no conflicts, and the newest version is locked.
     pub(crate) for_update_ts: Option<Timestamp>,
     /// Whether the locks stay until the transaction ends, even if they were taken for a statement that is
     /// cancelled.
     pub(crate) is_permanent: bool,
-    /// The timestamp at which the statement reads that needs the locks. Newer commits are reported.
+    /// The read timestamp of the statement that needs the locks. Newer commits are reported.
     pub(crate) read_ts: Option<Timestamp>,
 }
 
-/// What a lock call found out about a key.
+/// The result of a lock call for one key.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockedKey {
-    /// The newest value, if values were asked for.
+    /// The newest value, if values were requested.
     pub value: Option<Bytes>,
     /// Whether the key has a value. (client-go: `CheckExistence`)
     pub exists: bool,
@@ -61,16 +61,16 @@ impl fmt::Debug for LockedKey {
     }
 }
 
-/// What a call has to do.
+/// The keys of a call, by whether they need a request.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     /// The keys to lock, sorted.
-    pub(super) ask: BTreeSet<Key>,
-    /// What is known of the others, which are locked.
+    pub(super) to_lock: BTreeSet<Key>,
+    /// The results for the keys that are locked already.
     pub(super) known: BTreeMap<Key, LockedKey>,
 }
 
-/// Sorts out keys by their flags in the transaction's buffer. Keys that are locked are not locked again.
+/// Classifies keys by their flags in the transaction's buffer. Keys that are locked are not locked again.
 ///
 /// # Errors
 ///
@@ -86,7 +86,7 @@ pub(super) fn plan(
         let key = key.clone();
         let exists = flags.contains(KeyFlags::LOCKED_VALUE_EXISTS);
         if flags.is_locked_in_share_mode() && !options.shared {
-            return Err(no_upgrade(&key));
+            return Err(lock_upgrade_error(&key));
         }
         if flags.is_locked() && exists && options.must_not_exist {
             return Err(Error::KeyExists { key });
@@ -100,7 +100,7 @@ pub(super) fn plan(
             };
             plan.known.insert(key, locked);
         } else {
-            plan.ask.insert(key);
+            plan.to_lock.insert(key);
         }
     }
     Ok(plan)
@@ -120,7 +120,7 @@ mod tests {
         let keys = ["row", "new", "locked", "new"].map(Key::from);
         let found = |options: LockOptions| {
             let plan = plan(&keys, flags, &options)?;
-            let ask = plan.ask.into_iter().map(|key| key.to_string());
+            let ask = plan.to_lock.into_iter().map(|key| key.to_string());
             let known = plan.known.into_iter();
             let known = known.map(|(key, locked)| (key.to_string(), locked.exists));
             Ok((ask.collect::<Vec<_>>(), known.collect::<Vec<_>>()))
@@ -154,7 +154,7 @@ mod tests {
             };
             let flags = held.union(KeyFlags::LOCKED);
             let planned = plan(&["k".into()], |_| flags, &options);
-            let has_nothing_to_ask = planned.as_ref().is_ok_and(|plan| plan.ask.is_empty());
+            let has_nothing_to_ask = planned.as_ref().is_ok_and(|plan| plan.to_lock.is_empty());
             assert_eq!(
                 (planned.is_err(), has_nothing_to_ask),
                 (is_refused, !is_refused)

@@ -6,7 +6,7 @@ use tikv_proto::kvrpcpb::{self, PessimisticLockWakeUpMode};
 use super::plan::LockOptions;
 use crate::base::time::Timestamp;
 
-/// What differs between the requests of a transaction, besides the keys.
+/// The fields of a lock request besides the keys.
 #[derive(Clone, Debug)]
 pub(super) struct LockParams {
     pub(super) start_ts: Timestamp,
@@ -15,7 +15,7 @@ pub(super) struct LockParams {
     /// Counted from the start timestamp, so it grows with each request.
     pub(super) lock_ttl_ms: u64,
     pub(super) wait_timeout: i64,
-    /// Whether the transaction has no lock yet, and asks for no other: then it can't be part of a deadlock.
+    /// Whether the transaction has no lock yet, and requests no other: then it can't be part of a deadlock.
     pub(super) is_first_lock: bool,
     /// Whether the request also locks a key that was written after `for_update_ts` (`WakeUpModeForceLock`). Without
     /// it, a request that has waited for a lock fails with a write conflict, and the next one may be too late again.
@@ -23,8 +23,7 @@ pub(super) struct LockParams {
     pub(super) is_forced: bool,
 }
 
-/// The request for `keys`. It always asks whether they exist, which costs TiKV nothing and answers a later
-/// insert.
+/// The request for `keys`. It always checks whether they exist, which costs TiKV nothing and serves a later insert.
 pub(super) fn request(
     keys: impl Iterator<Item = Bytes>,
     params: LockParams,

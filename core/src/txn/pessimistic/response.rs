@@ -1,4 +1,4 @@
-//! What the answer to a lock request means. No I/O.
+//! Interprets the response to a lock request. No I/O.
 
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::{self, PessimisticLockKeyResultType};
@@ -13,12 +13,12 @@ use crate::txn::lock::{TxnLock, locked};
 /// request wait. (client-go: `skipResolveThresholdMs`)
 const RECENT_MS: u64 = 300;
 
-/// What follows from an answer.
+/// The meaning of a response.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum LockResponseVerdict {
-    /// The keys are locked; what is known of each, in their order.
+    /// The keys are locked; the result for each, in their order.
     Locked(Vec<LockedValue>),
-    /// None is locked. They are to be asked for again, once this is out of the way.
+    /// None is locked. The request is retried once the blocker is gone.
     Blocked(Blocker),
     /// None is locked, and none can be.
     Fail(Error),
@@ -29,18 +29,18 @@ pub(super) enum LockResponseVerdict {
 pub(super) struct LockedValue {
     pub(super) value: Option<Bytes>,
     pub(super) exists: bool,
-    /// When it was written, if that was after the request's `for_update_ts`; else zero.
+    /// Its commit timestamp, if that is after the request's `for_update_ts`; else zero.
     pub(super) conflict_ts: Timestamp,
 }
 
 impl LockedValue {
-    /// When it was written, if that was after the request's `for_update_ts`.
+    /// Its commit timestamp, if that is after the request's `for_update_ts`.
     pub(super) fn conflict(&self) -> Option<Timestamp> {
         Some(self.conflict_ts).filter(|ts| !ts.is_zero())
     }
 }
 
-/// What keeps keys from being locked.
+/// The reason why keys could not be locked.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Blocker {
     /// A version was committed after the request's `for_update_ts`.
@@ -54,14 +54,14 @@ pub(super) enum Blocker {
     },
 }
 
-/// Judges the answer to a request for `keys` keys. Of several errors the first that is final decides.
+/// Classifies the response to a request for `keys` keys. Of several errors the first that is final decides.
 pub(super) fn judge(
-    answer: kvrpcpb::PessimisticLockResponse,
+    response: kvrpcpb::PessimisticLockResponse,
     keys: usize,
     options: &LockOptions,
 ) -> LockResponseVerdict {
     let (mut held, mut to_resolve) = (None, Vec::new());
-    for error in answer.errors {
+    for error in response.errors {
         let is_recent =
             |lock: &kvrpcpb::LockInfo| (1..RECENT_MS).contains(&lock.duration_to_last_update_ms);
         let is_alive = error.locked.as_deref().is_some_and(is_recent);
@@ -84,24 +84,27 @@ pub(super) fn judge(
     if let Some(held) = held {
         return LockResponseVerdict::Blocked(Blocker::Locks { held, to_resolve });
     }
-    if let [result] = &answer.results[..]
+    if let [result] = &response.results[..]
         && keys == 1
     {
         return forced(result, options);
     }
     let values = if options.return_values { keys } else { 0 };
-    if answer.not_founds.len() != keys || answer.values.len() != values {
-        let (found, values) = (answer.not_founds.len(), answer.values.len());
+    if response.not_founds.len() != keys || response.values.len() != values {
+        let (found, values) = (response.not_founds.len(), response.values.len());
         return LockResponseVerdict::Fail(Error::protocol(format!(
             "{keys} keys were locked, the response has {found} results and {values} values"
         )));
     }
-    let mut values = answer.values.into_iter();
-    let found = answer.not_founds.into_iter().map(|not_found| LockedValue {
-        value: values.next().filter(|_| !not_found),
-        exists: !not_found,
-        conflict_ts: Timestamp::ZERO,
-    });
+    let mut values = response.values.into_iter();
+    let found = response
+        .not_founds
+        .into_iter()
+        .map(|not_found| LockedValue {
+            value: values.next().filter(|_| !not_found),
+            exists: !not_found,
+            conflict_ts: Timestamp::ZERO,
+        });
     LockResponseVerdict::Locked(found.collect())
 }
 
@@ -117,7 +120,7 @@ fn forced(
     }
     let exists = result.existence;
     let conflict_ts = Timestamp::from(result.locked_with_conflict_ts);
-    // With a conflict the value is there, whatever was asked for. The next attempt of the statement may need it.
+    // With a conflict TiKV returns the value even if it was not requested. The next attempt of the statement may need it.
     let has_value = options.return_values || (options.read_ts.is_some() && !conflict_ts.is_zero());
     LockResponseVerdict::Locked(vec![LockedValue {
         value: (exists && has_value).then(|| result.value.clone()),
@@ -133,11 +136,11 @@ mod tests {
     use super::*;
 
     fn judged(errors: Vec<KeyError>, options: &LockOptions) -> LockResponseVerdict {
-        let answer = PessimisticLockResponse {
+        let response = PessimisticLockResponse {
             errors,
             ..Default::default()
         };
-        judge(answer, 2, options)
+        judge(response, 2, options)
     }
 
     fn locked_for(duration_to_last_update_ms: u64) -> KeyError {
@@ -224,7 +227,7 @@ mod tests {
 
     #[test]
     fn each_key_has_a_result() {
-        let answer = |values: &[&'static str], not_founds: &[bool]| PessimisticLockResponse {
+        let response = |values: &[&'static str], not_founds: &[bool]| PessimisticLockResponse {
             values: values.iter().map(|value| (*value).into()).collect(),
             not_founds: not_founds.to_vec(),
             ..Default::default()
@@ -240,19 +243,19 @@ mod tests {
             ..plain
         };
         assert_eq!(
-            judge(answer(&[], &[false, true]), 2, &plain),
+            judge(response(&[], &[false, true]), 2, &plain),
             LockResponseVerdict::Locked(vec![found(None, true), found(None, false)])
         );
         assert_eq!(
-            judge(answer(&["v", ""], &[false, true]), 2, &values),
+            judge(response(&["v", ""], &[false, true]), 2, &values),
             LockResponseVerdict::Locked(vec![found(Some("v"), true), found(None, false)])
         );
-        for (answer, options) in [
-            (answer(&[], &[false]), &plain),
-            (answer(&[], &[false, false]), &values),
-            (answer(&["v"], &[false, true]), &values),
+        for (response, options) in [
+            (response(&[], &[false]), &plain),
+            (response(&[], &[false, false]), &values),
+            (response(&["v"], &[false, true]), &values),
         ] {
-            let judged = judge(answer, 2, options);
+            let judged = judge(response, 2, options);
             assert!(
                 matches!(judged, LockResponseVerdict::Fail(Error::Protocol { .. })),
                 "{judged:?}"

@@ -1,6 +1,6 @@
 //! The locks of one statement, which is run again if it has read old versions. No I/O.
 //!
-//! An attempt begins with the locks of the one before. It takes over those that it asks for, and the others are
+//! An attempt begins with the locks of the one before. It takes over those that it requests, and the others are
 //! released when it ends. (client-go: `aggressiveLockingContext`)
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::plan::{LockOptions, LockedKey};
 use super::response::LockedValue;
 use crate::base::key::Key;
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::time::{Instant, Timestamp};
+use crate::plant;
 use crate::txn::buffer::KeyFlags;
 
-/// A statement, and what it has locked one key at a time.
+/// A statement, and the locks that it has taken one key at a time.
 #[derive(Debug, Default)]
 pub(super) struct Statement {
     /// The timestamp at which the attempt reads.
@@ -21,13 +21,13 @@ pub(super) struct Statement {
     pub(super) is_retried: bool,
     /// Whether the caller has dropped it.
     pub(super) is_dropped: bool,
-    /// How many statements were dropped whose locks are still to be released. The next one may have begun since.
+    /// The number of dropped statements whose locks are still to be released. The next one may have begun since.
     pub(super) cancellations: u32,
     /// The newest commit that this attempt has not read, among the keys that stay locked until the transaction ends.
     pub(super) conflict_ts: Timestamp,
     /// The locks of this attempt.
     current: BTreeMap<Key, Held>,
-    /// Locks of the attempt before that this one has not asked for.
+    /// Locks of the previous attempt that this one has not requested.
     previous: BTreeMap<Key, Held>,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Held {
     pub(super) found: LockedValue,
     /// The primary that the lock names.
     pub(super) primary: Key,
-    /// When it was asked for. It lives for the lock TTL from then on.
+    /// The time of its request. It lives for the lock TTL from then on.
     pub(super) sent_at: Instant,
     /// Whether it stays until the transaction ends.
     pub(super) is_permanent: bool,
@@ -45,7 +45,7 @@ pub(super) struct Held {
     pub(super) is_rewritten: bool,
 }
 
-/// How an attempt ends.
+/// The outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
     /// The statement is run again, and reads at this timestamp.
@@ -56,7 +56,15 @@ pub(super) enum Ending {
     Cancel,
 }
 
-/// What becomes of the locks when an attempt ends, besides those that the next one may take over.
+impl Ending {
+    /// Whether the conflicts of permanent locks carry over to the next statement.
+    fn keeps_conflicts(self) -> bool {
+        plant!(ForgetKeptConflicts => false);
+        self == Ending::Cancel
+    }
+}
+
+/// The locks of an ended attempt, except for those that the next one may take over.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Settled {
     /// The transaction keeps these. Whether they have a value.
@@ -66,7 +74,7 @@ pub(super) struct Settled {
 }
 
 impl Held {
-    /// As if the transaction had locked the key.
+    /// The flags that the key would have if the transaction had locked it.
     pub(super) fn flags(&self) -> KeyFlags {
         match self.found.exists {
             true => KeyFlags::LOCKED.union(KeyFlags::LOCKED_VALUE_EXISTS),
@@ -88,7 +96,7 @@ impl Statement {
         }
     }
 
-    /// What this attempt has locked.
+    /// This attempt's lock of `key`.
     pub(super) fn current(&self, key: &Key) -> Option<&Held> {
         self.current.get(key)
     }
@@ -135,7 +143,7 @@ impl Statement {
         }
     }
 
-    /// Takes over a lock from the attempt before, without a request. `None`: it has to be asked for again, because it
+    /// Takes over a lock from the attempt before, without a request. `None`: it has to be requested again, because it
     /// names another primary, was rewritten, may have expired, or because more has to be known of the key.
     pub(super) fn take_over(
         &mut self,
@@ -175,8 +183,8 @@ impl Statement {
 
     /// Ends the attempt.
     pub(super) fn end(&mut self, ending: Ending) -> Settled {
-        if ending == Ending::Cancel && !planted(Bug::ForgetKeptConflicts) {
-            // The next statement may have begun, and read before a call of this one locked a key for good.
+        if ending.keeps_conflicts() {
+            // The next statement may have begun, and read before a call of this one locked a key permanently.
             let kept = self.current.values().filter(|held| held.is_permanent);
             let conflicts = kept.map(|held| held.found.conflict_ts);
             self.conflict_ts = conflicts.fold(self.conflict_ts, Timestamp::max);
@@ -208,7 +216,7 @@ impl Statement {
 mod tests {
     use super::*;
 
-    /// A lock of a key that has a value, which names `primary` and was asked for at `sent_ms`.
+    /// A lock of a key that has a value, which names `primary` and was requested at `sent_ms`.
     fn held(primary: &str, sent_ms: u64, value: Option<&'static str>, newer: u64) -> Held {
         Held {
             found: LockedValue {

@@ -1,12 +1,12 @@
-//! How long a lock call waits for the locks of others. No I/O, no clock.
+//! The lock wait timeout of a lock call. No I/O, no clock.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
-/// How long before the caller's deadline the wait ends, so that the caller still learns who holds the lock: a
+/// The margin between the end of the wait and the caller's deadline, so that the caller still learns who holds the lock: a
 /// tenth of the time left, at most.
-const ANSWER_TIME: Duration = Duration::from_millis(100);
+const RESPONSE_TIME: Duration = Duration::from_millis(100);
 /// `wait_timeout` of a request that does not wait.
 const NO_WAIT: i64 = -1;
 
@@ -23,7 +23,7 @@ impl LockWait {
         let end = began + timeout;
         let until_deadline = |deadline: Instant| {
             let left = deadline - began;
-            began + left.saturating_sub(ANSWER_TIME.min(left / 10))
+            began + left.saturating_sub(RESPONSE_TIME.min(left / 10))
         };
         LockWait {
             began,
@@ -40,12 +40,12 @@ impl LockWait {
         }
     }
 
-    /// Whether a key that is locked `now` is not waited for any longer.
+    /// Whether the wait has timed out.
     pub(super) fn is_over(&self, now: Instant) -> bool {
         self.on_the_wire(now) == NO_WAIT
     }
 
-    /// How long the call has waited.
+    /// The time that the call has waited.
     pub(super) fn waited(&self, now: Instant) -> Duration {
         now - self.began
     }

@@ -17,22 +17,20 @@ use crate::base::wait_reason::{BackoffKind, Why};
 use crate::call::Call;
 use crate::dispatch::to_bytes;
 use crate::driver::io::Io;
-use crate::task::singleflight::until;
+use crate::task::wait::until;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::unattended;
 
-/// Callers share requests if they come in the same interval of so many milliseconds, and wait no longer for them:
-/// one lost response does not hold up everybody.
+/// Callers within one interval of this many milliseconds share requests, and at first wait only that long for them, so that one lost response does not block all callers.
 const SHARED_MS: u64 = 2_000;
 /// The longest time for which a caller waits for shared requests.
 const WAIT_MAX: Duration = Duration::from_millis(4 * SHARED_MS);
 
 impl LockResolver {
-    /// Finds out how a transaction with async commit ended whose primary has expired: by its secondaries.
-    /// Callers that ask at the same time share the requests. All its keys are cleaned up in the background.
+    /// Determines the outcome of an async commit with an expired primary from its secondaries. Concurrent callers share the requests. All its keys are cleaned up in the background.
     pub(super) async fn end_async_commit(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -64,11 +62,11 @@ impl LockResolver {
             };
             let (io, now) = (call.io(), call.now());
             let key = (lock.txn, now.as_millis() / SHARED_MS);
-            let asked = self.secondaries.join(io, "check_secondaries", key, work);
+            let checked = self.secondaries.join(io, "check_secondaries", key, work);
             let limit = Some(now + timeout);
             timeout = (timeout * 2).min(WAIT_MAX);
-            let asked = until(io, limit, Why::Response, asked);
-            return match call.wait(Why::Response, asked).await? {
+            let checked = until(io, limit, Why::Response, checked);
+            return match call.wait(Why::Response, checked).await? {
                 Err(Error::DeadlineExceeded(_)) => {
                     let cause = locked(std::slice::from_ref(lock));
                     call.back_off(BackoffKind::TxnLock, cause).await?;
@@ -79,7 +77,7 @@ impl LockResolver {
                     }
                 }
                 Err(error) => Err(error),
-                Ok(asked) => match asked?? {
+                Ok(checked) => match checked?? {
                     Some(LockHolderStatus::Unknown) => boxed(self.status_by_key(call, lock)).await,
                     Some(status) => Ok(status),
                     // A secondary was prewritten without async commit, so the primary decides after all.
@@ -99,7 +97,7 @@ impl LockResolver {
         })
     }
 
-    /// Asks the secondaries of `primary` how their transaction ended, and cleans up all its keys in the
+    /// Checks the secondaries of `primary` for the outcome, and cleans up all keys of the transaction in the
     /// background. `None`: the primary decides after all.
     async fn end_by_secondaries(
         self: &Arc<Self>,
@@ -107,7 +105,7 @@ impl LockResolver {
         primary: &TxnLock,
     ) -> Result<Option<LockHolderStatus>> {
         let mut call = Call::new(io, &self.cluster.call_options, budget::ASYNC_RESOLVE_MS);
-        let Some((mut ending, keys)) = self.ask_secondaries(&mut call, primary).await? else {
+        let Some((mut ending, keys)) = self.check_secondaries(&mut call, primary).await? else {
             return Ok(None);
         };
         if ending == TxnOutcome::RolledBack {
@@ -131,9 +129,9 @@ impl LockResolver {
         Ok(Some(status))
     }
 
-    /// How the secondaries of `primary` say that their transaction ended, with the keys that are
-    /// still locked. `None` if one of them knows nothing of async commit.
-    async fn ask_secondaries(
+    /// The outcome according to the secondaries of `primary`, with the keys that are
+    /// still locked. `None` if one of them was prewritten without async commit.
+    async fn check_secondaries(
         &self,
         call: &mut Call<'_>,
         primary: &TxnLock,
@@ -146,26 +144,26 @@ impl LockResolver {
             start_version: primary.txn.as_u64(),
             ..Default::default()
         };
-        let on_answer = |asked, reply: kvrpcpb::CheckSecondaryLocksResponse| {
+        let on_response = |key_count, reply: kvrpcpb::CheckSecondaryLocksResponse| {
             if let Some(error) = reply.error {
                 return Err(KeyFailure::from(*error).into_error());
             }
             let locks = reply.locks.into_iter().map(TxnLock::from).collect();
             let mut secondaries = secondaries.lock();
             if let Some(known) = &mut *secondaries
-                && !known.add(primary.txn, asked, locks, reply.commit_ts.into())?
+                && !known.add(primary.txn, key_count, locks, reply.commit_ts.into())?
             {
                 *secondaries = None;
             }
             Ok(())
         };
-        self.for_each_region(call, &keys, request, on_answer)
+        self.for_each_region(call, &keys, request, on_response)
             .await?;
         Ok(secondaries.into_inner().map(Secondaries::end))
     }
 }
 
-/// What the secondaries of an async commit have said so far.
+/// The results so far of checking the secondaries of an async commit.
 /// (client-go: `asyncResolveData`)
 struct Secondaries {
     commit_ts: Timestamp,
@@ -184,15 +182,15 @@ impl Secondaries {
         }
     }
 
-    /// Takes in the answer about `asked` keys. `false`: a lock is not of an async commit.
+    /// Adds the response for `key_count` keys. `false`: a lock is not of an async commit.
     fn add(
         &mut self,
         txn: Timestamp,
-        asked: usize,
+        key_count: usize,
         locks: Vec<TxnLock>,
         commit_ts: Timestamp,
     ) -> Result<bool> {
-        if locks.len() < asked {
+        if locks.len() < key_count {
             let is_committed = self.missing && !self.commit_ts.is_zero();
             if is_committed && commit_ts.is_zero() {
                 return Ok(true);
@@ -255,7 +253,7 @@ mod tests {
             txn_size: 1,
             kind: LockKind::Prewrite,
             use_async_commit,
-            for_update_ts: Timestamp::ZERO,
+            for_update_ts: None,
             min_commit_ts: min_commit_ts.into(),
             secondaries: vec![],
         }

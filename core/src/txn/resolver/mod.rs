@@ -1,8 +1,15 @@
 //! Resolves locks: checks the status of their transactions, removes the locks of ended transactions, and
 //! returns whether the caller can continue, can ignore the locks, or has to wait.
 //!
-//! What is decided stands in `verdict`. A reader's clean-up runs in the background, a writer waits
+//! The decisions are in `lock::verdict`. A reader's clean-up runs in the background, a writer waits
 //! for its own. (client-go: `LockResolver`)
+//!
+//! | file | holds |
+//! |---|---|
+//! | `mod` | the resolver and its cleanups |
+//! | `status` | status checks on the primary |
+//! | `async_commit` | recovery of an async commit from its secondaries |
+//! | `waits` | the list of locks that calls wait for |
 
 mod async_commit;
 mod status;
@@ -50,23 +57,23 @@ use self::waits::ResolvingCalls;
 pub(crate) struct LockResolver {
     cluster: Arc<Cluster>,
     ended: Mutex<StatusCache>,
-    /// What is being cleaned up in the background, of which transaction.
-    under_way: Mutex<BTreeSet<(Timestamp, CleanupTarget)>>,
+    /// The background cleanups in flight, by transaction.
+    in_flight: Mutex<BTreeSet<(Timestamp, CleanupTarget)>>,
     /// Requests that remove all locks of a transaction from a region, by transaction, region and `is_async`.
     regions: Arc<RegionsResolved>,
     /// Requests to the secondaries of a transaction with async commit, by transaction and
     /// interval. `None`: its primary decides after all.
-    secondaries: Arc<SecondariesAsked>,
+    secondaries: Arc<SecondaryChecks>,
     waits: Arc<ResolvingCalls>,
 }
 
 type RegionsResolved = Loads<(Timestamp, u64, bool), Result<()>>;
-type SecondariesAsked = Flights<(Timestamp, u64), Result<Option<LockHolderStatus>>>;
+type SecondaryChecks = Flights<(Timestamp, u64), Result<Option<LockHolderStatus>>>;
 
 /// The result of resolving the locks that a request met.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Resolved {
-    /// How many milliseconds to wait before trying again; `None`: try at once.
+    /// The milliseconds to wait before a retry; `None` to retry at once.
     pub(crate) wait_ms: Option<u64>,
     /// Transactions whose locks the read ignores (`resolved_locks`).
     pub(crate) ignore: Vec<Timestamp>,
@@ -75,28 +82,28 @@ pub(crate) struct Resolved {
 }
 
 impl Resolved {
-    fn add(&mut self, txn: Timestamp, passage: LockAction) {
-        match passage {
+    fn add(&mut self, txn: Timestamp, lock_action: LockAction) {
+        match lock_action {
             LockAction::Cleared => {}
             LockAction::Ignore => self.ignore.push(txn),
             LockAction::Access => self.access.push(txn),
             LockAction::Wait(ms) => {
-                let ms = ms.min(LOOK_AGAIN_MS);
+                let ms = ms.min(RECHECK_MS);
                 self.wait_ms = Some(self.wait_ms.map_or(ms, |least| least.min(ms)));
             }
         }
     }
 }
 
-/// What is cleaned up at once.
+/// The scope of one cleanup.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum CleanupTarget {
     Key(Key),
-    /// All that a region has; `None` for regions that are not cached.
+    /// All locks in a region; `None` for regions that are not cached.
     Region(Option<u64>),
 }
 
-/// What one background task cleans up.
+/// The cleanups that one background task has claimed.
 struct Claimed {
     resolver: Arc<LockResolver>,
     items: BTreeSet<(Timestamp, CleanupTarget)>,
@@ -104,52 +111,51 @@ struct Claimed {
 
 impl Drop for Claimed {
     fn drop(&mut self) {
-        let mut under_way = self.resolver.under_way.lock();
+        let mut in_flight = self.resolver.in_flight.lock();
         for item in &self.items {
-            under_way.remove(item);
+            in_flight.remove(item);
         }
     }
 }
 
-/// What was found out about transactions.
-type Statuses = BTreeMap<Question, Asked>;
+/// The results of status checks.
+type Statuses = BTreeMap<StatusQuery, CheckedStatus>;
 
-/// What is asked: how a transaction stands, by this primary. Left-over pessimistic locks may name another one.
-type Question = (Timestamp, LockKind, Key);
+/// A status check: the transaction, lock kind and primary. Left-over pessimistic locks may name another one.
+type StatusQuery = (Timestamp, LockKind, Key);
 
-struct Asked {
+struct CheckedStatus {
     status: LockHolderStatus,
-    /// Whether no request was needed. One also ends the lock on the primary, if it can.
+    /// Whether no request was needed. A request also resolves the lock on the primary, if it can.
     is_known: bool,
 }
 
-fn question(lock: &TxnLock) -> Question {
+fn status_query(lock: &TxnLock) -> StatusQuery {
     (lock.txn, lock.kind, lock.primary.clone())
 }
 
-/// What there is to clean up, gathered so that one request does for many locks.
+/// Pending cleanups, grouped so that one request covers many locks.
 #[derive(Default)]
 struct Cleanups {
-    /// Keys to end, by transaction.
+    /// Keys to resolve, by transaction.
     keys: BTreeMap<Timestamp, (TxnOutcome, Vec<Key>)>,
-    /// Whole regions to end, each by a key in it.
+    /// Whole regions to resolve, each by a key in it.
     regions: Vec<(Timestamp, TxnOutcome, Key)>,
     /// Pessimistic locks to remove, with the others of their transactions in the same regions.
     pessimistic: Vec<TxnLock>,
     /// Pessimistic locks to remove by key, by transaction and `for_update_ts`.
-    pessimistic_keys: BTreeMap<(Timestamp, Timestamp), Vec<Key>>,
+    pessimistic_keys: BTreeMap<(Timestamp, Option<Timestamp>), Vec<Key>>,
 }
 
-/// A live transaction may end long before its locks expire, so it is looked at again after so long.
-/// (client-go: the pause grows to 3 s)
-const LOOK_AGAIN_MS: u64 = 1_000;
-/// How many bytes of keys one request names. TiKV writes them in one Raft entry.
+/// A live transaction may end long before its locks expire, so its status is checked again at this interval. (client-go: the backoff grows to 3 s)
+const RECHECK_MS: u64 = 1_000;
+/// The maximum bytes of keys in one request. TiKV writes them in one Raft entry.
 const BATCH_BYTES: usize = 64 * 1024;
-/// How many requests of one clean-up may be under way at once.
+/// The maximum number of concurrent requests of one cleanup.
 const CLEANUP_CONCURRENCY: usize = 32;
-/// How much may be cleaned up in the background at once. What is beyond is left to later readers.
+/// The maximum number of background cleanups in flight. Further ones are left to later readers.
 /// (client-go: `maxResolveLocksConcurrency`)
-const UNDER_WAY_MAX: usize = 10_000;
+const IN_FLIGHT_MAX: usize = 10_000;
 
 impl Cleanups {
     fn is_empty(&self) -> bool {
@@ -184,7 +190,7 @@ impl LockResolver {
             regions: Loads::new(config, config.txn.max_stalled_tasks),
             cluster,
             ended: Mutex::new(StatusCache::default()),
-            under_way: Mutex::default(),
+            in_flight: Mutex::default(),
             secondaries: Arc::default(),
             waits: Arc::default(),
         }
@@ -210,7 +216,7 @@ impl LockResolver {
     ///
     /// # Errors
     ///
-    /// Statuses could not be asked within the budget; for writers also: clean-up failed.
+    /// Statuses could not be checked within the budget; for writers also: clean-up failed.
     pub(crate) async fn resolve(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -227,8 +233,7 @@ impl LockResolver {
         resolved
     }
 
-    /// Waits until the locks that a writer met are gone, or may be. `cleared` are those that were said to be
-    /// gone after its last request.
+    /// Waits until the locks that a writer met are gone, or may be. `cleared` are those that were resolved after its last request.
     pub(crate) async fn wait_for_locks(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -239,7 +244,7 @@ impl LockResolver {
         let cause = locked(&locks);
         let resolved = self.resolve(call, caller, locks.clone()).await?;
         let cap = resolved.wait_ms.map(Duration::from_millis);
-        // Locks that were cleared and are there again did not go, whatever the store said.
+        // Locks that reappear were not removed, although the store reported success.
         let is_stuck = cap.is_none() && locks == *cleared;
         *cleared = if cap.is_none() { locks } else { Vec::new() };
         match cap.is_some() || is_stuck {
@@ -259,12 +264,12 @@ impl LockResolver {
     ) -> Result<Resolved> {
         let mut resolved = Resolved::default();
         let mut cleanups = Cleanups::default();
-        let statuses = self.ask_primaries(call, caller, &locks).await?;
+        let statuses = self.check_primaries(call, caller, &locks).await?;
         for lock in locks {
-            let Some(asked) = statuses.get(&question(&lock)) else {
+            let Some(checked) = statuses.get(&status_query(&lock)) else {
                 continue;
             };
-            let judged = self.judge_one(call, caller, &lock, &mut cleanups, asked);
+            let judged = self.judge_one(call, caller, &lock, &mut cleanups, checked);
             resolved.add(lock.txn, judged.await?);
         }
         if resolved.wait_ms == Some(0) {
@@ -282,7 +287,7 @@ impl LockResolver {
         Ok(resolved)
     }
 
-    /// Cleans up in the background what is not being cleaned up already.
+    /// Starts background cleanups, except for those in flight.
     fn clean_up_later(self: &Arc<Self>, call: &Call<'_>, mut cleanups: Cleanups) {
         let (resolver, claimed) = (self.clone(), self.claim(&mut cleanups));
         if cleanups.is_empty() {
@@ -307,24 +312,23 @@ impl LockResolver {
         });
     }
 
-    /// Leaves out what is being cleaned up already: many readers may meet the same locks. The rest is
-    /// under way until the result is dropped.
+    /// Filters out the cleanups that are in flight: many readers may meet the same locks. The rest count as in flight until the result is dropped.
     fn claim(self: &Arc<Self>, cleanups: &mut Cleanups) -> Claimed {
-        let mut under_way = self.under_way.lock();
+        let mut in_flight = self.in_flight.lock();
         let mut items = BTreeSet::new();
         let region_of = |key: &Key| {
             CleanupTarget::Region(self.cluster.regions.cached(key).map(|region| region.id()))
         };
         let mut claim = |txn: Timestamp, target: CleanupTarget| {
             let item = (txn, target);
-            if under_way.len() >= UNDER_WAY_MAX || under_way.contains(&item) {
+            if in_flight.len() >= IN_FLIGHT_MAX || in_flight.contains(&item) {
                 return items.contains(&item);
             }
             let item = match item {
                 (txn, CleanupTarget::Key(key)) => (txn, CleanupTarget::Key(copy_key(&key))),
                 item => item,
             };
-            under_way.insert(item.clone());
+            in_flight.insert(item.clone());
             items.insert(item)
         };
         cleanups.keys.retain(|txn, (_, keys)| {
@@ -335,7 +339,7 @@ impl LockResolver {
         regions.retain(|(txn, _, key)| claim(*txn, region_of(key)));
         let pessimistic = &mut cleanups.pessimistic;
         pessimistic.retain(|lock| claim(lock.txn, region_of(&lock.key)));
-        drop(under_way);
+        drop(in_flight);
         Claimed {
             resolver: self.clone(),
             items,
@@ -348,25 +352,25 @@ impl LockResolver {
         caller: LockCaller,
         lock: &TxnLock,
         cleanups: &mut Cleanups,
-        asked: &Asked,
+        checked: &CheckedStatus,
     ) -> Result<LockAction> {
         let now = self.cluster.oracle.low_resolution(call).await?;
-        let (mut is_known, mut status) = (asked.is_known, asked.status.clone());
+        let (mut is_known, mut status) = (checked.is_known, checked.status.clone());
         let low = LowResolution(now.physical_ms());
         let mut judged = judge(lock, &status, caller, low, false);
-        if judged.0 == LockCleanup::AskSecondaries {
+        if judged.0 == LockCleanup::CheckSecondaries {
             status = self.end_async_commit(call, lock, &status, caller).await?;
             is_known = true;
             judged = judge(lock, &status, caller, low, true);
         }
-        let (cleanup, mut passage) = judged;
-        if let LockAction::Wait(ms) = &mut passage {
-            // The lock's age was judged by a timestamp that lags; PD's clock has gone on.
+        let (cleanup, mut lock_action) = judged;
+        if let LockAction::Wait(ms) = &mut lock_action {
+            // The lock's age was judged by a timestamp that lags behind PD's clock.
             let lag_ms = self.cluster.oracle.lag(call.now()).as_millis();
             *ms = ms.saturating_sub(u64::try_from(lag_ms).unwrap_or(u64::MAX));
         }
         match cleanup {
-            LockCleanup::Nothing | LockCleanup::AskSecondaries => {}
+            LockCleanup::Nothing | LockCleanup::CheckSecondaries => {}
             // CheckTxnStatus has already resolved the primary lock, unless the status was cached.
             LockCleanup::Key(_) | LockCleanup::PessimisticRollback
                 if lock.key == lock.primary && !is_known => {}
@@ -382,7 +386,7 @@ impl LockResolver {
             }
             LockCleanup::PessimisticRollback => cleanups.pessimistic.push(lock.clone()),
         }
-        Ok(passage)
+        Ok(lock_action)
     }
 
     /// Sends a request to each region that holds some of the keys, which are sorted.
@@ -391,7 +395,7 @@ impl LockResolver {
         call: &mut Call<'_>,
         keys: &[Key],
         request: impl Fn(Vec<&Key>) -> C + Sync,
-        on_answer: impl Fn(usize, C::Response) -> Result<()> + Sync,
+        on_response: impl Fn(usize, C::Response) -> Result<()> + Sync,
     ) -> Result<()>
     where
         C: TikvRequest<Response: RegionResponse + Send>,
@@ -402,7 +406,7 @@ impl LockResolver {
             weight: |key: &Key| key.len(),
             options: SendOptions::new(Kind::Write),
             request,
-            on_answer,
+            on_response,
         };
         let policy = Policy {
             batch_limit: BATCH_BYTES,
@@ -438,8 +442,8 @@ impl LockResolver {
             let mut call = call.split();
             work.push(boxed(async move {
                 let request = |keys: Vec<&Key>| resolve_request(txn, ending, to_bytes(keys));
-                let on_answer = |_, reply| resolved(reply);
-                self.for_each_region(&mut call, &keys, request, on_answer)
+                let on_response = |_, reply| resolved(reply);
+                self.for_each_region(&mut call, &keys, request, on_response)
                     .await
             }));
         }
@@ -453,7 +457,7 @@ impl LockResolver {
                     .await
             }));
         }
-        // Of each transaction one request for a region is enough.
+        // One request per transaction and region is enough.
         let mut done = BTreeSet::new();
         for (txn, ending, key) in cleanups.regions {
             let region = self
@@ -471,8 +475,8 @@ impl LockResolver {
         }
         let mut newest: BTreeMap<_, TxnLock> = BTreeMap::new();
         for lock in cleanups.pessimistic {
-            let place = LookupKey::At(&lock.key);
-            let region = self.cluster.regions.locate(call, place).await?;
+            let key = LookupKey::At(&lock.key);
+            let region = self.cluster.regions.locate(call, key).await?;
             let newest = newest
                 .entry((lock.txn, region.ver_id()))
                 .or_insert_with(|| lock.clone());
@@ -497,8 +501,7 @@ impl LockResolver {
         Ok(())
     }
 
-    /// Removes all locks of a transaction from the region that holds `key`. Callers that want this at the
-    /// same time share one request, which ends with the last of them. (client-go: `reqCollapse`)
+    /// Removes all locks of a transaction from the region that holds `key`. Concurrent callers share one request, which ends with the last of them. (client-go: `reqCollapse`)
     async fn end_in_region(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -508,7 +511,7 @@ impl LockResolver {
         key: Key,
     ) -> Result<()> {
         let resolver = self.clone();
-        // Such a store can answer at once, and remove the locks later.
+        // Such a store can respond at once, and remove the locks later.
         let is_async = call.config().next_gen && call.is_background();
         let key = copy_key(&key);
         let work = move |io: Arc<Io<'static>>| async move {
@@ -533,19 +536,15 @@ fn copy_keys(lock: &mut TxnLock) {
         .for_each(|key| *key = copy_key(key));
 }
 
-/// Removes these pessimistic locks of a transaction, up to a `for_update_ts`; without keys, all that the region has.
+/// Removes these pessimistic locks of a transaction, up to a `for_update_ts`; without keys, all in the region.
 fn rollback_request(
     txn: Timestamp,
-    up_to: Timestamp,
+    up_to: Option<Timestamp>,
     keys: Vec<Bytes>,
 ) -> kvrpcpb::PessimisticRollbackRequest {
     kvrpcpb::PessimisticRollbackRequest {
         start_version: txn.as_u64(),
-        for_update_ts: if up_to.is_zero() {
-            u64::MAX
-        } else {
-            up_to.as_u64()
-        },
+        for_update_ts: up_to.map_or(u64::MAX, Timestamp::as_u64),
         keys,
         ..Default::default()
     }
@@ -558,7 +557,7 @@ pub(super) fn rolled_back(reply: kvrpcpb::PessimisticRollbackResponse) -> Result
     }
 }
 
-/// Ends these keys of a transaction; without any, all that the region has.
+/// Resolves these keys of a transaction; without keys, all in the region.
 pub(crate) fn resolve_request(
     txn: Timestamp,
     ending: TxnOutcome,

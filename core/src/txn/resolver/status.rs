@@ -1,4 +1,4 @@
-//! Asks how transactions stand whose locks were met.
+//! Checks the status of the transactions that hold locks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use tikv_proto::kvrpcpb;
 
-use super::{Asked, CLEANUP_CONCURRENCY, LockResolver, Statuses, question};
+use super::{CLEANUP_CONCURRENCY, CheckedStatus, LockResolver, Statuses, status_query};
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::Key;
@@ -20,7 +20,7 @@ use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::{LockCaller, LockCleanup, LowResolution, TxnOutcome, judge};
 use crate::txn::lock::{LockKind, TxnLock};
 
-/// What the primary key has of its transaction.
+/// The record of a transaction on its primary key.
 pub(super) enum PrimaryRecord {
     Committed(Timestamp),
     /// A lock or a rollback record.
@@ -30,30 +30,34 @@ pub(super) enum PrimaryRecord {
 }
 
 impl LockResolver {
-    /// Asks how the transactions of these locks stand, each once, and all at the same time.
-    pub(super) async fn ask_primaries(
+    /// Checks the transactions of these locks concurrently, each once.
+    pub(super) async fn check_primaries(
         &self,
         call: &mut Call<'_>,
         caller: LockCaller,
         locks: &[TxnLock],
     ) -> Result<Statuses> {
         let mut seen = BTreeSet::new();
-        let distinct = locks.iter().filter(|lock| seen.insert(question(lock)));
-        let ask = |lock| -> BoxFuture<'_, _> {
+        let distinct = locks.iter().filter(|lock| seen.insert(status_query(lock)));
+        let check = |lock| -> BoxFuture<'_, _> {
             let (mut part, lock): (Call<'_>, &TxnLock) = (call.split(), lock);
             boxed(async move {
                 let is_known = self.ended().get(lock.txn).is_some();
                 let status = self.status_of(&mut part, lock, caller, false).await;
-                (part, lock, status.map(|status| Asked { status, is_known }))
+                (
+                    part,
+                    lock,
+                    status.map(|status| CheckedStatus { status, is_known }),
+                )
             })
         };
-        let asked: Vec<BoxFuture<'_, _>> = distinct.map(ask).collect();
+        let checks: Vec<BoxFuture<'_, _>> = distinct.map(check).collect();
         let at_once = concurrency(call.config(), CLEANUP_CONCURRENCY);
-        let mut asked = stream::iter(asked).buffer_unordered(at_once);
+        let mut checks = stream::iter(checks).buffer_unordered(at_once);
         let mut statuses = Statuses::new();
-        while let Some((part, lock, answer)) = asked.next().await {
+        while let Some((part, lock, result)) = checks.next().await {
             call.merge(&part);
-            statuses.insert(question(lock), answer?);
+            statuses.insert(status_query(lock), result?);
         }
         Ok(statuses)
     }
@@ -69,27 +73,28 @@ impl LockResolver {
         self.end_expired(call, lock, status).await
     }
 
-    /// Leaves out the locks of transactions that have neither ended nor expired.
+    /// Filters out the locks of transactions that have neither ended nor expired.
     pub(crate) async fn without_open(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         mut locks: Vec<TxnLock>,
     ) -> Result<Vec<TxnLock>> {
         let caller = LockCaller::Inspector;
-        let mut statuses = self.ask_primaries(call, caller, &locks).await?;
+        let mut statuses = self.check_primaries(call, caller, &locks).await?;
         let mut open = BTreeSet::new();
         for lock in &locks {
-            if let Some((asked, Asked { status, .. })) = statuses.remove_entry(&question(lock))
+            if let Some((query, CheckedStatus { status, .. })) =
+                statuses.remove_entry(&status_query(lock))
                 && let LockHolderStatus::Alive { .. } = self.end_expired(call, lock, status).await?
             {
-                open.insert(asked);
+                open.insert(query);
             }
         }
-        locks.retain(|lock| !open.contains(&question(lock)));
+        locks.retain(|lock| !open.contains(&status_query(lock)));
         Ok(locks)
     }
 
-    /// Ends a transaction with async commit that has expired, which its other keys decide.
+    /// Ends an expired async commit, whose secondaries decide the outcome.
     async fn end_expired(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -100,12 +105,14 @@ impl LockResolver {
         let now = self.cluster.oracle.low_resolution(call).await?;
         let low = LowResolution(now.physical_ms());
         match judge(lock, &status, caller, low, false).0 {
-            LockCleanup::AskSecondaries => self.end_async_commit(call, lock, &status, caller).await,
+            LockCleanup::CheckSecondaries => {
+                self.end_async_commit(call, lock, &status, caller).await
+            }
             _ => Ok(status),
         }
     }
 
-    /// How the transaction of a lock stands, by its primary.
+    /// Checks the status of a lock's transaction on its primary.
     pub(super) async fn status_of(
         &self,
         call: &mut Call<'_>,
@@ -125,11 +132,11 @@ impl LockResolver {
                 return Ok(status.clone());
             }
             let now = self.cluster.oracle.low_resolution(call).await?;
-            let current_ts = if lock.ttl_ms == 0 {
-                Timestamp::MAX
-            } else {
-                now
+            let current_ts = match lock.ttl_ms {
+                0 => Timestamp::MAX,
+                _ => now,
             };
+            let is_live = LowResolution(now.physical_ms()).until_expired(lock.txn, lock.ttl_ms) > 0;
             let request = |_: &CachedRegion| kvrpcpb::CheckTxnStatusRequest {
                 primary_key: lock.primary.as_bytes().clone(),
                 lock_ts: lock.txn.as_u64(),
@@ -143,12 +150,8 @@ impl LockResolver {
             };
             let mut reply = self.send(call, &lock.primary, request).await?;
             match reply.error.take().map(|error| KeyFailure::from(*error)) {
-                None => {
-                    let status = LockHolderStatus::from_reply(reply)?;
-                    self.ended().put(lock.txn, &status)?;
-                    return Ok(status);
-                }
-                // The primary is not there: not yet, or never. Its absence may only be made final
+                None => return self.cache(lock.txn, LockHolderStatus::from_reply(reply)?),
+                // The primary lock is missing, and may still be written. Its absence may only be made final
                 // once it is certain that nobody is about to write it.
                 Some(KeyFailure::TxnNotFound) if rollback_if_not_exist => {
                     return Err(Error::protocol(format!(
@@ -156,15 +159,10 @@ impl LockResolver {
                         lock.txn
                     )));
                 }
-                Some(KeyFailure::TxnNotFound) => {
-                    let now = LowResolution(now.physical_ms());
-                    if now.until_expired(lock.txn, lock.ttl_ms) > 0 {
-                        // Or it was rolled back, and its record removed with a later one: then the lock that was
-                        // met is gone by now, which the next request will find out.
-                        return Ok(not_found(lock));
-                    }
-                    rollback_if_not_exist = true;
-                }
+                // Or it was rolled back, and its record removed with a later one: then the lock
+                // is gone by now, which the next request will find out.
+                Some(KeyFailure::TxnNotFound) if is_live => return Ok(not_found(lock)),
+                Some(KeyFailure::TxnNotFound) => rollback_if_not_exist = true,
                 // The owner chose another primary; this lock is a left-over.
                 Some(KeyFailure::PrimaryMismatch { .. }) if lock.kind == LockKind::Pessimistic => {
                     return Ok(LockHolderStatus::Unknown);
@@ -172,15 +170,12 @@ impl LockResolver {
                 // Other transactions share a lock on the primary, so this one has none there: it has ended, or is about to
                 // lock the key. (client-go: an error)
                 Some(KeyFailure::PrimaryMismatch { is_shared: true }) => {
-                    let now = LowResolution(now.physical_ms());
-                    if now.until_expired(lock.txn, lock.ttl_ms) > 0 {
+                    if is_live {
                         return Ok(not_found(lock));
                     }
                     let outcome = self.outcome_on(call, &lock.primary, lock.txn);
                     if let Some(outcome) = boxed(outcome).await? {
-                        let status = outcome.status();
-                        self.ended().put(lock.txn, &status)?;
-                        return Ok(status);
+                        return self.cache(lock.txn, outcome.status());
                     }
                     // It has locked the key since.
                 }
@@ -189,12 +184,18 @@ impl LockResolver {
         }
     }
 
-    /// When a transaction was committed, by the record of its primary; `None` if the primary is still locked, or
+    /// Caches `status` if it is final, and returns it.
+    fn cache(&self, txn: Timestamp, status: LockHolderStatus) -> Result<LockHolderStatus> {
+        self.ended().put(txn, &status)?;
+        Ok(status)
+    }
+
+    /// The commit timestamp of a transaction, from the record of its primary; `None` if the primary is still locked, or
     /// rolled back. Changes nothing.
     ///
     /// # Errors
     ///
-    /// There is neither a lock nor a record: what there was may have been collected as garbage.
+    /// There is neither a lock nor a record: GC may have removed the record.
     pub(crate) async fn commit_ts_of(
         &self,
         call: &mut Call<'_>,
@@ -231,7 +232,7 @@ impl LockResolver {
         }
     }
 
-    /// How a transaction ended, by its record on one of its keys; `None` if it has locked the key. Without a
+    /// The outcome of a transaction, from its record on one of its keys; `None` if it has locked the key. Without a
     /// record, the store forbids the transaction to lock the key, which counts as rolled back.
     pub(crate) async fn outcome_on(
         &self,

@@ -1,4 +1,4 @@
-//! Which locks the calls of a client wait for, to be listed. (client-go: `LockResolver.Resolving`)
+//! Tracks the locks that the calls of a client wait for. (client-go: `LockResolver.Resolving`)
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ struct ResolvingTable {
     waits: BTreeMap<u64, ResolvingCall>,
 }
 
-/// A transaction or snapshot, by its timestamp, and what it waits for.
+/// A transaction or snapshot, by its timestamp, and the locks that it waits for.
 type ResolvingCall = (Timestamp, Vec<TxnLock>);
 
-/// Has a call listed until this is dropped.
+/// Keeps a call listed until this is dropped.
 struct Listed {
     waits: Arc<ResolvingCalls>,
     number: u64,
@@ -44,7 +44,7 @@ impl ResolvingCalls {
         }
     }
 
-    /// Each lock, with who waits for it.
+    /// Each lock, with the timestamp of its waiter.
     pub(super) fn all(&self) -> Vec<(Timestamp, TxnLock)> {
         let table = self.0.lock();
         let waits = table.waits.values();

@@ -1,12 +1,12 @@
 //! The order of the keys: a B+tree of entry numbers.
 //!
-//! It holds no key. A node knows how many first bytes all its keys share and keeps the next four
+//! It holds no key. A node stores the length of its keys' common prefix and keeps the next four
 //! of each, so that most comparisons touch the node alone; keys of one table, which differ late,
 //! compare as fast as others. Nothing is ever removed (an undone entry stays, dead), which leaves
 //! the split of a full node as the only change of shape. Keys that come in order fill the nodes
 //! to the last slot.
 //!
-//! It stands in for a `BTreeMap<Bytes, EntryId>`, which is simpler but slower
+//! It replaces a `BTreeMap<Bytes, EntryId>`, which is simpler but slower
 //! (`benches/buffer.rs`): with a million random keys a write takes less than half of the map's
 //! time, a read two fifths, an undone stage a third, and an entry half the memory. The map is the
 //! model of its test.
@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use super::table::{EntryId, EntryTable};
 use crate::base::key::{KeyRange, common_prefix_len};
 
-/// The entries of a [`EntryTable`] in the order of their keys.
+/// The entries of an [`EntryTable`] in the order of their keys.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     leaves: Vec<Leaf>,
@@ -72,19 +72,19 @@ impl Index {
         Err(InsertPosition { leaf, at, path })
     }
 
-    /// Adds an entry at the place that [`Index::locate`] found for its key just before.
-    pub(super) fn insert(&mut self, table: &EntryTable, place: InsertPosition, id: EntryId) {
+    /// Adds an entry at the position that [`Index::locate`] found for its key just before.
+    pub(super) fn insert(&mut self, table: &EntryTable, position: InsertPosition, id: EntryId) {
         if self.leaves.is_empty() {
             // `push` would allocate four.
             self.leaves = vec![Leaf::default()];
         }
-        let Some(right) = self.insert_in_leaf(table, place.leaf, place.at, id) else {
+        let Some(right) = self.insert_in_leaf(table, position.leaf, position.at, id) else {
             return;
         };
         // The leaf was split, and so may be its parents.
         let mut separator = self.leaves[right as usize].slots.ids[0];
         let mut child = right;
-        for (node, at) in place.path.into_iter().rev() {
+        for (node, at) in position.path.into_iter().rev() {
             match self.insert_in_inner(table, node, at, separator, child) {
                 Some((promoted, right)) => (separator, child) = (promoted, right),
                 None => return,
@@ -209,7 +209,7 @@ impl Index {
     }
 }
 
-/// Where in the index a new key belongs.
+/// The position in the index at which a new key belongs.
 #[derive(Debug)]
 pub(super) struct InsertPosition {
     leaf: NodeId,
@@ -337,7 +337,7 @@ impl InnerNode {
 #[derive(Debug)]
 struct Slots {
     len: u16,
-    /// How many first bytes all keys share.
+    /// The length of the keys' common prefix.
     shared: u16,
     /// The four bytes of each key after the shared ones, with zeroes after its end.
     heads: [u32; FANOUT],
@@ -378,7 +378,7 @@ impl Slots {
         let rest = &key[shared..];
         let head = head_of(rest);
         let from = self.heads[..len].partition_point(|other| *other < head);
-        // Few heads are equal, so it is not worth halving them.
+        // Few heads are equal, so a binary search does not pay.
         let equal = self.heads[from..len]
             .iter()
             .take_while(|other| **other == head);
@@ -432,7 +432,7 @@ impl Slots {
         popped
     }
 
-    /// Finds out how much the keys share, after some have gone.
+    /// Recomputes the common prefix after keys were removed.
     fn tighten(&mut self, table: &EntryTable) {
         let (first, last) = (self.ids[0], self.ids[self.len() - 1]);
         self.share(table, common_prefix_len(table.key(first), table.key(last)));

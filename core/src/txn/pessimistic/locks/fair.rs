@@ -49,7 +49,7 @@ impl TxnLocks {
     ///
     /// # Errors
     ///
-    /// PD granted no timestamp in time, or the transaction has ended. The attempt goes on.
+    /// PD granted no timestamp in time, or the transaction has ended. The attempt continues.
     pub(crate) async fn retry_statement(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -57,7 +57,7 @@ impl TxnLocks {
     ) -> Result<()> {
         let deadline = call_options.deadline(io.began());
         let turn = self.enter(io, deadline).await?;
-        let mut call = Call::new(io, call_options, budget::TSO_MS).with_deadline(deadline);
+        let mut call = Call::new(io, call_options, budget::TSO_MS);
         let read_ts = self.renew_for_update_ts(&mut call).await?;
         let released = self.end_attempt(Ending::Retry(read_ts))?;
         self.release(io, call_options, Some(turn), released);
@@ -68,7 +68,7 @@ impl TxnLocks {
     ///
     /// # Errors
     ///
-    /// The deadline has passed, or the transaction has ended. The statement goes on.
+    /// The deadline has passed, or the transaction has ended. The statement continues.
     pub(crate) async fn finish_statement(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -248,7 +248,7 @@ impl LocksState {
         }
     }
 
-    /// Which of the keys the running attempt has locked. For a call that does not belong to the statement, the
+    /// The running attempt's locks on these keys. For a call that does not belong to the statement, the
     /// transaction keeps them.
     pub(in crate::txn::pessimistic) fn locked_by_attempt(
         &mut self,
@@ -256,7 +256,7 @@ impl LocksState {
         is_permanent: bool,
     ) -> BTreeMap<Key, Held> {
         let running = self.statement.as_ref();
-        // What is about to be released has to be locked again.
+        // A key that is about to be released has to be locked again.
         let Some(statement) = running.filter(|statement| statement.cancellations == 0) else {
             return BTreeMap::new();
         };
@@ -279,7 +279,7 @@ impl LocksState {
         }
     }
 
-    /// Takes over the lock of a key from the attempt before. `None`: it has to be asked for.
+    /// Takes over the lock of a key from the attempt before. `None`: it has to be requested.
     pub(in crate::txn::pessimistic) fn take_over(
         &mut self,
         key: &Key,

@@ -1,5 +1,4 @@
-//! What a pessimistic transaction knows of its locks: the primary, their timestamp, and who keeps them
-//! alive. Which keys are locked stands in the flags of its buffer, and in the [`Statement`] that is running.
+//! The lock state of a pessimistic transaction: its primary, `for_update_ts` and heartbeats. The locked keys are recorded in the flags of its buffer, and in the [`Statement`] that is running.
 
 mod fair;
 
@@ -23,7 +22,7 @@ use crate::cluster::Cluster;
 use crate::dispatch::{KeyWork, Kind, Policy, SendOptions, fan_out, key_of, to_bytes};
 use crate::driver::io::Io;
 use crate::task::key_queue::{KeyQueues, Turn};
-use crate::task::singleflight::until;
+use crate::task::wait::until;
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
 use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock};
 use crate::txn::pessimistic::statement::Statement;
@@ -36,7 +35,7 @@ pub(crate) struct TxnLocks {
     pub(super) resolver: Arc<LockResolver>,
     pub(super) buffer: Arc<Mutex<MemBuffer>>,
     pub(super) start_ts: Timestamp,
-    /// When the transaction began, on the driver's clock.
+    /// The start time of the transaction, on the driver's clock.
     began: Instant,
     /// Calls that lock or remove locks, and the commit, run one after the other: a rollback that is late
     /// would remove the locks of the next call.
@@ -47,7 +46,7 @@ pub(crate) struct TxnLocks {
 pub(super) struct LocksState {
     /// The first key that was locked. All locks name it, but for those of an earlier attempt of the statement.
     primary: Option<Key>,
-    /// No lock has a larger one.
+    /// An upper bound of the `for_update_ts` of all locks.
     for_update_ts: Timestamp,
     /// Keys that were locked by `WakeUpModeForceLock`, and the `for_update_ts` of their locks. If such a lock is
     /// lost, a late copy of its request could lock the key again, although others have written it meanwhile. The
@@ -57,7 +56,7 @@ pub(super) struct LocksState {
     pub(super) has_lost_forced_request: bool,
     /// The statement with fair locking that is running.
     statement: Option<Statement>,
-    /// Those of the primary. Until a new attempt of the statement has one, those of the attempt before.
+    /// The heartbeats of the primary, or of the previous attempt's primary until a new attempt has one.
     heartbeats: Option<(Key, Heartbeats)>,
     /// Whether a commit or a rollback has taken over.
     has_ended: bool,
@@ -65,10 +64,10 @@ pub(super) struct LocksState {
     pub(super) after_commit: Option<Arc<KeyQueues>>,
 }
 
-/// What a commit has to know of the locks.
+/// The lock state that a commit takes over.
 #[derive(Default)]
 pub(crate) struct HandedOver {
-    /// The largest one.
+    /// The largest `for_update_ts` of any lock.
     pub(crate) for_update_ts: Timestamp,
     /// The `for_update_ts` that some locks must have.
     pub(crate) locked_at: BTreeMap<Key, Timestamp>,
@@ -107,7 +106,7 @@ impl TxnLocks {
         }
     }
 
-    /// Waits until the calls before have ended, with the rollback after those that failed. The next ones
+    /// Waits until earlier calls have ended, including the rollbacks of failed ones. Later calls
     /// wait until the result is dropped.
     ///
     /// # Errors
@@ -138,7 +137,7 @@ impl TxnLocks {
         }
     }
 
-    /// Ends the transaction. What is returned removes its locks, once the running call has ended. `None`:
+    /// Ends the transaction. The returned future removes its locks, once the running call has ended. `None`:
     /// there are none, or it has ended already.
     pub(crate) fn roll_back(
         self: &Arc<Self>,
@@ -192,8 +191,7 @@ impl TxnLocks {
         }
     }
 
-    /// Removes the locks of these keys, which are sorted, up to this `for_update_ts`. What fails is left to others
-    /// that meet the locks, once they have expired.
+    /// Removes the locks of these keys, which are sorted, up to this `for_update_ts`. After a failure, other transactions resolve the locks once they have expired.
     pub(super) async fn remove(
         &self,
         io: &Io<'_>,
@@ -219,7 +217,7 @@ impl TxnLocks {
                 keys: to_bytes(keys),
                 ..Default::default()
             },
-            on_answer: |_, reply| rolled_back(reply),
+            on_response: |_, reply| rolled_back(reply),
         };
         let all = (0..keys.len()).collect();
         let removal = pin!(fan_out(&self.cluster, &mut call, &work, all, policy));
@@ -292,7 +290,7 @@ impl TxnLocks {
         Ok(())
     }
 
-    /// Whether a failed call may have left a lock with a higher `for_update_ts`. TiKV answers a request for such a key
+    /// Whether a failed call may have left a lock with a higher `for_update_ts`. TiKV responds to a request for such a key
     /// with the old value and no conflict, so the commit has to check the timestamp of the lock.
     pub(super) fn may_have_lock_above(&self, asked_at: Timestamp) -> bool {
         let state = self.state.lock();
@@ -318,7 +316,7 @@ impl TxnLocks {
         self.state.lock().primary.clone()
     }
 
-    /// The primary. If there is none, `first` becomes it, which the second part says.
+    /// The primary. If there is none, `first` becomes the primary, and the flag is `true`.
     ///
     /// # Errors
     ///
@@ -342,7 +340,7 @@ impl TxnLocks {
         state.heartbeats.take_if(is_its);
     }
 
-    /// How long ago the transaction began.
+    /// The age of the transaction.
     pub(super) fn age(&self, now: Instant) -> Duration {
         let oracle = &self.cluster.oracle;
         oracle.txn_age(self.start_ts, self.began, now)

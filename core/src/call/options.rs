@@ -1,0 +1,149 @@
+//! The options that a client, snapshot or transaction passes to each of its calls.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tikv_proto::kvrpcpb;
+
+use super::observe::Observers;
+use super::source::RequestSource;
+use crate::base::config::{Priority, ProtocolConfig};
+use crate::base::random::Random;
+use crate::base::sync::{Counted, Gauge};
+use crate::base::time::Instant;
+use crate::replica::{Isolation, ReadOptions};
+
+/// The options shared by all calls of a client, snapshot or transaction.
+///
+/// A new option is a field here, or one of the request context, and its setter.
+#[derive(Clone, Debug)]
+pub(crate) struct CallOptions {
+    pub(crate) config: Arc<ProtocolConfig>,
+    random: Arc<Random>,
+    /// The timeout of each call.
+    pub(crate) timeout: Option<Duration>,
+    /// A deadline for all calls.
+    pub(crate) until: Option<Instant>,
+    /// Set by `transact`, which waits for these calls at `until`.
+    pub(crate) pending: Option<Gauge>,
+    /// Options that only reads use.
+    pub(crate) reads: ReadOptions,
+    /// The request source of reads, whose label also names the target replica. Other requests have it
+    /// in their context.
+    pub(crate) source: Option<Arc<str>>,
+    pub(super) priority: Priority,
+    /// The resource group whose request units are used. It is in `context`, too.
+    pub(crate) resource_group: Option<Arc<kvrpcpb::ResourceControlContext>>,
+    /// The interceptors and statistics, if any.
+    pub(super) observers: Option<Arc<Observers>>,
+    /// A part of each request's context, encoded.
+    context: Bytes,
+}
+
+impl CallOptions {
+    pub(crate) fn new(config: ProtocolConfig, seed: u64) -> Self {
+        CallOptions {
+            config: Arc::new(config),
+            random: Arc::new(Random::new(seed)),
+            timeout: None,
+            until: None,
+            pending: None,
+            reads: ReadOptions::default(),
+            source: None,
+            priority: Priority::Normal,
+            resource_group: None,
+            observers: None,
+            context: Bytes::new(),
+        }
+    }
+
+    /// The deadline of a call that begins at `now`.
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        let own = self.timeout.map(|timeout| now + timeout);
+        own.into_iter().chain(self.until).min()
+    }
+
+    /// Counts a call of the application as pending until the result is dropped.
+    pub(crate) fn enter(&self) -> Option<Counted> {
+        self.pending.as_ref().map(|pending| pending.add(1))
+    }
+
+    pub(crate) fn set_priority(&mut self, priority: Priority) {
+        self.priority = priority;
+        self.set_context(|context| context.priority = priority.to_wire().into());
+    }
+
+    pub(crate) fn set_source(&mut self, source: &RequestSource) {
+        let label = source.to_string();
+        self.source = Some(label.as_str().into());
+        self.set_context(|context| context.request_source = label);
+    }
+
+    /// Changes the resource group; an empty name for none.
+    pub(crate) fn set_resource_group(&mut self, name: String) {
+        self.set_context(|context| {
+            context.resource_control_context = Some(kvrpcpb::ResourceControlContext {
+                resource_group_name: name,
+                ..Default::default()
+            });
+        });
+    }
+
+    /// Changes the interceptors and statistics.
+    pub(crate) fn set_observers(&mut self, change: impl FnOnce(&mut Observers)) {
+        change(Arc::make_mut(self.observers.get_or_insert_default()));
+    }
+
+    pub(crate) fn set_isolation(&mut self, isolation: Isolation) {
+        self.reads.isolation = isolation;
+        self.set_context(|context| context.isolation_level = isolation.to_wire().into());
+    }
+
+    /// Changes the context of requests to stores.
+    pub(crate) fn set_context(&mut self, change: impl FnOnce(&mut kvrpcpb::Context)) {
+        // Cannot fail: this function encoded it.
+        let mut context = kvrpcpb::Context::decode(self.context.clone()).unwrap_or_default();
+        change(&mut context);
+        let group = &context.resource_control_context;
+        let group = group
+            .as_ref()
+            .filter(|it| !it.resource_group_name.is_empty());
+        self.resource_group = group.cloned().map(Arc::new);
+        self.context = context.encode_to_vec().into();
+    }
+
+    pub(crate) fn context(&self) -> &Bytes {
+        &self.context
+    }
+
+    pub(crate) fn random(&self) -> &Random {
+        &self.random
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_earlier_of_two_limits_is_the_deadline() {
+        let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
+        let now = Instant::from_millis(10);
+        assert_eq!(call_options.deadline(now), None);
+        call_options.timeout = Some(Duration::from_millis(5));
+        assert_eq!(call_options.deadline(now), Some(Instant::from_millis(15)));
+        call_options.until = Some(Instant::from_millis(12));
+        assert_eq!(call_options.deadline(now), call_options.until);
+    }
+
+    #[test]
+    fn a_setting_of_the_context_keeps_the_others() {
+        let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
+        call_options.set_context(|context| context.not_fill_cache = true);
+        call_options.set_context(|context| context.request_source = "test".into());
+        let context = kvrpcpb::Context::decode(call_options.context().clone()).unwrap();
+        assert!(context.not_fill_cache && context.request_source == "test");
+    }
+}

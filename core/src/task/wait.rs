@@ -1,0 +1,68 @@
+//! Waiting for one future or task: with a deadline, or with control over its cancellation.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::{AbortHandle, Either, select};
+
+use super::singleflight::{Dropped, Flight};
+use crate::base::error::{DeadlineExceeded, Error, Result};
+use crate::base::time::Instant;
+use crate::base::wait_reason::Why;
+use crate::driver::io::Io;
+
+/// Runs work as an operation of its own and waits for its result: the work completes even if the caller is cancelled.
+///
+/// # Errors
+///
+/// The work was dropped. The requests that it had sent may have been executed.
+pub(crate) async fn detached<V, F, Fut>(
+    io: &Io<'_>,
+    label: &'static str,
+    work: F,
+) -> Result<V, Dropped>
+where
+    V: Clone + Send + 'static,
+    F: FnOnce(Io<'static>) -> Fut + Send + 'static,
+    Fut: Future<Output = V> + Send + 'static,
+{
+    let flight = Arc::<Flight<V>>::default();
+    flight.run(io, label, work);
+    flight.wait().await
+}
+
+/// Waits for a future until `deadline`, if there is one.
+///
+/// # Errors
+///
+/// [`Error::DeadlineExceeded`] with the reason `waiting_for`; [`Error::Closed`] if the driver was
+/// closed, which ends every sleep.
+pub(crate) async fn until<F: Future>(
+    io: &Io<'_>,
+    deadline: Option<Instant>,
+    waiting_for: Why,
+    future: F,
+) -> Result<F::Output> {
+    let Some(deadline) = deadline else {
+        return Ok(future.await);
+    };
+    let timer = pin!(io.sleep_until(deadline, Why::CallerDeadline));
+    match select(pin!(future), timer).await {
+        Either::Left((output, _)) => Ok(output),
+        Either::Right(_) if io.now() < deadline => Err(Error::Closed),
+        Either::Right(_) => Err(Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(
+            waiting_for,
+            0,
+            None,
+        )))),
+    }
+}
+
+/// Aborts work when its owner is dropped.
+pub(crate) struct AbortOnDrop(pub(crate) AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
