@@ -2,11 +2,12 @@
 
 use super::time::Timestamp;
 
-/// How a transaction was committed.
+/// The commit protocol: two-phase commit (2PC), async commit or one-phase commit (1PC).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CommitMode {
-    /// First all keys were locked, then the primary was committed. Also if there was nothing to write.
+    /// Two-phase commit: all keys were prewritten, then the primary was committed. Also the mode of
+    /// a transaction without writes.
     #[default]
     TwoPhase,
     /// Async commit: every key was prewritten (client-go: `SetEnableAsyncCommit`).
@@ -19,8 +20,8 @@ pub enum CommitMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Committed {
-    /// When it was committed; `None` if there was nothing to write.
+    /// The commit timestamp; `None` if there was nothing to write.
     pub commit_ts: Option<Timestamp>,
-    /// How (client-go: `TxnInfo`).
+    /// The commit protocol: 2PC, async commit or 1PC (client-go: `TxnInfo`).
     pub mode: CommitMode,
 }

@@ -1,6 +1,7 @@
-//! The options of one client. Nothing here is process-wide: two clients share nothing.
+//! The options of one client. No option is process-wide.
 
 use std::num::{NonZeroU32, NonZeroUsize};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
@@ -8,7 +9,7 @@ use tikv_proto::kvrpcpb;
 use super::error::{Error, Result};
 use super::keyspace::{ID_MAX, Keyspace};
 
-/// What the protocol does. Applications set these options in `tikv::Config`, which has the same
+/// The options of the protocol. Applications set them in `tikv::Config`, which has the same
 /// sections.
 ///
 /// ```
@@ -26,18 +27,19 @@ pub struct ProtocolConfig {
     /// The keyspace whose keys the client reads and writes, for clusters with API version 2. Default none, for
     /// clusters with API version 1 (client-go: `WithKeyspace`, `WithAPIVersion`).
     pub keyspace: Option<Keyspace>,
-    /// How long connecting may take in all. Default 10 s.
+    /// The total timeout for connecting. Default 10 s.
     pub connect_timeout: Duration,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another member of PD. Default off
     /// (client-go: `enable-forwarding`).
     pub forwarding: bool,
-    /// Whether requests with a resource group wait for its request units. Default on. If it is off, only TiKV looks
-    /// at their group (client-go: `EnableResourceControl`).
+    /// Whether requests with a resource group wait for its request units. Default on. If it is off,
+    /// only TiKV enforces their group's limits (client-go: `EnableResourceControl`).
     pub resource_control: bool,
-    /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then, whatever their
-    /// options say, and there is no fair locking. Default off (client-go: the build tag `nextgen`).
+    /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then,
+    /// regardless of their options, and there is no fair locking. Default off (client-go: the build
+    /// tag `nextgen`).
     pub next_gen: bool,
     /// Requests to PD.
     pub pd: PdConfig,
@@ -53,8 +55,7 @@ pub struct ProtocolConfig {
     pub txn: TxnConfig,
 }
 
-/// Which requests go first where they queue: in this process, and in TiKV.
-/// (client-go: `SetPriority`)
+/// The priority of requests in queues, in this process and in TiKV (client-go: `SetPriority`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Priority {
@@ -68,7 +69,7 @@ pub enum Priority {
 }
 
 impl Priority {
-    /// By the scale that PD's resource groups use.
+    /// The queue priority, on the scale of PD's resource groups.
     pub(crate) fn in_queue(self) -> u32 {
         match self {
             Priority::Low => 1,
@@ -89,25 +90,23 @@ impl Priority {
 /// Requests to PD.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Deserialize),
-    serde(default, deny_unknown_fields)
-)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct PdConfig {
-    /// How long one request to PD may take. Default 3 s.
+    /// The timeout of one request to PD. Default 3 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub timeout: Duration,
-    /// Whether the first look-up of a key's region goes to one of PD's followers, which takes load off its leader.
-    /// The leader is asked if that fails, and for regions that have changed. Default off (PD Go client:
-    /// `EnableFollowerHandle`).
+    /// Whether the first lookup of a key's region goes to one of PD's followers, which takes load
+    /// off its leader. The leader is used if that fails, and for regions that have changed. Default
+    /// off (PD Go client: `EnableFollowerHandle`).
     pub follower_reads: bool,
-    /// Stops region look-ups while PD is overloaded. Default never.
+    /// Stops region lookups while PD is overloaded. Default never.
     pub circuit_breaker: Option<CircuitBreaker>,
 }
 
-/// Holds back requests about regions while PD is overloaded, so that it can recover. Calls that need a region wait
-/// and try again, as after other failures of PD. (client-go: `ChangePDRegionMetaCircuitBreakerSettings`)
+/// Suspends region lookups while PD is overloaded, so that it can recover. Calls that need a region
+/// back off and retry, as after other failures of PD. (client-go:
+/// `ChangePDRegionMetaCircuitBreakerSettings`)
 ///
 /// ```
 /// use tikv_core::{CircuitBreaker, ProtocolConfig};
@@ -117,11 +116,8 @@ pub struct PdConfig {
 /// ```
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Deserialize),
-    serde(default, deny_unknown_fields)
-)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct CircuitBreaker {
     /// The percentage of requests that must fail to open the breaker: by timeout, broken connection or
     /// `ResourceExhausted`. Default 50.
@@ -131,21 +127,18 @@ pub struct CircuitBreaker {
     pub window: Duration,
     /// The minimum average request rate at which the breaker can open. Default 10.
     pub min_requests_per_second: u32,
-    /// How long the breaker stays open. Default 10 s.
+    /// The time for which the breaker stays open. Default 10 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub cool_down: Duration,
-    /// How many requests have to succeed after that before all are sent again. Default 1.
+    /// The number of requests that must then succeed to close the breaker. Default 1.
     pub probes: u32,
 }
 
 /// Timestamps.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Deserialize),
-    serde(default, deny_unknown_fields)
-)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct OracleConfig {
     /// The maximum age of the cached timestamp that is used to check lock expiry. Default 2 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
@@ -155,17 +148,14 @@ pub struct OracleConfig {
 /// The region cache.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Deserialize),
-    serde(default, deny_unknown_fields)
-)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct RegionConfig {
-    /// How long a cached region may stay unused before it is loaded again. Default 600 s, plus
-    /// up to `ttl_jitter` (client-go: `RegionCacheTTL`).
+    /// The idle time after which a cached region is reloaded. Default 600 s, plus up to
+    /// `ttl_jitter` (client-go: `RegionCacheTTL`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub ttl: Duration,
-    /// The largest random part of a region's time in the cache. Default 60 s.
+    /// The maximum random addition to `ttl`. Default 60 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub ttl_jitter: Duration,
 }
@@ -173,23 +163,20 @@ pub struct RegionConfig {
 /// Stores.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Deserialize),
-    serde(default, deny_unknown_fields)
-)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct StoreConfig {
-    /// How many requests of this client to the regions of one store may wait for a response at once. More
-    /// fail with [`Error::TooManyRequests`]. The limit does not apply to pessimistic lock requests, commits, rollbacks,
-    /// lock status checks and heartbeats. A call that sends many requests lowers its own concurrency to this limit.
-    /// Default none (client-go: `store-limit`).
+    /// The maximum number of this client's requests in flight to the regions of one store. More
+    /// fail with [`Error::TooManyRequests`]. The limit does not apply to pessimistic lock requests,
+    /// commits, rollbacks, lock status checks and heartbeats. A call that sends many requests
+    /// lowers its own concurrency to this limit. Default none (client-go: `store-limit`).
     pub max_in_flight: Option<NonZeroU32>,
     /// The timeout of a health check of a store that may be unreachable. Default 1 s
     /// (client-go: `store-liveness-timeout`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub liveness_timeout: Duration,
-    /// How often PD is asked for all stores, with their addresses and labels. Default 10 s
-    /// (client-go: `StoresRefreshInterval`).
+    /// The interval for reloading all stores, with their addresses and labels, from PD. Default 10
+    /// s (client-go: `StoresRefreshInterval`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub refresh_interval: Duration,
 }
@@ -207,61 +194,54 @@ impl Default for StoreConfig {
 /// Requests to TiKV.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Deserialize),
-    serde(default, deny_unknown_fields)
-)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct RequestConfig {
-    /// How long one attempt of a point request may take. Default 30 s
-    /// (client-go: `ReadTimeoutShort`).
+    /// The timeout of one attempt of a point request. Default 30 s (client-go: `ReadTimeoutShort`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub timeout: Duration,
-    /// How long one attempt of a request for many rows may take. Default 60 s
-    /// (client-go: `ReadTimeoutMedium`).
+    /// The timeout of one attempt of a request for many rows. Default 60 s (client-go:
+    /// `ReadTimeoutMedium`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub range_timeout: Duration,
-    /// How long TiKV may work on a write before it drops it. It must stay below `timeout`: a write
-    /// that TiKV executes after the client has given up is what makes an outcome undetermined.
-    /// Default 20 s.
+    /// The time after which TiKV drops a write. It must be below `timeout`: a write that TiKV
+    /// executes after the client's timeout makes an outcome undetermined. Default 20 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub write_execution_limit: Duration,
-    /// How many rows the first page of a scan has. Default 256. `into_vec` reads a limit of up to four times as
-    /// many at once.
+    /// The number of rows in the first page of a scan. Default 256. `into_vec` reads a limit of up
+    /// to four times as many at once.
     pub page_size: u32,
-    /// How many requests of one raw batch call may be in flight at once. Default 16.
+    /// The maximum number of requests in flight for one raw batch call. Default 16.
     pub raw_concurrency: usize,
     /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding of
     /// transactional keys adds one byte to every eight, so with the default of 8 KiB they can have up
     /// to 7279 bytes.
     pub max_key_bytes: usize,
-    /// How many bytes of keys and values the client's commits, lock calls, flushes and raw writes may have queued or
-    /// in flight. From this size on, new ones fail with [`Error::TooManyRequests`] before anything is sent. Reads,
-    /// clean-up and transactions that have locks are not refused, and one write may be larger. Default 1 GiB.
+    /// The limit on the bytes of keys and values that the client's commits, lock calls, flushes and
+    /// raw writes have queued or in flight. At the limit, new ones fail with
+    /// [`Error::TooManyRequests`] before anything is sent. Reads, clean-up and transactions that
+    /// have locks are not refused, and one write may be larger. Default 1 GiB.
     pub max_queued_bytes: usize,
 }
 
 /// Transactions.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Deserialize),
-    serde(default, deny_unknown_fields)
-)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct TxnConfig {
-    /// How long a lock lives that is kept alive by heartbeats. At most 24 h. Default 20 s
-    /// (client-go: `ManagedLockTTL`).
+    /// The TTL of a lock that heartbeats extend. At most 24 h. Default 20 s (client-go:
+    /// `ManagedLockTTL`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub lock_ttl: Duration,
-    /// How long each call of a pessimistic transaction waits for locks in total, unless its options say
-    /// otherwise; zero does not wait. Default 50 s (client-go: for ever).
+    /// The total lock wait timeout of each call of a pessimistic transaction, unless its options
+    /// set another; zero does not wait. Default 50 s (client-go: no limit).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub lock_timeout: Duration,
     /// The size of keys and values at which a region's mutations are split into several requests.
     /// Default 16 KiB (client-go: `TxnCommitBatchSize`).
     pub commit_batch_bytes: usize,
-    /// How many requests of one commit may be in flight at once. Default 128.
+    /// The maximum number of requests in flight for one commit. Default 128.
     pub commit_concurrency: usize,
     /// Whether small transactions use async commit, which saves one round trip. Default on
     /// (client-go: `SetEnableAsyncCommit`, off).
@@ -275,8 +255,9 @@ pub struct TxnConfig {
     /// Whether a transaction that fits into one request uses one-phase commit (1PC). Default on
     /// (client-go: `SetEnable1PC`, off).
     pub one_pc: bool,
-    /// How far the timestamp of an async or one-phase commit may be ahead of PD's time. Beyond this, the commit falls
-    /// back to two phases. At most 24 h. Default 2 s (client-go: `AsyncCommit.SafeWindow`).
+    /// The maximum lead of an async or one-phase commit timestamp over PD's time. Beyond this, the
+    /// commit falls back to two phases. At most 24 h. Default 2 s (client-go:
+    /// `AsyncCommit.SafeWindow`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub safe_window: Duration,
     /// The age at which heartbeats end, and the locks of a transaction expire. Pipelined transactions have 24 h.
@@ -286,16 +267,16 @@ pub struct TxnConfig {
     /// The age at which a transaction may no longer commit. Default 24 h.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub max_age: Duration,
-    /// The largest key and value together in a transaction, in bytes. Default 6 MiB, below the
-    /// 8 MiB that TiKV takes in one Raft entry.
+    /// The maximum size of one key and its value in a transaction, in bytes. Default 6 MiB, below
+    /// the 8 MiB that TiKV accepts in one Raft entry.
     pub max_entry_bytes: usize,
-    /// All keys and values of a transaction together, in bytes. Default 100 MiB. Pipelined transactions have
-    /// no limit.
+    /// The maximum size of all keys and values of a transaction, in bytes. Default 100 MiB.
+    /// Pipelined transactions have no limit.
     pub max_bytes: usize,
     /// A region that is about to get this many keys of one transaction is split before they are written, so that
     /// the load is spread over several stores. Default 100,000.
     pub presplit_keys: usize,
-    /// How many bytes of keys and values each of these parts gets. Default 32 MiB.
+    /// The bytes of keys and values in each part of such a split. Default 32 MiB.
     pub presplit_bytes: usize,
     /// Optimistic commits of this client that write the same keys run one after the other; one that is certain to
     /// conflict fails without a request. The value is the number of keys whose last commit is remembered.
@@ -310,13 +291,13 @@ pub struct TxnConfig {
     /// while another flush is running. Peak memory is about twice this value. Default 128 MiB
     /// (client-go: `ForceFlushMemSizeThreshold`).
     pub flush_max_bytes: usize,
-    /// How many commits, lock calls, flushes and removals of their locks the client may run at once. From this
-    /// number on, a transaction without locks fails to commit, lock or flush with [`Error::TooManyRequests`], before
-    /// anything is sent. Default 100,000.
+    /// The maximum number of concurrent commits, lock calls, flushes and lock clean-ups. At the
+    /// limit, a transaction without locks fails to commit, lock or flush with
+    /// [`Error::TooManyRequests`], before anything is sent. Default 100,000.
     pub max_background_tasks: usize,
-    /// How many tasks that no caller waits for may be stalled: without progress for 2 s, and with a request at a store
-    /// that does not respond. Further ones stop, and other transactions resolve their locks. No call fails because of this
-    /// limit. Default 64.
+    /// The maximum number of stalled background tasks: those without a waiting caller, without
+    /// progress for 2 s, and with a request at a store that does not respond. Further ones stop,
+    /// and other transactions resolve their locks. No call fails because of this limit. Default 64.
     pub max_stalled_tasks: usize,
 }
 
@@ -421,45 +402,51 @@ impl Default for TxnConfig {
 }
 
 impl ProtocolConfig {
-    /// Checks that the options make sense together.
+    /// Checks that the options are valid and consistent.
     ///
     /// # Errors
     ///
     /// [`Error::InvalidArgument`] that names the option.
     pub fn validate(&self) -> Result<()> {
-        let ProtocolConfig {
-            pd,
-            oracle,
-            regions,
-            stores,
-            requests,
-            txn,
-            ..
-        } = self;
+        self.validate_durations()?;
+        self.validate_sizes()?;
+        if let Some(breaker) = &self.pd.circuit_breaker {
+            breaker.validate()?;
+        }
+        let (limit, timeout) = (self.requests.write_execution_limit, self.requests.timeout);
+        match &self.keyspace {
+            Some(Keyspace::Name(name)) if name.is_empty() => {
+                invalid("the name of the keyspace is empty; the default one is Keyspace::DEFAULT")
+            }
+            Some(Keyspace::Id(id)) if *id > ID_MAX => {
+                invalid(format!("keyspace {id} can't exist: ids have 24 bits"))
+            }
+            _ if limit >= timeout => invalid(format!(
+                "requests.write_execution_limit ({limit:?}) must be below requests.timeout ({timeout:?}): set both"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn validate_durations(&self) -> Result<()> {
+        let (stores, requests, txn) = (&self.stores, &self.requests, &self.txn);
+        let ts_interval = self.oracle.low_resolution_interval;
+        let write_limit = requests.write_execution_limit;
         for (name, value) in [
             ("connect_timeout", self.connect_timeout),
-            ("pd.timeout", pd.timeout),
-            (
-                "oracle.low_resolution_interval",
-                oracle.low_resolution_interval,
-            ),
-            ("regions.ttl", regions.ttl),
+            ("pd.timeout", self.pd.timeout),
+            ("oracle.low_resolution_interval", ts_interval),
+            ("regions.ttl", self.regions.ttl),
             ("stores.liveness_timeout", stores.liveness_timeout),
             ("stores.refresh_interval", stores.refresh_interval),
             ("requests.timeout", requests.timeout),
             ("requests.range_timeout", requests.range_timeout),
-            (
-                "requests.write_execution_limit",
-                requests.write_execution_limit,
-            ),
+            ("requests.write_execution_limit", write_limit),
             ("txn.lock_ttl", txn.lock_ttl),
             ("txn.max_lock_ttl", txn.max_lock_ttl),
             ("txn.max_age", txn.max_age),
         ] {
-            if value < Duration::from_millis(1) {
-                let message = format!("{name} is {value:?}, the minimum is 1 ms");
-                return Err(Error::invalid_argument(message));
-            }
+            at_least_1_ms(name, value)?;
         }
         // TiKV adds these to timestamps.
         for (name, value) in [
@@ -467,10 +454,14 @@ impl ProtocolConfig {
             ("txn.safe_window", txn.safe_window),
         ] {
             if value > Duration::from_secs(24 * 3600) {
-                let message = format!("{name} is {value:?}, the maximum is 24 h");
-                return Err(Error::invalid_argument(message));
+                return invalid(format!("{name} is {value:?}, the maximum is 24 h"));
             }
         }
+        Ok(())
+    }
+
+    fn validate_sizes(&self) -> Result<()> {
+        let (requests, txn) = (&self.requests, &self.txn);
         for (name, value) in [
             ("requests.page_size", requests.page_size as usize),
             ("requests.raw_concurrency", requests.raw_concurrency),
@@ -485,51 +476,40 @@ impl ProtocolConfig {
             ("txn.max_background_tasks", txn.max_background_tasks),
             ("txn.max_stalled_tasks", txn.max_stalled_tasks),
         ] {
-            if value == 0 {
-                let message = format!("{name} is 0, the minimum is 1");
-                return Err(Error::invalid_argument(message));
-            }
-        }
-        if let Some(breaker) = &pd.circuit_breaker {
-            if !(1..=100).contains(&breaker.error_percent) {
-                let message = format!(
-                    "pd.circuit_breaker.error_percent is {}, the range is 1 to 100",
-                    breaker.error_percent
-                );
-                return Err(Error::invalid_argument(message));
-            }
-            if breaker.window < Duration::from_millis(1) {
-                let message = format!(
-                    "pd.circuit_breaker.window is {:?}, the minimum is 1 ms",
-                    breaker.window
-                );
-                return Err(Error::invalid_argument(message));
-            }
-            if breaker.probes == 0 {
-                let message = "pd.circuit_breaker.probes is 0, the minimum is 1";
-                return Err(Error::invalid_argument(message));
-            }
-        }
-        match &self.keyspace {
-            Some(Keyspace::Name(name)) if name.is_empty() => {
-                return Err(Error::invalid_argument(
-                    "the name of the keyspace is empty; the default one is Keyspace::DEFAULT",
-                ));
-            }
-            Some(Keyspace::Id(id)) if *id > ID_MAX => {
-                let message = format!("keyspace {id} can't exist: ids have 24 bits");
-                return Err(Error::invalid_argument(message));
-            }
-            Some(Keyspace::Name(_) | Keyspace::Id(_)) | None => {}
-        }
-        if requests.write_execution_limit >= requests.timeout {
-            return Err(Error::invalid_argument(format!(
-                "requests.write_execution_limit ({:?}) must be below requests.timeout ({:?}): set both",
-                requests.write_execution_limit, requests.timeout
-            )));
+            at_least_1(name, value)?;
         }
         Ok(())
     }
+}
+
+impl CircuitBreaker {
+    fn validate(&self) -> Result<()> {
+        let percent = self.error_percent;
+        if !(1..=100).contains(&percent) {
+            let name = "pd.circuit_breaker.error_percent";
+            return invalid(format!("{name} is {percent}, the range is 1 to 100"));
+        }
+        at_least_1_ms("pd.circuit_breaker.window", self.window)?;
+        at_least_1("pd.circuit_breaker.probes", self.probes as usize)
+    }
+}
+
+fn at_least_1_ms(name: &str, value: Duration) -> Result<()> {
+    match value < Duration::from_millis(1) {
+        true => invalid(format!("{name} is {value:?}, the minimum is 1 ms")),
+        false => Ok(()),
+    }
+}
+
+fn at_least_1(name: &str, value: usize) -> Result<()> {
+    match value {
+        0 => invalid(format!("{name} is 0, the minimum is 1")),
+        _ => Ok(()),
+    }
+}
+
+fn invalid(message: impl Into<Arc<str>>) -> Result<()> {
+    Err(Error::invalid_argument(message))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Keys, values and ranges of keys, and every convenient way to write one down.
+//! Keys, values and key ranges, and conversions into them.
 //!
 //! These are the caller's keys. Keyspace prefixes and PD's encoding are added by `keyspace`.
 
@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
-/// Above every key: TiKV takes keys of at most 8 KiB unless it is told otherwise.
+/// A bound above every key: by default, TiKV accepts keys of at most 8 KiB.
 static ABOVE_ALL: [u8; 8 * 1024 + 1] = [0xFF; 8 * 1024 + 1];
 
-/// The longest keys that TiKV takes as an argument, and the last of all keys but for longer ones.
+/// The largest key of the maximum length that TiKV accepts as an argument.
 pub(crate) static LAST: [u8; 7279] = [0xFF; 7279];
 
-/// Whether the client has written this bound for the end of all keys, where an empty one would mean something else.
-/// It compares addresses: a bound of the caller's with the same bytes is a key.
+/// Whether this bound is the client's substitute for "no end". It compares addresses: a caller's
+/// bound with the same bytes is an ordinary key.
 pub(crate) fn is_end_of_all(bound: &[u8]) -> bool {
     std::ptr::eq(bound, &LAST[..]) || std::ptr::eq(bound, &ABOVE_ALL[..])
 }
@@ -32,16 +32,27 @@ pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     at + rest.take_while(|(a, b)| a == b).count()
 }
 
+/// Writes the conversions that copy borrowed bytes.
+macro_rules! from_borrowed {
+    ($name:ident, $copy:path: $($source:ty),*) => {$(
+        impl From<&$source> for $name {
+            fn from(bytes: &$source) -> Self {
+                $name($copy(bytes.as_ref()))
+            }
+        }
+    )*};
+}
+
 /// Writes the conversions that keys and values share.
 macro_rules! bytes_newtype {
     ($name:ident, $copy:path) => {
         impl $name {
-            /// Wraps bytes that never move again, without copying them.
+            /// Wraps static bytes without copying them.
             pub const fn from_static(bytes: &'static [u8]) -> Self {
                 $name(Bytes::from_static(bytes))
             }
 
-            /// The bytes themselves, without a copy.
+            /// Converts into `Bytes` without a copy.
             pub fn into_bytes(self) -> Bytes {
                 self.0
             }
@@ -89,29 +100,7 @@ macro_rules! bytes_newtype {
             }
         }
 
-        impl From<&str> for $name {
-            fn from(text: &str) -> Self {
-                $name($copy(text.as_bytes()))
-            }
-        }
-
-        impl From<&String> for $name {
-            fn from(text: &String) -> Self {
-                $name($copy(text.as_bytes()))
-            }
-        }
-
-        impl From<&[u8]> for $name {
-            fn from(bytes: &[u8]) -> Self {
-                $name($copy(bytes))
-            }
-        }
-
-        impl From<&Vec<u8>> for $name {
-            fn from(bytes: &Vec<u8>) -> Self {
-                $name($copy(bytes))
-            }
-        }
+        from_borrowed!($name, $copy: str, String, [u8], Vec<u8>);
 
         impl<const N: usize> From<[u8; N]> for $name {
             fn from(bytes: [u8; N]) -> Self {
@@ -148,9 +137,10 @@ macro_rules! bytes_newtype {
     };
 }
 
-/// Has keys and values printed as `?` in this process: in errors, logs and debug output. For applications whose keys
-/// are confidential. Default off. It is the one setting that all clients share, since an error does not know its client
-/// (client-go: `redact.NeedRedact`). Values that calls return as plain `Bytes`, and wire messages, are not redacted.
+/// Redacts keys and values: errors, logs and debug output of this process print them as `?`.
+/// Default off. It is the one setting that all clients share, since an error does not know its
+/// client (client-go: `redact.NeedRedact`). Values that calls return as plain `Bytes`, and wire
+/// messages, are not redacted.
 ///
 /// ```
 /// use tikv_core::{Key, redact_keys};
@@ -170,7 +160,7 @@ pub(crate) fn are_redacted() -> bool {
     IS_REDACTED.load(Ordering::Relaxed)
 }
 
-/// A key, as the caller names it.
+/// A key, without keyspace prefix or encoding.
 ///
 /// Cheap to clone: clones share one buffer.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -206,8 +196,8 @@ impl Key {
     }
 }
 
-/// Text as it is, with escapes for control characters, backslashes and bytes that are no UTF-8, so that a
-/// log line stays one line.
+/// Prints UTF-8 text, and escapes control characters, backslashes and invalid bytes, so that a log
+/// line stays one line.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if are_redacted() {
@@ -258,12 +248,12 @@ impl KvPair {
         &self.key
     }
 
-    /// The value; empty where only keys were asked for.
+    /// The value; empty in a read of keys only.
     pub fn value(&self) -> &Bytes {
         &self.value
     }
 
-    /// Takes the pair apart.
+    /// Returns the key and the value.
     pub fn into_parts(self) -> (Key, Bytes) {
         (self.key, self.value)
     }
@@ -275,9 +265,9 @@ impl fmt::Debug for KvPair {
     }
 }
 
-/// The keys from `start` on, up to but without `end`; `None` as the end means "to the last key".
+/// A half-open range of keys, `[start, end)`. An end of `None` means that it has no upper bound.
 ///
-/// Built from every Rust range of things that become keys, and by [`KeyRange::prefix`].
+/// Any Rust range of values that convert to keys converts to it. See also [`KeyRange::prefix`].
 ///
 /// Take care with calls that delete. `KeyRange::default()` and the prefix `""` are **all keys**. An empty end, as in
 /// `"a"..""`, gives **no keys**; in client-go and `tikv-client` it means "no end", which is `"a"..` here.
@@ -344,17 +334,17 @@ impl KeyRange {
         self.end.as_ref()
     }
 
-    /// The end as the wire has it, where an empty key means "no end".
+    /// The end in the wire format, where an empty key means "no end".
     ///
-    /// Only right for ranges that are not [empty](KeyRange::is_empty).
+    /// Only valid for ranges that are not [empty](KeyRange::is_empty).
     pub fn wire_end(&self) -> Key {
         self.end.clone().unwrap_or_default()
     }
 
-    /// The bounds as a scan request has them, in the order in which it goes through the range.
+    /// The bounds for a scan request, in scan order.
     ///
-    /// A scan that goes down begins below a key, and to TiKV an empty key is the lowest there is
-    /// and not "no end": it would find nothing. It has to begin below a key above all others.
+    /// TiKV treats the empty start of a reverse scan as the lowest key, and finds nothing. So a
+    /// reverse scan without an upper bound starts at a key above all others.
     pub(crate) fn wire_bounds(&self, reverse: bool) -> (Bytes, Bytes) {
         let lower = self.start.as_bytes().clone();
         let upper = self.end.as_ref().map(|end| end.as_bytes().clone());
@@ -397,7 +387,7 @@ impl KeyRange {
         self.start.is_empty() || key >= &*self.start
     }
 
-    /// The keys that are in both ranges.
+    /// Returns the intersection of two ranges.
     pub fn intersect(&self, other: &KeyRange) -> KeyRange {
         let start = self.start.clone().max(other.start.clone());
         let end = match (&self.end, &other.end) {
@@ -476,7 +466,7 @@ impl<K: Into<Key>> From<(Bound<K>, Bound<K>)> for KeyRange {
     }
 }
 
-/// So that a [`KeyRange`] serves as a range of a `BTreeMap` keyed by [`Key`].
+/// Makes a [`KeyRange`] usable as a range of a `BTreeMap` keyed by [`Key`].
 impl RangeBounds<Key> for KeyRange {
     fn start_bound(&self) -> Bound<&Key> {
         Bound::Included(&self.start)

@@ -1,8 +1,8 @@
-//! Keyspaces, and what the caller's keys are where they are stored.
+//! Keyspaces, and the conversion between the caller's keys and stored keys.
 //!
-//! All of this crate works with the caller's keys. Requests to TiKV have the prefix of the client's keyspace
-//! in front of each key, if it has one (API v2). PD and TiKV name the bounds of regions as they are stored:
-//! with the prefix, and memcomparable-encoded, except for raw keys without a keyspace.
+//! All of this crate works with the caller's keys. Requests to TiKV have the prefix of the client's
+//! keyspace in front of each key, if it has one (API v2). Region bounds from PD and TiKV are stored
+//! keys: with the prefix, and memcomparable-encoded, except for raw keys without a keyspace.
 //! (client-go: `internal/apicodec` and `internal/locate/pd_codec.go`)
 
 use std::fmt;
@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use super::codec;
 use super::key::{Key, KeyRange};
 
-/// A keyspace: a part of a cluster whose keys are its own, for clusters that several applications share.
+/// A keyspace: an isolated set of keys in a cluster that several applications share.
 ///
 /// TiKV has keyspaces with API version 2 (`storage.api-version = 2`).
 ///
@@ -32,9 +32,9 @@ use super::key::{Key, KeyRange};
     serde(from = "KeyspaceSetting")
 )]
 pub enum Keyspace {
-    /// By its name.
+    /// A keyspace name.
     Name(Arc<str>),
-    /// By its id, which has 24 bits.
+    /// A keyspace id, which has 24 bits.
     Id(u32),
 }
 
@@ -57,7 +57,7 @@ impl From<KeyspaceSetting> for Keyspace {
     }
 }
 
-/// Which of TiKV's two interfaces data belongs to.
+/// The TiKV API that a key belongs to: transactional or raw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum KeyMode {
     /// Transactions.
@@ -70,8 +70,9 @@ impl Keyspace {
     /// The keyspace that every cluster with API version 2 has; PD calls it `DEFAULT`.
     pub const DEFAULT: Self = Keyspace::Id(0);
 
-    /// The keyspace of a key with its prefix, as it is stored, in backups and in TiKV's logs. The key itself
-    /// begins after the first four bytes. `None` if it has no prefix. (client-go: `DecodeKey`)
+    /// Returns the keyspace of a prefixed key, as found in storage, backups and TiKV's logs. The
+    /// key itself begins after the first four bytes. `None` if it has no prefix. (client-go:
+    /// `DecodeKey`)
     pub fn of_key(stored: &[u8]) -> Option<(Keyspace, KeyMode)> {
         let (prefix, _) = stored.split_first_chunk::<PREFIX_LEN>()?;
         let mode = match prefix[0] {
@@ -125,12 +126,12 @@ impl fmt::Display for Keyspace {
 /// The largest id of a keyspace.
 pub(crate) const ID_MAX: u32 = 0xFF_FFFF;
 
-/// How many bytes precede each key of a keyspace.
+/// The length of a keyspace prefix.
 pub(crate) const PREFIX_LEN: usize = 4;
 const TXN_PREFIX: u8 = b'x';
 const RAW_PREFIX: u8 = b'r';
 
-/// What precedes each key of a keyspace, whose id has no more than 24 bits.
+/// The prefix of a keyspace, whose id has at most 24 bits.
 fn prefix(mode: KeyMode, id: u32) -> [u8; PREFIX_LEN] {
     let mode = match mode {
         KeyMode::Txn => TXN_PREFIX,
@@ -148,7 +149,7 @@ fn after(prefix: [u8; PREFIX_LEN]) -> [u8; PREFIX_LEN] {
     (u32::from_be_bytes(prefix) + 1).to_be_bytes()
 }
 
-/// How a client's keys are stored.
+/// Converts between a client's keys and stored keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyCodec {
     mode: KeyMode,
@@ -174,7 +175,7 @@ impl KeyCodec {
         self.prefix.map(id_of)
     }
 
-    /// What precedes each key in requests to TiKV.
+    /// The prefix of each key in requests to TiKV.
     pub(crate) fn prefix(self) -> Option<[u8; PREFIX_LEN]> {
         self.prefix
     }
@@ -189,7 +190,7 @@ impl KeyCodec {
         self.mode == KeyMode::Raw && self.prefix.is_none()
     }
 
-    /// The longest key that TiKV takes if it takes stored keys of `limit` bytes.
+    /// The maximum length of a caller's key, if TiKV accepts stored keys of `limit` bytes.
     pub(crate) fn key_len_max(self, limit: usize) -> usize {
         let limit = match self.mode {
             KeyMode::Txn => codec::decoded_len_max(limit),
@@ -198,7 +199,7 @@ impl KeyCodec {
         limit.saturating_sub(self.prefix.map_or(0, |prefix| prefix.len()))
     }
 
-    /// A key as PD is asked for its region.
+    /// Encodes a key for a region lookup in PD.
     pub(crate) fn encode_key(self, key: &Key) -> Bytes {
         match self.prefix {
             Some(prefix) => codec::encode(&[&prefix, &**key].concat()),
@@ -207,7 +208,7 @@ impl KeyCodec {
         }
     }
 
-    /// The end of a range as PD has it, `None` being the end of all keys. Empty if PD has no bound there.
+    /// Encodes the end of a range for PD; `None` is the end of all keys. Empty means no bound.
     pub(crate) fn encode_end(self, end: Option<&Key>) -> Bytes {
         match end {
             Some(end) => self.encode_key(end),
@@ -218,7 +219,7 @@ impl KeyCodec {
         }
     }
 
-    /// The bounds of a range as PD has them.
+    /// Encodes the bounds of a range for PD.
     pub(crate) fn encode_range(self, range: &KeyRange) -> (Bytes, Bytes) {
         let start = match self.prefix {
             // PD's first region begins there.
@@ -230,8 +231,8 @@ impl KeyCodec {
 
     /// The first of the caller's keys that is not below a bound of PD's, `None` if all of them are.
     ///
-    /// Where the cluster is used raw as well, a bound may be the encoding of no key. It is rounded up to the
-    /// next key, which keeps the order: every key is still in the region that holds it.
+    /// In a cluster that also has raw data, a bound may not be a valid encoding. It is rounded up
+    /// to the next key, which keeps the order: every key is still in the region that holds it.
     pub(crate) fn decode_bound(self, bound: &Bytes) -> Option<Key> {
         if self.is_plain() {
             return Some(bound.clone().into());

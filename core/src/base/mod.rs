@@ -1,13 +1,24 @@
-//! Types that every other module uses: keys, time, errors and configuration.
+//! Types that every other module uses. Nothing here imports another layer.
+//!
+//! | file | content |
+//! |---|---|
+//! | `key`, `keyspace` | keys, values and ranges; keyspace prefixes |
+//! | `codec/` | the memcomparable encodings of bytes and numbers |
+//! | `time`, `wait_reason` | instants and timestamps; the reasons for waits and backoffs |
+//! | `config` | the options of a client |
+//! | `error/`, `committed` | the public error; the result of a commit |
+//! | `boxed`, `random`, `sync` | boxed futures, seeded random numbers, locks and a counter |
+//! | `grpc_code` | gRPC status codes |
+//! | `planted_bug` | deliberate bugs that the simulation must find |
 
 pub(crate) mod boxed;
 pub mod codec;
 pub(crate) mod committed;
 pub mod config;
 pub mod error;
+pub(crate) mod grpc_code;
 pub(crate) mod key;
 pub(crate) mod keyspace;
-pub(crate) mod per_thread;
 #[doc(hidden)] // For the tests of this workspace.
 pub mod planted_bug;
 pub(crate) mod random;

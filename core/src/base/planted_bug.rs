@@ -34,12 +34,12 @@ macro_rules! plant {
     };
 }
 
-/// Defines `Bug`, an enum of mistakes, and `set` and `planted`, which are about the current thread's.
+/// Defines the enum `Bug`, and `set` and `planted` for the bug that the current thread enables.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! planted_bugs {
     ($( $(#[doc = $doc:literal])* $bug:ident = $name:literal, )*) => {
-        /// One mistake.
+        /// A deliberate bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[non_exhaustive]
         pub enum Bug {
@@ -47,7 +47,7 @@ macro_rules! planted_bugs {
         }
 
         impl Bug {
-            /// Every mistake.
+            /// All bugs.
             pub const ALL: &[Bug] = &[$( Bug::$bug, )*];
 
             /// The name on the command line.
@@ -57,7 +57,7 @@ macro_rules! planted_bugs {
                 }
             }
 
-            /// What is broken.
+            /// The description of the bug.
             pub fn what(self) -> &'static str {
                 match self {
                     $( Bug::$bug => concat!($( $doc ),*).trim(), )*
@@ -69,12 +69,12 @@ macro_rules! planted_bugs {
             static ACTIVE: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
         }
 
-        /// Makes this mistake from now on, or none.
+        /// Enables this bug on the current thread, or none.
         pub fn set(bug: Option<Bug>) {
             ACTIVE.set(bug);
         }
 
-        /// Whether this mistake is to be made.
+        /// Whether this bug is enabled on the current thread.
         pub(crate) fn planted(bug: Bug) -> bool {
             $crate::planted_bug::COMPILED_IN && ACTIVE.get() == Some(bug)
         }
@@ -202,7 +202,7 @@ planted_bugs! {
     SilentStreamKept = "silent-stream-kept",
 }
 
-/// Whether a driver is to make this mistake.
+/// Whether this bug is enabled on the current thread.
 #[inline]
 pub fn is_planted(bug: Bug) -> bool {
     planted(bug)

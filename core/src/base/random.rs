@@ -1,9 +1,9 @@
-//! Random numbers for the choices of one client: pauses, and ties between replicas.
+//! Random numbers for the choices of one client: backoff jitter, and ties between replicas.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A generator that its client's calls share. They draw from it when something goes wrong or when
-/// there is a choice, so that a plain request does not write to memory that all cores share.
+/// A generator that a client's calls share. They use it only after a failure or for a choice, so
+/// that a plain request does not write to shared memory.
 #[derive(Debug)]
 pub(crate) struct Random(AtomicU64);
 
@@ -22,7 +22,7 @@ impl Random {
 
     /// A number below `end`; zero if there is none.
     pub(crate) fn below(&self, end: u64) -> u64 {
-        // The bias is far below what a pause or a choice among replicas could show.
+        // The bias is far below what jitter or a choice among replicas could show.
         self.draw().checked_rem(end).unwrap_or(0)
     }
 }

@@ -1,7 +1,6 @@
 //! Two kinds of time, never mixed: [`Instant`] for deadlines, [`Timestamp`] for versions.
 //!
-//! Neither is ever read here: a driver passes the instant in, PD's timestamp oracle hands the
-//! timestamps out.
+//! Neither is read here: instants come from the driver, timestamps from PD's timestamp oracle.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -9,8 +8,8 @@ use std::time::{Duration, SystemTime};
 
 /// A point on the driver's monotonic clock, in nanoseconds since the driver started.
 ///
-/// Only differences and comparisons mean anything. Arithmetic saturates, so that a deadline
-/// far away is [`Instant::FAR_FUTURE`] instead of an overflow.
+/// Only differences and comparisons are meaningful. Arithmetic saturates, so that a deadline far
+/// away is [`Instant::FAR_FUTURE`] instead of an overflow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
@@ -64,32 +63,32 @@ impl Sub for Instant {
 
 /// A timestamp of PD's oracle: 46 bits of milliseconds since the Unix epoch, 18 bits of counter.
 ///
-/// Start and commit timestamps of transactions are such; a snapshot is a set of all commits at or
-/// below one. (client-go: `oracle.ComposeTS`)
+/// Transactions have a start and a commit timestamp. A snapshot sees all commits at or below its
+/// timestamp. (client-go: `oracle.ComposeTS`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(u64);
 
-/// How many low bits of a [`Timestamp`] count within one millisecond.
+/// The number of bits in the logical part of a [`Timestamp`].
 pub(crate) const LOGICAL_BITS: u32 = 18;
 
 impl Timestamp {
     /// Before every transaction.
     pub const ZERO: Timestamp = Timestamp(0);
-    /// As a read version: whatever is committed by now.
+    /// The largest timestamp. A read at it returns the latest committed version.
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 
-    /// Puts a timestamp together. The logical part must stay below 2^18; more would spill into
-    /// the milliseconds.
+    /// Composes a timestamp. The logical part must be below 2^18, or it overflows into the physical
+    /// part.
     pub const fn new(physical_ms: u64, logical: u64) -> Self {
         Timestamp((physical_ms << LOGICAL_BITS).wrapping_add(logical))
     }
 
-    /// The timestamp as it travels in requests.
+    /// Creates a timestamp from its wire format.
     pub const fn from_u64(value: u64) -> Self {
         Timestamp(value)
     }
 
-    /// The timestamp as it travels in requests.
+    /// Returns the timestamp in its wire format.
     pub const fn as_u64(self) -> u64 {
         self.0
     }
@@ -114,7 +113,7 @@ impl Timestamp {
         Timestamp::new(ms.min(u64::MAX >> LOGICAL_BITS), 0)
     }
 
-    /// The time that it stands for, in whole milliseconds (client-go: `oracle.GetTimeFromTS`).
+    /// The wall-clock time, in whole milliseconds (client-go: `oracle.GetTimeFromTS`).
     pub fn to_time(self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_millis(self.physical_ms())
     }

@@ -1,97 +1,70 @@
-//! Why something waits. Every sleep, every retry and every deadline carries one of these names,
-//! so that a log, a trace or an error can say what the time went into.
+//! The reasons for waits. Every sleep, retry and deadline has one, for logs, traces and errors.
 
 use std::fmt;
 
-/// The reason of one wait between two attempts. Base, cap and jitter of each stand in `backoff`.
-///
-/// (client-go: `retry.Config`, whose names these are)
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum BackoffKind {
-    /// A request to TiKV failed on its way.
-    TikvRpc,
-    /// A request to TiFlash failed on its way. Only client-go uses this kind.
-    TiflashRpc,
-    /// A writer met the lock of a transaction that is alive.
-    TxnLock,
-    /// A reader met the lock of a transaction that is alive.
-    TxnLockFast,
-    /// A pessimistic transaction found a key locked or written by others again and again.
-    LockTaken,
-    /// PD did not answer, or not usefully.
-    PdRpc,
-    /// The region is not where, or not what, the client thought.
-    RegionMiss,
-    /// The region has no leader yet, is merging, or can't read yet.
-    RegionScheduling,
-    /// TiKV has too much to do. The only kind whose sleep is not charged to the budget.
-    TikvServerBusy,
-    /// TiFlash has too much to do. Only client-go uses this kind.
-    TiflashServerBusy,
-    /// The store's disk is full.
-    TikvDiskFull,
-    /// The region is being recovered.
-    RegionRecoveryInProgress,
-    /// The command arrived after its leader's term. This client reports that as [`RegionMiss`](Self::RegionMiss).
-    StaleCommand,
-    /// A new leader has not fetched its timestamp yet.
-    MaxTsNotSynced,
-    /// The oracle lags behind the timestamp to commit after.
-    CommitTsLag,
-    /// The peer has no data yet.
-    RegionNotInitialized,
-    /// The peer is a witness and has no data.
-    IsWitness,
+/// Defines [`BackoffKind`] from its variants and their names.
+macro_rules! backoff_kinds {
+    ($( $(#[$doc:meta])* $kind:ident = $name:literal, )*) => {
+        /// The kind of failure that a backoff follows. Each has its own base, cap and jitter.
+        /// (client-go: `retry.Config`)
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[non_exhaustive]
+        pub enum BackoffKind {
+            $( $(#[$doc])* $kind, )*
+        }
+
+        impl BackoffKind {
+            /// The number of kinds.
+            pub const COUNT: usize = [$($name),*].len();
+            /// Every kind, in the order that breaks ties.
+            pub const ALL: [BackoffKind; Self::COUNT] = [$(BackoffKind::$kind),*];
+
+            /// The name in logs and labels, which is client-go's.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $( BackoffKind::$kind => $name, )*
+                }
+            }
+        }
+    };
 }
 
-impl BackoffKind {
-    /// How many kinds there are.
-    pub const COUNT: usize = 17;
-
-    /// Every kind, in the order that breaks ties.
-    pub const ALL: [BackoffKind; Self::COUNT] = [
-        BackoffKind::TikvRpc,
-        BackoffKind::TiflashRpc,
-        BackoffKind::TxnLock,
-        BackoffKind::TxnLockFast,
-        BackoffKind::LockTaken,
-        BackoffKind::PdRpc,
-        BackoffKind::RegionMiss,
-        BackoffKind::RegionScheduling,
-        BackoffKind::TikvServerBusy,
-        BackoffKind::TiflashServerBusy,
-        BackoffKind::TikvDiskFull,
-        BackoffKind::RegionRecoveryInProgress,
-        BackoffKind::StaleCommand,
-        BackoffKind::MaxTsNotSynced,
-        BackoffKind::CommitTsLag,
-        BackoffKind::RegionNotInitialized,
-        BackoffKind::IsWitness,
-    ];
-
-    /// The name in logs and labels, which is client-go's.
-    pub const fn name(self) -> &'static str {
-        match self {
-            BackoffKind::TikvRpc => "tikvRPC",
-            BackoffKind::TiflashRpc => "tiflashRPC",
-            BackoffKind::TxnLock => "txnLock",
-            BackoffKind::TxnLockFast => "txnLockFast",
-            BackoffKind::LockTaken => "lockTaken",
-            BackoffKind::PdRpc => "pdRPC",
-            BackoffKind::RegionMiss => "regionMiss",
-            BackoffKind::RegionScheduling => "regionScheduling",
-            BackoffKind::TikvServerBusy => "tikvServerBusy",
-            BackoffKind::TiflashServerBusy => "tiflashServerBusy",
-            BackoffKind::TikvDiskFull => "tikvDiskFull",
-            BackoffKind::RegionRecoveryInProgress => "regionRecoveryInProgress",
-            BackoffKind::StaleCommand => "staleCommand",
-            BackoffKind::MaxTsNotSynced => "maxTsNotSynced",
-            BackoffKind::CommitTsLag => "commitTSLag",
-            BackoffKind::RegionNotInitialized => "regionNotInitialized",
-            BackoffKind::IsWitness => "isWitness",
-        }
-    }
+// The base, cap and jitter of each kind are in the module `backoff`.
+backoff_kinds! {
+    /// A request to TiKV had a transport error.
+    TikvRpc = "tikvRPC",
+    /// A request to TiFlash had a transport error. Only client-go uses this kind.
+    TiflashRpc = "tiflashRPC",
+    /// A write found the lock of a live transaction.
+    TxnLock = "txnLock",
+    /// A read found the lock of a live transaction.
+    TxnLockFast = "txnLockFast",
+    /// A pessimistic transaction found a key locked or written by others repeatedly.
+    LockTaken = "lockTaken",
+    /// A request to PD failed.
+    PdRpc = "pdRPC",
+    /// The cached region is outdated: it has moved, split or merged.
+    RegionMiss = "regionMiss",
+    /// The region has no leader yet, is merging, or can't read yet.
+    RegionScheduling = "regionScheduling",
+    /// TiKV is overloaded. The only kind whose sleep is not charged to the budget.
+    TikvServerBusy = "tikvServerBusy",
+    /// TiFlash is overloaded. Only client-go uses this kind.
+    TiflashServerBusy = "tiflashServerBusy",
+    /// The store's disk is full.
+    TikvDiskFull = "tikvDiskFull",
+    /// The region is being recovered.
+    RegionRecoveryInProgress = "regionRecoveryInProgress",
+    /// The command arrived after its leader's term. This client reports that as [`RegionMiss`](Self::RegionMiss).
+    StaleCommand = "staleCommand",
+    /// A new leader has not fetched its timestamp yet.
+    MaxTsNotSynced = "maxTsNotSynced",
+    /// The oracle lags behind the timestamp to commit after.
+    CommitTsLag = "commitTSLag",
+    /// The peer has no data yet.
+    RegionNotInitialized = "regionNotInitialized",
+    /// The peer is a witness and has no data.
+    IsWitness = "isWitness",
 }
 
 impl fmt::Display for BackoffKind {
@@ -100,47 +73,50 @@ impl fmt::Display for BackoffKind {
     }
 }
 
-/// What a sleep or a deadline is for.
+/// The reason for a sleep or a deadline. Also named [`WaitReason`](crate::driver::WaitReason).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
+#[doc(alias = "WaitReason")]
 pub enum Why {
-    /// To try again, after what the kind says.
+    /// A backoff before a retry.
     Backoff(BackoffKind),
-    /// To extend the life of a transaction's primary lock.
+    /// The interval between heartbeats, which extend the TTL of a primary lock.
     Heartbeat,
-    /// For the writes of a pipelined transaction to reach TiKV.
+    /// Waiting for a flush of a pipelined transaction.
     Flush,
-    /// To write to TiKV only for a share of the time.
+    /// The write throttle of a pipelined transaction.
     WriteThrottle,
-    /// Stores are told later that all locks of a transaction are gone.
+    /// The delay before the broadcast to stores that all locks of a transaction are gone.
     Broadcast,
-    /// To look again at what PD says of its members.
+    /// Waiting for a refresh of PD's members.
     MemberRefresh,
-    /// To ask a store that failed whether it answers again.
+    /// Waiting for a health check of a store that has failed.
     StoreProbe,
-    /// To ask PD for all stores again.
+    /// The interval between reloads of the store list from PD.
     StoreList,
-    /// For the tasks over a range to end.
+    /// Waiting for a range task to end.
     RangeTask,
-    /// For a server to answer.
+    /// Waiting for a response.
     Response,
-    /// For request units of the call's resource group.
+    /// Waiting for request units of the call's resource group.
     RequestUnits,
-    /// To count what resource groups use, and to ask PD for request units.
+    /// Waiting for PD's list of resource groups, or for the next report of their consumption to PD.
     ResourceGroups,
     /// The caller's own deadline.
     CallerDeadline,
-    /// For other transactions of this client that have failed on the same key.
+    /// Waiting in the local queue of a key, or for a local latch.
+    #[doc(alias("KeyQueue", "Latch"))]
     Turn,
-    /// To leave the background work time to end before the client closes.
+    /// The grace period for background tasks while the client closes.
     CloseGrace,
-    /// For PD to answer for the first time.
+    /// Waiting for the first response from PD.
     Connect,
-    /// To probe whether the cluster answers.
+    /// Waiting for the readiness probes of the stores.
     Readiness,
-    /// The application sleeps.
+    /// A sleep of the application.
     Application,
-    /// For an earlier lock call of the same transaction, which goes on after its future is dropped.
+    /// Waiting for an earlier lock call of the transaction, which continues after its future is
+    /// dropped.
     EarlierLockCall,
 }
 

@@ -1,4 +1,4 @@
-//! What the core asks of its driver, and what the driver answers. Plain data.
+//! The actions that the core passes to its driver, and the driver's replies. Plain data.
 
 use std::any::Any;
 use std::fmt;
@@ -18,32 +18,33 @@ use crate::wire::batch_commands::frame::Answer;
 use crate::wire::command::{Command, Response};
 use crate::wire::context::RequestContext;
 
-/// Something that the core wants done. It is answered once, through the
+/// An operation for the driver to perform. The driver replies once, through the
 /// [`Responder`](crate::driver::Responder) that comes with it.
 ///
 /// More kinds may be added. A driver that does not know one drops its responder, and the call fails.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Action<'a> {
-    /// Send one request to one server. Answer with [`Reply::Response`], at the latest when
+    /// Sends one request to one server. Reply with [`Reply::Response`], at the latest when
     /// [`Rpc::deadline`] passes.
     Send(Rpc<'a>),
-    /// Send one request that is answered by a stream. Answer with [`Reply::Stream`] when the server has
+    /// Sends one request with a streamed response. Reply with [`Reply::Stream`] when the server has
     /// accepted it, at the latest when [`Rpc::deadline`] passes; the stream itself has no deadline.
     Open(Rpc<'a>),
-    /// Get a timestamp from PD. Answer with [`Reply::Timestamp`], at the latest when
+    /// Gets a timestamp from PD. Reply with [`Reply::Timestamp`], at the latest when
     /// [`TsoRequest::deadline`] passes.
     Timestamp(&'a TsoRequest),
-    /// Wait. Answer with [`Reply::Woke`] at, or after, `until`; earlier only if the driver is closed.
+    /// Waits. Reply with [`Reply::Woke`] at, or after, `until`; earlier only if the driver is
+    /// closed.
     Sleep {
-        /// Until when.
+        /// The end of the sleep.
         until: Instant,
-        /// What for.
+        /// The reason for the sleep.
         why: Why,
     },
-    /// Get a timestamp from PD's leader through another member, because this process can't reach the leader. Open
-    /// the stream to `via`, with [`TsoRequest::url`] in the header `pd-forwarded-host`, and answer as for
-    /// [`Action::Timestamp`]. Errors name `via`.
+    /// Gets a timestamp from PD's leader through another member, because this process can't reach
+    /// the leader. Open the stream to `via`, with [`TsoRequest::url`] in the header
+    /// `pd-forwarded-host`, and reply as for [`Action::Timestamp`]. Errors name `via`.
     ///
     /// If the driver drops the responder, the client sends [`Action::Timestamp`] instead.
     ForwardedTimestamp {
@@ -54,8 +55,8 @@ pub enum Action<'a> {
     },
 }
 
-/// One request to one server. A driver that keeps it for longer than [`Driver::start`] takes copies
-/// what it needs.
+/// One request to one server. A driver copies the parts that it needs after [`Driver::start`] has
+/// returned.
 ///
 /// [`Driver::start`]: crate::driver::Driver::start
 #[derive(Clone, Copy, Debug)]
@@ -63,8 +64,9 @@ pub enum Action<'a> {
 pub struct Rpc<'a> {
     /// The server that executes it.
     pub to: &'a Arc<Endpoint>,
-    /// The server that forwards it, if this process can't reach `to`: another store, or another member
-    /// of PD. PD does not forward `QueryRegion`: `via` answers it itself. (client-go: `forwardedHost`)
+    /// The server that forwards it, if this process can't reach `to`: another store, or another
+    /// member of PD. PD does not forward `QueryRegion`: `via` serves it itself. (client-go:
+    /// `forwardedHost`)
     pub via: Option<&'a Arc<Endpoint>>,
     /// The context of this attempt; requests to PD have none.
     pub context: Option<&'a RequestContext>,
@@ -72,7 +74,7 @@ pub struct Rpc<'a> {
     pub command: &'a Command,
     /// Requests of higher priority leave a queue first. (client-go: `override_priority`)
     pub priority: u32,
-    /// When to give up.
+    /// The deadline.
     pub deadline: Instant,
 }
 
@@ -101,15 +103,15 @@ impl<'a> Rpc<'a> {
         self
     }
 
-    /// The region that it is for, if it is for one.
+    /// The region, if any.
     pub(crate) fn region(&self) -> Option<u64> {
         self.context
             .map(|context| context.attempt.region_id)
             .filter(|id| *id != 0)
     }
 
-    /// The request as its server receives it, the context in the message. For drivers that answer
-    /// by a function call.
+    /// The request with the context inside its message, for drivers that call the server as a
+    /// function.
     pub fn to_command(&self) -> Command {
         let mut command = self.command.clone();
         if let Some(context) = self.context {
@@ -119,7 +121,7 @@ impl<'a> Rpc<'a> {
     }
 }
 
-/// A server, as the core knows it. All requests to it share one.
+/// A store or a PD member. All requests to one server share one `Endpoint`.
 pub struct Endpoint {
     store_id: Option<u64>,
     address: Arc<str>,
@@ -135,7 +137,7 @@ impl Endpoint {
         Endpoint::with_health(id, address.into(), Arc::default(), true)
     }
 
-    /// As [`store`](Self::store), and what is known of the store's health.
+    /// As [`store`](Self::store), with the health state of the store.
     pub(crate) fn with_health(
         id: u64,
         address: Arc<str>,
@@ -179,12 +181,12 @@ impl Endpoint {
         &self.address
     }
 
-    /// Whether the store is slow.
+    /// The health state of the store.
     pub(crate) fn health(&self) -> &StoreHealth {
         &self.health
     }
 
-    /// Notes that the server has responded.
+    /// Records that the server has responded.
     pub(crate) fn on_reached(&self) {
         // All requests share the endpoint, so it is written only once.
         if !self.was_reached.load(Ordering::Relaxed) {
@@ -203,9 +205,9 @@ impl Endpoint {
         error.advertised_by(|| was_never_reached.then_some(advertiser))
     }
 
-    /// Keeps what a driver has for this server, such as its connections, so that it is looked up
-    /// once. `None` if a value of another type is kept. Drivers of the same type get the same value, so the value must
-    /// identify the driver that created it.
+    /// Caches the driver's state for this server, such as its connections, so that it is looked up
+    /// once. Returns `None` if a value of another type is cached. Drivers of the same type get the
+    /// same value, so the value must identify the driver that created it.
     pub fn connection<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Option<&T> {
         let kept = self.connection.get_or_init(|| Box::new(make()));
         kept.downcast_ref()
@@ -232,12 +234,12 @@ impl fmt::Debug for Endpoint {
 pub struct TsoRequest {
     /// The URL of the server that allocates timestamps.
     pub url: Arc<str>,
-    /// The cluster, which goes into the header.
+    /// The cluster id for the request header.
     pub cluster_id: u64,
     /// For a server of the timestamp microservice (`tsopb.TSO`), the keyspace group. `None` for a member of PD
     /// (`pdpb.PD`).
     pub group: Option<TsoGroup>,
-    /// When to give up.
+    /// The deadline.
     pub deadline: Instant,
 }
 
@@ -255,29 +257,29 @@ pub struct TsoGroup {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Reply {
-    /// The response to a request, or why there is none.
+    /// The response to a request, or the transport error.
     Response(Result<Received, TransportError>),
-    /// The responses to a request that has many, or why there are none.
+    /// The stream of responses to a request, or the transport error.
     Stream(Result<ResponseStream, TransportError>),
-    /// A timestamp, or why there is none.
+    /// A timestamp, or the transport error.
     Timestamp(Result<Timestamp, TransportError>),
     /// The sleep is over.
     Woke,
 }
 
 impl Reply {
-    /// The reply to a request whose response is decoded already.
+    /// Creates the reply for a decoded response.
     pub fn response(response: Result<Response, TransportError>) -> Self {
         Reply::Response(response.map(Received::from))
     }
 }
 
 /// The responses to one request, in order. The server sends no more than flow control allows while
-/// nobody reads. Dropped, it ends the call.
+/// the stream is not read. Dropping it ends the call.
 pub struct ResponseStream(Pin<Box<dyn Stream<Item = Result<Response, TransportError>> + Send>>);
 
 impl ResponseStream {
-    /// A stream that a driver has opened.
+    /// Wraps a stream that a driver has opened.
     pub fn new(
         responses: impl Stream<Item = Result<Response, TransportError>> + Send + 'static,
     ) -> Self {
@@ -299,18 +301,18 @@ impl fmt::Debug for ResponseStream {
     }
 }
 
-/// A response, and what only the driver knows of it.
+/// A response, with the time that its request was queued.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Received {
     /// The response.
     pub payload: Payload,
-    /// How long the request waited in this process before it was sent.
+    /// The time that the request waited in this process before it was sent.
     pub queued: Duration,
 }
 
 impl Received {
-    /// A response whose request was queued for so long.
+    /// Pairs a response with the time that its request was queued.
     pub fn new(payload: Payload, queued: Duration) -> Self {
         Received { payload, queued }
     }
@@ -325,9 +327,8 @@ impl From<Response> for Received {
 /// A response, decoded or not.
 #[derive(Clone, Debug)]
 pub enum Payload {
-    /// A message. Boxed, so that the replies of drivers with a network stay small.
+    /// A decoded message. Boxed, so that replies stay small.
     Decoded(Box<Response>),
-    /// Its encoding. The task that waits decodes it, so that the one that reads a connection does
-    /// not have to.
+    /// An encoded message. The waiting task decodes it, not the task that reads the connection.
     Encoded(Answer),
 }

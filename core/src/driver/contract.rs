@@ -1,4 +1,4 @@
-//! What the protocol needs of its driver.
+//! The trait that a driver implements.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,21 +12,20 @@ use crate::telemetry::metrics::Measure;
 /// Background work of the core.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Names an action that was started, in numbers of the driver's own. The core hands it back to
-/// [`Driver::cancel`].
+/// Identifies a started action, by numbers that the driver chooses, for [`Driver::cancel`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64, pub u64);
 
-/// The part of a trace that stands for one call. It is dropped when the call ends.
+/// The tracing span of one call. It is dropped when the call ends.
 pub trait Span: Send + Sync {
-    /// Calls `report`, so that what it [reports](Driver::report) belongs to this span.
+    /// Calls `report`, so that the events that it [reports](Driver::report) belong to this span.
     fn in_scope(&self, report: &dyn Fn());
 }
 
-/// Carries out what the protocol asks for.
+/// Performs the actions of the protocol. See [the contract](crate::driver#the-contract).
 ///
-/// All clients that share an `Arc` of a driver share its connections. When the last of them is
-/// dropped, the driver is: everything that it has spawned must stop then.
+/// All clients that share an `Arc` of a driver share its connections. The driver is dropped with
+/// the last of them, and all tasks that it has spawned must stop then.
 pub trait Driver: Send + Sync + 'static {
     /// Starts an action and returns. Its result goes to `reply`, at once or later.
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket;
@@ -44,20 +43,20 @@ pub trait Driver: Send + Sync + 'static {
     /// Polls a task until it ends or the driver is closed, independently of the caller.
     fn spawn(&self, task: Task);
 
-    /// The time, which never goes back.
+    /// Returns the time of a monotonic clock.
     fn now(&self) -> Instant;
 
-    /// The root of every random choice of a client. Asked once for each client; two clients must get
-    /// different answers, two simulations of one seed the same.
+    /// Returns the seed of all random choices of a client. Called once for each client. Two clients
+    /// must get different seeds; two runs of one simulation must get the same.
     fn seed(&self) -> u64;
 
-    /// Closes the connections to an address at which another store has answered. The next request resolves the name
-    /// again. Requests in flight fail.
+    /// Closes the connections to an address at which another store has responded. The next request
+    /// resolves the name again. Requests in flight fail.
     fn reconnect(&self, store: &Endpoint) {
         let _ = store;
     }
 
-    /// Writes something to the application's log, or ignores it.
+    /// Logs an event, or ignores it.
     fn report(&self, event: &Event) {
         let _ = event;
     }
@@ -68,12 +67,13 @@ pub trait Driver: Send + Sync + 'static {
         None
     }
 
-    /// Whether [`measure`](Self::measure) does anything. Asked once for each client, and for each call that ends.
+    /// Whether [`measure`](Self::measure) does anything. Called for each client and each ended
+    /// call.
     fn measures(&self) -> bool {
         false
     }
 
-    /// Adds a figure to the application's metrics, or ignores it.
+    /// Records a metric event, or ignores it.
     fn measure(&self, measure: &Measure<'_>) {
         let _ = measure;
     }

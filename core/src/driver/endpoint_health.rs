@@ -1,13 +1,13 @@
-//! Whether a store is slow. Reads that another replica can answer avoid such a store.
+//! Detects slow stores. Reads that another replica can serve avoid them.
 //!
-//! | sign | how long it counts |
+//! | signal | duration |
 //! |---|---|
-//! | the store's own slow score, which comes with answers | while it is 80 or more. Without news it falls by 20 a minute |
-//! | reads take much longer than at other stores, or than before | a minute; longer while the store answers late when it is asked for its health |
-//! | it failed, or was too busy | 15 s |
+//! | the slow score in responses | while 80 or more; without reports it falls by 20 a minute |
+//! | read latency far above that of other stores, or its own | a minute; slow probes extend it |
+//! | a failure, or a busy error | 15 s |
 //!
-//! Requests write only to the counters of their store, and only reads that may go elsewhere do. Once a
-//! round, [`compare`] takes the counters of all stores. (client-go: `StoreHealthStatus`)
+//! Only reads that could go to another store are counted, each in the counters of its own store.
+//! Once per round, [`compare`] collects the counters. (client-go: `StoreHealthStatus`)
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::base::time::Instant;
 pub(crate) struct StoreHealth {
     /// Nanoseconds on the driver's clock until which it counts as slow.
     slow_until: AtomicU64,
-    /// Reads of this round that might have gone to another store.
+    /// The number of reads in this round that could have gone to another store.
     reads: AtomicU64,
-    /// How long they took in all.
+    /// Their total duration.
     reads_us: AtomicU64,
     /// Milliseconds on the driver's clock at which it last responded to unattended work.
     cleanup_ms: AtomicU64,
-    signs: Mutex<SlownessSignals>,
+    signals: Mutex<SlownessSignals>,
 }
 
 impl StoreHealth {
@@ -37,7 +37,7 @@ impl StoreHealth {
 
     /// The store has responded to work that no caller waits for.
     pub(crate) fn on_unattended_response(&self, now: Instant) {
-        // Written seldom, since all threads read this cache line.
+        // Written rarely, since all threads read this cache line.
         if now.as_millis() >= self.cleanup_ms.load(Ordering::Relaxed) + 100 {
             self.cleanup_ms.store(now.as_millis(), Ordering::Relaxed);
         }
@@ -50,31 +50,30 @@ impl StoreHealth {
 
     /// The store failed, or was too busy.
     pub(crate) fn mark_slow(&self, now: Instant) {
-        self.update(|signs| signs.marked_until = now + SLOW_MARK);
+        self.update(|signals| signals.marked_until = now + SLOW_MARK);
     }
 
     /// The store has reported its slow score, from 1 to 100.
     pub(crate) fn on_slow_score(&self, score: u8, now: Instant) {
-        self.update(|signs| signs.on_slow_score(score, now));
+        self.update(|signals| signals.on_slow_score(score, now));
     }
 
-    /// A read took so long that might have gone to another store.
-    pub(crate) fn on_read(&self, took: Duration) {
-        let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+    /// Records the duration of a read that could have gone to another store.
+    pub(crate) fn on_read(&self, elapsed: Duration) {
+        let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         self.reads.fetch_add(1, Ordering::Relaxed);
         self.reads_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// The store was asked for its health and took so long to answer.
-    pub(crate) fn on_asked(&self, took: Duration, now: Instant) {
-        self.update(|signs| signs.on_asked(took, now));
+    /// Records the duration of a health feedback request.
+    pub(crate) fn on_probe(&self, elapsed: Duration, now: Instant) {
+        self.update(|signals| signals.on_probe(elapsed, now));
     }
 
-    /// Whether to ask the store for its health: nothing else may show that it has recovered, since reads
-    /// avoid it.
-    pub(crate) fn is_worth_asking(&self, now: Instant) -> bool {
-        let signs = self.signs.lock();
-        now < signs.late_until.max(signs.score_until())
+    /// Whether to request health feedback. Reads avoid a slow store, so they can't show a recovery.
+    pub(crate) fn needs_probe(&self, now: Instant) -> bool {
+        let signals = self.signals.lock();
+        now < signals.late_until.max(signals.score_until())
     }
 
     /// The mean time of this round's reads, if there were enough of them. Begins a new round.
@@ -85,21 +84,21 @@ impl StoreHealth {
     }
 
     fn update(&self, change: impl FnOnce(&mut SlownessSignals)) {
-        let mut signs = self.signs.lock();
-        change(&mut signs);
-        let until = signs.slow_until().as_nanos();
+        let mut signals = self.signals.lock();
+        change(&mut signals);
+        let until = signals.slow_until().as_nanos();
         self.slow_until.store(until, Ordering::Relaxed);
     }
 }
 
-/// Ends a round: compares how long reads took at each store.
+/// Ends a round: compares the mean read latencies of the stores.
 pub(crate) fn compare<'a>(stores: impl Iterator<Item = &'a StoreHealth>, now: Instant) {
     let means: Vec<_> = stores
         .filter_map(|store| Some((store, store.take_mean()?)))
         .collect();
     let typical = median(means.iter().map(|(_, mean)| *mean).collect());
     for (store, mean) in means {
-        store.update(|signs| signs.on_round(mean, typical, now));
+        store.update(|signals| signals.on_round(mean, typical, now));
     }
 }
 
@@ -109,17 +108,17 @@ fn median(mut means: Vec<Duration>) -> Option<Duration> {
     (means.len() > 1).then(|| means[(means.len() - 1) / 2])
 }
 
-/// What says that a store is slow.
+/// The signals that a store is slow.
 #[derive(Debug, Default)]
 struct SlownessSignals {
     marked_until: Instant,
-    /// Its reads take too long.
+    /// The time until which it counts as slow because of its read latency.
     late_until: Instant,
-    /// What was too long when they last did.
-    too_long: Duration,
-    /// How long its reads take while they do not take too long.
+    /// The latency threshold that it last exceeded.
+    late_threshold: Duration,
+    /// Its read latency in rounds below the threshold.
     usual: Option<Duration>,
-    /// Its slow score, and when that was reported.
+    /// Its slow score, and the time of that report.
     score: Option<(u8, Instant)>,
 }
 
@@ -130,7 +129,7 @@ impl SlownessSignals {
             .max(self.score_until())
     }
 
-    /// Until when the slow score counts without news.
+    /// The time until which the slow score applies without a new report.
     fn score_until(&self) -> Instant {
         match self.score {
             Some((score, at)) if score >= SLOW_SCORE => {
@@ -142,7 +141,7 @@ impl SlownessSignals {
     }
 
     fn on_slow_score(&mut self, score: u8, now: Instant) {
-        // A score that changes back and forth within a moment is the same news from two connections.
+        // Two connections can deliver an old and a new score in either order.
         let is_other = |(last, at)| last != score && now.since(at) < SCORE_INTERVAL;
         if !self.score.is_some_and(is_other) {
             self.score = Some((score, now));
@@ -150,45 +149,45 @@ impl SlownessSignals {
     }
 
     fn on_round(&mut self, mean: Duration, typical: Option<Duration>, now: Instant) {
-        let too_long = match typical.or(self.usual) {
+        let late_threshold = match typical.or(self.usual) {
             Some(typical) => (typical * LATE_FACTOR).max(typical + LATE_MIN),
             None => LATE_ALWAYS,
         };
-        if mean >= too_long.min(LATE_ALWAYS) {
-            self.too_long = too_long;
+        if mean >= late_threshold.min(LATE_ALWAYS) {
+            self.late_threshold = late_threshold;
             self.late_until = now + LATE_MARK;
         } else {
             self.usual = Some(self.usual.map_or(mean, |usual| (usual + mean) / 2));
         }
     }
 
-    fn on_asked(&mut self, took: Duration, now: Instant) {
-        if now < self.late_until && took >= self.too_long {
+    fn on_probe(&mut self, elapsed: Duration, now: Instant) {
+        if now < self.late_until && elapsed >= self.late_threshold {
             self.late_until = now + LATE_MARK;
         }
     }
 }
 
-/// The slow score from which on a store is slow.
+/// The lowest slow score of a slow store.
 const SLOW_SCORE: u8 = 80;
-/// How often a score is taken over, at most.
+/// The shortest interval between two changes of the score.
 const SCORE_INTERVAL: Duration = Duration::from_millis(100);
-/// A score counts for so long as it is.
+/// The shortest time for which a score applies.
 const SCORE_FRESH: Duration = Duration::from_secs(15);
-/// How long it takes to fall by one without news.
+/// The time in which a score falls by one without a new report.
 const SCORE_POINT: Duration = Duration::from_secs(3);
-/// How long a failure counts.
+/// The time for which a failure marks a store as slow.
 const SLOW_MARK: Duration = Duration::from_secs(15);
 
-/// So many reads in a round say how long they take.
+/// The fewest reads in a round that give a usable mean.
 const READS_MIN: u64 = 10;
-/// How many times as long as elsewhere is too long,
+/// A slow store has at least this multiple of the typical latency,
 const LATE_FACTOR: u32 = 3;
-/// if it is at least so much longer.
+/// and exceeds the typical latency by at least this much.
 const LATE_MIN: Duration = Duration::from_millis(10);
-/// Too long in any case.
+/// A latency that is slow whatever the typical one is.
 const LATE_ALWAYS: Duration = Duration::from_secs(30);
-/// How long a store is avoided whose reads took too long: as long as one that reported a score of 100.
+/// The time for which high latency marks a store as slow: the same as for a score of 100.
 const LATE_MARK: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
@@ -251,12 +250,12 @@ mod tests {
         let stores = [StoreHealth::default(), StoreHealth::default()];
         let slow = &stores[1];
         round(&stores, &[20, 220], NOW);
-        assert!(slow.is_worth_asking(NOW) && !stores[0].is_worth_asking(NOW));
-        slow.on_asked(Duration::from_millis(200), secs(50));
+        assert!(slow.needs_probe(NOW) && !stores[0].needs_probe(NOW));
+        slow.on_probe(Duration::from_millis(200), secs(50));
         assert!(slow.is_slow(secs(109)));
-        slow.on_asked(Duration::from_millis(20), secs(109));
-        assert!(!slow.is_slow(secs(110)) && !slow.is_worth_asking(secs(110)));
-        slow.on_asked(Duration::from_millis(200), secs(111));
+        slow.on_probe(Duration::from_millis(20), secs(109));
+        assert!(!slow.is_slow(secs(110)) && !slow.needs_probe(secs(110)));
+        slow.on_probe(Duration::from_millis(200), secs(111));
         assert!(!slow.is_slow(secs(111)), "reads decide who is slow");
     }
 
@@ -275,11 +274,11 @@ mod tests {
     #[test]
     fn tikv_side_slow_score() {
         let store = StoreHealth::default();
-        assert!(!store.is_slow(NOW) && !store.is_worth_asking(NOW));
+        assert!(!store.is_slow(NOW) && !store.needs_probe(NOW));
         store.on_slow_score(50, NOW);
         assert!(!store.is_slow(NOW));
         store.on_slow_score(100, secs(1));
-        assert!(store.is_slow(secs(1)) && store.is_worth_asking(secs(1)));
+        assert!(store.is_slow(secs(1)) && store.needs_probe(secs(1)));
         assert!(store.is_slow(secs(60)) && !store.is_slow(secs(61)));
         store.on_slow_score(80, secs(61));
         assert!(store.is_slow(secs(75)) && !store.is_slow(secs(76)));

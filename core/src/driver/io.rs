@@ -1,7 +1,7 @@
-//! How the protocol's async functions reach the driver: each awaits an [`Action`] and nothing else.
+//! Connects async functions to the driver: each awaits an [`Action`] and nothing else.
 //!
-//! An [`Io`] belongs to one call. It hands the driver an action together with a `Responder`; the
-//! task that waits is woken when the driver answers. (client-go: none; its functions block)
+//! An [`Io`] belongs to one call. It passes an action and a `Responder` to the driver, whose reply
+//! wakes the waiting task. (client-go: none; its functions block)
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -17,14 +17,13 @@ use super::responder::ReplySlot;
 use super::task_progress::TaskProgress;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, TransportError};
-use crate::base::sync::RwLock;
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::{BackoffKind, Why};
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::telemetry::metrics::Measure;
 use crate::wire::command::{Decoding, Response};
 
-/// One call of a user, or one piece of background work, and its access to the driver.
+/// The access to the driver for one call or one background task.
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -37,7 +36,7 @@ use crate::wire::command::{Decoding, Response};
 ///
 /// # Dropping a future
 ///
-/// Cancels the action that it waits for. A request that was sent may be executed all the same.
+/// Cancels the action that it waits for. A request that was sent may still be executed.
 pub struct Io<'d> {
     driver: DriverRef<'d>,
     label: &'static str,
@@ -51,40 +50,23 @@ pub struct Io<'d> {
 enum SpanRef {
     /// The span ends with this call.
     Owned(Arc<dyn Span>),
-    /// Work that a call has spawned reports to its span, but does not prolong it.
+    /// A task that a call has spawned reports to its span, but does not keep it open.
     Spawned(Weak<dyn Span>),
 }
 
 enum DriverRef<'d> {
-    /// The caller keeps the driver.
+    /// The caller keeps the driver alive.
     Borrowed(&'d Arc<dyn Driver>),
-    /// The call does.
+    /// The call keeps the driver alive.
     Owned(Arc<dyn Driver>),
-    /// Background work does not: it ends with the last client.
+    /// A background task does not: it ends with the last client.
     Task(Arc<TaskDriver>),
 }
 
 /// The driver of one background task.
 struct TaskDriver {
     weak: Weak<dyn Driver>,
-    /// Set while the task is polled. The driver's reference count is contended, so it is incremented once per poll, not
-    /// per use.
-    polled: RwLock<Option<Arc<dyn Driver>>>,
     progress: TaskProgress,
-}
-
-impl TaskDriver {
-    /// Polls the task, unless the driver is dropped: all its actions would fail.
-    fn poll(&self, poll: impl FnOnce() -> Poll<()>) -> Poll<()> {
-        let Some(driver) = self.weak.upgrade() else {
-            return Poll::Ready(());
-        };
-        *self.polled.write() = Some(driver);
-        let polled = poll();
-        // Dropped outside of the lock: the last reference drops the driver, and with it other tasks.
-        let _driver = self.polled.write().take();
-        polled
-    }
 }
 
 impl<'d> Io<'d> {
@@ -93,13 +75,13 @@ impl<'d> Io<'d> {
         Io::begin(DriverRef::Borrowed(driver), label, driver.now(), true)
     }
 
-    /// Begins a call that keeps its driver.
+    /// Begins a call that keeps its driver alive.
     pub fn owned(driver: Arc<dyn Driver>, label: &'static str) -> Io<'static> {
         let began = driver.now();
         Io::begin(DriverRef::Owned(driver), label, began, true)
     }
 
-    /// Begins a part of a call. Its time is that of the call, and is not measured by itself.
+    /// Begins a part of a call, which has no duration metric of its own.
     pub(crate) fn unmeasured(driver: &'d Arc<dyn Driver>, label: &'static str) -> Self {
         Io::begin(DriverRef::Borrowed(driver), label, driver.now(), false)
     }
@@ -134,12 +116,7 @@ impl<'d> Io<'d> {
         match &self.driver {
             DriverRef::Borrowed(driver) => Some(act(driver)),
             DriverRef::Owned(driver) => Some(act(driver)),
-            DriverRef::Task(task) => {
-                if let Some(driver) = &*task.polled.read() {
-                    return Some(act(driver));
-                }
-                task.weak.upgrade().map(|driver| act(&driver))
-            }
+            DriverRef::Task(task) => task.weak.upgrade().map(|driver| act(&driver)),
         }
     }
 
@@ -164,12 +141,12 @@ impl<'d> Io<'d> {
         }
     }
 
-    /// When the call began.
+    /// The start time of the call.
     pub(crate) fn began(&self) -> Instant {
         self.began
     }
 
-    /// The time. When the driver is gone, every deadline has passed.
+    /// Returns the current time. After the driver is dropped, every deadline has passed.
     pub fn now(&self) -> Instant {
         self.with_driver(|driver| driver.now())
             .unwrap_or(Instant::FAR_FUTURE)
@@ -179,7 +156,7 @@ impl<'d> Io<'d> {
     ///
     /// # Errors
     ///
-    /// No response came, or none that can be read.
+    /// No response arrived, or it can't be decoded.
     pub async fn send(&self, rpc: Rpc<'_>) -> Result<Response, TransportError> {
         let reply = self.perform(Action::Send(rpc)).await;
         self.response(&rpc, reply, Decoding::FULL)
@@ -200,16 +177,16 @@ impl<'d> Io<'d> {
         rpc.via.unwrap_or(rpc.to).on_reached();
         match received.payload {
             Payload::Decoded(response) => Ok(*response),
-            Payload::Encoded(answer) => {
-                if let Some(score) = answer.slow_score {
+            Payload::Encoded(encoded) => {
+                if let Some(score) = encoded.slow_score {
                     rpc.to.health().on_slow_score(score.get(), self.now());
                 }
-                answer.decode_with(rpc.command, address, decoding)
+                encoded.decode_with(rpc.command, address, decoding)
             }
         }
     }
 
-    /// Sends one request that is answered by a stream.
+    /// Sends one request with a streamed response.
     ///
     /// # Errors
     ///
@@ -251,7 +228,7 @@ impl<'d> Io<'d> {
         self.perform(Action::Sleep { until, why }).await;
     }
 
-    /// Runs work in the background. It goes on after this call has ended, until it is done or the
+    /// Runs work in the background. It continues after this call has ended, until it is done or the
     /// last client of the driver is dropped.
     pub fn spawn<F, Fut>(&self, label: &'static str, work: F)
     where
@@ -273,7 +250,7 @@ impl<'d> Io<'d> {
         self.with_driver(|driver| driver.reconnect(store));
     }
 
-    /// Reports something that is worth a line in a log.
+    /// Reports a log event.
     pub fn report(&self, event: &Event) {
         self.with_driver(|driver| match self.span() {
             Some(span) => span.in_scope(&|| driver.report(event)),
@@ -281,12 +258,12 @@ impl<'d> Io<'d> {
         });
     }
 
-    /// Hands a figure to the driver.
+    /// Passes a metric event to the driver.
     pub(crate) fn measure(&self, measure: &Measure<'_>) {
         self.with_driver(|driver| driver.measure(measure));
     }
 
-    /// Reports that something is tried again after `pause`.
+    /// Reports a retry after a backoff of length `pause`.
     pub(crate) fn report_retry(&self, kind: BackoffKind, pause: Duration, cause: &Error) {
         self.report(&Event::Retry {
             call: self.label,
@@ -296,7 +273,7 @@ impl<'d> Io<'d> {
         });
     }
 
-    /// Reports it if the locks of an ended transaction could not be removed.
+    /// Reports the error if the locks of an ended transaction could not be removed.
     pub(crate) fn report_cleanup(&self, start_ts: Timestamp, result: Result<(), impl Into<Error>>) {
         if let Err(cause) = result.map_err(Into::into) {
             self.report(&Event::LocksLeft { start_ts, cause });
@@ -309,13 +286,12 @@ impl<'d> Io<'d> {
         self
     }
 
-    /// Whether this call takes long enough for a line in a log, and has none yet.
+    /// Whether this call is slow and has not been reported yet.
     pub(crate) fn is_slow(&self, now: Instant) -> bool {
         now.since(self.began) >= SLOW_CALL && !self.reported_slow.load(Ordering::Relaxed)
     }
 
-    /// Reports this call as slow if it is by now, once: with the region and store that it waits
-    /// for, and what went wrong last.
+    /// Reports a slow call once, with the region and store that it waits for, and its last error.
     pub(crate) fn report_if_slow(
         &self,
         failures: u32,
@@ -382,15 +358,20 @@ where
 {
     let task = Arc::new(TaskDriver {
         weak: Arc::downgrade(driver),
-        polled: RwLock::default(),
         progress: TaskProgress::default(),
     });
     let io = Io::begin(DriverRef::Task(task.clone()), label, driver.now(), false);
-    // Periodic work runs as long as its client, and is not slow for that.
+    // Periodic work runs as long as its client, which does not make it slow.
     io.reported_slow.store(true, Ordering::Relaxed);
     driver.spawn(boxed(async move {
         let mut work = pin!(work(io));
-        poll_fn(|cx| task.poll(|| work.as_mut().poll(cx))).await;
+        poll_fn(|cx| match task.weak.upgrade() {
+            // Keeps the driver alive during the poll.
+            Some(_driver) => work.as_mut().poll(cx),
+            // Every action of the task would fail.
+            None => Poll::Ready(()),
+        })
+        .await;
     }));
 }
 
@@ -449,9 +430,9 @@ impl<'a> Perform<'a, '_> {
     /// Stops waiting without cancelling the action. Returns its reply, if it has started and not ended.
     pub(crate) fn detach(&mut self) -> Option<Arc<ReplySlot>> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Started(wait, _) => {
+            Stage::Started(slot, _) => {
                 self.note_sent();
-                Some(wait)
+                Some(slot)
             }
             Stage::New(_) | Stage::Ended => None,
         }
@@ -464,16 +445,16 @@ impl Future for Perform<'_, '_> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
         match &self.stage {
             Stage::New(action) => {
-                let (wait, responder) = ReplySlot::new(self.io.label, self.io.began, cx);
+                let (slot, responder) = ReplySlot::new(self.io.label, self.io.began, cx);
                 // A reply that comes before this returns has woken the task.
                 let started = self
                     .io
                     .with_driver(|driver| driver.start(*action, responder));
-                self.stage = Stage::Started(wait, started.unwrap_or_default());
+                self.stage = Stage::Started(slot, started.unwrap_or_default());
                 Poll::Pending
             }
-            Stage::Started(wait, _) => {
-                let polled = wait.poll(cx);
+            Stage::Started(slot, _) => {
+                let polled = slot.poll(cx);
                 if let Poll::Ready(reply) = &polled {
                     if !matches!(reply, Some(Reply::Response(Err(error))) if !error.may_have_been_sent())
                     {

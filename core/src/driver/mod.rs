@@ -1,13 +1,22 @@
 //! The interface between the protocol and its runtime. A driver owns the sockets, the clock, the
 //! tasks and the seed; the core owns every decision.
 //!
-//! A [`Driver`] is handed one [`Action`] at a time, with a [`Responder`] for its result. It may answer
-//! at once or later, on any thread.
+//! # The contract
+//!
+//! - [`Driver::start`] receives one [`Action`] and a [`Responder`], and returns without waiting.
+//! - The driver completes the responder with the [`Reply`] that the action names: at once or later,
+//!   on any thread, and for a request no later than its deadline. Dropping the responder fails the
+//!   action.
+//! - A [`TransportError`] must say truthfully whether the request [may have been
+//!   sent](TransportError::may_have_been_sent). The outcome of commits depends on it.
+//! - After [`Driver::cancel`], the reply is ignored.
+//! - [`Driver::spawn`] runs background tasks until they end or the driver is dropped.
+//! - [`Driver::now`] is the core's only clock, and [`Driver::seed`] its only source of randomness.
 //!
 //! # A driver for raw clients
 //!
-//! Over a server that answers by a function call, with a thread for each sleep and background task.
-//! Transactions need [`Action::Timestamp`], too.
+//! This driver calls a function as its server, and starts a thread for each sleep and background
+//! task. Transactions need [`Action::Timestamp`], too.
 //!
 //! ```
 //! use std::future::Future;
@@ -28,9 +37,9 @@
 //!         match action {
 //!             Action::Send(rpc) => reply.complete(Reply::response(Ok((self.server)(&rpc)))),
 //!             Action::Sleep { until, .. } => {
-//!                 let pause = until - self.now();
+//!                 let duration = until - self.now();
 //!                 thread::spawn(move || {
-//!                     thread::sleep(pause);
+//!                     thread::sleep(duration);
 //!                     reply.complete(Reply::Woke);
 //!                 });
 //!             }
@@ -51,7 +60,7 @@
 //!     }
 //!
 //!     fn seed(&self) -> u64 {
-//!         7 // A real driver asks the system.
+//!         7 // A real driver returns a random number.
 //!     }
 //! }
 //! # struct Unpark(thread::Thread);
@@ -74,10 +83,17 @@
 //! # let driver: Arc<dyn Driver> = Arc::new(Threads { started: std::time::Instant::now(), server });
 //! # let io = Io::new(&driver, "test");
 //! # let until = io.now() + std::time::Duration::from_millis(2);
-//! # block_on(io.sleep_until(until, Why::CallerDeadline));
+//! # block_on(io.sleep_until(until, WaitReason::CallerDeadline));
 //! # assert!(io.now() >= until);
 //! ```
 
+// action           `Action`, `Reply`, and the requests and endpoints in them
+// contract         the trait `Driver`
+// responder        delivers a reply to the waiting task
+// io               `Io`: the core's side, which turns actions into futures
+// endpoint_health  the slowness signals of a store, which its `Endpoint` holds
+// task_progress    the progress of a background task, which its `Io` holds
+// test_driver      the driver of unit tests
 pub(crate) mod action;
 pub(crate) mod contract;
 pub(crate) mod endpoint_health;
@@ -99,3 +115,6 @@ pub use action::{
 pub use contract::{Driver, Span, Task, Ticket};
 pub use io::Io;
 pub use responder::Responder;
+
+/// Another name for [`Why`]: the reason for a wait.
+pub type WaitReason = Why;

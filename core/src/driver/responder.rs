@@ -1,4 +1,4 @@
-//! The way back from the driver: the result of an action, and the task that waits for it.
+//! Delivers the result of an action from the driver to the waiting task.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,35 +8,35 @@ use super::action::Reply;
 use crate::base::sync::Mutex;
 use crate::base::time::Instant;
 
-/// Answers one action, from any thread.
+/// Completes one action, from any thread.
 ///
-/// Dropped without an answer, it fails the action: nobody waits for ever. Either wakes the task that
-/// waits, so do neither under a lock that this task may need.
+/// Dropping it without a reply fails the action, so no task waits forever. Completing and dropping
+/// both wake the waiting task: do neither under a lock that this task may need.
 pub struct Responder(Option<Arc<ReplySlot>>);
 
 impl Responder {
-    /// Hands in the result of the action.
+    /// Delivers the result of the action.
     pub fn complete(mut self, reply: Reply) {
-        if let Some(wait) = self.0.take() {
-            wait.end(Some(reply));
+        if let Some(slot) = self.0.take() {
+            slot.end(Some(reply));
         }
     }
 
     /// The name of the call that waits.
     pub fn label(&self) -> &'static str {
-        self.0.as_ref().map_or("", |wait| wait.label)
+        self.0.as_ref().map_or("", |slot| slot.label)
     }
 
-    /// When that call began.
+    /// The start time of that call.
     pub fn began(&self) -> Instant {
-        self.0.as_ref().map_or(Instant::ZERO, |wait| wait.began)
+        self.0.as_ref().map_or(Instant::ZERO, |slot| slot.began)
     }
 }
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        if let Some(wait) = self.0.take() {
-            wait.end(None);
+        if let Some(slot) = self.0.take() {
+            slot.end(None);
         }
     }
 }
@@ -47,7 +47,7 @@ impl fmt::Debug for Responder {
     }
 }
 
-/// What a task that waits shares with the responder.
+/// The state that a waiting task shares with the responder.
 pub(crate) struct ReplySlot {
     label: &'static str,
     began: Instant,
@@ -55,21 +55,20 @@ pub(crate) struct ReplySlot {
 }
 
 struct ResponderState {
-    /// Whom to wake; `None` once the action has ended.
+    /// The waker of the task; `None` once the action has ended.
     waker: Option<Waker>,
-    /// What the driver answered, until the task takes it.
+    /// The driver's reply, until the task takes it.
     reply: Option<Reply>,
 }
 
 impl ReplySlot {
-    /// What the call named `label`, which began at `began`, waits with, and what the driver answers
-    /// with.
+    /// Creates the slot that a call waits on, and the responder that fills it.
     pub(crate) fn new(
         label: &'static str,
         began: Instant,
         cx: &Context<'_>,
     ) -> (Arc<Self>, Responder) {
-        let wait = Arc::new(ReplySlot {
+        let slot = Arc::new(ReplySlot {
             label,
             began,
             state: Mutex::new(ResponderState {
@@ -77,7 +76,7 @@ impl ReplySlot {
                 reply: None,
             }),
         });
-        (wait.clone(), Responder(Some(wait)))
+        (slot.clone(), Responder(Some(slot)))
     }
 
     fn end(&self, reply: Option<Reply>) {

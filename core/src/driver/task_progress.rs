@@ -1,4 +1,4 @@
-//! The progress of one background task: when it last completed a batch, and which stores it waits for.
+//! The progress of one background task: its last completed batch, and the stores that it waits for.
 //!
 //! Requests record it, and `txn::unattended` reads it. No decision is made here.
 
@@ -19,7 +19,7 @@ pub(crate) struct TaskProgress {
 
 #[derive(Clone, Default)]
 pub(crate) struct ProgressState {
-    /// When the last batch was completed, or the limit began to apply.
+    /// The time at which the last batch was completed, or the limit began to apply.
     pub(crate) advanced_at: Instant,
     /// The store of each request in flight, and when it was sent.
     pub(crate) requests: SmallVec<[(u64, Instant); 2]>,

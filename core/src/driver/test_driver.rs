@@ -1,6 +1,5 @@
-//! The driver of the core's own tests. It answers each action at once; a sleep moves the clock to
-//! its end. The deadlines of callers come when a test says so; heartbeats and lists of stores are
-//! never due.
+//! The driver of the core's unit tests. It completes each action at once, and a sleep advances the
+//! clock. Callers' deadlines pass when a test says so; heartbeats and store lists are never due.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -26,18 +25,18 @@ pub(crate) struct TestDriver {
 struct TestDriverState {
     now: Instant,
     sleeps: Vec<(u64, Why)>,
-    answer: ScriptedResponse,
+    respond: ScriptedResponse,
     tasks: Vec<Task>,
     /// Sleeps until the deadlines of callers.
     deadlines: Vec<(Instant, Responder)>,
-    /// Requests of these names get no answer.
+    /// Requests with these names get no response.
     unanswered: Vec<&'static str>,
-    /// The servers have no such requests.
+    /// Requests with these names fail as unimplemented.
     unimplemented: Vec<&'static str>,
     /// Responders that are never used.
     kept: Vec<Responder>,
     on_spawn: Option<OnSpawn>,
-    /// How many were granted.
+    /// The number of timestamps granted.
     timestamps: u64,
     context: Option<RequestContext>,
 }
@@ -47,12 +46,12 @@ impl TestDriver {
         self.state.lock().unwrap()
     }
 
-    /// A driver whose servers answer by a function.
-    pub(crate) fn new(answer: impl FnMut(&Command) -> Response + Send + 'static) -> Arc<Self> {
+    /// A driver whose servers respond by a function.
+    pub(crate) fn new(respond: impl FnMut(&Command) -> Response + Send + 'static) -> Arc<Self> {
         let state = TestDriverState {
             now: Instant::ZERO,
             sleeps: Vec::new(),
-            answer: Box::new(answer),
+            respond: Box::new(respond),
             tasks: Vec::new(),
             deadlines: Vec::new(),
             unanswered: Vec::new(),
@@ -67,7 +66,7 @@ impl TestDriver {
         })
     }
 
-    /// A driver for what sends nothing.
+    /// A driver for code that sends no requests.
     pub(crate) fn idle() -> Arc<Self> {
         TestDriver::new(|command| panic!("{command:?}"))
     }
@@ -98,12 +97,12 @@ impl TestDriver {
         std::mem::take(&mut self.state().tasks)
     }
 
-    /// Leaves requests of this name without an answer from now on.
+    /// Leaves requests of this name without a response from now on.
     pub(crate) fn leave_unanswered(&self, label: &'static str) {
         self.state().unanswered.push(label);
     }
 
-    /// Answers requests of this name like a server that does not implement them.
+    /// Rejects requests of this name like a server that does not implement them.
     pub(crate) fn leave_unimplemented(&self, label: &'static str) {
         self.state().unimplemented.push(label);
     }
@@ -132,7 +131,7 @@ impl TestDriver {
         self.state().context.clone()
     }
 
-    /// The ends of all sleeps in milliseconds, and what they were for.
+    /// The ends of all sleeps in milliseconds, and their reasons.
     pub(crate) fn sleeps(&self) -> Vec<(u64, Why)> {
         self.state().sleeps.clone()
     }
@@ -140,7 +139,7 @@ impl TestDriver {
 
 impl Driver for TestDriver {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        let answer = {
+        let result = {
             let mut state = self.state();
             match action {
                 Action::Send(rpc) if state.unanswered.contains(&rpc.command.label()) => {
@@ -159,9 +158,9 @@ impl Driver for TestDriver {
                 }
                 Action::Send(rpc) => {
                     state.context = rpc.context.cloned();
-                    Reply::response(Ok((state.answer)(rpc.command)))
+                    Reply::response(Ok((state.respond)(rpc.command)))
                 }
-                // Dropped unanswered.
+                // Drops the responder.
                 Action::Open(_) | Action::ForwardedTimestamp { .. } => return Ticket::default(),
                 Action::Timestamp(_) => {
                     state.timestamps += 1;
@@ -188,7 +187,7 @@ impl Driver for TestDriver {
                 }
             }
         };
-        reply.complete(answer);
+        reply.complete(result);
         Ticket::default()
     }
 
@@ -275,7 +274,7 @@ pub(crate) fn one_region(command: &Command) -> Response {
     }
 }
 
-/// PD's answer to look-ups by key, whose regions and leaders a function knows.
+/// PD's response to lookups by key. A function gives the region and leader of each key.
 pub(crate) fn regions_found(
     request: &pdpb::QueryRegionRequest,
     region: impl Fn(&[u8]) -> (metapb::Region, metapb::Peer),
@@ -296,7 +295,7 @@ pub(crate) fn regions_found(
     Response::QueryRegion(response)
 }
 
-/// Answers of a cluster with a region for each letter, each on a store of its own.
+/// The responses of a cluster with a region for each letter, each on a store of its own.
 pub(crate) fn region_per_letter(command: &Command) -> Response {
     let region = |key: &[u8]| {
         let letter = key.first().copied().unwrap_or(b'a');

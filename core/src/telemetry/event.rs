@@ -1,5 +1,5 @@
-//! What is worth a line in an application's log. The core has no log: it hands events to its driver
-//! ([`Driver::report`](crate::driver::Driver::report)), which writes them down or ignores them.
+//! Log events. The core has no logger: it passes events to
+//! [`Driver::report`](crate::driver::Driver::report), which logs or ignores them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::base::error::Error;
 use crate::base::time::Timestamp;
 use crate::base::wait_reason::BackoffKind;
 
-/// Something that an operator may want to know.
+/// An event for the application's log.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
@@ -17,65 +17,65 @@ pub enum Event {
     SlowCall {
         /// The name of the call.
         call: &'static str,
-        /// The region that it waits for, if it is one.
+        /// The region that the call is waiting for, if any.
         region: Option<u64>,
-        /// The store that it waits for, if it is one.
+        /// The store that the call is waiting for, if any.
         store: Option<u64>,
-        /// How long it has taken so far.
+        /// The time since the call began.
         elapsed: Duration,
-        /// How many requests it has sent.
+        /// The number of requests sent.
         attempts: u32,
-        /// How long the last request waited in this process before it was sent.
+        /// The time that the last request was queued in this process.
         queued: Duration,
-        /// What went wrong last; `None` if an answer merely took long.
+        /// The last error; `None` if a response was only slow.
         cause: Option<Error>,
     },
     /// A request of a [traced](crate::driver::Driver::span) call has ended. Level: debug.
     Attempt {
         /// The name of the request, such as `Prewrite`.
         command: &'static str,
-        /// Its region, if it has one.
+        /// The region, if any.
         region: Option<u64>,
-        /// Its store; `None` for PD.
+        /// The store; `None` for PD.
         store: Option<u64>,
         /// The time until its response or failure.
         elapsed: Duration,
         /// The name of its region error or transport error.
         failure: Option<&'static str>,
     },
-    /// The locks of an ended transaction could not be removed. Its outcome stands; other transactions that meet the
-    /// locks resolve them. Level: warning.
+    /// The locks of an ended transaction could not be removed. Its outcome stands; other
+    /// transactions resolve the locks. Level: warning.
     LocksLeft {
-        /// The transaction.
+        /// The start timestamp of the transaction.
         start_ts: Timestamp,
-        /// What went wrong.
+        /// The error.
         cause: Error,
     },
-    /// Something failed and is tried again after a pause. Level: debug.
+    /// An attempt failed and is retried after a backoff. Level: debug.
     Retry {
         /// The name of the call.
         call: &'static str,
         /// The kind of failure.
         kind: BackoffKind,
-        /// How long it waits.
+        /// The backoff time.
         pause: Duration,
-        /// What went wrong.
+        /// The error.
         cause: Error,
     },
     /// A store does not respond. Level: warning.
     StoreUnreachable {
-        /// Its id.
+        /// The store id.
         store: u64,
-        /// Why the health check failed.
+        /// The error of the health check.
         cause: Error,
     },
     /// An unreachable store responds again. Level: information.
     StoreReachable {
-        /// Its id.
+        /// The store id.
         store: u64,
-        /// Its address.
+        /// The address of the store.
         address: Arc<str>,
-        /// How long it was unreachable.
+        /// The duration of the outage.
         after: Duration,
     },
     /// No PD member responds, or PD has no leader. Level: warning.
@@ -87,24 +87,26 @@ pub enum Event {
     PdAvailable {
         /// The leader's URL.
         leader: Arc<str>,
-        /// How long PD was unavailable.
+        /// The duration of the outage.
         after: Duration,
     },
-    /// A [`GcWorker`](crate::GcWorker) could not finish a round. It tries again after a minute. Level: warning.
+    /// A [`GcWorker`](crate::GcWorker) could not finish a round. It retries after a minute. Level:
+    /// warning.
     GcFailed {
-        /// What went wrong.
+        /// The error.
         cause: Error,
     },
-    /// A [`Barrier`](crate::Barrier) was not renewed in time, and the versions that it kept may be gone. Level: warning.
+    /// A [`Barrier`](crate::Barrier) was not renewed in time, and the versions that it protected
+    /// may be gone. Level: warning.
     BarrierLost {
         /// The barrier's name.
         name: String,
-        /// Why the last renewal failed.
+        /// The error of the last renewal.
         cause: Error,
     },
 }
 
-/// A call that has taken so long is slow.
+/// The duration from which a call is reported as slow.
 pub(crate) const SLOW_CALL: Duration = Duration::from_secs(1);
-/// So is one that has failed so often.
+/// The number of failures from which a call is reported as slow.
 pub(crate) const SLOW_CALL_FAILURES: u32 = 10;

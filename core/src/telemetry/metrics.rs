@@ -1,6 +1,12 @@
-//! What clients do, as figures. The core keeps no counters: it hands each figure to its driver
-//! ([`Driver::measure`](crate::driver::Driver::measure)), which adds it to metrics, and to the [`Stats`](crate::stats::Stats)
-//! of the caller, which sum up single calls.
+//! Metric events. The core keeps no counters: it passes each [`Measure`] to
+//! [`Driver::measure`](crate::driver::Driver::measure) and to the caller's [`Stats`].
+//!
+//! To add a metric:
+//!
+//! 1. Add a [`Measure`] variant, and pass it to `Call::record` (without a call: `Io::measure`).
+//! 2. Decide in `StatsReport::add` below whether the statistics of a call include it.
+//! 3. Name, describe and record it in `io-tokio/src/telemetry/metrics.rs`.
+//! 4. Add its row to `docs/src/observability.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,92 +14,93 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::resource_manager::Consumption;
 
-use super::stats::ServerStats;
+use super::stats::{ServerStats, SlowestRequest, Stats, StatsReport};
 use crate::base::committed::CommitMode;
 use crate::base::time::Timestamp;
 use crate::base::wait_reason::BackoffKind;
 
-/// Something that a client has done or waited for.
+/// A metric event: an operation that has ended, or a wait.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
+#[doc(alias("Metric", "MetricEvent"))]
 pub enum Measure<'a> {
     /// A call of the application has ended, or its future was dropped.
     Call {
-        /// Its name, such as `get` or `commit`.
+        /// The name of the call, such as `get` or `commit`.
         call: &'static str,
-        /// How long it took.
+        /// The duration.
         time: Duration,
     },
     /// A request to a store or to PD has ended.
     Request(&'a EndedRequest<'a>),
-    /// PD has granted a timestamp, or has failed to.
+    /// A request for a timestamp has succeeded or failed.
     Timestamp(Duration),
-    /// A pause before something is tried again.
+    /// A backoff before a retry.
     Backoff {
-        /// What had failed.
+        /// The kind of failure.
         kind: BackoffKind,
-        /// How long it was.
+        /// The backoff time.
         pause: Duration,
     },
-    /// A call has waited for PD to name the region of a key.
+    /// A call has waited for PD to look up the region of a key.
     RegionLoad {
-        /// Why the region was not in the cache, in client-go's words, such as `Missing`.
+        /// The reason for the cache miss, by client-go's name, such as `Missing`.
         reason: &'static str,
-        /// How long it took.
+        /// The duration.
         time: Duration,
     },
-    /// Locks of other transactions were in the way.
+    /// A call has resolved locks of other transactions.
     ResolvedLocks {
-        /// How many.
+        /// The number of locks.
         count: u64,
-        /// How long it took to find out what became of these transactions.
+        /// The time spent checking the status of these transactions.
         time: Duration,
     },
-    /// A commit has waited for others of its client that write the same keys.
+    /// A commit has waited for the local latches of its keys.
     LocalLatch(Duration),
-    /// A commit has locked and checked its keys.
+    /// A commit has prewritten its keys.
     Prewrite {
-        /// How many keys.
+        /// The number of keys.
         keys: u64,
-        /// How long these were, with their values.
+        /// The size of the keys and values, in bytes.
         bytes: u64,
-        /// How long it took.
+        /// The duration.
         time: Duration,
     },
     /// A pipelined transaction has flushed writes.
     Flush {
-        /// How many keys.
+        /// The number of keys.
         keys: u64,
-        /// How long these were, with their values.
+        /// The size of the keys and values, in bytes.
         bytes: u64,
-        /// How long it took.
+        /// The duration.
         time: Duration,
     },
-    /// A pipelined transaction has paused before a flush, to leave room for others.
+    /// A pipelined transaction was throttled before a flush.
     WriteThrottle(Duration),
-    /// A commit has got its timestamp.
+    /// A commit has fetched its commit timestamp.
     CommitTimestamp(Duration),
-    /// Of that, a pause because PD was behind the timestamp that the commit had to be above.
+    /// The part of that time spent waiting for PD to pass the minimum commit timestamp.
     CommitTimestampLag(Duration),
-    /// A commit has committed its primary key, which decides.
+    /// A commit has committed its primary key, which decides the outcome.
     CommitPrimary(Duration),
     /// A request has waited until its resource group had request units again.
     RequestUnitsWait(Duration),
     /// A request has used request units of its resource group.
     RequestUnits {
-        /// For reading.
+        /// The read request units.
         read: f64,
-        /// For writing.
+        /// The write request units.
         write: f64,
     },
     /// A commit has ended.
     Commit {
-        /// How it was committed; `None` if it has failed.
+        /// The commit protocol; `None` if the commit has failed.
         mode: Option<CommitMode>,
     },
 }
 
-/// The request units of what a request has used.
+/// Converts the consumption of a request to its request units.
 impl From<Consumption> for Measure<'_> {
     fn from(used: Consumption) -> Self {
         Measure::RequestUnits {
@@ -109,35 +116,34 @@ impl From<Consumption> for Measure<'_> {
 pub struct EndedRequest<'a> {
     /// The request. PD counts as store 0.
     pub request: &'a RequestInfo,
-    /// Which replica it has read from, if it has.
+    /// The kind of replica that it has read from, if it is a read.
     pub read_from: Option<ReadFrom>,
     /// Whether its [source](crate::RequestSource) is internal work of the application.
     pub is_internal: bool,
-    /// How long it took.
+    /// The duration.
     pub time: Duration,
     /// The response, if there is one.
     pub response: Option<&'a ResponseInfo>,
-    /// What went wrong on the way, such as `deadline`, if there is no response.
+    /// The name of the transport error, such as `deadline`, if there is no response.
     pub error: Option<&'static str>,
 }
 
 impl EndedRequest<'_> {
-    /// Why the request has to be sent again, or has failed: what TiKV has answered, such as `not_leader`, or what went
-    /// wrong on the way.
+    /// The name of the region error (`not_leader`) or transport error of the request, if any.
     pub fn failure(&self) -> Option<&'static str> {
         let refused = self.response.and_then(|response| response.region_error);
         refused.or(self.error)
     }
 }
 
-/// Which replica has answered a read.
+/// The kind of replica that has served a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReadFrom {
     /// The leader.
     Leader,
-    /// One that asks its leader first.
+    /// A replica that gets the read index from its leader first.
     Replica,
-    /// Any replica whose data is complete up to the timestamp of the read.
+    /// Any replica whose data is complete up to the read timestamp (stale read).
     Stale,
 }
 
@@ -145,26 +151,25 @@ pub enum ReadFrom {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RequestInfo {
-    /// Its name, such as `Get` or `Prewrite`.
+    /// The name of the request, such as `Get` or `Prewrite`.
     pub command: &'static str,
-    /// The version that it reads, or the start timestamp of the transaction that it is about.
+    /// The read timestamp, or the start timestamp of the transaction that it concerns.
     pub start_ts: Option<Timestamp>,
-    /// The region that it is for, if it is for one.
+    /// The region, if any.
     pub region: Option<u64>,
     /// The store that it is sent to.
     pub store: u64,
     /// The address of that store.
     pub address: Arc<str>,
-    /// Which request of its call it is, from 1 on.
+    /// The number of this request within its call, starting at 1.
     pub attempt: u32,
-    /// How long it is, in bytes.
+    /// The encoded size, in bytes.
     pub bytes: u64,
-    /// Whether it may change something.
+    /// Whether it may change data.
     pub is_write: bool,
-    /// Whether nobody waits for it: it removes a lock that a reader met, or commits what follows the primary
-    /// key, say.
+    /// Whether no caller waits for it, as for lock clean-up or the commit of secondary keys.
     pub is_background: bool,
-    /// By which TiKV sums up what it costs.
+    /// The resource group tag, by which TiKV aggregates the cost of requests.
     pub resource_tag: Bytes,
 }
 
@@ -172,15 +177,88 @@ pub struct RequestInfo {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ResponseInfo {
-    /// How long it took, from when the request was ready to be sent.
+    /// The time from when the request was ready to be sent.
     pub time: Duration,
-    /// How long of that the request waited in this process.
+    /// The part of that time that the request was queued in this process.
     pub queued: Duration,
-    /// How long the response is, in bytes. Zero for a stream of responses, of which only the beginning is
-    /// shown.
+    /// The encoded size, in bytes. Zero for a stream, of which only the start is reported.
     pub bytes: u64,
-    /// Why the store does not serve the region, such as `not_leader`. Mostly the request is sent again.
+    /// The name of the region error, such as `not_leader`. Most region errors are retried.
     pub region_error: Option<&'static str>,
-    /// What TiKV says of its own work.
+    /// The execution details reported by TiKV.
     pub server: ServerStats,
+}
+
+/// The value of [`RequestInfo::store`] in the metric event of a request to PD.
+pub(crate) const PD_STORE_ID: u64 = 0;
+
+impl Stats {
+    pub(crate) fn add(&self, measure: &Measure<'_>) {
+        self.0.lock().add(measure);
+    }
+}
+
+impl StatsReport {
+    pub(super) fn add(&mut self, measure: &Measure<'_>) {
+        let commit = &mut self.commit;
+        match *measure {
+            Measure::Request(ended) => self.add_request(ended),
+            Measure::Timestamp(time) => self.commands.entry("Tso").or_default().add(1, time),
+            Measure::Backoff { kind, pause } => {
+                self.backoffs.entry(kind).or_default().add(1, pause);
+            }
+            Measure::ResolvedLocks { count, time } => self.resolved_locks.add(count, time),
+            Measure::LocalLatch(time) => commit.local_latch += time,
+            Measure::Prewrite { keys, bytes, time } => {
+                commit.keys += keys;
+                commit.bytes += bytes;
+                commit.prewrite += time;
+            }
+            Measure::CommitTimestamp(time) => commit.get_commit_ts += time,
+            Measure::CommitTimestampLag(time) => commit.commit_ts_lag += time,
+            Measure::CommitPrimary(time) => commit.commit += time,
+            Measure::RequestUnitsWait(time) => self.request_units.waited += time,
+            Measure::RequestUnits { read, write } => {
+                self.request_units.read += read;
+                self.request_units.write += write;
+            }
+            // The caller knows these already, or their requests are counted.
+            Measure::Call { .. }
+            | Measure::RegionLoad { .. }
+            | Measure::Flush { .. }
+            | Measure::WriteThrottle(_)
+            | Measure::Commit { .. } => {}
+        }
+    }
+
+    fn add_request(&mut self, ended: &EndedRequest<'_>) {
+        let (request, time) = (ended.request, ended.time);
+        self.commands
+            .entry(request.command)
+            .or_default()
+            .add(1, time);
+        self.traffic.sent += request.bytes;
+        if let Some(response) = ended.response {
+            self.traffic.received += response.bytes;
+            self.server.add(&response.server);
+        }
+        if let Some(error) = ended.failure() {
+            *self.errors.entry(error).or_default() += 1;
+        }
+        // In a tie, the first request stays.
+        if request.store != PD_STORE_ID && self.slowest.is_none_or(|known| time > known.time) {
+            self.slowest = Some(SlowestRequest {
+                command: request.command,
+                region: request.region.unwrap_or_default(),
+                store: request.store,
+                time,
+            });
+        }
+        match ended.read_from {
+            Some(ReadFrom::Leader) => self.reads.leader += 1,
+            Some(ReadFrom::Replica) => self.reads.replica += 1,
+            Some(ReadFrom::Stale) => self.reads.stale += 1,
+            None => {}
+        }
+    }
 }

@@ -1,4 +1,10 @@
-//! What a client reports: log events, metrics, and the statistics of calls.
+//! Log events, metrics, and the statistics of calls. No clock and no output: only data.
+//!
+//! | file | content |
+//! |---|---|
+//! | `event` | log events |
+//! | `metrics` | metric events; start here to add a metric |
+//! | `stats/` | the totals of a caller's calls, and their text form |
 
 pub(crate) mod event;
 pub(crate) mod metrics;

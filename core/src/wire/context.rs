@@ -1,5 +1,4 @@
-//! The context that goes with every request to a store: which region, peer and epoch it is for, and
-//! how it is to be executed.
+//! The context of a request to a store: its region, peer, epoch and execution options.
 
 use bytes::Bytes;
 use prost::Message;
@@ -7,11 +6,11 @@ use tikv_proto::{kvrpcpb, metapb};
 
 /// The context of one attempt (`kvrpcpb.Context`).
 ///
-/// What all requests of a client, snapshot or transaction have in common is encoded once; each
-/// attempt adds only what it decides itself, which replaces what is shared.
+/// The fields that all requests of a client, snapshot or transaction share are encoded once. Each
+/// attempt adds its own fields, which override the shared ones.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RequestContext {
-    /// What this attempt decides.
+    /// The fields that differ per attempt.
     pub attempt: AttemptContext,
     /// The encoded fields that all requests of the caller share.
     pub shared: Bytes,
@@ -26,34 +25,34 @@ pub struct AttemptContext {
     /// Its epoch, as far as the client knows.
     #[prost(message, optional, tag = "2")]
     pub region_epoch: Option<metapb::RegionEpoch>,
-    /// The peer that is asked.
+    /// The target peer.
     #[prost(message, optional, tag = "3")]
     pub peer: Option<metapb::Peer>,
-    /// Whether a follower may answer, after asking its leader.
+    /// Whether a follower may serve the read, after getting the read index from its leader.
     #[prost(bool, tag = "12")]
     pub replica_read: bool,
     /// Transactions whose locks can be ignored.
     #[prost(uint64, repeated, tag = "13")]
     pub resolved_locks: Vec<u64>,
-    /// When the server must give up.
+    /// The server's execution time limit, in milliseconds.
     #[prost(uint64, tag = "14")]
     pub max_execution_duration_ms: u64,
-    /// Whether any replica may answer that has the data of this timestamp.
+    /// Whether any replica that has the data of the read timestamp may serve the read.
     #[prost(bool, tag = "17")]
     pub stale_read: bool,
     /// Whether the request may have been executed before.
     #[prost(bool, tag = "20")]
     pub is_retry_request: bool,
-    /// Transactions whose locks hold what is to be read.
+    /// Committed transactions whose locks hold the values to read.
     #[prost(uint64, repeated, tag = "22")]
     pub committed_locks: Vec<u64>,
-    /// Where the request comes from, if the attempt says more of it than its caller.
+    /// The request source, if the attempt extends that of its caller.
     #[prost(string, tag = "24")]
     pub request_source: String,
     /// Its resource group, if it uses request units. Boxed, since it is rare.
     #[prost(message, optional, boxed, tag = "28")]
     pub resource_control_context: Option<Box<kvrpcpb::ResourceControlContext>>,
-    /// Refuse the request if it would have to wait longer than this.
+    /// The estimated wait, in milliseconds, above which the store rejects the request as busy.
     #[prost(uint32, tag = "27")]
     pub busy_threshold_ms: u32,
     /// The cluster.
@@ -66,7 +65,7 @@ impl RequestContext {
     pub fn to_message(&self) -> kvrpcpb::Context {
         let mut message = kvrpcpb::Context::decode(self.shared.clone()).unwrap_or_default();
         let attempt = self.attempt.encode_to_vec();
-        // What was encoded by the same crate can be decoded.
+        // Decoding can't fail on bytes that the same crate has encoded.
         let merged = message.merge(&*attempt);
         debug_assert!(merged.is_ok(), "{merged:?}");
         message

@@ -1,6 +1,11 @@
 //! The messages of TiKV and PD, their frames, and the batching of streams. For drivers, and for
 //! callers that send a request of their own.
 
+// command/         the table of requests and responses, their encoding, and their keyspace prefixes
+// context          the context of a request to a store
+// support          the features of each version of TiKV and PD
+// batch_commands/  the frames and the multiplexer of the BatchCommands stream
+// tso/             batches of timestamp requests
 pub mod batch_commands;
 pub(crate) mod command;
 pub(crate) mod context;

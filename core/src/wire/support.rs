@@ -1,4 +1,4 @@
-//! Which servers support which features. No other module has version numbers.
+//! The features that each server version supports. No other module has version numbers.
 //!
 //! A store's features follow from the version that PD lists for it. Trying a request is not safe: an old store
 //! ignores unknown fields, takes an unknown operation for a put, or exits. PD reports no version, but rejects a

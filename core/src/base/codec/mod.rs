@@ -1,11 +1,11 @@
-//! Encodings for keys: bytes whose order is the order of what they encode, and whose end can be found.
+//! Order-preserving, self-delimiting encodings for keys.
 //!
-//! Applications that put their keys together from several parts need them. The functions for numbers write into a
-//! buffer; [`encode`] is for bytes that something else follows.
+//! Use them to build keys from several parts. The functions for numbers append to a buffer;
+//! [`encode`] is for bytes that another part follows.
 //!
-//! TiKV stores transactional keys in this memcomparable format, so PD's region bounds are in it too (client-go:
-//! `codec.EncodeBytes`). Groups of eight bytes, each followed by a marker that says how many of
-//! them are padding (`0xFF` minus the count).
+//! TiKV stores transactional keys in this memcomparable format, so PD's region bounds are in it too
+//! (client-go: `codec.EncodeBytes`). It consists of groups of eight bytes, each followed by a
+//! marker: `0xFF` minus the number of padding bytes.
 
 mod number;
 
@@ -20,14 +20,14 @@ pub use self::number::{
 const GROUP: usize = 8;
 const MARKER_FULL: u8 = 0xFF;
 
-/// Why bytes can't be decoded.
+/// An error in decoding a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
     /// Bytes are missing at the end.
     #[error("the encoded key ends too early")]
     Truncated,
-    /// A marker that does not exist, or not for this kind of value.
+    /// A marker is invalid, or invalid for this kind of value.
     #[error("the encoded key has an impossible marker {0:#04x}")]
     BadMarker(u8),
     /// Padding that is not zero.
@@ -38,7 +38,7 @@ pub enum DecodeError {
     Trailing(usize),
 }
 
-/// How long `len` bytes are once encoded.
+/// Returns the encoded length of `len` bytes.
 pub const fn encoded_len(len: usize) -> usize {
     (len / GROUP + 1) * (GROUP + 1)
 }
@@ -59,7 +59,7 @@ pub fn encode(bytes: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Decodes bytes that are one encoding and nothing more.
+/// Decodes exactly one encoded value.
 pub fn decode(encoded: &[u8]) -> Result<Bytes, DecodeError> {
     let (bytes, rest) = decode_prefix(encoded)?;
     match rest.len() {
@@ -68,7 +68,7 @@ pub fn decode(encoded: &[u8]) -> Result<Bytes, DecodeError> {
     }
 }
 
-/// Decodes the encoding that `encoded` begins with; returns what follows it as well.
+/// Decodes the value at the start of `encoded`, and returns it with the remaining bytes.
 pub fn decode_prefix(encoded: &[u8]) -> Result<(Bytes, &[u8]), DecodeError> {
     let mut out = BytesMut::with_capacity(encoded.len() / (GROUP + 1) * GROUP);
     let mut rest = encoded;
@@ -106,8 +106,7 @@ pub(crate) fn decode_up(bound: &[u8]) -> Bytes {
             rest = &rest[GROUP + 1..];
             continue;
         }
-        // The key ends in this group. What comes after its last byte is zeros, so it has at least
-        // as many bytes as lead up to the last one that is not.
+        // The key ends in this group. Padding is zero, so the key includes the last nonzero byte.
         let least = data
             .iter()
             .rposition(|byte| *byte != 0)
@@ -116,7 +115,7 @@ pub(crate) fn decode_up(bound: &[u8]) -> Bytes {
             None => 0,
             Some(marker) => {
                 let len = (usize::from(*marker) + GROUP).saturating_sub(MARKER_FULL.into());
-                // With more behind the marker, the encoding that ends here is below the bound.
+                // If bytes follow the marker, the encoding that ends here is below the bound.
                 let is_valid = usize::from(*marker) + GROUP >= MARKER_FULL.into();
                 len + usize::from(is_valid && rest.len() > GROUP + 1)
             }

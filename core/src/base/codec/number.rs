@@ -1,7 +1,7 @@
-//! Numbers in keys: encoded so that the order of the bytes is the order of the numbers.
+//! Order-preserving encodings of numbers.
 //!
-//! Each function writes to the end of a buffer, or reads from the beginning of bytes and returns what follows. Those
-//! with `desc` in their name sort the other way round. (client-go: `util/codec/number.go`)
+//! An encoder appends to a buffer. A decoder reads from the start of a slice and returns the rest.
+//! Functions with `desc` in their name reverse the order. (client-go: `util/codec/number.go`)
 
 use bytes::BufMut;
 
@@ -23,18 +23,18 @@ pub fn encode_int(buf: &mut impl BufMut, number: i64) {
     buf.put_u64(number as u64 ^ SIGN);
 }
 
-/// Reads what [`encode_int`] has written.
+/// Reads a number written by [`encode_int`].
 pub fn decode_int(bytes: &[u8]) -> Result<(i64, &[u8]), DecodeError> {
     let (number, rest) = decode_uint(bytes)?;
     Ok(((number ^ SIGN) as i64, rest))
 }
 
-/// Writes a signed number in eight bytes, the largest first.
+/// Writes a signed number in eight bytes, in descending order.
 pub fn encode_int_desc(buf: &mut impl BufMut, number: i64) {
     encode_int(buf, !number);
 }
 
-/// Reads what [`encode_int_desc`] has written.
+/// Reads a number written by [`encode_int_desc`].
 pub fn decode_int_desc(bytes: &[u8]) -> Result<(i64, &[u8]), DecodeError> {
     let (number, rest) = decode_int(bytes)?;
     Ok((!number, rest))
@@ -45,31 +45,31 @@ pub fn encode_uint(buf: &mut impl BufMut, number: u64) {
     buf.put_u64(number);
 }
 
-/// Reads what [`encode_uint`] has written.
+/// Reads a number written by [`encode_uint`].
 pub fn decode_uint(bytes: &[u8]) -> Result<(u64, &[u8]), DecodeError> {
     let (number, rest) = bytes.split_first_chunk().ok_or(DecodeError::Truncated)?;
     Ok((u64::from_be_bytes(*number), rest))
 }
 
-/// Writes an unsigned number in eight bytes, the largest first.
+/// Writes an unsigned number in eight bytes, in descending order.
 pub fn encode_uint_desc(buf: &mut impl BufMut, number: u64) {
     encode_uint(buf, !number);
 }
 
-/// Reads what [`encode_uint_desc`] has written.
+/// Reads a number written by [`encode_uint_desc`].
 pub fn decode_uint_desc(bytes: &[u8]) -> Result<(u64, &[u8]), DecodeError> {
     let (number, rest) = decode_uint(bytes)?;
     Ok((!number, rest))
 }
 
-/// The first byte of the short form of zero. Below it, first bytes say how long a negative number is.
+/// The one-byte encoding of zero. A lower first byte gives the length of a negative number.
 const ZERO: u8 = 8;
 /// The largest number in the short form, of one byte.
 const SHORT_MAX: u64 = 239;
-/// The first byte of a number in the short form's place, less how many bytes follow.
+/// The first byte of a larger number is this plus the number of bytes that follow.
 const LONG: u8 = 247;
 
-/// Writes an unsigned number in one to nine bytes: small ones in few.
+/// Writes an unsigned number in one to nine bytes. Small numbers are shorter.
 pub fn encode_comparable_uvarint(buf: &mut impl BufMut, number: u64) {
     if number <= SHORT_MAX {
         buf.put_u8(number as u8 + ZERO);
@@ -81,7 +81,7 @@ pub fn encode_comparable_uvarint(buf: &mut impl BufMut, number: u64) {
     buf.put_slice(&bytes[8 - len..]);
 }
 
-/// Reads what [`encode_comparable_uvarint`] has written.
+/// Reads a number written by [`encode_comparable_uvarint`].
 pub fn decode_comparable_uvarint(bytes: &[u8]) -> Result<(u64, &[u8]), DecodeError> {
     let (first, rest) = bytes.split_first().ok_or(DecodeError::Truncated)?;
     match first {
@@ -91,7 +91,7 @@ pub fn decode_comparable_uvarint(bytes: &[u8]) -> Result<(u64, &[u8]), DecodeErr
     }
 }
 
-/// Writes a signed number in one to nine bytes: those near zero in few.
+/// Writes a signed number in one to nine bytes. Numbers near zero are shorter.
 pub fn encode_comparable_varint(buf: &mut impl BufMut, number: i64) {
     if number >= 0 {
         return encode_comparable_uvarint(buf, number as u64);
@@ -101,7 +101,7 @@ pub fn encode_comparable_varint(buf: &mut impl BufMut, number: i64) {
     buf.put_slice(&number.to_be_bytes()[8 - len..]);
 }
 
-/// Reads what [`encode_comparable_varint`] has written.
+/// Reads a number written by [`encode_comparable_varint`].
 pub fn decode_comparable_varint(bytes: &[u8]) -> Result<(i64, &[u8]), DecodeError> {
     let (first, rest) = bytes.split_first().ok_or(DecodeError::Truncated)?;
     let is_negative = *first < ZERO;

@@ -1,4 +1,4 @@
-//! What keeps a transaction from writing or reading a key: other transactions, and its own assertions.
+//! The details of write conflicts, deadlocks, locks and failed assertions.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::base::key::Key;
 use crate::base::time::Timestamp;
 
-/// Two writes of one key that can't both happen.
+/// A conflict between two transactions that write the same key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteConflict {
@@ -14,11 +14,11 @@ pub struct WriteConflict {
     pub key: Key,
     /// The primary key of the transaction that failed, empty if not known.
     pub primary: Key,
-    /// When the failed transaction began.
+    /// The start timestamp of the transaction that failed.
     pub start_ts: Timestamp,
-    /// When the other one began; zero if not known.
+    /// The start timestamp of the other transaction; zero if not known.
     pub conflict_start_ts: Timestamp,
-    /// When the other one committed; zero if it holds a lock and has not.
+    /// The commit timestamp of the other transaction; zero if it still holds a lock.
     pub conflict_commit_ts: Timestamp,
     /// TiKV's reason.
     pub reason: ConflictReason,
@@ -80,7 +80,7 @@ impl fmt::Display for WriteConflict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ConflictReason {
-    /// None was given.
+    /// TiKV gave no reason.
     Unknown,
     /// An optimistic transaction found a newer version.
     Optimistic,
@@ -90,7 +90,7 @@ pub enum ConflictReason {
     SelfRolledBack,
     /// A read-committed read found a newer version.
     ReadCommittedCheck,
-    /// A constraint that was left to be checked at prewrite does not hold.
+    /// A constraint check that was deferred to the prewrite has failed.
     LazyUniquenessCheck,
 }
 
@@ -142,7 +142,7 @@ pub struct Locked {
     pub held_by: Timestamp,
     /// The time to live of the lock, counted from `held_by`. A heartbeat may extend it.
     pub ttl: Duration,
-    /// How long the call waited before it gave up.
+    /// The time that the call waited for the lock.
     pub waited: Duration,
 }
 
@@ -160,19 +160,19 @@ impl fmt::Display for Locked {
     }
 }
 
-/// A key that is not what the transaction asserted of it.
+/// A failed assertion that a key exists, or does not exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AssertionFailed {
     /// The key.
     pub key: Key,
-    /// The transaction.
+    /// The start timestamp of the transaction.
     pub start_ts: Timestamp,
     /// Whether the key was asserted to exist (or not to).
     pub asserted_exists: bool,
-    /// When the version that is there was begun; zero if none is.
+    /// The start timestamp of the existing version; zero if there is none.
     pub existing_start_ts: Timestamp,
-    /// When the version that is there was committed; zero if none is.
+    /// The commit timestamp of the existing version; zero if there is none.
     pub existing_commit_ts: Timestamp,
 }
 
@@ -192,7 +192,7 @@ impl fmt::Display for AssertionFailed {
 }
 
 impl AssertionFailed {
-    /// The assertion of a transaction about `key` that does not hold.
+    /// A failed assertion of a transaction about `key`.
     pub fn new(key: Key, start_ts: Timestamp, asserted_exists: bool) -> Self {
         AssertionFailed {
             key,
@@ -205,7 +205,7 @@ impl AssertionFailed {
 }
 
 impl Deadlock {
-    /// A deadlock met at `key`.
+    /// A deadlock detected while locking `key`.
     pub fn new(key: Key, held_by: Timestamp, cycle: Vec<WaitFor>) -> Self {
         Deadlock {
             key,

@@ -1,9 +1,9 @@
-//! The one public error, and what it tells the caller to do.
+//! The error type of all calls.
 //!
-//! An error answers three questions: what happened (the variant and its fields), what now
-//! ([`Error::is_retryable`], [`Error::is_temporary`], [`Error::is_undetermined`]), and what was tried
-//! ([`Unavailable`] carries the attempts and the last cause). No type of a transport, a runtime or
-//! the wire is in it. It is cheap to clone and one cache line long: rare contents are boxed.
+//! The variant and its fields describe the failure. [`Error::is_retryable`],
+//! [`Error::is_temporary`] and [`Error::is_undetermined`] say what the caller can do next, and
+//! [`Unavailable`] has the attempts and the last cause. An error contains no type of a transport, a
+//! runtime or the wire. It is cheap to clone and fits one cache line: rare details are boxed.
 
 mod advertised;
 mod conflict;
@@ -27,7 +27,7 @@ pub use super::wait_reason::{BackoffKind, Why};
 /// The result of a call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call failed.
+/// The error of a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -35,7 +35,7 @@ pub enum Error {
     /// key. Retry in a new transaction.
     #[error("{0}")]
     WriteConflict(Box<WriteConflict>),
-    /// A key that was to be inserted is there already.
+    /// An inserted key exists already.
     #[error("key {key} already exists")]
     KeyExists {
         /// The key.
@@ -45,13 +45,13 @@ pub enum Error {
     /// back, and begin again.
     #[error("{0}")]
     Deadlock(Box<Deadlock>),
-    /// Another transaction holds a lock on a key, and kept it for longer than the call could wait.
+    /// Another transaction held a lock on a key for longer than the call could wait.
     #[error("{0}")]
     Locked(Box<Locked>),
-    /// A key is not what an assertion said it would be.
+    /// An assertion about the existence of a key has failed.
     #[error("{0}")]
     AssertionFailed(Box<AssertionFailed>),
-    /// TiKV says that the transaction can't go on but that a new one may succeed.
+    /// TiKV has aborted the transaction; a new one may succeed.
     #[error("transaction aborted, retry in a new one: {message}")]
     Restart {
         /// The reason, with TiKV's name for it if there is one.
@@ -71,7 +71,7 @@ pub enum Error {
     /// transaction's locks have expired, and then read a value that only it could have written.
     #[error("{0}")]
     Undetermined(Box<Undetermined>),
-    /// A region, a store or PD could not serve the call until its retries were used up.
+    /// A region, a store or PD could not serve the call within its backoff budget.
     #[error("{0}")]
     Unavailable(Box<Unavailable>),
     /// The caller's deadline passed.
@@ -92,7 +92,7 @@ pub enum Error {
     TooManyRequests {
         /// The store. The limits of the whole client have none: 0 stands for tasks, and `u64::MAX` for bytes.
         store: u64,
-        /// How many requests, tasks or bytes are allowed; `u32::MAX` if more.
+        /// The limit in requests, tasks or bytes; `u32::MAX` if it is larger.
         limit: u32,
     },
     /// The resource group of the call has too few request units left. The request was not sent.
@@ -100,33 +100,33 @@ pub enum Error {
     Throttled {
         /// The group.
         resource_group: Arc<str>,
-        /// When there would be enough; `None` if PD grants none.
+        /// The time until the group has enough units; `None` if PD grants none.
         wait: Option<Duration>,
     },
-    /// A store refused a request for a region, and the client does not retry it: the request is too large, the
-    /// region is in a flashback, or the request named a region epoch that is outdated. As the cause of
+    /// TiKV returned a region error that the client does not retry: the request is too large, the
+    /// region is in a flashback, or the request has an outdated region epoch. As the cause of
     /// another error, it can be any of TiKV's region errors.
     #[error("{0}")]
     Region(Box<RegionRefusal>),
-    /// PD answered with an error, or with something that can't be used.
+    /// PD returned an error or an unusable response.
     #[error("PD request {call} failed: {message}")]
     Pd {
-        /// Which call.
+        /// The name of the request.
         call: &'static str,
-        /// PD's own words.
+        /// PD's error message.
         message: Arc<str>,
     },
-    /// PD belongs to another cluster than when the client connected. The client is
-    /// of no more use.
+    /// PD belongs to another cluster than when the client connected. The client can't be used any
+    /// more.
     #[error(
         "cluster id mismatch: PD at {from} belongs to cluster {got}, this client to {expected}; check the addresses, and connect a new client"
     )]
     ClusterIdMismatch {
         /// The cluster of this client.
         expected: u64,
-        /// The cluster that answered.
+        /// The cluster of the server that responded.
         got: u64,
-        /// Who answered.
+        /// The address of that server.
         from: Arc<str>,
     },
     /// A key exceeds the maximum key size (`Config::requests.max_key_bytes`). Nothing was stored or sent.
@@ -139,7 +139,7 @@ pub enum Error {
         /// Bytes allowed.
         limit: usize,
     },
-    /// A key and its value are larger than an entry may be. Nothing was stored or sent.
+    /// A key and its value exceed the maximum entry size. Nothing was stored or sent.
     #[error(
         "entry of {size} bytes at key {key} is too large, the limit is {limit} (Config::txn.max_entry_bytes)"
     )]
@@ -151,7 +151,7 @@ pub enum Error {
         /// Bytes allowed.
         limit: usize,
     },
-    /// All writes of a transaction together are larger than allowed.
+    /// The writes of a transaction exceed the maximum transaction size.
     #[error(
         "transaction of {size} bytes is too large, the limit is {limit} (Config::txn.max_bytes); pipelined \
          transactions have no size limit"
@@ -175,14 +175,14 @@ pub enum Error {
     /// The transaction has ended already.
     #[error("the transaction has been committed or rolled back already")]
     TransactionEnded,
-    /// The transaction began longer ago than a transaction may take.
+    /// The transaction has exceeded its maximum age.
     #[error(
         "the transaction is too old: it began {age:?} ago, the limit is {limit:?} (Config::txn.max_age)"
     )]
     TransactionTooOld {
-        /// How long ago it began.
+        /// The age of the transaction.
         age: Duration,
-        /// How long it may take.
+        /// The maximum age.
         limit: Duration,
     },
     /// PD's clock is too far behind the timestamp after which the transaction was to be committed
@@ -193,29 +193,28 @@ pub enum Error {
         ms_between(.commit_ts, .wanted)
     )]
     CommitTsLag {
-        /// What PD granted.
+        /// The timestamp that PD granted.
         commit_ts: Timestamp,
-        /// What it had to be above.
+        /// The timestamp that it had to exceed.
         wanted: Timestamp,
     },
-    /// The version is below the GC safe point, so values of it may be missing: read a newer one. A
-    /// transaction that began there can't be committed, since conflicts with it may go unnoticed:
-    /// begin again.
+    /// The timestamp is below the GC safe point, so versions may be missing: read at a newer one. A
+    /// transaction that began there can't commit, since it could miss conflicts: begin a new one.
     #[error(
         "the snapshot of {start_ts} is too old: the GC safe point is {safe_point}, {} ms later; use a new snapshot \
          or transaction, or set a GC barrier before long reads",
         ms_between(.start_ts, .safe_point)
     )]
     SnapshotTooOld {
-        /// The version that was read, or at which the transaction began.
+        /// The read timestamp, or the start timestamp of the transaction.
         start_ts: Timestamp,
         /// The safe point of the cluster's transactions.
         safe_point: Timestamp,
     },
-    /// An argument or a combination of options makes no sense.
+    /// An argument or a combination of options is invalid.
     #[error("invalid argument: {message}")]
     InvalidArgument {
-        /// What is wrong.
+        /// A description of the problem.
         message: Arc<str>,
     },
     /// The client is closed, or the runtime on which it was connected has ended. Tests that each
@@ -229,7 +228,7 @@ pub enum Error {
         /// The message of the panic.
         message: Arc<str>,
     },
-    /// PD knows no keyspace of this name or id.
+    /// PD has no keyspace with this name or id.
     #[error(
         "keyspace {name} does not exist; `pd-ctl keyspace create` makes one, if TiKV has storage.api-version = 2"
     )]
@@ -240,7 +239,7 @@ pub enum Error {
     /// A response violates the protocol. This is a bug in the server or in this client; please report it.
     #[error("invalid response from TiKV or PD: {message}")]
     Protocol {
-        /// What is wrong with it.
+        /// A description of the problem.
         message: Arc<str>,
     },
     /// A server lacks a feature that the call needs. Retrying does not help until the server is upgraded.
@@ -259,7 +258,7 @@ fn next_units(wait: &Option<Duration>) -> String {
     }
 }
 
-/// What sort of failure an [`Error`] is, for `match`ing without its content.
+/// The category of an [`Error`], for matching without its details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -267,19 +266,19 @@ pub enum ErrorKind {
     Conflict,
     /// A key exists that should not, or an assertion failed.
     Constraint,
-    /// The transaction can't go on; a new one can.
+    /// The transaction can't continue; a new one may succeed.
     Restart,
     /// The outcome of a commit is not known.
     Undetermined,
     /// Regions, stores or PD could not be reached in time.
     Unavailable,
-    /// Locks of others could not be resolved in time.
+    /// Locks of other transactions could not be resolved in time.
     LockTimeout,
     /// The caller's deadline passed.
     DeadlineExceeded,
-    /// Too large.
+    /// A key, an entry, a request or a transaction is too large.
     TooLarge,
-    /// The caller asked for something that makes no sense.
+    /// An argument or option is invalid.
     InvalidArgument,
     /// The server rejected the request, sent an invalid response, or is not the kind of server that was expected.
     Server,
@@ -318,7 +317,7 @@ impl Error {
         self.kind() == ErrorKind::Conflict
     }
 
-    /// What sort of failure this is.
+    /// Returns the category of this error.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Error::WriteConflict(_) | Error::Deadlock(_) => ErrorKind::Conflict,
@@ -357,8 +356,8 @@ impl Error {
         }
     }
 
-    /// The region and the store that it speaks of, if it does.
-    pub(crate) fn place(&self) -> (Option<u64>, Option<u64>) {
+    /// The region and the store that the error names, if any.
+    pub(crate) fn region_and_store(&self) -> (Option<u64>, Option<u64>) {
         match self {
             Error::Transport(failure) => (failure.region, failure.store),
             Error::Region(refusal) => (Some(refusal.region), Some(refusal.store)),
@@ -386,7 +385,7 @@ impl Error {
         }
     }
 
-    /// Says in a [`Error::Locked`] how long the call waited. Returns other errors unchanged.
+    /// Sets the waiting time of an [`Error::Locked`]. Returns other errors unchanged.
     pub(crate) fn after_waiting(mut self, waited: Duration) -> Self {
         if let Error::Locked(lock) = &mut self {
             lock.waited = waited;
@@ -394,14 +393,14 @@ impl Error {
         self
     }
 
-    /// An [`Error::InvalidArgument`] that says `message`.
+    /// An [`Error::InvalidArgument`] with this message.
     pub fn invalid_argument(message: impl Into<Arc<str>>) -> Self {
         Error::InvalidArgument {
             message: message.into(),
         }
     }
 
-    /// An [`Error::Protocol`] that says `message`.
+    /// An [`Error::Protocol`] with this message.
     pub fn protocol(message: impl Into<Arc<str>>) -> Self {
         Error::Protocol {
             message: message.into(),
@@ -413,11 +412,11 @@ impl Error {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Undetermined {
-    /// When the transaction began, zero for a request that belongs to none.
+    /// The start timestamp of the transaction; zero for a raw request.
     pub start_ts: Timestamp,
     /// The commit timestamp that was tried, zero if there was none.
     pub commit_ts: Timestamp,
-    /// What went wrong last.
+    /// The last error.
     pub cause: Error,
 }
 
@@ -454,13 +453,13 @@ impl fmt::Display for Undetermined {
     }
 }
 
-/// Retries that were used up.
+/// The details of a call that has exhausted its retries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unavailable {
     /// The kind of backoff that used most of the budget, or `TikvServerBusy` if its own limit of 10 minutes was reached.
     pub reason: BackoffKind,
-    /// How often it was tried.
+    /// The number of attempts.
     pub attempts: u32,
     /// The total backoff time.
     pub waited: Duration,
@@ -521,15 +520,15 @@ impl Unavailable {
     }
 }
 
-/// A caller's deadline that passed.
+/// The details of a call whose deadline has passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadlineExceeded {
-    /// What was being waited for.
+    /// The wait that the deadline ended.
     pub waiting_for: Why,
-    /// How often it had been tried.
+    /// The number of attempts.
     pub attempts: u32,
-    /// The last error before, if there was one.
+    /// The last error before the deadline, if any.
     pub last: Option<Error>,
 }
 
@@ -564,15 +563,15 @@ impl fmt::Display for DeadlineExceeded {
     }
 }
 
-/// A request that failed on its way, and where it went.
+/// A transport error, with the destination of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RequestFailure {
-    /// The region that it was for, if it was for one.
+    /// The region of the request, if any.
     pub region: Option<u64>,
     /// The TiKV store, `None` for PD.
     pub store: Option<u64>,
-    /// What happened.
+    /// The transport error.
     pub error: TransportError,
     /// The kind of server, if its address was learned from PD and has never been reached.
     advertiser: Option<Advertiser>,
@@ -596,27 +595,27 @@ impl fmt::Display for RequestFailure {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
-    /// The address is invalid, or leads to a server that speaks another protocol, or TLS does not fit.
-    /// Retrying does not help. The request was not sent.
+    /// The address is invalid, the server speaks another protocol, or the TLS settings do not
+    /// match. Retrying does not help. The request was not sent.
     #[error("cannot use the address {address}: {message}")]
     Address {
         /// The address.
         address: Arc<str>,
-        /// What is wrong with it.
+        /// A description of the problem.
         message: Arc<str>,
     },
-    /// No connection could be made, or the host's name is not known. The request was not sent.
+    /// No connection could be made, or the host name can't be resolved. The request was not sent.
     #[error("cannot connect to {address}: {message}")]
     Connect {
-        /// Where to.
+        /// The address of the server.
         address: Arc<str>,
-        /// Why not.
+        /// The reason.
         message: Arc<str>,
     },
-    /// No answer came in time.
+    /// No response arrived before the deadline.
     #[error("no response from {address} within the deadline")]
     Deadline {
-        /// From whom.
+        /// The address of the server.
         address: Arc<str>,
         /// Whether the request may have left this process.
         sent: bool,
@@ -624,29 +623,29 @@ pub enum TransportError {
     /// The stream or connection broke.
     #[error("the connection to {address} broke: {message}")]
     Broken {
-        /// To whom.
+        /// The address of the server.
         address: Arc<str>,
-        /// How.
+        /// The reason.
         message: Arc<str>,
         /// Whether the request may have left this process.
         sent: bool,
     },
-    /// The server answered with a gRPC status instead of a message.
+    /// The server returned a gRPC status instead of a message.
     #[error("{address} answered with gRPC status {code}: {message}")]
     Status {
-        /// Who.
+        /// The address of the server.
         address: Arc<str>,
         /// The gRPC code.
         code: u32,
-        /// The status' message.
+        /// The message of the status.
         message: Arc<str>,
     },
-    /// An answer came that can't be read, or is of another kind than asked for.
+    /// The response can't be decoded, or is of the wrong type for the request.
     #[error("cannot decode the response from {address}: {message}")]
     Decode {
-        /// From whom.
+        /// The address of the server.
         address: Arc<str>,
-        /// What is wrong with it.
+        /// A description of the problem.
         message: Arc<str>,
     },
     /// An interceptor of the caller refused the request, which was not sent.
@@ -673,12 +672,10 @@ impl TransportError {
             TransportError::Status { .. } | TransportError::Decode { .. } => true,
         }
     }
-}
 
-impl TransportError {
-    /// Whether the server answered that it has no such method.
+    /// Whether the server does not implement the method.
     pub(crate) fn is_unimplemented(&self) -> bool {
-        const UNIMPLEMENTED: u32 = 12;
+        use crate::base::grpc_code::UNIMPLEMENTED;
         matches!(self, TransportError::Status { code, .. } if *code == UNIMPLEMENTED)
     }
 
@@ -705,9 +702,10 @@ impl TransportError {
 /// The name of the region error for a request that is too large.
 pub(crate) const ENTRY_TOO_LARGE: &str = "raft_entry_too_large";
 
-/// A store's refusal to serve a request for a region.
+/// A region error returned by TiKV.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "RegionError")]
 pub struct RegionRefusal {
     /// The region.
     pub region: u64,
@@ -715,12 +713,12 @@ pub struct RegionRefusal {
     pub store: u64,
     /// The name of TiKV's region error.
     pub error: &'static str,
-    /// TiKV's own words.
+    /// TiKV's error message.
     pub message: Arc<str>,
 }
 
 impl RegionRefusal {
-    /// Store `store` refused a request for region `region` with `error`.
+    /// Creates the region error `error` that `store` returned for `region`.
     pub fn new(region: u64, store: u64, error: &'static str, message: impl Into<Arc<str>>) -> Self {
         RegionRefusal {
             region,

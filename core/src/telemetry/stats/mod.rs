@@ -1,5 +1,5 @@
-//! What calls cost, summed up for a caller who asks: requests, pauses, traffic, and what TiKV says of its
-//! own work. Plain sums; nothing is measured here. Calls that nobody sums up do not come here.
+//! Statistics of calls: requests, backoffs, traffic, and the execution details reported by TiKV.
+//! They are collected only for calls that have a [`Stats`].
 
 mod read_pool;
 mod request_units;
@@ -13,12 +13,11 @@ use tikv_proto::kvrpcpb;
 
 pub use self::read_pool::{ReadPoolStats, Spread};
 pub use self::request_units::RequestUnits;
-use super::metrics::{EndedRequest, Measure, ReadFrom};
 use crate::base::sync::Mutex;
 use crate::base::wait_reason::BackoffKind;
 
-/// Sums up what calls cost: those of every client, snapshot, transaction and request that has it as its
-/// `stats` option. A clone is the same sum. (client-go: `SnapshotRuntimeStats`, `util.ExecDetails`)
+/// Collects the statistics of every client, snapshot, transaction and request that has it as its
+/// `stats` option. Clones share the totals. (client-go: `SnapshotRuntimeStats`, `util.ExecDetails`)
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -33,146 +32,76 @@ use crate::base::wait_reason::BackoffKind;
 /// # }
 /// ```
 ///
-/// Not included: what calls share with others, such as the look-up of a region that several wait for.
+/// Work that several calls share, such as a region lookup, is not included.
 #[derive(Clone, Debug, Default)]
-pub struct Stats(Arc<Mutex<StatsReport>>);
+pub struct Stats(pub(super) Arc<Mutex<StatsReport>>);
 
 impl Stats {
-    /// A sum of nothing yet.
+    /// Creates empty statistics.
     pub fn new() -> Self {
         Stats::default()
     }
 
-    /// The sum so far.
+    /// Returns the totals so far.
     pub fn report(&self) -> StatsReport {
         self.0.lock().clone()
     }
 
-    /// The sum since the last time that this was called.
+    /// Returns the totals, and resets them.
     pub fn take(&self) -> StatsReport {
         std::mem::take(&mut self.0.lock())
     }
-
-    pub(crate) fn add(&self, measure: &Measure<'_>) {
-        self.0.lock().add(measure);
-    }
 }
 
-/// What calls have cost. Its `Display` is one line, without what is zero, with client-go's names.
+/// The statistics of calls. `Display` prints the nonzero values on one line, by client-go's names.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct StatsReport {
-    /// Requests to TiKV and PD by name, retries included, and how long they took, one after the other. A
-    /// request for a timestamp is a `Tso`.
+    /// The count and summed duration of requests to TiKV and PD by name, retries included.
+    /// Timestamp requests are named `Tso`.
     pub commands: BTreeMap<&'static str, Tally>,
-    /// Requests that failed, by what TiKV answered (`not_leader`) or what went wrong on the way
-    /// (`deadline`).
+    /// Failed requests, by region error (`not_leader`) or transport error (`deadline`).
     pub errors: BTreeMap<&'static str, u64>,
-    /// Pauses before something was tried again.
+    /// Backoffs, by kind.
     pub backoffs: BTreeMap<BackoffKind, Tally>,
-    /// Where reads were sent.
+    /// Reads, by kind of replica.
     pub reads: ReadStats,
-    /// Locks of other transactions that were in the way, and how long it took to find out what became of
-    /// these.
+    /// Locks of other transactions, and the time spent checking the status of these transactions.
     pub resolved_locks: Tally,
     /// Commits.
     pub commit: CommitStats,
-    /// What TiKV says of its own work.
+    /// The execution details reported by TiKV.
     pub server: ServerStats,
-    /// Bytes of requests and responses, without what gRPC adds.
+    /// Bytes of requests and responses, without gRPC's overhead.
     pub traffic: Traffic,
-    /// What requests have used of their resource groups.
+    /// The request units consumed.
     pub request_units: RequestUnits,
-    /// The request to TiKV that took longest.
+    /// The slowest request to TiKV.
     pub slowest: Option<SlowestRequest>,
 }
 
-impl StatsReport {
-    fn add(&mut self, measure: &Measure<'_>) {
-        let commit = &mut self.commit;
-        match *measure {
-            Measure::Request(ended) => self.add_request(ended),
-            Measure::Timestamp(time) => self.commands.entry("Tso").or_default().add(1, time),
-            Measure::Backoff { kind, pause } => {
-                self.backoffs.entry(kind).or_default().add(1, pause);
-            }
-            Measure::ResolvedLocks { count, time } => self.resolved_locks.add(count, time),
-            Measure::LocalLatch(time) => commit.local_latch += time,
-            Measure::Prewrite { keys, bytes, time } => {
-                commit.keys += keys;
-                commit.bytes += bytes;
-                commit.prewrite += time;
-            }
-            Measure::CommitTimestamp(time) => commit.get_commit_ts += time,
-            Measure::CommitTimestampLag(time) => commit.commit_ts_lag += time,
-            Measure::CommitPrimary(time) => commit.commit += time,
-            Measure::RequestUnitsWait(time) => self.request_units.waited += time,
-            Measure::RequestUnits { read, write } => {
-                self.request_units.read += read;
-                self.request_units.write += write;
-            }
-            // The caller knows, or the requests for it are counted.
-            Measure::Call { .. }
-            | Measure::RegionLoad { .. }
-            | Measure::Flush { .. }
-            | Measure::WriteThrottle(_)
-            | Measure::Commit { .. } => {}
-        }
-    }
-
-    fn add_request(&mut self, ended: &EndedRequest<'_>) {
-        let (request, time) = (ended.request, ended.time);
-        self.commands
-            .entry(request.command)
-            .or_default()
-            .add(1, time);
-        self.traffic.sent += request.bytes;
-        if let Some(response) = ended.response {
-            self.traffic.received += response.bytes;
-            self.server.add(&response.server);
-        }
-        if let Some(error) = ended.failure() {
-            *self.errors.entry(error).or_default() += 1;
-        }
-        // Of equally slow ones the first counts.
-        if request.store != 0 && self.slowest.is_none_or(|known| time > known.time) {
-            self.slowest = Some(SlowestRequest {
-                command: request.command,
-                region: request.region.unwrap_or_default(),
-                store: request.store,
-                time,
-            });
-        }
-        match ended.read_from {
-            Some(ReadFrom::Leader) => self.reads.leader += 1,
-            Some(ReadFrom::Replica) => self.reads.replica += 1,
-            Some(ReadFrom::Stale) => self.reads.stale += 1,
-            None => {}
-        }
-    }
-}
-
-/// Which request took longest (client-go: `util.ReqDetailInfo`).
+/// The slowest request to TiKV (client-go: `util.ReqDetailInfo`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SlowestRequest {
-    /// Its name.
+    /// The name of the request.
     pub command: &'static str,
-    /// The region that it was for, 0 if for none.
+    /// The region; 0 if the request has none.
     pub region: u64,
     /// The store that it was sent to.
     pub store: u64,
-    /// How long it took.
+    /// The duration.
     pub time: Duration,
 }
 
-/// How often, and how long in all.
+/// A count and a total duration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "CountAndDuration")]
 pub struct Tally {
-    /// How often.
+    /// The count.
     pub count: u64,
-    /// How long in all.
+    /// The total duration.
     pub time: Duration,
 }
 
@@ -183,62 +112,61 @@ impl Tally {
     }
 }
 
-/// Where reads were sent, retries included.
+/// The number of reads by kind of replica, retries included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReadStats {
-    /// To the leader.
+    /// Leader reads.
     pub leader: u64,
-    /// To a replica that asks its leader first.
+    /// Replica reads: the replica gets the read index from its leader first.
     pub replica: u64,
-    /// To any replica whose data is complete up to the timestamp of the read.
+    /// Stale reads: any replica whose data is complete up to the read timestamp serves them.
     pub stale: u64,
 }
 
-/// What commits have cost (client-go: `util.CommitDetails`).
+/// The statistics of commits (client-go: `util.CommitDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CommitStats {
-    /// How long the prewrites took.
+    /// The time spent in prewrites.
     pub prewrite: Duration,
-    /// How long commit timestamps took.
+    /// The time spent fetching commit timestamps.
     pub get_commit_ts: Duration,
-    /// How much of that was waiting for PD's clock to pass a timestamp.
+    /// The part of that time spent waiting for PD's clock to pass a timestamp.
     pub commit_ts_lag: Duration,
-    /// How long it took to commit primary keys, which decides. The others follow in the background.
+    /// The time spent committing primary keys. Secondary keys are committed in the background.
     pub commit: Duration,
-    /// How long commits waited for others of the same client, which only
-    /// [`local_latches`](crate::config::TxnConfig::local_latches) cause.
+    /// The time spent waiting for [`local_latches`](crate::config::TxnConfig::local_latches).
     pub local_latch: Duration,
-    /// How many keys were written or checked.
+    /// The number of keys written or checked.
     pub keys: u64,
-    /// How long these were, with their values.
+    /// The size of these keys and their values, in bytes.
     pub bytes: u64,
 }
 
-/// Bytes on the way.
+/// Network traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Traffic {
-    /// Of requests.
+    /// Bytes of requests.
     pub sent: u64,
-    /// Of responses.
+    /// Bytes of responses.
     pub received: u64,
 }
 
-/// What TiKV says of its own work (client-go: `util.TiKVExecDetails`).
+/// The execution details reported by TiKV (client-go: `util.TiKVExecDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServerStats {
-    /// How long it took.
+    /// Processing and waiting times.
     pub time: ServerTime,
-    /// What was read for it.
+    /// Keys and blocks read.
     pub scan: ScanStats,
-    /// How writes were carried out.
+    /// The duration of each step of writes.
     pub write: WriteStats,
-    /// How reads fared on the threads for them.
+    /// The statistics of TiKV's read pool.
     pub read_pool: ReadPoolStats,
-    /// What it counts as request units of version 2.
+    /// The counters for request units of version 2.
     pub units: UnitCounters,
 }
 
@@ -267,8 +195,8 @@ impl From<&kvrpcpb::ExecDetailsV2> for ServerStats {
     }
 }
 
-/// Defines sums of what TiKV reports: for each the field of TiKV's message, and its name in a report.
-macro_rules! server_figures {
+/// Defines totals of TiKV's details. A row names the field of TiKV's message and the report label.
+macro_rules! server_stats {
     ($(
         $(#[$about:meta])*
         $Name:ident of $Message:ident {
@@ -287,45 +215,45 @@ macro_rules! server_figures {
                 $( self.$field = self.$field.saturating_add(other.$field); )*
             }
 
-            fn figures(&self) -> impl Iterator<Item = (&'static str, Figure)> {
-                [$( ($label, Figure::from(self.$field)) ),*].into_iter()
+            fn entries(&self) -> impl Iterator<Item = (&'static str, ReportValue)> {
+                [$( ($label, ReportValue::from(self.$field)) ),*].into_iter()
             }
         }
 
         impl From<&kvrpcpb::$Message> for $Name {
             fn from(message: &kvrpcpb::$Message) -> Self {
-                $Name { $( $field: $Type::of_wire(message.$wire), )* }
+                $Name { $( $field: $Type::from_wire(message.$wire), )* }
             }
         }
     )*};
 }
 
-server_figures! {
-    /// How long TiKV worked on requests (client-go: `util.TimeDetail`).
+server_stats! {
+    /// The time that requests spent in TiKV (client-go: `util.TimeDetail`).
     ServerTime of TimeDetailV2 {
-        /// Working.
+        /// Processing time.
         process: Duration = process_wall_time_ns, "total_process_time";
-        /// Interrupted, so that others could work.
+        /// Time suspended in favor of other requests.
         suspend: Duration = process_suspend_wall_time_ns, "total_suspend_time";
-        /// Waiting to be worked on, and for a snapshot of the region.
+        /// Time queued, and waiting for a snapshot of the region.
         wait: Duration = wait_wall_time_ns, "total_wait_time";
-        /// Reading.
+        /// Time spent reading keys.
         kv_read: Duration = kv_read_wall_time_ns, "total_kv_read_wall_time";
-        /// In the server's transport, working.
+        /// Processing time in the gRPC layer.
         grpc_process: Duration = kv_grpc_process_time_ns, "tikv_grpc_process_time";
-        /// In the server's transport, waiting.
+        /// Waiting time in the gRPC layer.
         grpc_wait: Duration = kv_grpc_wait_time_ns, "tikv_grpc_wait_time";
         /// From a request's arrival to its response.
         total: Duration = total_rpc_wall_time_ns, "tikv_wall_time";
     }
 
-    /// What TiKV read for requests (client-go: `util.ScanDetail`).
+    /// The keys and blocks that TiKV read (client-go: `util.ScanDetail`).
     ScanStats of ScanDetailV2 {
         /// Versions that belong to the result.
         processed_keys: u64 = processed_versions, "total_process_keys";
-        /// How many bytes these are.
+        /// Their size, in bytes.
         processed_bytes: u64 = processed_versions_size, "total_process_keys_size";
-        /// Versions that were looked at. Far more than belong to the result: garbage is in the way.
+        /// Versions scanned. Far more than `processed_keys` means that old versions slow reads.
         total_keys: u64 = total_versions, "total_keys";
         /// Waiting for a snapshot of the region.
         get_snapshot: Duration = get_snapshot_nanos, "get_snapshot_time";
@@ -337,21 +265,21 @@ server_figures! {
         blocks_cached: u64 = rocksdb_block_cache_hit_count, "block_cache_hit_count";
         /// Blocks read from the disk.
         blocks_read: u64 = rocksdb_block_read_count, "block_read_count";
-        /// How many bytes these are.
+        /// Their size, in bytes.
         block_bytes_read: u64 = rocksdb_block_read_byte, "block_read_byte";
-        /// How long that took.
+        /// The time spent reading them.
         block_read: Duration = rocksdb_block_read_nanos, "block_read_time";
         /// Parts of files in object storage that were found in the store's cache.
         remote_cached: u64 = ia_cache_hit_count, "ia_cache_hit_count";
         /// Parts that had to be fetched from there.
         remote_read: u64 = ia_remote_read_segment_count, "ia_remote_read_count";
-        /// How many bytes these are.
+        /// Their size, in bytes.
         remote_bytes_read: u64 = ia_remote_read_segment_bytes, "ia_remote_read_byte";
-        /// How long that took.
+        /// The time spent reading them.
         remote_read_time: Duration = ia_remote_read_segment_nanos, "ia_remote_read_time";
     }
 
-    /// How long each step of writes took, in their order (client-go: `util.WriteDetail`).
+    /// The duration of each step of writes, in order (client-go: `util.WriteDetail`).
     WriteStats of WriteDetail {
         /// Waiting for other writes of the same keys.
         latch_wait: Duration = latch_wait_nanos, "latch_wait";
@@ -359,113 +287,113 @@ server_figures! {
         lock_wait: Duration = pessimistic_lock_wait_nanos, "lock_wait";
         /// Checking locks and versions.
         process: Duration = process_nanos, "process";
-        /// Held back because the store has too much to write.
+        /// Throttled by the store's flow control.
         throttle: Duration = throttle_nanos, "throttle";
         /// Waiting for the thread that proposes writes to the region's replicas.
         store_batch_wait: Duration = store_batch_wait_nanos, "store_batch_wait";
         /// Until the proposal was sent to the other replicas.
         propose_send_wait: Duration = propose_send_wait_nanos, "propose_send_wait";
-        /// Writing the log of the leader.
+        /// Writing the leader's Raft log.
         persist_log: Duration = persist_log_nanos, "persist_log";
-        /// Of that, waiting to be written together with others.
+        /// Part of `persist_log`: waiting for a group write.
         persist_wait: Duration = raft_db_write_leader_wait_nanos, "persist_log_write_leader_wait";
-        /// Of that, until the disk had it.
+        /// Part of `persist_log`: syncing to disk.
         persist_sync: Duration = raft_db_sync_log_nanos, "persist_log_sync_log";
-        /// Of that, in memory.
+        /// Part of `persist_log`: writing the memtable.
         persist_memtable: Duration = raft_db_write_memtable_nanos, "persist_log_write_memtable";
-        /// Until most replicas had written it.
+        /// Until a majority of the replicas had the log entry.
         commit_log: Duration = commit_log_nanos, "commit_log";
         /// Waiting for the thread that applies writes.
         apply_batch_wait: Duration = apply_batch_wait_nanos, "apply_batch_wait";
-        /// Applying them.
+        /// Applying the log entry.
         apply: Duration = apply_log_nanos, "apply";
-        /// Of that, waiting for a lock of the storage engine.
+        /// Part of `apply`: waiting for the storage engine's mutex.
         apply_mutex: Duration = apply_mutex_lock_nanos, "apply_mutex_lock";
-        /// Of that, waiting to be written together with others.
+        /// Part of `apply`: waiting for a group write.
         apply_wait: Duration = apply_write_leader_wait_nanos, "apply_write_leader_wait";
-        /// Of that, in the engine's log.
+        /// Part of `apply`: writing the engine's write-ahead log.
         apply_wal: Duration = apply_write_wal_nanos, "apply_write_wal";
-        /// Of that, in memory.
+        /// Part of `apply`: writing the memtable.
         apply_memtable: Duration = apply_write_memtable_nanos, "apply_write_memtable";
     }
 
-    /// What TiKV counts to calculate request units of version 2 (client-go: `kvrpcpb.RUV2`).
+    /// TiKV's counters for request units of version 2 (client-go: `kvrpcpb.RUV2`).
     UnitCounters of Ruv2 {
         /// Blocks that were not in the cache.
         cache_misses: u64 = kv_engine_cache_miss, "kv_engine_cache_miss";
-        /// Rows that the steps of coprocessor plans have processed.
+        /// Rows processed by coprocessor executors.
         executor_rows: u64 = executor_inputs, "executor_inputs";
-        /// How often a step of a coprocessor plan was executed.
+        /// Iterations of coprocessor executors.
         executor_iterations: u64 = coprocessor_executor_iterations, "coprocessor_executor_iterations";
         /// Bytes of results of the coprocessor.
         coprocessor_bytes: u64 = coprocessor_response_bytes, "coprocessor_response_bytes";
         /// Bytes that writes have added to the log of their regions.
         written_bytes: u64 = raftstore_store_write_trigger_wb_bytes, "raftstore_store_write_trigger_wb_bytes";
-        /// Keys found by requests for many keys.
+        /// Keys found by batch gets.
         batch_get_keys: u64 = storage_processed_keys_batch_get, "storage_processed_keys_batch_get";
-        /// Keys found by requests for one key.
+        /// Keys found by gets.
         get_keys: u64 = storage_processed_keys_get, "storage_processed_keys_get";
-        /// Requests that read.
+        /// Read requests.
         read_requests: u64 = read_rpc_count, "read_rpc_count";
-        /// Requests that write.
+        /// Write requests.
         write_requests: u64 = write_rpc_count, "write_rpc_count";
     }
 }
 
-trait OfWire<T = u64> {
-    fn of_wire(value: T) -> Self;
+trait FromWire<T = u64> {
+    fn from_wire(value: T) -> Self;
 }
 
-impl OfWire for u64 {
-    fn of_wire(value: u64) -> Self {
+impl FromWire for u64 {
+    fn from_wire(value: u64) -> Self {
         value
     }
 }
 
 /// Times are in nanoseconds.
-impl OfWire for Duration {
-    fn of_wire(value: u64) -> Self {
+impl FromWire for Duration {
+    fn from_wire(value: u64) -> Self {
         Duration::from_nanos(value)
     }
 }
 
 /// A number in the text of a report.
 #[derive(Clone, Copy, PartialEq)]
-enum Figure {
+enum ReportValue {
     Count(u64),
     Time(Duration),
     Units(f64),
 }
 
-impl From<u64> for Figure {
+impl From<u64> for ReportValue {
     fn from(count: u64) -> Self {
-        Figure::Count(count)
+        ReportValue::Count(count)
     }
 }
 
-impl From<f64> for Figure {
+impl From<f64> for ReportValue {
     fn from(units: f64) -> Self {
-        Figure::Units(units)
+        ReportValue::Units(units)
     }
 }
 
-impl From<Duration> for Figure {
+impl From<Duration> for ReportValue {
     fn from(time: Duration) -> Self {
-        Figure::Time(time)
+        ReportValue::Time(time)
     }
 }
 
-impl fmt::Display for Figure {
+impl fmt::Display for ReportValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Figure::Count(count) => write!(f, "{count}"),
-            Figure::Time(time) => write!(f, "{:?}", rounded(*time)),
-            Figure::Units(units) => write!(f, "{units:.2}"),
+            ReportValue::Count(count) => write!(f, "{count}"),
+            ReportValue::Time(time) => write!(f, "{:?}", rounded(*time)),
+            ReportValue::Units(units) => write!(f, "{units:.2}"),
         }
     }
 }
 
-/// Three digits are enough to read. (client-go: `FormatDuration`)
+/// Rounds to about three digits. (client-go: `FormatDuration`)
 fn rounded(time: Duration) -> Duration {
     let nanos = time.as_nanos();
     let unit = match nanos {
@@ -498,8 +426,8 @@ impl fmt::Display for StatsReport {
             "rpc_errors",
             errors.map(|(label, count)| (*label, (*count).into())),
         )?;
-        for (kind, paused) in &self.backoffs {
-            line.group(format_args!("{kind}_backoff"), tally(*paused))?;
+        for (kind, backoff) in &self.backoffs {
+            line.group(format_args!("{kind}_backoff"), tally(*backoff))?;
         }
         let ReadStats {
             leader,
@@ -520,32 +448,32 @@ impl fmt::Display for StatsReport {
             ("write_byte", commit.bytes.into()),
         ];
         line.group("commit", commit)?;
-        line.group("time_detail", self.server.time.figures())?;
-        line.group("scan_detail", self.server.scan.figures())?;
-        line.group("write_detail", self.server.write.figures())?;
-        line.group("read_pool", self.server.read_pool.figures())?;
-        line.group("ru_v2", self.server.units.figures())?;
+        line.group("time_detail", self.server.time.entries())?;
+        line.group("scan_detail", self.server.scan.entries())?;
+        line.group("write_detail", self.server.write.entries())?;
+        line.group("read_pool", self.server.read_pool.entries())?;
+        line.group("ru_v2", self.server.units.entries())?;
         let Traffic { sent, received } = self.traffic;
         let traffic = [("sent", sent.into()), ("received", received.into())];
         line.group("traffic", traffic)?;
-        line.group("request_units", self.request_units.figures())?;
+        line.group("request_units", self.request_units.entries())?;
         let Some(slowest) = &self.slowest else {
             return Ok(());
         };
-        let figures = [
+        let entries = [
             ("region", slowest.region.into()),
             ("store", slowest.store.into()),
             ("total_time", slowest.time.into()),
         ];
-        line.group(format_args!("slowest_{}", slowest.command), figures)
+        line.group(format_args!("slowest_{}", slowest.command), entries)
     }
 }
 
-fn tally(Tally { count, time }: Tally) -> [(&'static str, Figure); 2] {
+fn tally(Tally { count, time }: Tally) -> [(&'static str, ReportValue); 2] {
     [("num", count.into()), ("total_time", time.into())]
 }
 
-/// Groups of figures, `name:{figure:value, ..}`, without those that are zero.
+/// Writes groups of the form `name:{label:value, ..}`, without the values that are zero.
 struct Line<'a, 'f> {
     f: &'a mut fmt::Formatter<'f>,
     is_empty: bool,
@@ -555,26 +483,20 @@ impl Line<'_, '_> {
     fn group(
         &mut self,
         name: impl fmt::Display,
-        figures: impl IntoIterator<Item = (&'static str, Figure)>,
+        entries: impl IntoIterator<Item = (&'static str, ReportValue)>,
     ) -> fmt::Result {
-        let is_zero = |figure: &Figure| {
-            let zeros = [
-                Figure::Count(0),
-                Figure::Time(Duration::ZERO),
-                Figure::Units(0.0),
-            ];
-            zeros.contains(figure)
-        };
-        let is_shown = |(_, figure): &(&str, Figure)| !is_zero(figure);
-        let mut shown = figures.into_iter().filter(is_shown);
-        let Some((label, figure)) = shown.next() else {
+        use ReportValue::{Count, Time, Units};
+        let zeros = [Count(0), Time(Duration::ZERO), Units(0.0)];
+        let is_shown = |(_, value): &(&str, ReportValue)| !zeros.contains(value);
+        let mut shown = entries.into_iter().filter(is_shown);
+        let Some((label, value)) = shown.next() else {
             return Ok(());
         };
         let comma = if self.is_empty { "" } else { ", " };
         self.is_empty = false;
-        write!(self.f, "{comma}{name}:{{{label}:{figure}")?;
-        for (label, figure) in shown {
-            write!(self.f, ", {label}:{figure}")?;
+        write!(self.f, "{comma}{name}:{{{label}:{value}")?;
+        for (label, value) in shown {
+            write!(self.f, ", {label}:{value}")?;
         }
         self.f.write_str("}")
     }
@@ -585,7 +507,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::interceptor::{RequestInfo, ResponseInfo};
+    use crate::telemetry::metrics::{EndedRequest, Measure, RequestInfo, ResponseInfo};
 
     /// Adds a request that has taken so long. PD is store 0.
     fn add_get(stats: &Stats, store: u64, ms: u64, server: ServerStats) {
@@ -693,7 +615,7 @@ mod tests {
         let nanos = |time: Duration| time.as_nanos();
         assert_eq!((nanos(sum.persist_log), nanos(sum.persist_wait)), (6, 8));
         assert_eq!((nanos(sum.apply), nanos(sum.apply_memtable)), (18, 26));
-        assert_eq!(sum.figures().count(), 17);
+        assert_eq!(sum.entries().count(), 17);
     }
 
     #[test]
@@ -701,8 +623,8 @@ mod tests {
         let time = ServerTime::from(&numbered::<kvrpcpb::TimeDetailV2>(7));
         let mut sum = time;
         sum.add(&time);
-        for ((name, once), (_, twice)) in time.figures().zip(sum.figures()) {
-            let (Figure::Time(once), Figure::Time(twice)) = (once, twice) else {
+        for ((name, once), (_, twice)) in time.entries().zip(sum.entries()) {
+            let (ReportValue::Time(once), ReportValue::Time(twice)) = (once, twice) else {
                 panic!("{name} is a time");
             };
             assert_eq!((twice, once.is_zero()), (once * 2, false), "{name}");
@@ -735,7 +657,7 @@ mod tests {
             (5_999_000_000, "6s"),
             (100_000_000_000, "100s"),
         ] {
-            let shown = Figure::Time(Duration::from_nanos(nanos)).to_string();
+            let shown = ReportValue::Time(Duration::from_nanos(nanos)).to_string();
             assert_eq!(shown, expected);
         }
     }

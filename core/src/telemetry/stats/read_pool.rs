@@ -1,22 +1,23 @@
-//! How reads fared on the threads that TiKV has for them.
+//! The statistics of TiKV's read pool.
 
 use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
 
-use super::Figure;
+use super::ReportValue;
 
-/// How often something happened, and the sum, the largest and the smallest of what was measured.
+/// The count, sum, maximum and minimum of a set of samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias("Summary", "Distribution"))]
 pub struct Spread<T> {
-    /// How often. If never, the rest means nothing.
+    /// The number of samples. If it is zero, the other fields have no meaning.
     pub count: u64,
     /// The sum.
     pub total: T,
-    /// The largest.
+    /// The maximum.
     pub max: T,
-    /// The smallest.
+    /// The minimum.
     pub min: T,
 }
 
@@ -51,26 +52,26 @@ impl<T: Copy + Default + Ord> Spread<T> {
     }
 }
 
-/// How reads fared on the threads that TiKV has for them: a task for each request, which is interrupted when
-/// it takes long, so that others can run (client-go: `util.PoolTaskDetails`).
+/// The statistics of TiKV's read pool. Each request is a task, which yields to others when it runs
+/// for long (client-go: `util.PoolTaskDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReadPoolStats {
-    /// How often each task ran until it ended or was interrupted.
+    /// Polls per task. A poll lasts until the task ends or yields.
     pub polls: Spread<u64>,
-    /// How often each task was given to a thread.
+    /// Dispatches to a thread per task.
     pub dispatches: Spread<u64>,
-    /// From the start of a task to its end.
+    /// Wall time from the start of a task to its end.
     pub time: Spread<Duration>,
-    /// Waiting for a thread.
+    /// Time waiting for a thread.
     pub queue_wait: Spread<Duration>,
-    /// Waiting for something else, such as a snapshot of the region.
+    /// Time waiting to be woken, for example by a snapshot of the region.
     pub wake_wait: Spread<Duration>,
-    /// How many parts of other tasks ran before one got its turn, where TiKV shares its threads fairly.
+    /// Time slices of other tasks that ran before a dispatch, if TiKV's fair queue is enabled.
     pub turns_waited: Spread<u64>,
-    /// Of each run, on the processor.
+    /// CPU time per poll.
     pub cpu: Spread<Duration>,
-    /// Of each run, by the clock.
+    /// Wall time per poll.
     pub wall: Spread<Duration>,
 }
 
@@ -89,7 +90,7 @@ impl ReadPoolStats {
         self.wall.add(&other.wall, Duration::saturating_add);
     }
 
-    pub(super) fn figures(&self) -> impl Iterator<Item = (&'static str, Figure)> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&'static str, ReportValue)> {
         [
             ("tasks", self.polls.count.into()),
             ("poll_count", self.polls.total.into()),
@@ -132,7 +133,7 @@ impl From<&kvrpcpb::PoolTaskDetails> for ReadPoolStats {
                 task.max_queue_wait_nanos,
                 task.min_queue_wait_nanos,
             ),
-            // The first time, a task waits for nothing but a thread.
+            // The first dispatch has no wake wait.
             wake_wait: time(
                 dispatches.saturating_sub(1).max(1),
                 task.total_wake_wait_nanos,

@@ -1,12 +1,12 @@
-//! What requests cost in request units.
+//! The request units that requests consume.
 
 use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
 
-use super::{Figure, OfWire};
+use super::{FromWire, ReportValue};
 
-/// What requests have used of their resource groups, retries included (client-go: `util.RUDetails`).
+/// The request units that requests have consumed, retries included (client-go: `util.RUDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct RequestUnits {
@@ -14,12 +14,12 @@ pub struct RequestUnits {
     pub read: f64,
     /// Request units for writing.
     pub write: f64,
-    /// How long requests waited until their group had units.
+    /// The time that requests waited for their resource group to have units.
     pub waited: Duration,
 }
 
 impl RequestUnits {
-    pub(super) fn figures(&self) -> impl Iterator<Item = (&'static str, Figure)> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&'static str, ReportValue)> {
         [
             ("rru", self.read.into()),
             ("wru", self.write.into()),
@@ -29,9 +29,9 @@ impl RequestUnits {
     }
 }
 
-/// The rows of all kinds of steps.
-impl OfWire<Option<kvrpcpb::ExecutorInputs>> for u64 {
-    fn of_wire(rows: Option<kvrpcpb::ExecutorInputs>) -> Self {
+/// Sums the rows of all kinds of executors.
+impl FromWire<Option<kvrpcpb::ExecutorInputs>> for u64 {
+    fn from_wire(rows: Option<kvrpcpb::ExecutorInputs>) -> Self {
         let rows = rows.unwrap_or_default();
         let kinds = [
             rows.tikv_coprocessor_executor_work_total_batch_index_scan,

@@ -1,5 +1,5 @@
-//! The BatchCommands stream to a store: [`frame`] knows its bytes, [`mux`] decides which request goes
-//! into which frame of which connection. For drivers, which own the streams.
+//! The BatchCommands stream to a store, for drivers. [`frame`] encodes and decodes its frames, and
+//! [`mux`] assigns requests to frames and connections.
 
 pub mod frame;
 pub mod mux;

@@ -8,7 +8,7 @@ use tikv_proto::kvrpcpb;
 use super::rows::{EncodedRows, take_plain_rows};
 use super::{Command, Response};
 
-/// How much of a response is decoded.
+/// The parts of a response to decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Decoding {
     /// Whether to decode `exec_details_v2`. TiKV always sends it, and decoding it takes longer than decoding a value.

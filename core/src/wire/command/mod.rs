@@ -1,9 +1,8 @@
-//! The catalogue: every request of the protocol, with its method, its place in the BatchCommands
-//! stream and its response. One table; everything else is derived from it.
+//! The table of all requests, each with its gRPC method, its field in the BatchCommands stream and
+//! its response. Everything else is derived from it.
 //!
-//! A [`Command`] is the body of a request without its context. The context names region, epoch
-//! and peer and differs from attempt to attempt, so it is kept beside the body and put in front
-//! of it when the request is encoded: a body is built once and shared by all attempts.
+//! A [`Command`] is the body of a request without its context (region, epoch and peer). The body is
+//! built once and shared by all attempts; each attempt's context is encoded in front of it.
 //! (client-go: `tikvrpc.CmdType` and `tikvrpc.Request`)
 
 mod decoding;
@@ -28,16 +27,15 @@ pub(crate) use self::rows::EncodedRows;
 use super::context::RequestContext;
 use crate::base::time::Timestamp;
 
-/// Asks whether a server lives (the gRPC health checking protocol, of which an empty name means
-/// the server as a whole).
+/// A request of the gRPC health checking protocol.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct HealthCheckRequest {
-    /// The service asked about.
+    /// The service to check; empty for the whole server.
     #[prost(string, tag = "1")]
     pub service: String,
 }
 
-/// Says whether a server lives.
+/// A response of the gRPC health checking protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct HealthCheckResponse {
     /// A [`ServingStatus`].
@@ -45,32 +43,32 @@ pub struct HealthCheckResponse {
     pub status: i32,
 }
 
-/// How a server is.
+/// The serving status of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum ServingStatus {
-    /// It does not know itself.
+    /// The status is unknown.
     Unknown = 0,
-    /// It serves.
+    /// The server is serving.
     Serving = 1,
-    /// It does not.
+    /// The server is not serving.
     NotServing = 2,
-    /// It knows no such service.
+    /// The server has no such service.
     ServiceUnknown = 3,
 }
 
-/// A request that a store takes, tied to its response: a message, or any [`Command`].
+/// A request to a store, with its response type: a message, or any [`Command`].
 pub trait TikvRequest: Clone + Into<Command> + Send + Sync + 'static {
-    /// What the server answers with.
+    /// The response type.
     type Response: Send + 'static;
     /// The name in errors, logs and labels.
     const LABEL: &'static str;
 
-    /// The response, if `reply` is one to this request.
+    /// Returns the response, if `reply` is of this request's type.
     fn response(reply: Response) -> Option<Self::Response>;
 }
 
-/// A response that may carry a region error instead of an answer.
+/// A response that may carry a region error instead of a result.
 pub trait RegionResponse {
     /// Takes the region error out.
     fn take_region_error(&mut self) -> Option<errorpb::Error>;
@@ -78,11 +76,11 @@ pub trait RegionResponse {
     /// The region error, if there is one.
     fn region_error(&self) -> Option<&errorpb::Error>;
 
-    /// The region error, to be changed.
+    /// A mutable reference to the region error, if there is one.
     fn region_error_mut(&mut self) -> Option<&mut errorpb::Error>;
 }
 
-/// A response that a server can make of a region error.
+/// A response that can be built from a region error. For servers.
 pub trait FromRegionError {
     /// An otherwise empty response with this region error.
     fn from_region_error(error: errorpb::Error) -> Self;
@@ -135,7 +133,7 @@ macro_rules! catalogue {
             $( $other_variant($other_request), )*
         }
 
-        /// The answer to one request.
+        /// The response to one request.
         #[derive(Clone, Debug, PartialEq)]
         #[non_exhaustive]
         #[allow(clippy::large_enum_variant, missing_docs)]
@@ -170,8 +168,8 @@ macro_rules! catalogue {
                 }
             }
 
-            /// The field of the BatchCommands messages that carries this request and its answer;
-            /// `None` if it can only go alone.
+            /// The field of the BatchCommands messages that carries this request and its response;
+            /// `None` if it needs a unary call.
             pub const fn batch_arm(&self) -> Option<u32> {
                 match self {
                     $( Command::$variant(_) => $arm, )*
@@ -229,7 +227,7 @@ macro_rules! catalogue {
                 }
             }
 
-            /// Reads the answer to this request.
+            /// Decodes the response to this request.
             pub fn decode_response(&self, bytes: Bytes) -> Result<Response, prost::DecodeError> {
                 Ok(match self {
                     $( Command::$variant(_) => Response::$variant(Message::decode(bytes)?), )*
@@ -263,7 +261,7 @@ macro_rules! catalogue {
         }
 
         impl Response {
-            /// The name of the request this answers.
+            /// The name of the request that this responds to.
             pub const fn label(&self) -> &'static str {
                 match self {
                     $( Response::$variant(_) => stringify!($variant), )*
@@ -274,7 +272,7 @@ macro_rules! catalogue {
                 }
             }
 
-            /// Encodes the answer. For servers.
+            /// Encodes the response. For servers.
             pub fn encode(&self) -> Bytes {
                 match self {
                     $( Response::$variant(response) => response.encode_to_vec().into(), )*
@@ -284,7 +282,7 @@ macro_rules! catalogue {
                 }
             }
 
-            /// How long the encoding is.
+            /// The encoded length.
             pub(crate) fn encoded_len(&self) -> usize {
                 match self {
                     $( Response::$variant(response) => response.encoded_len(), )*
@@ -294,13 +292,11 @@ macro_rules! catalogue {
                 }
             }
 
-            /// The field of the BatchCommands messages that carries this answer.
+            /// The field of the BatchCommands messages that carries this response.
             pub const fn batch_arm(&self) -> Option<u32> {
                 match self {
                     $( Response::$variant(_) => $arm, )*
-                    $( Response::$pd_variant(_) => None, )*
-                    $( Response::$other_variant(_) => None, )*
-                    Response::ScanPage(_) | Response::RawScanPage(_) => None,
+                    _ => None,
                 }
             }
         }
@@ -309,27 +305,21 @@ macro_rules! catalogue {
             fn take_region_error(&mut self) -> Option<errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.take_region_error(), )*
-                    $( Response::$pd_variant(_) => None, )*
-                    $( Response::$other_variant(_) => None, )*
-                    Response::ScanPage(_) | Response::RawScanPage(_) => None,
+                    _ => None,
                 }
             }
 
             fn region_error(&self) -> Option<&errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.region_error(), )*
-                    $( Response::$pd_variant(_) => None, )*
-                    $( Response::$other_variant(_) => None, )*
-                    Response::ScanPage(_) | Response::RawScanPage(_) => None,
+                    _ => None,
                 }
             }
 
             fn region_error_mut(&mut self) -> Option<&mut errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.region_error_mut(), )*
-                    $( Response::$pd_variant(_) => None, )*
-                    $( Response::$other_variant(_) => None, )*
-                    Response::ScanPage(_) | Response::RawScanPage(_) => None,
+                    _ => None,
                 }
             }
         }
@@ -461,7 +451,7 @@ catalogue! {
         DeleteMetadata [header]: "/meta_storagepb.MetaStorage/Delete", meta_storagepb::DeleteRequest, meta_storagepb::DeleteResponse;
         ListResourceGroups: "/resource_manager.ResourceManager/ListResourceGroups", resource_manager::ListResourceGroupsRequest, resource_manager::ListResourceGroupsResponse;
         DeleteResourceGroup: "/resource_manager.ResourceManager/DeleteResourceGroup", resource_manager::DeleteResourceGroupRequest, resource_manager::DeleteResourceGroupResponse;
-        // A stream of requests and responses, of which there is one each: a stream is a rare thing here.
+        // A bidirectional stream, used for one request and one response.
         AcquireTokenBuckets: "/resource_manager.ResourceManager/AcquireTokenBuckets", resource_manager::TokenBucketsRequest, resource_manager::TokenBucketsResponse;
         GetResourceGroup: "/resource_manager.ResourceManager/GetResourceGroup", resource_manager::GetResourceGroupRequest, resource_manager::GetResourceGroupResponse;
     }
@@ -476,7 +466,7 @@ catalogue! {
         Compact: "/tikvpb.Tikv/Compact", kvrpcpb::CompactRequest, kvrpcpb::CompactResponse;
         GetTiFlashSystemTable: "/tikvpb.Tikv/GetTiFlashSystemTable", kvrpcpb::TiFlashSystemTableRequest, kvrpcpb::TiFlashSystemTableResponse;
         GetRegionProperties: "/debugpb.Debug/GetRegionProperties", debugpb::GetRegionPropertiesRequest, debugpb::GetRegionPropertiesResponse;
-        // Answered by streams. The first one is of use only where a plan runs longer than a request may.
+        // Streamed responses. The first is useful only for plans that outlast a request timeout.
         CoprocessorStream [context]: "/tikvpb.Tikv/CoprocessorStream", coprocessor::Request, coprocessor::Response;
         BatchCoprocessor [context]: "/tikvpb.Tikv/BatchCoprocessor", coprocessor::BatchRequest, coprocessor::BatchResponse;
         EstablishMppConnection: "/tikvpb.Tikv/EstablishMPPConnection", mpp::EstablishMppConnectionRequest, mpp::MppDataPacket;
@@ -509,7 +499,7 @@ impl TikvRequest for Command {
 }
 
 impl Command {
-    /// Whether a stream of responses answers the request, not one.
+    /// Whether the request has a stream of responses.
     pub const fn is_streamed(&self) -> bool {
         matches!(
             self,
@@ -525,9 +515,9 @@ impl Command {
         matches!(self, Command::QueryRegion(_))
     }
 
-    /// Whether the request waits for a lock, or keeps or removes locks for which others wait. With a limit of
-    /// requests in flight, those that wait would hold back those they wait for, and two could never be found to be
-    /// a deadlock.
+    /// Whether the request is exempt from limits of requests in flight: it waits for a lock, or
+    /// extends or removes locks that others wait for. Under a limit, waiters would block lock
+    /// holders, and deadlocks would go undetected.
     pub(crate) const fn ignores_limit(&self) -> bool {
         matches!(
             self,
@@ -559,7 +549,7 @@ impl Command {
         known.max().map(|ts| Timestamp::from_u64(*ts))
     }
 
-    /// Whether the request can change nothing.
+    /// Whether the request is read-only.
     pub(crate) const fn is_read(&self) -> bool {
         matches!(
             self,
@@ -652,7 +642,7 @@ const CONTEXT_FIELD: u32 = 1;
 pub(crate) struct RequestEncoder<'a> {
     context: Option<(&'a RequestContext, usize)>,
     command: &'a Command,
-    /// How many bytes [`encode`](Self::encode) writes.
+    /// The number of bytes that [`encode`](Self::encode) writes.
     pub(crate) len: usize,
 }
 

@@ -1,5 +1,4 @@
-//! What requests to PD have in common: a header, which is not the caller's to fill in, and an error in the
-//! header of the response. Also the messages of the one request to the etcd inside PD.
+//! The headers of PD's requests and responses, and the messages for reading PD's embedded etcd.
 
 use bytes::Bytes;
 use prost::Message;
@@ -7,14 +6,14 @@ use tikv_proto::{meta_storagepb, pdpb};
 
 use super::{Command, Response};
 
-/// A request that PD's leader takes, tied to its response. For [`Pd::send`](crate::Pd::send).
+/// A request to PD's leader, with its response type. For [`Pd::send`](crate::Pd::send).
 pub trait PdRequest: Clone + Into<Command> + Send + Sync + 'static {
-    /// What PD answers with.
+    /// The response type.
     type Response: Send + 'static;
     /// The name in errors, logs and labels.
     const LABEL: &'static str;
 
-    /// The response, if `reply` is one to this request.
+    /// Returns the response, if `reply` is of this request's type.
     fn response(reply: Response) -> Option<Self::Response>;
 }
 
@@ -27,7 +26,7 @@ impl PdRequest for Command {
     }
 }
 
-/// A linearizable read from the etcd inside PD. Every member answers it, also one that does not lead.
+/// A linearizable read from the etcd inside PD. Followers serve it too.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct EtcdRangeRequest {
     /// The first key.
@@ -100,7 +99,7 @@ impl ResponseHeader for meta_storagepb::ResponseHeader {
     }
 }
 
-/// The error of a response, unless it says that all is well.
+/// The error in a response header, unless its type is `Ok`.
 pub(super) fn header_error(header: &Option<impl ResponseHeader>) -> Option<pdpb::Error> {
     let error = header.as_ref()?.error();
     error.filter(|error| error.r#type != pdpb::ErrorType::Ok as i32)

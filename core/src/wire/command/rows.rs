@@ -41,7 +41,7 @@ pub struct EncodedRows {
     rows: VecDeque<RowPosition>,
 }
 
-/// Where a row is in its message.
+/// The position of a row in its message.
 #[derive(Clone, Debug, PartialEq)]
 struct RowPosition {
     key: Range<u32>,
@@ -141,8 +141,8 @@ fn expected_rows(bytes: &[u8], first_row_len: usize) -> usize {
     (bytes.len() / first_row_len).min(4096)
 }
 
-/// Where the key and the value of the row at `at` are, if it is plain: it has only a key and an optional value.
-/// The row ends with its value.
+/// The positions of the key and the value of the row at `at`, if it is plain: it has only a key and
+/// an optional value. The row ends with its value.
 #[inline(always)]
 fn plain_row(bytes: &[u8], at: usize) -> Option<(Range<usize>, Range<usize>)> {
     let row = field(bytes, at, ROW)?;
@@ -151,7 +151,7 @@ fn plain_row(bytes: &[u8], at: usize) -> Option<(Range<usize>, Range<usize>)> {
     (value.end == row.end).then_some((key, value))
 }
 
-/// Where the content of the field at `at` is, if it has this tag and is complete.
+/// The position of the content of the field at `at`, if it has this tag and is complete.
 #[inline(always)]
 fn field(bytes: &[u8], at: usize, tag: u8) -> Option<Range<usize>> {
     let (len, rest) = match bytes.get(at..)? {

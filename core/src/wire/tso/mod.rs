@@ -1,21 +1,20 @@
-//! Collects requests for timestamps into batches for PD's oracle and shares out what it grants.
-//! Called by the driver's task that owns the TSO stream and by those that wait for a timestamp,
-//! behind one short lock. (client-go: `tsoDispatcher` and `tsoStream` of PD's Go client)
+//! Batches requests for timestamps from PD, and distributes the granted timestamps. The task that
+//! owns the TSO stream and the waiting tasks call it behind one short lock. (client-go:
+//! `tsoDispatcher` and `tsoStream` of PD's Go client)
 //!
-//! Deliberately absent: the stream, the clock, PD's messages, finding PD's leader, and a timer per
-//! request: the waiter watches its own deadline and [cancels](TsoBatcher::cancel).
+//! It has no stream, clock, message types, leader discovery or timers. Each waiter watches its own
+//! deadline and [cancels](TsoBatcher::cancel) its request.
 //!
-//! # Pull, not push
+//! # The writer pulls batches
 //!
-//! The stream's writer asks for a batch ([`TsoBatcher::poll_batch`]) whenever it can write. While
-//! as many batches are outstanding as may be, requests pile up and go out as one.
+//! The stream's writer calls [`TsoBatcher::poll_batch`] whenever it can write. While the maximum
+//! number of batches is outstanding, requests queue and then form one batch.
 //!
-//! # What is checked
+//! # Checks
 //!
-//! A timestamp handed out twice, or smaller than one that was seen before, breaks snapshot
-//! isolation silently. So a batch remembers the largest timestamp known when it began; an oracle
-//! that answers with one that is not larger is never listened to again ([`TsoError::NotMonotonic`]).
-//! An answer that fits no batch only ends the stream.
+//! A repeated or decreasing timestamp silently breaks snapshot isolation. So a batch records the
+//! largest timestamp known when it was sent. If the response is not above it, the batcher fails
+//! permanently ([`TsoError::NotMonotonic`]). A response that matches no batch only ends the stream.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,30 +23,30 @@ use std::time::Duration;
 use crate::base::error::TransportError;
 use crate::base::time::{Instant, LOGICAL_BITS, Timestamp};
 
-/// The requests for timestamps of one member of PD. `T` is what the driver wakes the waiting task
-/// with; it is handed back with the timestamp.
+/// Batches the timestamp requests for one member of PD. `T` is the driver's handle for waking the
+/// waiting task; it is returned with the timestamp.
 #[derive(Debug)]
 pub struct TsoBatcher<T> {
     address: Arc<str>,
     config: TsoConfig,
     waiting: VecDeque<TsoWaiter<T>>,
     outstanding: VecDeque<SentBatch<T>>,
-    /// Memory of a batch that is over, for the next one.
+    /// The buffer of a completed batch, for reuse.
     spare: VecDeque<TsoWaiter<T>>,
     next_ticket: u64,
     largest: Timestamp,
     end: Option<TransportError>,
 }
 
-/// The bounds of a [`TsoBatcher`].
+/// The limits of a [`TsoBatcher`].
 #[derive(Clone, Debug)]
 pub struct TsoConfig {
     /// Requests in one batch, at least 1. Default 20000.
     pub batch_max: u32,
-    /// Batches sent and not answered, at least 1. Default 1, so that batches grow with load
-    /// (client-go: `tso-client-rpc-concurrency`; PD's client goes up to 64).
+    /// Batches in flight, at least 1. Default 1, so that batches grow with load (client-go:
+    /// `tso-client-rpc-concurrency`; PD's client goes up to 64).
     pub outstanding_max: usize,
-    /// How long a batch may stay unanswered before its stream is given up. Default 3 s.
+    /// The timeout of a batch, after which its stream is dropped. Default 3 s.
     pub batch_timeout: Duration,
 }
 
@@ -61,7 +60,7 @@ impl Default for TsoConfig {
     }
 }
 
-/// Names a request, to cancel it. Names nothing once the request has come to its end.
+/// Identifies a request for cancellation. It has no effect after the request completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TsoTicket(u64);
 
@@ -77,58 +76,58 @@ impl From<u64> for TsoTicket {
     }
 }
 
-/// A request that was not taken, and why: the batcher is closed, or the oracle can't be trusted.
+/// A rejected request and the error: the batcher is closed, or PD's timestamps went backwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TsoRejected<T>(pub T, pub TransportError);
 
 /// A batch to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TsoBatch {
-    /// How many timestamps to ask for.
+    /// The number of timestamps to request.
     pub count: u32,
 }
 
-/// A request that has come to its end.
+/// A completed request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TsoDone<T> {
-    /// What was pushed.
+    /// The value that was pushed.
     pub completion: T,
-    /// The timestamp, or why there is none.
+    /// The timestamp, or the transport error.
     pub result: Result<Timestamp, TransportError>,
 }
 
-/// What an oracle granted: the last of `count` timestamps.
+/// A response of the timestamp oracle: the last of `count` timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TsoGrant {
     /// Milliseconds since the Unix epoch.
     pub physical: i64,
     /// The counter of the last timestamp.
     pub logical: i64,
-    /// How many timestamps.
+    /// The number of timestamps.
     pub count: u32,
-    /// How many low bits of the counter are not counted with. 0 from every PD of today.
+    /// The number of low bits of the counter that are a fixed suffix. Current PD versions send 0.
     pub suffix_bits: u32,
 }
 
-/// An answer that no correct oracle gives. The stream that brought it is over.
+/// An invalid response of the timestamp oracle. It ends the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TsoError {
-    /// Nothing had been asked.
+    /// No batch was outstanding.
     #[error("PD returned {count} timestamps without a request")]
     Unasked {
-        /// How many.
+        /// The number of timestamps granted.
         count: u32,
     },
-    /// More or fewer than asked for.
+    /// The number of timestamps differs from the request.
     #[error("PD granted {granted} timestamps where {asked} were asked for")]
     Count {
-        /// How many were asked for.
+        /// The number requested.
         asked: u32,
-        /// How many were granted.
+        /// The number granted.
         granted: u32,
     },
-    /// No timestamps.
+    /// The values are not valid timestamps.
     #[error("PD granted impossible timestamps, up to {physical} ms and {logical}")]
     Impossible {
         /// The milliseconds.
@@ -136,12 +135,12 @@ pub enum TsoError {
         /// The counter.
         logical: i64,
     },
-    /// The oracle went back. Never to be trusted again.
+    /// The timestamps went backwards. The batcher accepts no more requests.
     #[error("PD granted timestamp {first} though {largest} had been given out before")]
     NotMonotonic {
         /// The first timestamp granted.
         first: Timestamp,
-        /// The largest one known when it was asked for.
+        /// The largest timestamp known when the batch was sent.
         largest: Timestamp,
     },
 }
@@ -165,7 +164,7 @@ impl<T> TsoBatcher<T> {
     ///
     /// # Errors
     ///
-    /// Gives `completion` back; see [`TsoRejected`].
+    /// Returns `completion`; see [`TsoRejected`].
     pub fn push(&mut self, deadline: Instant, completion: T) -> Result<TsoTicket, TsoRejected<T>> {
         if let Some(error) = &self.end {
             return Err(TsoRejected(completion, error.clone()));
@@ -180,8 +179,8 @@ impl<T> TsoBatcher<T> {
         Ok(TsoTicket(ticket))
     }
 
-    /// Takes a request back. `None` if it has come to its end. A timestamp that was already asked
-    /// for is dropped when it comes; that is always safe.
+    /// Cancels a request. Returns `None` if it has completed. A timestamp that was already
+    /// requested is discarded when it arrives, which is always safe.
     pub fn cancel(&mut self, ticket: TsoTicket) -> Option<T> {
         if let Some(index) = position(&self.waiting, ticket) {
             return self.waiting.remove(index)?.completion;
@@ -194,17 +193,15 @@ impl<T> TsoBatcher<T> {
         batch.waiters.get_mut(index)?.completion.take()
     }
 
-    /// Whether [`TsoBatcher::poll_batch`] has something to say: what to wake the stream's writer
-    /// for.
+    /// Whether to wake the stream's writer, because [`TsoBatcher::poll_batch`] has work.
     pub fn is_ready(&self) -> bool {
         !self.waiting.is_empty() && self.outstanding.len() < self.config.outstanding_max.max(1)
     }
 
-    /// The next batch to write, in the order pushed. `None` if nobody waits or as many batches are
-    /// outstanding as may be.
+    /// Returns the next batch to write, in the order pushed. `None` if no request is queued, or the
+    /// maximum number of batches is outstanding.
     ///
-    /// From here on the batch is outstanding. Requests whose deadline has passed are left out; they
-    /// end up in `done`.
+    /// The batch counts as outstanding. Requests whose deadline has passed go to `done` instead.
     pub fn poll_batch(&mut self, now: Instant, done: &mut Vec<TsoDone<T>>) -> Option<TsoBatch> {
         if !self.is_ready() {
             return None;
@@ -224,13 +221,13 @@ impl<T> TsoBatcher<T> {
         Some(TsoBatch { count })
     }
 
-    /// Shares out what the oracle granted to the oldest outstanding batch.
+    /// Distributes the granted timestamps to the oldest outstanding batch.
     ///
     /// # Errors
     ///
-    /// The answer is wrong. Every outstanding request has failed, and the driver drops the stream. If
-    /// the oracle [went back](TsoError::NotMonotonic), the waiting ones have failed too and the
-    /// batcher takes no more.
+    /// The response is invalid. All outstanding requests have failed, and the driver must drop the
+    /// stream. If timestamps [went backwards](TsoError::NotMonotonic), queued requests have failed
+    /// too, and the batcher accepts no more.
     pub fn on_reply(
         &mut self,
         grant: TsoGrant,
@@ -243,7 +240,7 @@ impl<T> TsoBatcher<T> {
         ) {
             Ok(first) => first,
             Err(error) => {
-                self.on_wrong_answer(error, done);
+                self.on_invalid_response(error, done);
                 return Err(error);
             }
         };
@@ -268,14 +265,14 @@ impl<T> TsoBatcher<T> {
         Ok(())
     }
 
-    /// The stream is over. Fails what was sent on it; what waits goes out on the next one.
+    /// Fails the requests that were sent on a broken stream. Queued ones use the next stream.
     pub fn on_broken(&mut self, error: &TransportError, done: &mut Vec<TsoDone<T>>) {
         for batch in self.outstanding.drain(..) {
             fail(batch.waiters, error, done);
         }
     }
 
-    /// No stream could be opened. Fails what waits for one.
+    /// Fails the queued requests, because no stream could be opened.
     pub fn on_connect_failed(&mut self, message: &Arc<str>, done: &mut Vec<TsoDone<T>>) {
         let error = TransportError::Connect {
             address: self.address.clone(),
@@ -284,24 +281,24 @@ impl<T> TsoBatcher<T> {
         fail(self.waiting.drain(..), &error, done);
     }
 
-    /// When the oldest batch has been unanswered for too long. The driver then drops the stream
-    /// and says so with [`TsoBatcher::on_broken`].
+    /// The time at which the oldest batch times out. The driver then drops the stream and calls
+    /// [`TsoBatcher::on_broken`].
     pub fn next_deadline(&self) -> Option<Instant> {
         let oldest = self.outstanding.front()?;
         Some(oldest.began + self.config.batch_timeout)
     }
 
-    /// How many requests wait to be sent.
+    /// The number of queued requests.
     pub fn queued(&self) -> usize {
         self.waiting.len()
     }
 
-    /// How many batches were sent and not answered.
+    /// The number of batches in flight.
     pub fn outstanding(&self) -> usize {
         self.outstanding.len()
     }
 
-    /// Ends everything, in whatever stage. Nothing completes afterwards.
+    /// Fails all requests, queued or in flight. Nothing completes afterwards.
     pub fn close(&mut self, done: &mut Vec<TsoDone<T>>) {
         let unsent = TransportError::Closed { sent: false };
         self.on_broken(&TransportError::Closed { sent: true }, done);
@@ -329,7 +326,7 @@ impl<T> TsoBatcher<T> {
         waiters
     }
 
-    fn on_wrong_answer(&mut self, error: TsoError, done: &mut Vec<TsoDone<T>>) {
+    fn on_invalid_response(&mut self, error: TsoError, done: &mut Vec<TsoDone<T>>) {
         let failure = TransportError::Decode {
             address: self.address.clone(),
             message: error.to_string().into(),
@@ -342,12 +339,12 @@ impl<T> TsoBatcher<T> {
     }
 }
 
-/// One timestamp wanted.
+/// A request for one timestamp.
 #[derive(Debug)]
 struct TsoWaiter<T> {
     ticket: u64,
     deadline: Instant,
-    /// `None` once it was cancelled with its batch under way.
+    /// `None` once it was cancelled with its batch in flight.
     completion: Option<T>,
 }
 
@@ -361,7 +358,7 @@ struct SentBatch<T> {
 }
 
 impl<T> SentBatch<T> {
-    /// The first of the granted timestamps, if they answer this batch.
+    /// The first of the granted timestamps, if they are valid for this batch.
     fn check(&self, grant: &TsoGrant) -> Result<Timestamp, TsoError> {
         if grant.count != self.count {
             return Err(TsoError::Count {
@@ -384,7 +381,7 @@ impl<T> SentBatch<T> {
     }
 }
 
-/// The first of the granted timestamps; `None` if any of them is none.
+/// The first of the granted timestamps; `None` if any of them is invalid.
 fn first_of(grant: &TsoGrant) -> Option<Timestamp> {
     let physical = u64::try_from(grant.physical).ok()?;
     let last = u64::try_from(grant.logical).ok()?;
@@ -401,7 +398,7 @@ fn first_of(grant: &TsoGrant) -> Option<Timestamp> {
     Some(Timestamp::new(physical, last.checked_sub(before)?))
 }
 
-/// Where a request stands among others, which are in the order of their tickets.
+/// The index of a request in a queue that is sorted by ticket.
 fn position<T>(waiters: &VecDeque<TsoWaiter<T>>, ticket: TsoTicket) -> Option<usize> {
     waiters
         .binary_search_by_key(&ticket.0, |waiter| waiter.ticket)

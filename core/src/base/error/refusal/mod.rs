@@ -1,4 +1,4 @@
-//! Explains TiKV's refusals: what is wrong, and the next step. Every call that reports one comes here.
+//! Translates TiKV's error texts into errors that name the problem and the next step.
 //!
 //! TiKV has no codes for them, only texts in two forms. Key errors have the debug output of nested error types, such
 //! as `Error(Txn(Error(InvalidReqRange { .. })))`; raw commands and range deletions have a sentence. Both may contain
@@ -20,7 +20,7 @@ pub(crate) enum Refusal {
     /// With API v2, a key or a range lacks the prefix that the request needs.
     KeyMode,
     TtlNotEnabled,
-    /// A raw batch has not as many TTLs as pairs.
+    /// A raw batch has different numbers of TTLs and pairs.
     TtlCount,
     UnknownColumnFamily,
     ColumnFamilyInKeyspace,
@@ -92,12 +92,12 @@ const SENTENCES: &[(&str, &str)] = &[
 const API_VERSION: &str = "ApiVersionNotMatched";
 
 impl Refusal {
-    /// Recognizes a text of TiKV's.
+    /// Classifies an error text from TiKV.
     pub(crate) fn of(text: &str) -> Self {
         recognize(text).map_or(Refusal::Unknown, |(_, refusal)| refusal)
     }
 
-    /// What is wrong, and the next step.
+    /// The problem, and the next step.
     fn explanation(self) -> Option<(&'static str, &'static str)> {
         Some(match self {
             Refusal::KeyspaceMissing => (

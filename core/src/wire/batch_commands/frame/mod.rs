@@ -1,10 +1,8 @@
-//! The bytes of the BatchCommands stream: frames put together from parts, and taken apart into
-//! slices. Called by the task that sends a request (its part), by the task that owns a stream (frames)
-//! and, on the other side, by a server.
+//! Builds the frames of the BatchCommands stream from encoded parts, and splits frames into slices.
+//! Used by the task that sends a request, by the task that owns a stream, and by servers.
 //!
-//! Deliberately absent: the messages themselves. A part is encoded and an answer decoded by the
-//! task that wants it, so that the one task per stream only moves bytes. A body is a slice of its
-//! frame until it is decoded.
+//! The calling task encodes its request and decodes its response, so that the one task per stream
+//! only moves bytes. A body is a slice of its frame until it is decoded.
 //!
 //! A frame is what protobuf calls a `BatchCommandsRequest` or `BatchCommandsResponse`:
 //!
@@ -16,10 +14,9 @@
 //! | 4 | | health feedback |
 //! | 5 | | server's sending time |
 //!
-//! An item is one length-delimited field whose number, the *arm*, says which command it is.
-//! Fields come in any order, ids packed (as Rust writes them) or one by one (as TiKV does), fields
-//! that are not known are skipped. Anything else is a [`FrameError`] and ends the stream that
-//! brought it.
+//! An item is one length-delimited field whose number, the *arm*, identifies the command. Fields
+//! may come in any order, and ids packed (as Rust writes them) or unpacked (as TiKV does). Unknown
+//! fields are skipped. Anything else is a [`FrameError`], which ends the stream.
 
 use std::num::NonZeroU8;
 use std::ops::Range;
@@ -34,14 +31,14 @@ use crate::wire::command::{Command, Decoding, RequestEncoder, Response};
 use crate::wire::context::RequestContext;
 
 /// Encodes a request as the item of a frame, its own tag and length included, in one allocation of
-/// the exact size. `None` if the command has no arm and can only go alone.
+/// the exact size. `None` if the command has no arm and needs a unary call.
 ///
 /// Called by the task that sends the request, so that encoding runs in parallel. (client-go:
 /// `encodeRequestCmd`)
 pub fn encode_part(context: Option<&RequestContext>, command: &Command) -> Option<Bytes> {
     let arm = command.batch_arm()?;
     let request = RequestEncoder::new(context, command);
-    // Full to the last byte, it becomes `Bytes` without another allocation.
+    // A vector without spare capacity becomes `Bytes` without another allocation.
     let mut part = Vec::with_capacity(item_len(arm, request.len));
     put_item_head(arm, request.len, &mut part);
     request.encode(&mut part);
@@ -67,8 +64,8 @@ impl RequestFrame {
         }
     }
 
-    /// A frame with an empty request, to which a store responds at once. Its id is 0, which a [`Mux`](super::mux::Mux)
-    /// gives to no request.
+    /// A frame with an empty request, to which a store responds at once. Its id is 0, which a
+    /// [`Mux`](super::mux::Mux) never assigns.
     pub fn probe() -> Self {
         let mut part = Vec::new();
         put_item(EMPTY_ARM, &[], &mut part);
@@ -80,13 +77,13 @@ impl RequestFrame {
         self.first_id..self.first_id.saturating_add(self.parts.len() as u64)
     }
 
-    /// How many bytes [`RequestFrame::encode`] writes.
+    /// The number of bytes that [`RequestFrame::encode`] writes.
     pub fn encoded_len(&self, sent_unix_ns: u64) -> usize {
         self.parts_len + trailer_len(self.ids(), sent_unix_ns)
     }
 
-    /// Writes the frame. `sent_unix_ns` is the wall clock, from which TiKV measures the way to it;
-    /// 0 leaves it out.
+    /// Writes the frame. `sent_unix_ns` is the wall-clock time, from which TiKV measures network
+    /// latency; 0 omits it.
     pub fn encode(&self, sent_unix_ns: u64, buf: &mut impl BufMut) {
         for part in &self.parts {
             buf.put_slice(part);
@@ -95,7 +92,7 @@ impl RequestFrame {
         put_u64(REQUEST_SENT, sent_unix_ns, buf);
     }
 
-    /// The frame as bytes of their own.
+    /// Encodes the frame into a new buffer.
     pub fn to_bytes(&self, sent_unix_ns: u64) -> Bytes {
         let mut buf = Vec::with_capacity(self.encoded_len(sent_unix_ns));
         self.encode(sent_unix_ns, &mut buf);
@@ -106,46 +103,46 @@ impl RequestFrame {
 /// One item of a frame that was received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Item {
-    /// Ties an answer to its request.
+    /// The id that matches a response to its request.
     pub id: u64,
-    /// Which command it is; 0 if the item was empty, as when TiKV does not know the command.
+    /// The field number of the command; 0 for an empty item, as for a command unknown to TiKV.
     pub arm: u32,
     /// The message in that arm.
     pub body: Bytes,
 }
 
-/// A frame of answers, taken apart.
+/// A frame of responses, split into items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitFrame {
-    /// The answers, in the order they came.
+    /// The responses, in the order received.
     pub items: Vec<Item>,
-    /// How busy the server's transport is: percent of one core, summed over its threads; 0 if it
-    /// does not say.
+    /// The load of the server's transport: percent of one core, summed over its threads; 0 if not
+    /// reported.
     pub transport_layer_load: u64,
     /// The store's health, if it reports any.
     pub health_feedback: Option<HealthFeedback>,
-    /// The server's wall clock when it sent the frame; 0 if it does not say.
+    /// The server's wall clock when it sent the frame; 0 if not reported.
     pub tikv_send_time_ns: u64,
-    /// Empty but while a frame is read; its memory is kept.
+    /// A reused buffer, empty except while a frame is read.
     ids: Vec<u64>,
 }
 
-/// What a store says about its own health. (client-go: `kvrpcpb.HealthFeedback`)
+/// A store's report of its own health. (client-go: `kvrpcpb.HealthFeedback`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HealthFeedback {
     /// The store.
     pub store_id: u64,
-    /// Counts up; feedback with a lower number is older and of no use.
+    /// The sequence number. Feedback with a lower one is outdated.
     pub seq: u64,
-    /// From 1, healthy, to 100.
+    /// The slow score, from 1 (healthy) to 100.
     pub slow_score: i32,
 }
 
-/// Takes a frame of answers apart.
+/// Splits a frame of responses into items.
 ///
 /// # Errors
 ///
-/// What no correct server sends; the stream is of no use any more.
+/// The frame is malformed. The stream can't be used any more.
 pub fn split_response(frame: Bytes) -> Result<SplitFrame, FrameError> {
     let mut split = SplitFrame::default();
     split.read(frame)?;
@@ -153,11 +150,11 @@ pub fn split_response(frame: Bytes) -> Result<SplitFrame, FrameError> {
 }
 
 impl SplitFrame {
-    /// Takes a frame of answers apart into `self`, whose memory is used again.
+    /// Splits a frame of responses into `self`, reusing its memory.
     ///
     /// # Errors
     ///
-    /// What no correct server sends. `self` then holds no answers.
+    /// The frame is malformed. `self` then holds no responses.
     pub fn read(&mut self, frame: Bytes) -> Result<(), FrameError> {
         self.clear();
         let result = self.read_fields(&frame);
@@ -195,7 +192,7 @@ impl SplitFrame {
         result
     }
 
-    /// Puts the frame together again. For servers.
+    /// Encodes the frame. For servers.
     pub fn encode(&self) -> Bytes {
         let mut buf = Vec::new();
         for item in &self.items {
@@ -212,7 +209,7 @@ impl SplitFrame {
 }
 
 impl HealthFeedback {
-    /// The slow score, if it can be one.
+    /// The slow score, if it is in the valid range.
     pub(super) fn valid_score(self) -> Option<NonZeroU8> {
         let score = u8::try_from(self.slow_score).ok()?;
         NonZeroU8::new(score).filter(|score| score.get() <= 100)
@@ -235,25 +232,28 @@ impl HealthFeedback {
     }
 }
 
-/// The answer to one request, not decoded yet.
+/// The encoded response to one request. Also named [`EncodedResponse`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// Which command it answers.
+    /// The field number of the command.
     pub arm: u32,
     /// The encoded response.
     pub body: Bytes,
-    /// When the request left the queue.
+    /// The time at which the request left the queue.
     pub sent_at: Instant,
-    /// What the store says of its own health with this answer: from 1, healthy, to 100.
+    /// The slow score that the store reported with this response, from 1 (healthy) to 100.
     pub slow_score: Option<NonZeroU8>,
 }
 
+/// Another name for [`Answer`].
+pub type EncodedResponse = Answer;
+
 impl Answer {
-    /// Reads the answer to `command`. Called by the task that waits for it.
+    /// Decodes the response to `command`. Called by the waiting task.
     ///
     /// # Errors
     ///
-    /// The answer is to another command, or can't be read.
+    /// The response belongs to another command, or can't be decoded.
     pub fn decode(self, command: &Command, address: &Arc<str>) -> Result<Response, TransportError> {
         self.decode_with(command, address, Decoding::FULL)
     }
@@ -291,20 +291,20 @@ fn detached(command: &Command, body: Bytes) -> Bytes {
     }
 }
 
-/// A frame of requests, taken apart. For servers.
+/// A frame of requests, split into items. For servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitRequest {
-    /// The requests, in the order they came.
+    /// The requests, in the order received.
     pub items: Vec<Item>,
-    /// The client's wall clock when it sent the frame; 0 if it does not say.
+    /// The client's wall clock when it sent the frame; 0 if not reported.
     pub client_send_time_ns: u64,
 }
 
-/// Takes a frame of requests apart. For servers.
+/// Splits a frame of requests into items. For servers.
 ///
 /// # Errors
 ///
-/// What no correct client sends.
+/// The frame is malformed.
 pub fn split_request(frame: Bytes) -> Result<SplitRequest, FrameError> {
     let mut split = SplitRequest::default();
     let mut ids = Vec::new();
@@ -321,23 +321,23 @@ pub fn split_request(frame: Bytes) -> Result<SplitRequest, FrameError> {
     Ok(split)
 }
 
-/// Puts a frame of answers together, each an id, an arm and an encoded response. For servers; one
-/// that also reports its health encodes a [`SplitFrame`].
-pub fn build_response(answers: &[(u64, u32, Bytes)]) -> Bytes {
-    let ids = || answers.iter().map(|(id, _, _)| *id);
-    let items_len: usize = answers
+/// Builds a frame from responses, each an id, an arm and an encoded message. For servers; one that
+/// also reports its health encodes a [`SplitFrame`].
+pub fn build_response(responses: &[(u64, u32, Bytes)]) -> Bytes {
+    let ids = || responses.iter().map(|(id, _, _)| *id);
+    let items_len: usize = responses
         .iter()
         .map(|(_, arm, body)| item_len(*arm, body.len()))
         .sum();
     let mut buf = Vec::with_capacity(items_len + trailer_len(ids(), 0));
-    for (_, arm, body) in answers {
+    for (_, arm, body) in responses {
         put_item(*arm, body, &mut buf);
     }
     put_ids(ids(), &mut buf);
     buf.into()
 }
 
-/// Why bytes are no frame.
+/// An error in decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
@@ -347,10 +347,10 @@ pub enum FrameError {
     /// A number of more than 64 bits.
     #[error("the frame has a number of more than 64 bits")]
     Varint,
-    /// A field number that can't be.
+    /// An invalid field number.
     #[error("the frame has an impossible field number {0}")]
     FieldNumber(u64),
-    /// A field of a type that it can't have.
+    /// A field with the wrong wire type.
     #[error("field {field} of the frame has wire type {wire_type}")]
     WireType {
         /// The field.
@@ -358,12 +358,12 @@ pub enum FrameError {
         /// Its wire type, as protobuf numbers them.
         wire_type: u8,
     },
-    /// Items and ids can't be paired.
+    /// The numbers of items and ids differ.
     #[error("the frame has {items} items but {ids} ids")]
     Unpaired {
-        /// How many items.
+        /// The number of items.
         items: usize,
-        /// How many ids.
+        /// The number of ids.
         ids: usize,
     },
 }
@@ -454,7 +454,7 @@ impl<'a> FieldReader<'a> {
         }
     }
 
-    /// Where the contents of a length-delimited field are; the cursor moves behind them.
+    /// Returns the range of a length-delimited field's contents, and moves past them.
     fn span(&mut self, key: FieldTag) -> Result<Range<usize>, FrameError> {
         key.must_be(LENGTH_DELIMITED)?;
         let len = self.varint()?;
@@ -539,7 +539,7 @@ impl<'a> FieldReader<'a> {
     }
 }
 
-/// How long an item is, with its tag and length.
+/// The length of an item, including its tag and length prefix.
 fn item_len(arm: u32, body_len: usize) -> usize {
     let inner = arm_len(arm, body_len);
     key_len(ITEMS) + encoded_len_varint(inner as u64) + inner
@@ -569,7 +569,7 @@ fn put_item(arm: u32, body: &[u8], buf: &mut impl BufMut) {
     }
 }
 
-/// How long what follows the items is.
+/// The length of the fields after the items.
 fn trailer_len(ids: impl Iterator<Item = u64>, sent_unix_ns: u64) -> usize {
     let ids_len: usize = ids.map(encoded_len_varint).sum();
     let ids_field = match ids_len {
@@ -586,7 +586,7 @@ fn put_ids(ids: impl Iterator<Item = u64> + Clone, buf: &mut impl BufMut) {
     }
     encode_key(IDS, WireType::LengthDelimited, buf);
     encode_varint(len as u64, buf);
-    // By way of the stack, as a driver's buffer is slow to take single bytes.
+    // Buffered on the stack: writing single bytes to a driver's buffer is slow.
     let mut chunk = [0; CHUNK_LEN];
     let mut room = &mut chunk[..];
     for id in ids {
@@ -608,7 +608,7 @@ fn u64_len(field: u32, value: u64) -> usize {
     }
 }
 
-/// Writes a number, unless it is 0, which is what its absence means.
+/// Writes a number, unless it is 0, protobuf's default.
 fn put_u64(field: u32, value: u64, buf: &mut impl BufMut) {
     if value != 0 {
         encode_key(field, WireType::Varint, buf);

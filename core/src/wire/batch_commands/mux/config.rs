@@ -1,21 +1,21 @@
-//! The bounds of a multiplexer.
+//! The limits of a multiplexer.
 
 use std::time::Duration;
 
-/// The bounds of a [`Mux`](super::Mux).
+/// The limits of a [`Mux`](super::Mux).
 #[derive(Clone, Debug)]
 pub struct MuxConfig {
     /// Connections to the address, at least 1. Default 4 (client-go: `grpc-connection-count`).
     pub connections: usize,
     /// Requests in one frame, at least 1. Default 128 (client-go: `max-batch-size`).
     pub frame_entries_max: usize,
-    /// Bytes of the requests in one frame; a single larger one goes alone. Default 4 MiB.
+    /// Bytes of the requests in one frame; a larger request gets its own frame. Default 4 MiB.
     pub frame_bytes_max: usize,
-    /// Requests sent and not answered per connection, at least 1; those of high priority are
-    /// neither counted nor held back. Default no limit (client-go: `max-concurrency-request-limit`).
+    /// Requests in flight per connection, at least 1; those of high priority are neither counted
+    /// nor held back. Default no limit (client-go: `max-concurrency-request-limit`).
     pub in_flight_max: usize,
-    /// How long a cancelled request that was sent counts as in flight if no answer comes. Such
-    /// requests leave at least one place of [`in_flight_max`](Self::in_flight_max) to others.
+    /// The time for which a cancelled request without a response still counts as in flight. Such
+    /// requests leave at least one slot of [`in_flight_max`](Self::in_flight_max) to others.
     /// Default 90 s.
     pub abandoned_ttl: Duration,
 }

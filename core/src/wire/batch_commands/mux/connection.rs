@@ -1,4 +1,4 @@
-//! One connection of a multiplexer: whether it stands, when it may be tried again, what is on it.
+//! One connection of a multiplexer: its state, its reconnect backoff and its requests in flight.
 
 use std::time::Duration;
 
@@ -7,19 +7,19 @@ use crate::base::time::Instant;
 
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// Counts the attempts to open it.
+    /// The generation: it counts the attempts to open the connection.
     pub(super) life: u32,
     pub(super) state: ConnectionState,
-    /// Lives in a row that brought no frame.
+    /// Consecutive generations that received no frame.
     pub(super) failures: u32,
-    /// Whether this life has brought a frame.
+    /// Whether this generation has received a frame.
     pub(super) has_received: bool,
-    /// The highest id answered in this life.
-    pub(super) highest_answered: u64,
+    /// The highest id of a response in this generation.
+    pub(super) highest_response_id: u64,
     /// The last frame that left a response outstanding, or the first request after one that left none.
     pub(super) silent_since: Option<Instant>,
     pub(super) sent: SlotList,
-    /// How many of the requests sent don't count towards the limit, and how many of the cancelled ones.
+    /// The numbers of sent and of cancelled requests that do not count towards the limit.
     pub(super) unlimited: usize,
     pub(super) unlimited_abandoned: usize,
     pub(super) abandoned: SlotList,
@@ -32,14 +32,14 @@ pub(super) enum ConnectionState {
     Up(WriterState),
 }
 
-/// What a connection's writer is about.
+/// The state of a connection's writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriterState {
-    /// Writing, or waiting until it may; asks by itself.
+    /// Writing, or waiting until it can write. It polls without being woken.
     Awake,
     /// Found nothing to write, and sleeps.
     Parked,
-    /// Named to the driver to be woken, and has not asked yet.
+    /// Returned by `poll_wake`, and has not polled yet.
     Woken,
 }
 
@@ -52,7 +52,7 @@ impl Connection {
             },
             failures: 0,
             has_received: false,
-            highest_answered: 0,
+            highest_response_id: 0,
             silent_since: None,
             sent: SlotList::EMPTY,
             unlimited: 0,
@@ -65,7 +65,7 @@ impl Connection {
         self.life = self.life.wrapping_add(1);
         self.state = ConnectionState::Connecting;
         self.has_received = false;
-        self.highest_answered = 0;
+        self.highest_response_id = 0;
         self.silent_since = None;
         self.life
     }
@@ -88,9 +88,9 @@ impl Connection {
         matches!(self.state, ConnectionState::Down { retry_at } if retry_at > now)
     }
 
-    /// How many more requests of normal priority may be sent. Cancelled requests count too, since
-    /// the store may still be working on them. They never take the last place, though: their
-    /// answers may not come for a long time, and others would wait just as long.
+    /// The number of further requests of normal priority that may be sent. Cancelled requests
+    /// count, since the store may still be executing them. They never take the last slot: their
+    /// responses may take long, and would block all others.
     pub(super) fn available(&self, in_flight_max: usize) -> usize {
         let in_flight_max = in_flight_max.max(1);
         let abandoned = self.abandoned.len() - self.unlimited_abandoned;
@@ -99,8 +99,9 @@ impl Connection {
     }
 }
 
-/// The pause before the next attempt to connect, after `failures + 1` connections without a frame.
-/// Without jitter: an attempt is made when a request is waiting, and requests are retried with jitter.
+/// The backoff before the next attempt to connect, after `failures + 1` connections without a
+/// frame. Without jitter: an attempt is made when a request is waiting, and requests are retried
+/// with jitter.
 fn reconnect_delay(failures: u32) -> Duration {
     // × 1.6 each time; the tenth is beyond the limit.
     let factor = (0..failures.min(10)).fold(1.0, |factor, _| factor * 1.6);

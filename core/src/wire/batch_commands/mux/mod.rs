@@ -1,19 +1,17 @@
-//! Decides which request goes into which frame of which connection to one store, and whose answer
-//! a slice of a received frame is. Called by the driver's tasks that own the BatchCommands streams
-//! and by the tasks that wait for answers, behind one short lock. (client-go: `batchConn`,
-//! `batchCommandsClient` and `batchCommandsBuilder`)
+//! Assigns the requests for one store to frames and connections, and matches responses to them. The
+//! driver's stream tasks and the waiting tasks call it behind one short lock. (client-go:
+//! `batchConn`, `batchCommandsClient` and `batchCommandsBuilder`)
 //!
-//! Deliberately absent: sockets, tasks, the clock, messages (a part is opaque, an answer a slice),
-//! retries (a request goes out once, or not at all), and timers per request: the driver watches
-//! its own deadline and [cancels](Mux::cancel).
+//! It has no sockets, tasks, clock, message types or timers, and sends a request at most once. The
+//! driver watches each deadline and [cancels](Mux::cancel) the request.
 //!
-//! # Pull, not push
+//! # Writers pull frames
 //!
-//! Nothing here starts a frame. A connection's writer, whenever it can write, asks for one
-//! ([`Mux::poll_frame`]) and gets what has piled up. So frames grow with load by themselves, no
-//! request waits for a timer, and a connection that is stalled stalls nobody else.
+//! Whenever a connection's writer can write, it calls [`Mux::poll_frame`] and gets the queued
+//! requests. So frames grow with load, no request waits for a timer, and a stalled connection does
+//! not stall the others.
 //!
-//! # The life of a connection
+//! # The states of a connection
 //!
 //! ```text
 //!            poll_connect              on_connected
@@ -23,19 +21,17 @@
 //!     └─────────────────────────────────────────────────┘
 //! ```
 //!
-//! Connecting is an event like others: requests queue meanwhile, each under its own deadline. They
-//! fail together when an attempt ends badly and no other connection is up. A break fails what was
-//! sent on that connection, and nothing else.
+//! While a connection opens, requests queue, each with its own deadline. They all fail if the
+//! attempt fails and no other connection is up. A broken connection fails only the requests that
+//! were sent on it.
 //!
 //! # The contract
 //!
-//! > After **any** call, drain, in any order: what is in `done` (release the lock first, then wake),
-//! > [`Mux::poll_connect`] (start opening what it names) and [`Mux::poll_wake`] (wake the writers it
-//! > names). Then sleep no longer than
-//! > [`Mux::next_deadline`]; when that has come, call [`Mux::tick`].
-//! >
-//! > A writer asks for frames until it gets `None`, first when its connection came up and again
-//! > when `poll_wake` names it.
+//! After **any** call, the driver does these in any order: it wakes the tasks in `done` (after
+//! releasing the lock), opens the connections from [`Mux::poll_connect`], and wakes the writers
+//! from [`Mux::poll_wake`]. At [`Mux::next_deadline`], it calls [`Mux::tick`].
+//!
+//! A writer polls for frames until it gets `None`: when its connection opens, and when it is woken.
 //!
 //! # Forwarding
 //!
@@ -70,8 +66,8 @@ use super::frame::{Answer, RequestFrame, SplitFrame};
 use crate::base::error::TransportError;
 use crate::base::time::Instant;
 
-/// The multiplexer of one store address. `T` is what the driver wakes the waiting task with; it is
-/// handed back with the result, so that no lookup is needed.
+/// The multiplexer of one store address. `T` is the driver's handle for waking the waiting task; it
+/// is returned with the result, so that no lookup is needed.
 #[derive(Debug)]
 pub struct Mux<T> {
     address: Arc<str>,
@@ -79,13 +75,13 @@ pub struct Mux<T> {
     requests: Slab<QueuedRequest<T>>,
     queue: SendQueue,
     connections: Vec<Connection>,
-    /// Every request that was sent and not answered, cancelled ones too.
+    /// All requests in flight, including cancelled ones.
     by_id: HashMap<u64, u32, FixedState>,
     /// Starts at 1, since 0 is the id of probes.
     next_id: u64,
     /// The connection woken last.
-    turn: usize,
-    /// Why the last attempt to connect, or the last stream, failed.
+    last_woken: usize,
+    /// The error of the last attempt to connect, or of the last stream.
     last_failure: Arc<str>,
     last_used: Instant,
     /// The newest slow score of the store, kept until it is delivered with a response.
@@ -94,7 +90,7 @@ pub struct Mux<T> {
     closed: bool,
 }
 
-/// One life of one connection. Events of an earlier life change nothing.
+/// One generation of one connection. Events of an earlier generation are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Link {
     connection: usize,
@@ -102,7 +98,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Which of the connections, counted from 0.
+    /// The index of the connection, from 0.
     pub const fn connection(self) -> usize {
         self.connection
     }
@@ -122,7 +118,7 @@ impl<T> Mux<T> {
             connections,
             by_id: HashMap::with_hasher(FixedState::default()),
             next_id: 1,
-            turn: 0,
+            last_woken: 0,
             last_failure: Arc::from(""),
             last_used: Instant::ZERO,
             slow_score: None,
@@ -135,7 +131,7 @@ impl<T> Mux<T> {
     ///
     /// # Errors
     ///
-    /// Gives the entry back; see [`Rejected`].
+    /// Returns the entry; see [`Rejected`].
     pub fn push(&mut self, now: Instant, entry: Entry<T>) -> Result<Ticket, Rejected<T>> {
         if self.closed {
             return Err(Rejected(entry, TransportError::Closed { sent: false }));
@@ -155,10 +151,10 @@ impl<T> Mux<T> {
         Ok(Ticket(handle))
     }
 
-    /// Takes a request back. `None` if it has completed.
+    /// Cancels a request. Returns `None` if it has completed.
     ///
-    /// There is no way to tell the store. If the request was sent, its id stays known until the
-    /// answer comes, the connection breaks or [`MuxConfig::abandoned_ttl`] has passed.
+    /// The store is not notified. If the request was sent, its id stays known until the response
+    /// arrives, the connection breaks or [`MuxConfig::abandoned_ttl`] has passed.
     pub fn cancel(&mut self, now: Instant, ticket: Ticket) -> Option<Cancelled<T>> {
         let index = self.requests.resolve(ticket.0)?;
         match self.requests.take(index)? {
@@ -210,8 +206,8 @@ impl<T> Mux<T> {
         matches!(request, Some(QueuedRequest::Queued { .. }))
     }
 
-    /// A connection to start opening, at most once per attempt. Connections are opened when there
-    /// is something to send, and again only then.
+    /// Returns a connection to open, at most once per attempt. Connections are opened and reopened
+    /// only when a request is queued.
     pub fn poll_connect(&mut self, now: Instant) -> Option<Link> {
         if self.queue.len == 0 {
             return None;
@@ -222,8 +218,8 @@ impl<T> Mux<T> {
         Some(Link { connection, life })
     }
 
-    /// The connection is open, as far as the transport knows: a server may send its first header
-    /// with its first answer, so no driver waits for that.
+    /// Records that the transport has opened the connection. Do not wait for headers: a server may
+    /// send them only with its first response.
     ///
     /// Returns `false` if the connection is no longer wanted.
     pub fn on_connected(&mut self, link: Link) -> bool {
@@ -285,8 +281,8 @@ impl<T> Mux<T> {
         self.fail_sent(link.connection, &as_sent(error), done);
     }
 
-    /// A writer to wake, since there is something that it may send. Successive calls name
-    /// successive connections, and no more of them than there are full frames waiting.
+    /// Returns a writer to wake, because it has requests to send. Successive calls return
+    /// successive connections, but no more than the queued requests need.
     pub fn poll_wake(&mut self) -> Option<Link> {
         let highest = self.queue.highest()?;
         let is_woken = |c: &&Connection| matches!(c.state, ConnectionState::Up(WriterState::Woken));
@@ -296,14 +292,14 @@ impl<T> Mux<T> {
         }
         let count = self.connections.len();
         for step in 1..=count {
-            let index = (self.turn + step) % count;
+            let index = (self.last_woken + step) % count;
             let in_flight_max = self.config.in_flight_max;
             let connection = &mut self.connections[index];
             if matches!(connection.state, ConnectionState::Up(WriterState::Parked))
                 && (highest >= level(PRIORITY_HIGH) || connection.available(in_flight_max) > 0)
             {
                 connection.state = ConnectionState::Up(WriterState::Woken);
-                self.turn = index;
+                self.last_woken = index;
                 return Some(Link {
                     connection: index,
                     life: connection.life,
@@ -313,19 +309,19 @@ impl<T> Mux<T> {
         None
     }
 
-    /// What the connection's writer is to write next: highest priority first, then in the order
-    /// pushed. `None` if there is nothing: the writer sleeps until [`Mux::poll_wake`] names it.
+    /// Returns the next frame for the connection's writer: highest priority first, then in the
+    /// order pushed. After `None`, the writer sleeps until [`Mux::poll_wake`] returns it.
     ///
-    /// From here on the requests count as sent. Those whose deadline has passed are not; they end
-    /// up in `done`. A writer that asks again at once may have the next frame, too: it is awake,
-    /// and waking another one would cost more.
+    /// The requests of the frame count as sent. Those whose deadline has passed go to `done`
+    /// instead. A writer that polls again at once may get the next frame too, which is cheaper than
+    /// waking another.
     pub fn poll_frame(
         &mut self,
         now: Instant,
         link: Link,
         done: &mut Vec<Done<T>>,
     ) -> Option<RequestFrame> {
-        // A policy that waits for more requests (client-go: `turboBatchTrigger`) would answer
+        // A policy that waits for more requests (client-go: `turboBatchTrigger`) would return
         // `None` here, and `next_deadline` and `poll_wake` would say when the wait is over.
         let in_flight_max = self.config.in_flight_max;
         let connection = self.live(link)?;
@@ -347,8 +343,8 @@ impl<T> Mux<T> {
         Some(RequestFrame::new(first_id, parts))
     }
 
-    /// Hands out the answers of a frame that was received, and empties it but for the rest of what
-    /// it says. The store's health goes with the next answer that is waited for, in this frame or a later one.
+    /// Moves the responses of a received frame to `done`, and leaves its other fields. The store's
+    /// slow score goes with the next response that has a waiter, in this frame or a later one.
     pub fn handle_frame(
         &mut self,
         now: Instant,
@@ -369,15 +365,15 @@ impl<T> Mux<T> {
             match self.retire(link.connection, item.id) {
                 None => self.stats.outdated += 1,
                 Some(retired) => {
-                    let answered = &mut self.connections[link.connection].highest_answered;
-                    *answered = item.id.max(*answered);
+                    let highest = &mut self.connections[link.connection].highest_response_id;
+                    *highest = item.id.max(*highest);
                     let Some((completion, sent_at)) = retired else {
                         self.stats.discarded += 1;
                         continue;
                     };
                     self.stats.completed += 1;
                     let result = match item.arm {
-                        0 => Err(self.empty_answer()),
+                        0 => Err(self.empty_response_error()),
                         arm => Ok(Answer {
                             arm,
                             body: item.body,
@@ -392,8 +388,8 @@ impl<T> Mux<T> {
         self.connections[link.connection].on_received(now);
     }
 
-    /// Since when a connection has had a request in flight without receiving a frame; `None` if it has none. Walks its
-    /// requests, so call it at intervals of seconds.
+    /// Returns the time since which a connection has had a request in flight without receiving a
+    /// frame; `None` if it has none. It walks the requests, so call it at intervals of seconds.
     pub fn silence(&self, link: Link) -> Option<Silence> {
         let connection = self.connections.get(link.connection)?;
         let deadlines = self
@@ -411,7 +407,7 @@ impl<T> Mux<T> {
         })
     }
 
-    /// When to call [`Mux::tick`], if nothing else happens before.
+    /// The time at which to call [`Mux::tick`], unless something else happens first.
     pub fn next_deadline(&self) -> Option<Instant> {
         let waiting = self.queue.len > 0;
         let deadlines = self.connections.iter().filter_map(|c| match c.state {
@@ -421,7 +417,7 @@ impl<T> Mux<T> {
         deadlines.min()
     }
 
-    /// Frees the places of requests that were cancelled long ago.
+    /// Frees the slots of requests that were cancelled long ago.
     pub fn tick(&mut self, now: Instant) {
         for index in 0..self.connections.len() {
             while let connection = &self.connections[index]
@@ -438,13 +434,13 @@ impl<T> Mux<T> {
         }
     }
 
-    /// Ends everything, in whatever stage. Nothing completes afterwards.
+    /// Fails all requests, queued or in flight. Nothing completes afterwards.
     pub fn close(&mut self, done: &mut Vec<Done<T>>) {
         self.closed = true;
         self.fail_queue(&TransportError::Closed { sent: false }, done);
         for index in 0..self.connections.len() {
             self.fail_sent(index, &TransportError::Closed { sent: true }, done);
-            // No link names this life, so no later event reaches it.
+            // No link has this generation, so later events are ignored.
             self.connections[index].begin();
         }
     }
@@ -457,11 +453,12 @@ impl<T> Mux<T> {
         self.on_idle_closed();
     }
 
-    /// The driver has closed the connections because the store is [idle](Self::idle_since). They open
-    /// again with the next request. Tickets stay unique, so a late [`cancel`](Self::cancel) hits nothing.
+    /// The driver has closed the connections because the store is [idle](Self::idle_since). They
+    /// open again with the next request. Tickets stay unique, so a late [`cancel`](Self::cancel)
+    /// has no effect.
     pub fn on_idle_closed(&mut self) {
         for connection in &mut self.connections {
-            // No link names this life, so no later event reaches it.
+            // No link has this generation, so later events are ignored.
             connection.begin();
             connection.state = ConnectionState::Down {
                 retry_at: Instant::ZERO,
@@ -469,28 +466,28 @@ impl<T> Mux<T> {
         }
     }
 
-    /// Since when nothing has been asked of this store; `None` while something is queued or in
-    /// flight.
+    /// The time since which the store is idle; `None` while a request is queued or in flight.
     pub fn idle_since(&self) -> Option<Instant> {
         (self.queue.len == 0 && self.by_id.is_empty()).then_some(self.last_used)
     }
 
-    /// How many requests wait to be sent.
+    /// The number of queued requests.
     pub fn queued(&self) -> usize {
         self.queue.len
     }
 
-    /// How many requests were sent and not answered, cancelled ones too.
+    /// The number of requests in flight, including cancelled ones.
     pub fn in_flight(&self) -> usize {
         self.by_id.len()
     }
 
-    /// What has been done so far.
+    /// The counters of this multiplexer.
     pub fn stats(&self) -> &MuxStats {
         &self.stats
     }
 
-    /// Which answers are overdue. Walks everything in flight: for a look once a minute.
+    /// Counts the overdue responses. It walks the requests in flight, so call it about once a
+    /// minute.
     pub fn pending(&self, now: Instant) -> Pending {
         let mut pending = Pending::default();
         for connection in &self.connections {
@@ -506,7 +503,7 @@ impl<T> Mux<T> {
                 if pending.oldest.is_none_or(|(_, longest)| longest < waited) {
                     pending.oldest = Some((*id, waited));
                 }
-                let unconfirmed = usize::from(*id > connection.highest_answered);
+                let unconfirmed = usize::from(*id > connection.highest_response_id);
                 pending.slow += 1;
                 pending.slow_unconfirmed += unconfirmed;
                 if waited >= HANGING {
@@ -518,7 +515,7 @@ impl<T> Mux<T> {
         pending
     }
 
-    /// The connection, if this is still its life.
+    /// The connection, if the link is of its current generation.
     fn live(&mut self, link: Link) -> Option<&mut Connection> {
         let connection = self.connections.get_mut(link.connection)?;
         let is_over = matches!(connection.state, ConnectionState::Down { .. });
@@ -600,14 +597,14 @@ impl<T> Mux<T> {
         parts
     }
 
-    /// Removes a request that was sent on this connection, and when it was. The inner `None` says that
-    /// it had been cancelled, the outer one that there is none.
+    /// Removes a request that was sent on this connection, and returns its completion and send
+    /// time. The inner `None` means that it was cancelled, the outer one that it is unknown.
     fn retire(&mut self, connection: usize, id: u64) -> Option<Option<(T, Instant)>> {
         let MapEntry::Occupied(entry) = self.by_id.entry(id) else {
             return None;
         };
         let index = *entry.get();
-        // An id that comes back on a connection it was not sent on proves nothing.
+        // An id that arrives on another connection than its request is ignored.
         match self.requests.get(index)? {
             QueuedRequest::Sent { connection: c, .. }
             | QueuedRequest::Abandoned { connection: c, .. }
@@ -684,7 +681,7 @@ impl<T> Mux<T> {
         }
     }
 
-    /// When the first of the connection's cancelled requests has been waited for long enough.
+    /// The time at which the connection's oldest cancelled request expires.
     fn abandoned_until(&self, connection: &Connection) -> Option<Instant> {
         match self.requests.get(connection.abandoned.front()?)? {
             QueuedRequest::Abandoned { at, .. } => Some(*at + self.config.abandoned_ttl),
@@ -699,7 +696,7 @@ impl<T> Mux<T> {
         }
     }
 
-    fn empty_answer(&self) -> TransportError {
+    fn empty_response_error(&self) -> TransportError {
         TransportError::Decode {
             address: self.address.clone(),
             message: Arc::from(
@@ -716,7 +713,7 @@ fn as_sent(error: &TransportError) -> TransportError {
         TransportError::Broken { sent, .. }
         | TransportError::Deadline { sent, .. }
         | TransportError::Closed { sent } => *sent = true,
-        // What is only said of requests that were not sent can't be said of these.
+        // These variants imply that the request was not sent.
         TransportError::Address { address, message }
         | TransportError::Connect { address, message } => {
             return TransportError::Broken {

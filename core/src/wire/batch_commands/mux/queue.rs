@@ -1,8 +1,8 @@
-//! What waits to be sent, the highest priority first, each priority in the order it came.
+//! The send queue: highest priority first, and first in, first out within a priority.
 
 use super::slab::{Slab, SlotList};
 
-/// What waits to be sent: one list per level of priority.
+/// The queued requests, in one list per priority level.
 #[derive(Debug)]
 pub(super) struct SendQueue {
     pub(super) lists: [SlotList; LEVELS],
@@ -25,7 +25,7 @@ impl SendQueue {
         self.occupied.checked_ilog2().map(|level| level as usize)
     }
 
-    /// What goes out next.
+    /// The next request to send.
     pub(super) fn front(&self) -> Option<u32> {
         self.lists[self.highest()?].front()
     }
@@ -45,7 +45,7 @@ impl SendQueue {
     }
 }
 
-/// Where in the queue a priority belongs; below [`LEVELS`].
+/// The queue level of a priority; below [`LEVELS`].
 pub(super) const fn level(priority: u32) -> usize {
     let highest = (LEVELS - 1) as u32;
     if priority < highest {

@@ -1,5 +1,4 @@
-//! A request of the multiplexer: what it is pushed as, what names it meanwhile, what it ends in, and
-//! the stages between.
+//! The states of a request in the multiplexer, its ticket, and its results.
 
 use bytes::Bytes;
 
@@ -15,19 +14,20 @@ use crate::wire::batch_commands::frame::Answer;
 pub struct Entry<T> {
     /// The [encoded](crate::batch_commands::frame::encode_part) item.
     pub part: Bytes,
-    /// Higher goes first; the limit of requests in flight is not for those from [`PRIORITY_HIGH`] on.
-    /// All from 16 on are equal. (client-go: `override_priority`)
+    /// The priority; higher is sent first. From [`PRIORITY_HIGH`] on, the limit of requests in
+    /// flight does not apply. All values from 16 on are equal. (client-go: `override_priority`)
     pub priority: u32,
-    /// From when on it is of no use to send the request.
+    /// The time from which the request is not sent any more.
     pub deadline: Instant,
-    /// Comes back with the result.
+    /// A value that is returned with the result.
     pub completion: T,
 }
 
-/// From this priority on a request does not wait for others' answers.
+/// The lowest priority that is exempt from the limit of requests in flight.
 pub const PRIORITY_HIGH: u32 = 10;
 
-/// Names a request of a [`Mux`], to cancel it. Names nothing once the request has completed.
+/// Identifies a request of a [`Mux`] for cancellation. It has no effect after the request
+/// completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub(super) SlotId);
 
@@ -43,30 +43,30 @@ impl From<u64> for Ticket {
     }
 }
 
-/// A request that was not taken, and why: every connection is down and none may be tried again yet, or the
-/// multiplexer is closed.
+/// A rejected request and the error: the multiplexer is closed, or all connections are down and in
+/// their reconnect backoff.
 #[derive(Debug)]
 pub struct Rejected<T>(pub Entry<T>, pub TransportError);
 
-/// A request that has come to its end.
+/// A completed request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Done<T> {
-    /// What was pushed with it.
+    /// The value that was pushed with it.
     pub completion: T,
-    /// The answer, or why there is none.
+    /// The response, or the transport error.
     pub result: Result<Answer, TransportError>,
 }
 
 /// A request that was cancelled.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Cancelled<T> {
-    /// What was pushed with it.
+    /// The value that was pushed with it.
     pub completion: T,
     /// Whether it may have been sent: `false` proves that the store never saw it.
     pub sent: bool,
 }
 
-/// A request from push to its end.
+/// The state of a request until it completes.
 #[derive(Debug)]
 pub(super) enum QueuedRequest<T> {
     Queued {

@@ -1,13 +1,12 @@
-//! Slots that are used again and again, each a member of at most one list. What makes the steady
-//! path of the multiplexer free of allocations, and every removal a matter of two links.
+//! Reusable slots, each in at most one linked list. With them, the multiplexer does not allocate in
+//! a steady state, and removes a request in constant time.
 //!
-//! Deliberately absent: any meaning of what is stored. That a slot is in the list it is unlinked
-//! from is the caller's to know.
+//! The caller must know which list a slot is in when it unlinks the slot.
 
 /// No slot.
 const NIL: u32 = u32::MAX;
 
-/// Names one use of one slot, so that a name kept too long names nothing.
+/// Identifies one use of a slot, so that a stale id matches nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SlotId {
     pub(super) index: u32,
@@ -78,7 +77,7 @@ impl<V> Slab<V> {
         }
     }
 
-    /// How many slots there are, in use or free.
+    /// The number of slots, in use or free.
     #[cfg(test)]
     pub(super) fn capacity_used(&self) -> usize {
         self.slots.len()
@@ -113,7 +112,7 @@ impl<V> Slab<V> {
         }
     }
 
-    /// The slot that a handle names, if it still does.
+    /// The slot of a handle, unless the handle is stale.
     pub(super) fn resolve(&self, handle: SlotId) -> Option<u32> {
         let slot = self.slots.get(handle.index as usize)?;
         (slot.generation == handle.generation && slot.value.is_some()).then_some(handle.index)
@@ -135,7 +134,7 @@ impl<V> Slab<V> {
         self.slots.get_mut(index as usize)?.value.take()
     }
 
-    /// Makes an unlinked slot free. Its handle names nothing from now on.
+    /// Frees an unlinked slot. Its handle becomes stale.
     pub(super) fn free(&mut self, index: u32) {
         if let Some(slot) = self.slots.get_mut(index as usize) {
             slot.value = None;

@@ -1,4 +1,4 @@
-//! What a multiplexer tells about itself.
+//! The counters and diagnostics of a multiplexer.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use crate::base::time::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Silence {
-    /// Since when it has received nothing.
+    /// The time since which it has received nothing.
     pub since: Instant,
     /// The latest deadline of its requests that still have a waiter.
     pub last_deadline: Instant,
 }
 
-/// What a [`Mux`](super::Mux) has done so far.
+/// The counters of a [`Mux`](super::Mux).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MuxStats {
@@ -23,29 +23,29 @@ pub struct MuxStats {
     pub frames: u64,
     /// Requests in them.
     pub sent: u64,
-    /// Answers handed out.
+    /// Responses delivered.
     pub completed: u64,
-    /// Answers to requests that had been cancelled.
+    /// Responses to cancelled requests.
     pub discarded: u64,
-    /// Answers to requests that are not known (any more).
+    /// Responses with an unknown id.
     pub outdated: u64,
     /// Sent requests that ended by a broken stream, a failed write or close.
     pub failed: u64,
-    /// Cancelled requests whose answer was waited for long enough.
+    /// Cancelled requests that expired, or whose stream ended, without a response.
     pub abandoned: u64,
 }
 
-/// The requests that have waited long for an answer. (client-go: `inspectPendingBatchRequests`)
+/// The requests that have waited long for a response. (client-go: `inspectPendingBatchRequests`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
     /// Id and waiting time of the one sent first.
     pub oldest: Option<(u64, Duration)>,
     /// Sent 30 s ago or longer.
     pub slow: usize,
-    /// Of these, those later than every answer: the server may never have seen them.
+    /// Slow requests with an id above that of every response: the server may never have seen them.
     pub slow_unconfirmed: usize,
     /// Sent 90 s ago or longer.
     pub hanging: usize,
-    /// Of these, those later than every answer.
+    /// Hanging requests with an id above that of every response.
     pub hanging_unconfirmed: usize,
 }

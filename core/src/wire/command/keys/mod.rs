@@ -1,8 +1,9 @@
-//! Which fields of requests and responses are keys, and what they are there: a key, a bound of a range, a bound
-//! of a region. A [`Visitor`] changes them in place, as [`prefix`] does for clients in a keyspace.
+//! Visits the keys, range bounds and region bounds of requests and responses. A [`Visitor`] changes
+//! them in place, as [`prefix`] does for clients in a keyspace.
 //!
-//! No match here has a wildcard, and errors are taken apart field by field: what a newer TiKV adds has to be
-//! looked at. (client-go: `codecV2.EncodeRequest`, `codecV2.DecodeResponse`)
+//! Matches have no wildcard, and errors are destructured in full, so additions to the protocol fail
+//! to compile until they are handled. (client-go: `codecV2.EncodeRequest`,
+//! `codecV2.DecodeResponse`)
 
 mod prefix;
 #[cfg(test)]
@@ -13,17 +14,19 @@ use tikv_proto::{coprocessor, errorpb, kvrpcpb, metapb, mpp};
 
 use super::{Command, EncodedRows, RegionResponse, Response, pd_command, pd_response};
 
-/// What is done with the keys of a message.
+/// An operation on the keys of a message.
 trait Visitor {
     fn key(&mut self, key: &mut Bytes);
 
     /// The bounds of a range, the lower one first. An empty end is the end of all keys.
     fn range(&mut self, start: &mut Bytes, end: &mut Bytes);
 
-    /// The bounds of a region, as PD has them. `false`, and both are empty, if it has no keys of the caller.
+    /// The bounds of a region, in PD's encoding. If it has none of the caller's keys, clears both
+    /// and returns `false`.
     fn region(&mut self, start: &mut Bytes, end: &mut Bytes) -> bool;
 
-    /// A place inside a region, as PD has it. `false`, and it is empty, if no keys of the caller come after it.
+    /// A position inside a region, in PD's encoding. If none of the caller's keys follow it, clears
+    /// it and returns `false`.
     fn bound(&mut self, bound: &mut Bytes) -> bool;
 
     /// Whether a key is in the caller's keyspace. Where others are expected, they are left out.
@@ -274,14 +277,14 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
     }
 }
 
-/// An empty one means that there is none.
+/// An optional key; empty means absent.
 fn optional(key: &mut Bytes, v: &mut impl Visitor) {
     if !key.is_empty() {
         v.key(key);
     }
 }
 
-/// A key that nothing depends on. One of another keyspace is removed, and no reason to fail.
+/// An informational key. One of another keyspace is cleared, and is not an error.
 fn shown(key: &mut Bytes, v: &mut impl Visitor) {
     match v.is_own(key) {
         true => optional(key, v),

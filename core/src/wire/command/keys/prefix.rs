@@ -12,7 +12,7 @@ use crate::base::keyspace::{KeyCodec, PREFIX_LEN};
 use crate::wire::command::{Command, EncodedRows, Response};
 
 impl Command {
-    /// Makes the caller's keys those that are stored. Once for each request, whatever the number of attempts.
+    /// Converts the caller's keys to stored keys. Called once per request, not per attempt.
     pub(crate) fn add_prefixes(&mut self, codec: KeyCodec) {
         if let (Some(prefix), Some(end)) = (codec.prefix(), codec.end()) {
             let mut size = Size(0);
@@ -30,11 +30,11 @@ impl Command {
 }
 
 impl Response {
-    /// Makes the keys that are stored, and the bounds of regions, the caller's keys.
+    /// Converts stored keys and region bounds to the caller's keys.
     ///
     /// # Errors
     ///
-    /// A server at `address` answered with a key that is not in the keyspace.
+    /// The server at `address` returned a key outside the keyspace.
     pub(crate) fn remove_prefixes(
         &mut self,
         codec: KeyCodec,
@@ -62,7 +62,7 @@ impl Response {
     }
 }
 
-/// How many bytes [`Add`] will write, except in the last keyspace, where ends are longer.
+/// Counts the bytes that [`Add`] will write, except for the longer ends of the last keyspace.
 struct Size(usize);
 
 impl Visitor for Size {
@@ -198,7 +198,7 @@ impl Visitor for Remove {
     }
 }
 
-/// All there is to do without a keyspace.
+/// Decodes only region bounds, for a client without a keyspace.
 struct DecodeBounds(KeyCodec);
 
 impl Visitor for DecodeBounds {
