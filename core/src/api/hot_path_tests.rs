@@ -8,7 +8,7 @@ use crate::driver::test_driver::TestDriver;
 use crate::txn::snapshot::ValueRequest;
 
 /// Includes the decoded response of the test driver, which has no network.
-const ALLOCATIONS_MAX: u64 = 5;
+const ALLOCATIONS_MAX: u64 = 4;
 /// The future is embedded in its caller's future, and a batch holds many of them.
 const FUTURE_BYTES_MAX: usize = 2048;
 
