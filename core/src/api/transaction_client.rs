@@ -181,10 +181,11 @@ impl TransactionClient {
     ///
     /// # Errors
     ///
-    /// PD returned no timestamp in time, or the client is closed. [`Error::InvalidArgument`](crate::Error::InvalidArgument): an
-    /// option has no effect in this transaction mode, or the start timestamp is zero or in the
-    /// future. [`Error::Unsupported`](crate::Error::Unsupported): the transaction is pipelined, and a store is too old to
-    /// support that.
+    /// PD returned no timestamp in time, or the client is closed.
+    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument): an option has no effect in this
+    /// transaction mode, or the start timestamp is zero or in the future.
+    /// [`Error::Unsupported`](crate::Error::Unsupported): the transaction is pipelined, and a store
+    /// is too old to support that.
     ///
     /// # Dropping the future
     ///
@@ -250,8 +251,8 @@ impl TransactionClient {
     /// Returns a snapshot of the data at `version`.
     ///
     /// [`Timestamp::MAX`] reads the newest value of each key separately. Reads at any other
-    /// timestamp that PD's clock has not reached are [invalid](crate::Error::InvalidArgument), because
-    /// they would not be repeatable.
+    /// timestamp that PD's clock has not reached are [invalid](crate::Error::InvalidArgument),
+    /// because they would not be repeatable.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -383,10 +384,11 @@ impl TransactionClient {
         ready(&self.handle, timeout).await
     }
 
-    /// Closes this client and all its clones: later reads and commits fail with [`Error::Closed`](crate::Error::Closed),
-    /// also those of open transactions and snapshots. Waits up to `grace` for the commits, lock
-    /// calls and rollbacks that are still running, and returns how many had not finished. A running
-    /// [`transact`](Self::transact) fails, so wait for those calls first.
+    /// Closes this client and all its clones: later reads and commits fail with
+    /// [`Error::Closed`](crate::Error::Closed), also those of open transactions and snapshots.
+    /// Waits up to `grace` for the commits, lock calls and rollbacks that are still running, and
+    /// returns how many had not finished. A running [`transact`](Self::transact) fails, so wait for
+    /// those calls first.
     ///
     /// Open transactions are neither rolled back nor counted; [`Transaction::rollback`] still
     /// works. Requests in flight are not interrupted: during an outage they retry until their
