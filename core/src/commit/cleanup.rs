@@ -79,7 +79,7 @@ impl RemainingLocks {
                         let primary = self.primary.clone();
                         commit_request(to_bytes(keys), primary, self.start_ts, commit_ts)
                     },
-                    on_answer: |_, reply: kvrpcpb::CommitResponse| ended(reply.error),
+                    on_response: |_, reply: kvrpcpb::CommitResponse| ended(reply.error),
                 };
                 let mut call = call(budget::COMMIT_SECONDARIES_MS);
                 fan_out(cluster, &mut call, &work, all, policy).await
@@ -98,7 +98,7 @@ impl RemainingLocks {
                         keys: to_bytes(keys),
                         ..Default::default()
                     },
-                    on_answer: |_, reply: kvrpcpb::BatchRollbackResponse| ended(reply.error),
+                    on_response: |_, reply: kvrpcpb::BatchRollbackResponse| ended(reply.error),
                 };
                 let mut call = call(budget::CLEANUP_MS);
                 fan_out(cluster, &mut call, &work, all, policy).await

@@ -1,28 +1,25 @@
-//! The end of a transaction that has written its locks while it ran: they are committed or rolled back region
-//! by region, since their keys are not in memory any more. (client-go: `resolveFlushedLocks`)
+//! Commits or rolls back the flushed locks of a pipelined transaction. This is done region by region, since their keys are not in memory. (client-go: `resolveFlushedLocks`)
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
 use crate::base::error::Result;
 use crate::base::key::KeyRange;
-use crate::base::sync::Mutex;
 use crate::base::time::Timestamp;
 use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
-use crate::dispatch::{Kind, SendOptions, concurrency, send_to};
+use crate::dispatch::{Kind, RegionPart, SendOptions, run_parts, send_to};
 use crate::driver::io::Io;
 use crate::routing::CachedRegion;
 use crate::txn::lock::broadcast::broadcast;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::{resolve_request, resolved};
 
-/// How long after the removal of the last lock the stores are told to drop the transaction's status. Until then,
+/// The delay between resolving the last lock and the broadcast that lets stores drop the transaction's status. Until then,
 /// followers may still have its locks (client-go: `broadcastGracePeriod`).
 const GRACE: Duration = Duration::from_secs(5);
 
@@ -30,9 +27,9 @@ const GRACE: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(crate) struct FlushedLocks {
     pub(crate) start_ts: Timestamp,
-    /// All of them are in it.
+    /// A range that contains all the locks.
     pub(crate) range: KeyRange,
-    /// How many regions are asked at once.
+    /// The maximum number of regions that are resolved at once.
     pub(crate) concurrency: usize,
 }
 
@@ -75,55 +72,31 @@ impl FlushedLocks {
         let mut call = Call::new(io, call_options, budget::LOCATE_MS).in_background();
         let ranges = std::slice::from_ref(&self.range);
         let regions = cluster.regions.locate_ranges(&mut call, ranges).await?;
-        let parts = regions
-            .iter()
-            .map(|region| region.range().intersect(&self.range));
-        let parts = Mutex::new(parts.collect());
-        let worker = |_| self.end_parts(io, cluster, call_options, ending, &parts);
-        let workers = concurrency(&call_options.config, self.concurrency);
-        try_join_all((0..workers.min(regions.len())).map(worker)).await?;
-        Ok(())
+        let parts = stream::iter(RegionPart::cut(ranges.to_vec(), &regions)).map(Ok);
+        let work = |part| self.end_part(io, cluster, call_options, ending, part);
+        let ended = run_parts(&call_options.config, self.concurrency, parts, work);
+        ended.try_collect().await
     }
 
-    async fn end_parts(
-        &self,
-        io: &Io<'_>,
-        cluster: &Arc<Cluster>,
-        call_options: &CallOptions,
-        ending: TxnOutcome,
-        parts: &Mutex<VecDeque<KeyRange>>,
-    ) -> Result<()> {
-        loop {
-            let part = parts.lock().pop_front();
-            let Some(part) = part else {
-                return Ok(());
-            };
-            self.end_part(io, cluster, call_options, ending, part)
-                .await?;
-        }
-    }
-
-    /// Ends the locks in a part that was one region a moment ago.
+    /// Resolves the locks in a part. Its requests share one backoff budget.
     async fn end_part(
         &self,
         io: &Io<'_>,
         cluster: &Arc<Cluster>,
         call_options: &CallOptions,
         ending: TxnOutcome,
-        part: KeyRange,
+        mut part: RegionPart,
     ) -> Result<()> {
         let mut call = Call::new(io, call_options, budget::COMMIT_SECONDARIES_MS).in_background();
-        let (mut at, options) = (part.start().clone(), SendOptions::new(Kind::Write));
-        loop {
+        let options = SendOptions::new(Kind::Write);
+        while let Some(at) = part.next_key() {
             let request = |_: &CachedRegion| resolve_request(self.start_ts, ending, Vec::new());
             let sent = send_to(cluster, &mut call, LookupKey::At(&at), &options, request);
             let (region, reply) = sent.await?;
             resolved(reply)?;
             io.advance();
-            match region.range().end() {
-                Some(end) if part.contains(end) => at = end.clone(),
-                _ => return Ok(()),
-            }
+            part.advance(&region, usize::MAX);
         }
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Cuts the items that one region holds into requests of a bounded size.
+//! Cuts the items of one region into requests of bounded size.
 
 /// Cuts items where their weights add up to `limit`. The item that crosses the limit stays in, so one
 /// large item makes one batch. (client-go: `batchBuilder`)

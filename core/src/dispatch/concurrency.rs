@@ -1,14 +1,13 @@
-//! The one rule for how many requests a call has in flight when it spreads them over regions.
+//! The limit of requests in flight for a call that spans regions.
 //!
 //! Batches, requests over ranges, range tasks, splits, GC and the resolution of locks all use it. Calls that send one
-//! request to each store, or that ask only PD, are within any limit and need no rule.
+//! request to each store, or only to PD, are within any limit and need no rule.
 
 use crate::base::config::ProtocolConfig;
 
-/// How many requests may be in flight for a call that wants `wanted` at once.
+/// Returns the limit of requests in flight for a call that wants `wanted` at once.
 ///
-/// All its regions may be on one store. A call that exceeded `stores.max_in_flight` by itself would fail in the same
-/// place on every attempt.
+/// All its regions may be on one store. A call that exceeded `stores.max_in_flight` by itself would fail at the same point on every attempt.
 pub(crate) fn concurrency(config: &ProtocolConfig, wanted: usize) -> usize {
     let limit = config.stores.max_in_flight;
     wanted.clamp(1, limit.map_or(usize::MAX, |limit| limit.get() as usize))

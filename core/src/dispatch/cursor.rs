@@ -1,21 +1,21 @@
-//! Goes through a range region by region, page by page.
+//! The position of a scan, which advances by page and by region.
 
 use super::page::Page;
 use crate::base::error::Result;
 use crate::base::key::{Key, KeyRange};
-use crate::base::planted_bug::{Bug, planted};
 use crate::cluster::LookupKey;
+use crate::plant;
 
-/// Where a scan stands.
+/// The position of a scan.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ScanCursor {
-    /// What has not been read yet.
+    /// The unread range.
     pub(crate) rest: KeyRange,
     pub(crate) reverse: bool,
     pub(crate) keys_only: bool,
     /// With `n > 1`, only every n-th row is wanted.
     pub(crate) sample_step: u32,
-    /// Whether all of it has been read.
+    /// Whether the whole range has been read.
     pub(crate) done: bool,
 }
 
@@ -31,8 +31,8 @@ impl ScanCursor {
         }
     }
 
-    /// Where to go on; `None` if everything has been read.
-    pub(crate) fn place(&self) -> Option<LookupKey<'_>> {
+    /// The key that locates the next region, or `None` if the scan is done.
+    pub(crate) fn lookup_key(&self) -> Option<LookupKey<'_>> {
         match self.reverse {
             _ if self.done => None,
             true => Some(LookupKey::Before(self.rest.end())),
@@ -40,7 +40,7 @@ impl ScanCursor {
         }
     }
 
-    /// The part of what is left that `region` holds.
+    /// The part of the unread range that `region` holds.
     pub(crate) fn part(&self, region: &KeyRange) -> KeyRange {
         self.rest.intersect(region)
     }
@@ -53,19 +53,12 @@ impl ScanCursor {
         Ok(())
     }
 
-    /// Moves on past a page of `part`: to its last key if it was full, else to the part's end.
+    /// Advances past a page of `part`: to its last key if it was full, else to the part's end.
     pub(crate) fn advance(&mut self, part: &KeyRange, last: Option<Key>, full: bool) {
         let (start, end) = (self.rest.start().clone(), self.rest.end().cloned());
-        let full = full && !planted(Bug::OnePageARegion);
-        self.rest = match (self.reverse, last.filter(|_| full)) {
+        self.rest = match (self.reverse, resume_key(last, full)) {
             (false, Some(last)) => KeyRange::new(last.next(), end),
-            // Not where it would go on for ever.
-            (true, Some(last))
-                if planted(Bug::RepeatRowsInReverse) && end.as_ref() != Some(&last.next()) =>
-            {
-                KeyRange::new(start, Some(last.next()))
-            }
-            (true, Some(last)) => KeyRange::new(start, Some(last)),
+            (true, Some(last)) => KeyRange::new(start, Some(reverse_end(&self.rest, last))),
             (true, None) => KeyRange::new(start, Some(part.start().clone())),
             (false, None) => match part.end() {
                 Some(part_end) => KeyRange::new(part_end.clone(), end),
@@ -77,6 +70,18 @@ impl ScanCursor {
         };
         self.done = self.rest.is_empty();
     }
+}
+
+/// The key after which the scan continues in the same region, if the region may have more rows.
+fn resume_key(last: Option<Key>, full: bool) -> Option<Key> {
+    plant!(OnePageARegion => None);
+    last.filter(|_| full)
+}
+
+/// The exclusive end of a reverse scan of `rest` after a full page that ended with `last`.
+fn reverse_end(rest: &KeyRange, last: Key) -> Key {
+    plant!(RepeatRowsInReverse => Some(last.next()).filter(|end| rest.end() != Some(end)).unwrap_or(last));
+    last
 }
 
 #[cfg(test)]
@@ -140,7 +145,7 @@ mod tests {
     fn an_empty_range_is_in_no_region() {
         assert!(
             ScanCursor::new(KeyRange::from("b".."b"), false, false)
-                .place()
+                .lookup_key()
                 .is_none()
         );
     }

@@ -1,7 +1,6 @@
-//! Requests to all regions that hold some keys: grouped by region, cut into batches, sent side by side.
+//! Requests to all regions that hold some keys: grouped by region, cut into batches, sent concurrently.
 //!
-//! This is the one place where a batch is sent again because its region has changed or because its keys
-//! were locked. What is sent, and what an answer means, is a [`BatchWork`]. (client-go: `batchExecutor`)
+//! Only this file retries a batch because its region has changed or its keys were locked. A [`BatchWork`] builds the requests and handles the responses. (client-go: `batchExecutor`)
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -16,32 +15,32 @@ use futures_util::stream::FuturesUnordered;
 use super::batch::cut;
 use super::concurrency::concurrency;
 use super::to_key::Failed;
-use super::to_region::{SendOptions, SendOutcome, send};
+use super::to_region::{Relocate, SendOptions, SendOutcome, send};
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::Key;
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::wait_reason::Why;
 use crate::call::Call;
 use crate::cluster::Cluster;
+use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::singleflight::until;
+use crate::task::wait::until;
 use crate::wire::command::{RegionResponse, TikvRequest};
 
-/// What is to be done to many keys, the items, which are named by their places in a sorted list.
+/// An operation on many keys. Its items are indexes into a sorted list.
 pub(crate) trait BatchWork: Sync {
     type Request: TikvRequest<Response: RegionResponse + Send>;
-    /// What keeps the request from being executed: the locks of others, or `Infallible`.
+    /// The cause of a blocked request: the locks of other transactions, or `Infallible`.
     type Blocker: Send;
-    /// What a batch remembers until it is done.
+    /// The state that a batch carries across retries.
     type State: Default + Send;
 
     fn key(&self, item: usize) -> &[u8];
 
-    /// What the item adds to the size of its batch.
+    /// The item's contribution to the size of its batch.
     fn weight(&self, item: usize) -> usize;
 
-    /// Whether nothing has to be done to the item, seeing in which region it is.
+    /// Whether the item needs no request, given its region.
     fn is_done(&self, item: usize, region: &CachedRegion) -> bool {
         let (_, _) = (item, region);
         false
@@ -56,15 +55,15 @@ pub(crate) trait BatchWork: Sync {
         let _ = items;
     }
 
-    /// Takes in the answer to a batch.
+    /// Handles the response to a batch.
     ///
     /// # Errors
     ///
-    /// The work can't be done.
-    fn on_answer(
+    /// Any error fails the batch.
+    fn on_response(
         &self,
         batch: &mut Batch<Self::State>,
-        answer: <Self::Request as TikvRequest>::Response,
+        response: <Self::Request as TikvRequest>::Response,
     ) -> Result<BatchOutcome<Self::Blocker>>;
 
     /// Called at the failure that ends the work while other batches are in flight. Returns how long to wait for them;
@@ -83,40 +82,40 @@ pub(crate) trait BatchWork: Sync {
     ) -> BoxFuture<'a, Result<()>>;
 }
 
-/// What an answer means.
+/// The outcome of a response to a batch.
 #[derive(Debug, PartialEq)]
 pub(crate) enum BatchOutcome<O> {
     /// The whole batch is done.
     Done,
-    /// The items that the batch has now must be sent again, once this is out of the way.
+    /// The remaining items of the batch must be retried once this blocker is gone.
     Blocked(O),
 }
 
-/// The items that travel in one request.
+/// The items of one request.
 #[derive(Debug)]
 pub(crate) struct Batch<S> {
     pub(crate) region: Arc<CachedRegion>,
     /// In order, at least one.
     pub(crate) items: Vec<usize>,
-    /// How many items its region got when all were grouped. `None` if they were grouped again since.
+    /// The number of items in its region at the first grouping. `None` if the region has split or merged since.
     pub(crate) region_items: Option<usize>,
     /// Whether a request with these items was sent before.
     pub(crate) is_retry: bool,
-    /// Whether one without an answer may have been executed.
+    /// Whether a request without a response may have been executed.
     may_be_applied: bool,
     pub(crate) state: S,
 }
 
-/// How the batches are sent.
+/// The size, order and concurrency of batches.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
-    /// From which weight on a batch is full.
+    /// The weight at which a batch is full.
     pub(crate) batch_limit: usize,
-    /// How many requests may be under way at once.
+    /// The maximum number of requests in flight.
     pub(crate) concurrency: usize,
-    /// The batch with this item is done before all others are sent, which a failure of it prevents.
+    /// An item whose batch must succeed before the others are sent.
     pub(crate) first: Option<usize>,
-    /// Whether the other batches are done although one has failed.
+    /// Whether the other batches continue after one has failed.
     pub(crate) continue_on_error: bool,
 }
 
@@ -124,8 +123,8 @@ pub(crate) struct Policy {
 ///
 /// # Errors
 ///
-/// The first failure of a batch, at once unless the others go on. Batches that are under way then may be
-/// executed all the same.
+/// The first failure of a batch, at once unless the others continue. Batches that are in flight then may be
+/// executed anyway.
 pub(crate) async fn fan_out<W: BatchWork>(
     cluster: &Arc<Cluster>,
     call: &mut Call<'_>,
@@ -206,8 +205,8 @@ impl<W: BatchWork> FanOut<'_, W> {
     async fn group(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<Vec<Batch<W::State>>> {
         let keys: Vec<&[u8]> = items.iter().map(|item| self.work.key(*item)).collect();
         let mut batches = Vec::new();
-        for (region, places) in self.cluster.regions.group(call, &keys).await? {
-            let of_region = items.get(places).unwrap_or_default();
+        for (region, indexes) in self.cluster.regions.group(call, &keys).await? {
+            let of_region = items.get(indexes).unwrap_or_default();
             let weight = |item| self.work.weight(item);
             for items in cut(of_region, self.policy.batch_limit, weight) {
                 let mut items = items.to_vec();
@@ -228,7 +227,7 @@ impl<W: BatchWork> FanOut<'_, W> {
         Ok(batches)
     }
 
-    /// Sends a batch until it is done; the batches that it was cut into if its region has changed.
+    /// Sends a batch until it is done. Returns its replacement batches if its region has changed.
     async fn finish<'c>(
         &self,
         mut call: Call<'c>,
@@ -257,7 +256,7 @@ impl<W: BatchWork> FanOut<'_, W> {
             batch.is_retry |= sent.sends > 1 || sent.may_be_applied;
             batch.may_be_applied |= sent.may_be_applied;
             match sent.outcome? {
-                SendOutcome::Answer(answer) => match self.work.on_answer(batch, answer)? {
+                SendOutcome::Answer(response) => match self.work.on_response(batch, response)? {
                     BatchOutcome::Done => {
                         call.io().advance();
                         return Ok(Vec::new());
@@ -268,23 +267,32 @@ impl<W: BatchWork> FanOut<'_, W> {
                             .await?;
                     }
                 },
-                SendOutcome::Relocate(_) if planted(Bug::OmitMovedKeys) => return Ok(Vec::new()),
                 SendOutcome::Relocate(relocate) => {
-                    relocate.back_off(call).await?;
-                    let items = std::mem::take(&mut batch.items);
-                    let mut moved = boxed(self.group(call, items)).await?;
-                    // A region that was split or merged holds another number of the items.
-                    let range = batch.region.range();
-                    let is_same = moved.iter().all(|one| one.region.range() == range);
-                    for one in &mut moved {
-                        one.is_retry = batch.is_retry;
-                        one.may_be_applied = batch.may_be_applied;
-                        one.region_items = batch.region_items.filter(|_| is_same);
-                    }
-                    return Ok(moved);
+                    return boxed(self.regroup(call, batch, relocate)).await;
                 }
             }
         }
+    }
+
+    /// Backs off after a region error, and groups the items of a batch by region again.
+    async fn regroup(
+        &self,
+        call: &mut Call<'_>,
+        batch: &mut Batch<W::State>,
+        relocate: Relocate,
+    ) -> Result<Vec<Batch<W::State>>> {
+        plant!(OmitMovedKeys => Ok(Vec::new()));
+        relocate.back_off(call).await?;
+        let mut moved = self.group(call, std::mem::take(&mut batch.items)).await?;
+        // A region that was split or merged holds another number of the items.
+        let range = batch.region.range();
+        let is_same = moved.iter().all(|one| one.region.range() == range);
+        for one in &mut moved {
+            one.is_retry = batch.is_retry;
+            one.may_be_applied = batch.may_be_applied;
+            one.region_items = batch.region_items.filter(|_| is_same);
+        }
+        Ok(moved)
     }
 }
 
@@ -303,12 +311,12 @@ impl<W: BatchWork> Drop for Sending<'_, '_, W> {
     }
 }
 
-/// Moves the batch that holds an item to the front; whether there is one.
+/// Moves the batch that holds an item to the front. Returns whether there is one.
 fn to_front<S>(queue: &mut BatchQueue<'_, S>, item: usize) -> bool {
     let holds = |(_, batch): &(_, Batch<S>)| batch.items.binary_search(&item).is_ok();
     match queue.iter().position(holds) {
-        Some(place) => {
-            queue.swap(0, place);
+        Some(index) => {
+            queue.swap(0, index);
             true
         }
         None => false,
@@ -322,10 +330,10 @@ pub(crate) struct KeyWork<'a, K, R, A> {
     pub(crate) key: fn(&K) -> &[u8],
     pub(crate) weight: fn(&K) -> usize,
     pub(crate) options: SendOptions,
-    /// Makes the request for some of the items.
+    /// Builds the request for some of the items.
     pub(crate) request: R,
-    /// Takes in the answer for so many items.
-    pub(crate) on_answer: A,
+    /// Handles the response for the given number of items.
+    pub(crate) on_response: A,
 }
 
 impl<K, C, R, A> BatchWork for KeyWork<'_, K, R, A>
@@ -355,12 +363,12 @@ where
         self.options.clone()
     }
 
-    fn on_answer(
+    fn on_response(
         &self,
         batch: &mut Batch<()>,
-        answer: C::Response,
+        response: C::Response,
     ) -> Result<BatchOutcome<Infallible>> {
-        (self.on_answer)(batch.items.len(), answer)?;
+        (self.on_response)(batch.items.len(), response)?;
         Ok(BatchOutcome::Done)
     }
 
@@ -378,7 +386,7 @@ pub(crate) fn key_of(key: &Key) -> &[u8] {
     key
 }
 
-/// The index of a response's key among the sorted `keys`. Stores answer in order, so `likely` is tried first.
+/// The index of a response's key among the sorted `keys`. Stores return keys in order, so `likely` is tried first.
 pub(crate) fn index_of(keys: &[Key], key: &[u8], likely: usize) -> Result<usize> {
     if keys.get(likely).is_some_and(|known| **known == *key) {
         return Ok(likely);
@@ -387,7 +395,7 @@ pub(crate) fn index_of(keys: &[Key], key: &[u8], likely: usize) -> Result<usize>
     found.map_err(|_| Error::protocol("a store returned a key that was not requested"))
 }
 
-/// Keys as requests carry them.
+/// Converts keys for a request.
 pub(crate) fn to_bytes(keys: Vec<&Key>) -> Vec<Bytes> {
     keys.into_iter().map(|key| key.as_bytes().clone()).collect()
 }
@@ -445,7 +453,7 @@ mod tests {
                 keys: to_bytes(keys),
                 ..Default::default()
             },
-            on_answer: |_, reply: kvrpcpb::RawBatchDeleteResponse| match reply.error.is_empty() {
+            on_response: |_, reply: kvrpcpb::RawBatchDeleteResponse| match reply.error.is_empty() {
                 true => Ok(()),
                 false => Err(Error::protocol(reply.error)),
             },

@@ -1,23 +1,26 @@
-//! Requests to regions.
+//! Sends requests to regions, and retries them when a region or its leader has changed.
 //!
-//! | file | holds |
+//! | File | Content |
 //! |---|---|
-//! | `region` | one request, until a replica of one region answers |
-//! | `place` | one request, until the region at a place answers |
+//! | `to_region` | one request to the replicas of one region |
+//! | `to_key` | one request to the region that holds a key |
 //! | `fan_out` | requests to all regions that hold some keys |
-//! | `concurrency` | how many requests of one call may be in flight |
-//! | `probe` | whether a store has the API version and the TTLs that a request needs |
-//! | `commit_point` | whether a caller who leaves can still forbid a commit |
-//! | `sent` | which keys may be locked, and need a rollback |
-//! | `batch` | which keys travel in one request |
-//! | `cursor` | how far a range has been gone through |
-//! | `page` | the rows of one response to a scan |
-//! | `split` | splits regions |
+//! | `over_range` | work over all regions of some ranges |
+//! | `batch` | the size limit of a request |
+//! | `concurrency` | the limit of requests in flight for one call |
+//! | `cursor` | the position of a scan |
+//! | `page` | the rows of one scan response |
+//! | `sent_items` | the keys that may be locked, and need a rollback |
+//! | `split` | splitting and scattering regions |
+//! | `storage_check` | the probe for a store's API version and TTL support |
+//! | `handle` | the context from which administrative calls start |
 
 mod batch;
 pub(crate) mod concurrency;
 mod cursor;
 pub(crate) mod fan_out;
+mod handle;
+mod over_range;
 mod page;
 mod sent_items;
 pub(crate) mod split;
@@ -31,9 +34,16 @@ pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{
     Batch, BatchOutcome, BatchWork, KeyWork, Policy, fan_out, index_of, key_of, to_bytes,
 };
+pub(crate) use handle::Handle;
+pub use over_range::Progress;
+pub(crate) use over_range::{
+    OnProgress, PartTask, REGIONS_PER_PART, RegionPart, for_each_part, run_parts,
+};
 pub use page::{Page, PageIter};
 pub(crate) use sent_items::SentItems;
-pub(crate) use split::{presplit, split, until_scattered};
+pub(crate) use split::{presplit, split_and_scatter};
 pub(crate) use storage_check::{CheckedStore, Need, require};
 pub(crate) use to_key::{Failed, send_to};
-pub(crate) use to_region::{CommitGuard, CommitParts, Kind, SendOptions, SendOutcome, response_to, send};
+pub(crate) use to_region::{
+    CommitGuard, CommitParts, Kind, SendOptions, SendOutcome, response_to, send,
+};

@@ -81,7 +81,7 @@ impl Page {
         }
     }
 
-    /// About how many bytes its rows have.
+    /// The approximate size of the rows in bytes.
     pub(crate) fn size(&self) -> usize {
         match &self.0 {
             Rows::Encoded(rows) => rows.message().len(),
@@ -138,8 +138,8 @@ impl Page {
         }
     }
 
-    /// Checks the answer to a request for at most `limit` rows of `part`. Too many rows, rows outside of the part or
-    /// rows out of order would make a scan repeat rows, leave some out, or go on for ever.
+    /// Checks the response to a request for at most `limit` rows of `part`. Too many rows, rows outside of the part or
+    /// rows out of order would make a scan repeat rows, skip rows, or never end.
     pub(crate) fn check(&self, part: &KeyRange, reverse: bool, limit: u32) -> Result<()> {
         let reject = |key: Option<Key>, what: &str| match key {
             Some(key) => Err(Error::protocol(format!(

@@ -2,14 +2,14 @@
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::sync::Mutex;
+use crate::plant;
 
 /// A set of items, by their indices.
 pub(crate) struct SentItems(Mutex<SmallVec<[bool; 16]>>);
 
 impl SentItems {
-    /// None of `len` items.
+    /// Creates an empty set for `len` items.
     pub(crate) fn none_of(len: usize) -> Self {
         SentItems(Mutex::new(smallvec![false; len]))
     }
@@ -21,9 +21,9 @@ impl SentItems {
 
     /// The items that were sent or that `is_locked` otherwise, in order. Later calls return none.
     pub(crate) fn take(&self, is_locked: impl Fn(usize) -> bool) -> Vec<usize> {
+        plant!(RollBackUnsent => (0..std::mem::take(&mut *self.0.lock()).len()).collect());
         let sent = std::mem::take(&mut *self.0.lock());
-        let needs_rollback =
-            |item: &usize| sent[*item] || is_locked(*item) || planted(Bug::RollBackUnsent);
+        let needs_rollback = |item: &usize| sent[*item] || is_locked(*item);
         (0..sent.len()).filter(needs_rollback).collect()
     }
 }

@@ -1,14 +1,17 @@
-//! Splits regions: at keys that are given, and where a transaction is about to write very much.
+//! Splits regions: at given keys, and before a transaction writes many keys to one region.
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::batch::cut;
 use super::fan_out::{Batch, BatchOutcome, BatchWork, Policy, fan_out};
+use super::handle::Handle;
 use super::to_region::{Kind, SendOptions};
+use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::refusal::summary;
 use crate::base::error::{Error, Result};
@@ -21,15 +24,73 @@ use crate::cluster::Cluster;
 use crate::driver::io::Io;
 use crate::routing::{CachedRegion, InvalidReason};
 
-/// How many keys one request splits at (client-go: `splitBatchRegionLimit`).
+/// The maximum number of split keys per request (client-go: `splitBatchRegionLimit`).
 const KEYS_PER_REQUEST: usize = 2048;
-/// How many regions are split at once.
+/// The maximum number of regions that are split at once.
 const CONCURRENCY: usize = 128;
-/// The budget of pauses for all splits before a write, and for PD to scatter the new regions.
+/// The backoff budget for all splits before a write, and for PD to scatter the new regions.
 const PRESPLIT_MS: u32 = 20_000;
+/// The backoff budget for each key (client-go: `splitRegionBackoff`).
+const BUDGET_PER_KEY_MS: u32 = 20_000;
+/// The maximum backoff budget of a split (client-go: `maxSplitRegionsBackoff`).
+const BUDGET_MAX_MS: u32 = 120_000;
 
-/// Splits regions at sorted, distinct keys. The regions that are new, also if not all could be split.
-pub(crate) async fn split(
+/// Splits regions at sorted, distinct keys, and returns the new regions. Scatters them if there is
+/// a `group`, and waits for that if there is a `wait` timeout. (client-go: `SplitRegions`)
+pub(crate) async fn split_and_scatter(
+    handle: &Handle,
+    keys: &[Key],
+    group: Option<&str>,
+    wait: Option<Duration>,
+) -> Result<Vec<u64>> {
+    let (scope, cluster) = (handle.begin("split")?, &handle.cluster);
+    let count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
+    let mut call = scope.call(count.saturating_mul(BUDGET_PER_KEY_MS).min(BUDGET_MAX_MS));
+    let (new, split) = split(cluster, &mut call, keys).await;
+    // Also after a failed split: a retry would not report these regions as new.
+    let scattered = match group {
+        Some(group) => scatter_all(cluster, &call, &new, group).await,
+        None => Ok(()),
+    };
+    split.and(scattered)?;
+    if let Some(timeout) = wait {
+        let end = call.now() + timeout;
+        let deadline = call.deadline().map_or(end, |deadline| deadline.min(end));
+        let mut call = call.step(budget::UNLIMITED).with_deadline(Some(deadline));
+        for region in &new {
+            until_scattered(cluster, &mut call, *region).await?;
+        }
+    }
+    Ok(new)
+}
+
+/// Requests the scattering of each region. Returns the first error.
+async fn scatter_all(
+    cluster: &Arc<Cluster>,
+    call: &Call<'_>,
+    regions: &[u64],
+    group: &str,
+) -> Result<()> {
+    let (mut spent_ms, mut failed) = (0, None);
+    for region in regions {
+        let mut call = call.step(BUDGET_PER_KEY_MS);
+        let Err(error) = cluster.pd.scatter(&mut call, *region, group).await else {
+            continue;
+        };
+        // PD refuses a region that has been merged away. The others are still scattered.
+        let is_refused =
+            matches!(&error, Error::Unavailable(it) if matches!(it.last, Error::Pd { .. }));
+        failed.get_or_insert(error);
+        spent_ms += BUDGET_PER_KEY_MS;
+        if !is_refused || spent_ms >= BUDGET_MAX_MS {
+            break;
+        }
+    }
+    failed.map_or(Ok(()), Err)
+}
+
+/// Splits regions at sorted, distinct keys. Returns the new regions, even if some splits failed.
+async fn split(
     cluster: &Arc<Cluster>,
     call: &mut Call<'_>,
     keys: &[Key],
@@ -48,7 +109,7 @@ pub(crate) async fn split(
         batch_limit: KEYS_PER_REQUEST,
         concurrency: CONCURRENCY,
         first: None,
-        // What is split although something fails has to be scattered.
+        // The regions that are split despite a failure have to be scattered.
         continue_on_error: true,
     };
     let items = (0..keys.len()).collect();
@@ -57,11 +118,7 @@ pub(crate) async fn split(
 }
 
 /// Waits until PD has scattered a region.
-pub(crate) async fn until_scattered(
-    cluster: &Arc<Cluster>,
-    call: &mut Call<'_>,
-    region: u64,
-) -> Result<()> {
+async fn until_scattered(cluster: &Arc<Cluster>, call: &mut Call<'_>, region: u64) -> Result<()> {
     while cluster.pd.is_scattering(call, region).await? {
         let cause = Error::Pd {
             call: "GetOperator",
@@ -72,9 +129,7 @@ pub(crate) async fn until_scattered(
     Ok(())
 }
 
-/// To be called before many keys are written or locked. Splits the regions that would get very many of them, and
-/// has PD scatter the new ones, so that the load is not on one store. Items are sorted. What fails is left as it
-/// is: the split only helps. (client-go: `preSplitRegion`)
+/// Splits the regions that are about to get many writes or locks, and scatters the new regions to spread the load. Items are sorted. Errors are ignored, since the split is only an optimization. (client-go: `preSplitRegion`)
 pub(crate) async fn presplit<K: Sync>(
     cluster: &Arc<Cluster>,
     call: &Call<'_>,
@@ -104,12 +159,12 @@ async fn presplit_all<K>(
         &call.config().txn,
     );
     let mut split_keys = Vec::new();
-    for (_, places) in cluster.regions.group(call, &keys).await? {
-        if places.len() < config.presplit_keys {
+    for (_, indexes) in cluster.regions.group(call, &keys).await? {
+        if indexes.len() < config.presplit_keys {
             continue;
         }
-        let places: Vec<usize> = places.collect();
-        let parts = cut(&places, config.presplit_bytes, |item| weight(&items[item]));
+        let indexes: Vec<usize> = indexes.collect();
+        let parts = cut(&indexes, config.presplit_bytes, |item| weight(&items[item]));
         let starts = parts.skip(1).filter_map(|part| part.first());
         split_keys.extend(starts.map(|item| Key::from(keys[*item].to_vec())));
     }
@@ -117,7 +172,7 @@ async fn presplit_all<K>(
         return Ok(());
     }
     let (new, split) = split(cluster, call, &split_keys).await;
-    // Those that were split although another one failed, too.
+    // Also after a failed split.
     for region in &new {
         cluster.pd.scatter(call, *region, "").await?;
     }
@@ -167,12 +222,12 @@ impl BatchWork for SplitWork<'_> {
         SendOptions::new(Kind::Write)
     }
 
-    fn on_answer(
+    fn on_response(
         &self,
         batch: &mut Batch<()>,
-        answer: kvrpcpb::SplitRegionResponse,
+        response: kvrpcpb::SplitRegionResponse,
     ) -> Result<BatchOutcome<Infallible>> {
-        if let Some(error) = answer.errors.first() {
+        if let Some(error) = response.errors.first() {
             let reason = summary(match error.abort.is_empty() {
                 true => &error.retryable,
                 false => &error.abort,
@@ -184,7 +239,7 @@ impl BatchWork for SplitWork<'_> {
                 message: message.into(),
             });
         }
-        let parts = answer.regions.iter().map(|region| region.id);
+        let parts = response.regions.iter().map(|region| region.id);
         let new = parts.filter(|id| *id != batch.region.id());
         self.new.lock().extend(new);
         batch

@@ -1,8 +1,8 @@
-//! Finds out how a store keeps its data, before a request for which TiKV does not check that itself.
+//! Probes the API version and TTL support of a store, before a request for which TiKV does not check that itself.
 //!
 //! TiKV has no call that reports its API version. So it is sent a raw write that it refuses in any case: one with two
-//! TTLs and no pairs. It checks the API version first, then whether it keeps TTLs, then their number, and all of that
-//! before it looks at the region. The refusal shows how far the request came.
+//! TTLs and no pairs. It checks the API version first, then whether it supports TTLs, then their number, and all of that
+//! before it looks at the region. The error shows which check failed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ use crate::routing::CachedRegion;
 pub(crate) enum Need {
     /// It has the API version of the client. Otherwise the request could destroy the data of other clients.
     ApiVersion,
-    /// It keeps TTLs. Otherwise the request would crash it.
+    /// It supports TTLs. Otherwise the request would crash it.
     Ttl,
 }
 
@@ -46,9 +46,9 @@ pub(crate) async fn require(
     need: Need,
     probe: CheckedStore<'_>,
 ) -> Result<()> {
-    // API v2 always keeps TTLs, and TiKV checks the API version of a request for one.
+    // API v2 always supports TTLs, and TiKV checks the API version of a request for one.
     let has_keyspace = cluster.pd.codec().keyspace().is_some();
-    if need == Need::Ttl && (has_keyspace || cluster.keeps_ttls.load(Ordering::Relaxed)) {
+    if need == Need::Ttl && (has_keyspace || cluster.supports_ttl.load(Ordering::Relaxed)) {
         return Ok(());
     }
     let request = || kvrpcpb::RawBatchPutRequest {
@@ -66,7 +66,7 @@ pub(crate) async fn require(
             let deadline = call.request_deadline(call.now(), call.config().requests.timeout)?;
             let sent = cluster.stores.send(call, &to, request().into(), deadline);
             let response = sent.await.map_err(|error| {
-                // It may have moved.
+                // The store's address may have changed.
                 cluster.stores.resolve_later(call.io(), vec![id]);
                 to.failure(error)
             })?;
@@ -75,12 +75,12 @@ pub(crate) async fn require(
     };
     judge(need, &response.error)?;
     if need == Need::Ttl {
-        cluster.keeps_ttls.store(true, Ordering::Relaxed);
+        cluster.supports_ttl.store(true, Ordering::Relaxed);
     }
     Ok(())
 }
 
-/// Any response but the expected refusals leaves the question open, so it is an error.
+/// Any response but the expected refusals is inconclusive, so it is an error.
 fn judge(need: Need, text: &str) -> Result<()> {
     match (need, Refusal::of(text)) {
         (_, Refusal::TtlCount) | (Need::ApiVersion, Refusal::TtlNotEnabled) => Ok(()),

@@ -1,4 +1,4 @@
-//! One request to whatever region is at a place: a key, or the end of a range.
+//! Sends one request to the region that holds a key, or the end of a range.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use crate::cluster::{Cluster, LookupKey};
 use crate::routing::CachedRegion;
 use crate::wire::command::{RegionResponse, TikvRequest};
 
-/// Why there is no answer.
+/// The failure of a request that got no response.
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub(crate) error: Error,
-    /// Whether the request may have been executed all the same.
+    /// Whether the request may have been executed anyway.
     pub(crate) may_be_applied: bool,
 }
 
@@ -33,13 +33,13 @@ impl From<Failed> for Error {
     }
 }
 
-/// Sends a request to the region at a place until it answers; the region, and its answer. If the region
+/// Sends a request to the region at `lookup` until it responds. Returns the region and its response. If the region
 /// has changed, it is located again and gets a new request.
 #[expect(clippy::manual_async_fn, reason = "it would keep the arguments twice")]
 pub(crate) fn send_to<'a, C>(
     cluster: &'a Arc<Cluster>,
     call: &'a mut Call<'_>,
-    place: LookupKey<'a>,
+    lookup: LookupKey<'a>,
     options: &'a SendOptions,
     request: impl Fn(&CachedRegion) -> C + Send,
 ) -> impl Future<Output = Result<(Arc<CachedRegion>, C::Response), Failed>> + Send
@@ -54,7 +54,7 @@ where
                 error,
                 may_be_applied,
             };
-            let region = cluster.regions.locate(call, place).await.map_err(failed)?;
+            let region = cluster.regions.locate(call, lookup).await.map_err(failed)?;
             let repeated = may_be_applied.then(|| {
                 Box::new(SendOptions {
                     is_retry: true,

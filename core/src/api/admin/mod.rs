@@ -1,4 +1,13 @@
 //! Administration: regions, locks, timestamps and PD.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `regions` | lookups of regions and stores |
+//! | `split` | splitting and scattering regions |
+//! | `range_task` | tasks over the regions of a range |
+//! | `locks` | listing and resolving locks |
+//! | `oracle` | cached, safe and external timestamps |
+//! | `pd` | keyspaces, resource groups and arbitrary PD requests |
 
 pub(crate) mod locks;
 pub(crate) mod oracle;

@@ -1,4 +1,4 @@
-//! PD's time, and how far the replicas have followed it.
+//! The timestamp oracle, and the safe timestamps of replicas.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,14 +6,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::locks::Lock;
-use super::regions::Regions;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::Result;
 use crate::base::time::Timestamp;
-use crate::call::Call;
+use crate::dispatch::Handle;
 
-/// PD's time without a request for each timestamp, for builders of databases (client-go: `oracle.Oracle`).
+/// Cached, safe and external timestamps, for database builders (client-go: `oracle.Oracle`).
 /// New timestamps come from [`current_timestamp`](crate::api::TransactionClient::current_timestamp).
 ///
 /// Cheap to clone. The client's timeout applies to each call.
@@ -28,16 +27,15 @@ use crate::call::Call;
 /// ```
 #[derive(Clone)]
 pub struct Oracle {
-    /// The same cluster and options.
-    regions: Regions,
+    handle: Handle,
 }
 
 impl Oracle {
-    pub(crate) fn new(regions: Regions) -> Self {
-        Oracle { regions }
+    pub(crate) fn new(handle: Handle) -> Self {
+        Oracle { handle }
     }
 
-    /// The newest timestamp that this client has got from PD, if that was less than two seconds ago
+    /// Returns the newest timestamp that this client has received from PD, if that was less than two seconds ago
     /// ([`OracleConfig::low_resolution_interval`](crate::config::OracleConfig::low_resolution_interval)),
     /// else a new one. Use it where a slightly stale timestamp is acceptable; it usually needs no request
     /// (client-go: `GetLowResolutionTimestamp`). Do not use it as the [`start_ts`](crate::TransactionOptions::start_ts)
@@ -45,7 +43,7 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
@@ -54,12 +52,11 @@ impl Oracle {
         self.recent().await
     }
 
-    /// The timestamp up to which all replicas have the data: a stale read of this version, or an older one, succeeds
+    /// Returns the timestamp up to which all replicas have the data: a stale read of this version, or an older one, succeeds
     /// on any of them. With a `zone`, only replicas on stores with this label `zone` count
     /// (client-go: `GetMinSafeTS`).
     ///
-    /// It lags a few seconds behind PD's time. Stores are asked, at most every two seconds. One that has
-    /// stopped holds the result back until it is removed from the cluster. [`Timestamp::ZERO`] means that
+    /// It lags a few seconds behind PD's time. Stores are queried at most every two seconds. A store that has stopped holds the result back until it is removed from the cluster. [`Timestamp::ZERO`] means that
     /// no replica is known to be complete yet.
     ///
     /// ```
@@ -75,7 +72,7 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// No store has this label, or one of the stores has never answered, or PD did not answer in time.
+    /// No store has this label, or one of the stores has never responded, or PD did not respond in time.
     ///
     /// # Dropping the future
     ///
@@ -84,15 +81,15 @@ impl Oracle {
         self.least_safe(zone).await
     }
 
-    /// How long a lock still lives, by an estimate of PD's time; zero once others may remove it
+    /// Returns the remaining TTL of a lock, by an estimate of PD's time; zero once other transactions may remove it
     /// (client-go: `UntilExpired`).
     pub fn time_left(&self, lock: &Lock) -> Duration {
-        let now = self.regions.driver.now();
-        let age = self.regions.cluster.oracle.age_of(lock.held_by(), now);
+        let now = self.handle.driver.now();
+        let age = self.handle.cluster.oracle.age_of(lock.held_by(), now);
         lock.ttl().saturating_sub(age)
     }
 
-    /// The external timestamp that was [set](Self::set_external) for all clients of the cluster, and
+    /// Returns the external timestamp that was [set](Self::set_external) for all clients of the cluster, and
     /// [`Timestamp::ZERO`] if none was set. An example is the latest timestamp at which a replicated cluster can be
     /// read (client-go: `GetExternalTimestamp`).
     ///
@@ -108,7 +105,7 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
@@ -130,17 +127,17 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// [`Error::Pd`](crate::Error::Pd): it is below the last one, or in the future. Others: PD did not answer
+    /// [`Error::Pd`](crate::Error::Pd): it is below the last one, or in the future. Others: PD did not respond
     /// in time.
     ///
     /// # Dropping the future
     ///
-    /// It may be set.
+    /// The timestamp may or may not be set.
     pub async fn set_external(&self, at: Timestamp) -> Result<()> {
         self.set_external_timestamp(at).await
     }
 
-    /// The minimum current timestamp of the timestamp oracles of all keyspace groups. It is not ahead of any keyspace's
+    /// Returns the minimum current timestamp of the timestamp oracles of all keyspace groups. It is not ahead of any keyspace's
     /// time. Keyspaces whose oracle is ahead may have later commits (client-go: `GetAllTSOKeyspaceGroupMinTS`).
     ///
     /// ```
@@ -154,7 +151,7 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// PD did not answer in time, or does not know the timestamps of all groups yet.
+    /// PD did not respond in time, or does not know the timestamps of all groups yet.
     ///
     /// # Dropping the future
     ///
@@ -164,29 +161,29 @@ impl Oracle {
     }
 }
 
-/// The calls themselves, without type parameters: compiled once.
+/// Implementations without type parameters, so that they are compiled once.
 impl Oracle {
     fn recent(&self) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
-            let io = self.regions.io("timestamp")?;
-            let mut call = Call::new(&io, &self.regions.call_options, budget::TSO_MS);
-            self.regions.cluster.oracle.low_resolution(&mut call).await
+            let scope = self.handle.begin("timestamp")?;
+            let mut call = scope.call(budget::TSO_MS);
+            self.handle.cluster.oracle.low_resolution(&mut call).await
         })
     }
 
     fn external_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
-            let io = self.regions.io("external_timestamp")?;
-            let mut call = Call::new(&io, &self.regions.call_options, budget::TSO_MS);
-            self.regions.cluster.pd.external_timestamp(&mut call).await
+            let scope = self.handle.begin("external_timestamp")?;
+            let mut call = scope.call(budget::TSO_MS);
+            self.handle.cluster.pd.external_timestamp(&mut call).await
         })
     }
 
     fn set_external_timestamp(&self, at: Timestamp) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
-            let io = self.regions.io("set_external_timestamp")?;
-            let mut call = Call::new(&io, &self.regions.call_options, budget::TSO_MS);
-            self.regions
+            let scope = self.handle.begin("set_external_timestamp")?;
+            let mut call = scope.call(budget::TSO_MS);
+            self.handle
                 .cluster
                 .pd
                 .set_external_timestamp(&mut call, at)
@@ -196,17 +193,17 @@ impl Oracle {
 
     fn min_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(async move {
-            let io = self.regions.io("min_timestamp")?;
-            let mut call = Call::new(&io, &self.regions.call_options, budget::TSO_MS);
-            self.regions.cluster.pd.min_timestamp(&mut call).await
+            let scope = self.handle.begin("min_timestamp")?;
+            let mut call = scope.call(budget::TSO_MS);
+            self.handle.cluster.pd.min_timestamp(&mut call).await
         })
     }
 
     fn least_safe<'a>(&'a self, zone: Option<&'a str>) -> BoxFuture<'a, Result<Timestamp>> {
         boxed(async move {
-            let io = self.regions.io("safe_timestamp")?;
-            let call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
-            let safe = &self.regions.cluster.safe_timestamps;
+            let scope = self.handle.begin("safe_timestamp")?;
+            let call = scope.call(budget::LOCATE_MS);
+            let safe = &self.handle.cluster.safe_timestamps;
             safe.least(&call, zone).await
         })
     }

@@ -1,4 +1,4 @@
-//! PD, for those who administer a cluster or build a database on it.
+//! Administrative requests to PD: keyspaces, resource groups and arbitrary messages.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,15 +9,14 @@ use tikv_proto::resource_manager::{
     self, GroupMode, GroupRequestUnitSettings, TokenBucket, TokenLimitSettings,
 };
 
-use super::regions::Regions;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
-use crate::call::Call;
+use crate::dispatch::Handle;
 use crate::pd::keyspace_id;
 use crate::wire::command::{Command, PdRequest, Response};
 
-/// PD, which manages the cluster, for operators and builders of databases. From `pd()` of a client
+/// A handle to PD, the cluster manager, for operators and database builders. From `pd()` of a client
 /// (client-go: `GetPDClient`).
 ///
 /// For PD requests that have no method here, use [`send`](Self::send).
@@ -38,21 +37,20 @@ use crate::wire::command::{Command, PdRequest, Response};
 /// ```
 #[derive(Clone)]
 pub struct Pd {
-    /// The same cluster and options.
-    regions: Regions,
+    handle: Handle,
 }
 
-/// A keyspace, as PD has it (client-go: `KeyspaceMeta`).
+/// The metadata of a keyspace in PD (client-go: `KeyspaceMeta`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyspaceInfo {
-    /// Its id, of which a [`Keyspace`](crate::Keyspace) can be made.
+    /// The keyspace id, for use in a [`Keyspace`](crate::Keyspace).
     pub id: u32,
-    /// Its name.
+    /// The name of the keyspace.
     pub name: String,
-    /// Whether clients can use it. One that is being created or was given up can't be used.
+    /// Whether clients can use it. A keyspace that is being created or has been retired can't be used.
     pub is_enabled: bool,
-    /// Its settings, such as `gc_management_type`.
+    /// The settings of the keyspace, such as `gc_management_type`.
     pub config: BTreeMap<String, String>,
 }
 
@@ -76,32 +74,31 @@ pub struct KeyspaceInfo {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ResourceGroup {
-    /// Its name, up to 32 bytes.
+    /// The name of the group, up to 32 bytes.
     pub name: String,
-    /// How many request units there are each second; at least 1.
+    /// The number of request units per second; at least 1.
     pub fill_rate: u64,
-    /// Whether requests may use more. Default [`Burstable::Off`].
+    /// Whether requests may exceed the fill rate. Default [`Burstable::Off`].
     pub burstable: Burstable,
-    /// Its priority in TiKV's queues, from 1 (lowest) to 16 (highest). Default 8.
+    /// The priority in TiKV's queues, from 1 (lowest) to 16 (highest). Default 8.
     pub priority: u32,
-    /// Requests whose [source](crate::RequestSource) ends with one of these words, such as `br`, are work in the
-    /// background: they use no units, and TiKV holds them back when it is busy. Groups that never had a list use that of the
+    /// Requests whose [source](crate::RequestSource) ends with one of these words, such as `br`, are background work: they use no units, and TiKV throttles them when it is busy. Groups that never had a list use that of the
     /// group `default`.
     pub background: Vec<String>,
-    /// As PD has it, with all that is not above.
+    /// PD's message, which preserves the settings that have no field above.
     wire: resource_manager::ResourceGroup,
 }
 
-/// How far a [`ResourceGroup`] may exceed its rate.
+/// The burst mode of a [`ResourceGroup`]: by how much it may exceed its fill rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Burstable {
-    /// Not at all.
+    /// No bursts.
     #[default]
     Off,
-    /// By 10,000 request units a second. PD 8.5 lacks this mode, and treats it as [`Unlimited`](Self::Unlimited).
+    /// Up to 10,000 additional request units per second. PD 8.5 lacks this mode, and treats it as [`Unlimited`](Self::Unlimited).
     Moderated,
-    /// Without limit: units are only counted.
+    /// No limit: units are only counted.
     Unlimited,
 }
 
@@ -125,7 +122,7 @@ impl PartialEq for ResourceGroup {
 }
 
 impl ResourceGroup {
-    /// A group with so many request units each second.
+    /// Creates a group with `fill_rate` request units per second.
     pub fn new(name: impl Into<String>, fill_rate: u64) -> Self {
         ResourceGroup {
             name: name.into(),
@@ -178,7 +175,7 @@ impl ResourceGroup {
         };
         let mut wire = self.wire;
         (wire.name, wire.priority) = (self.name, self.priority);
-        // PD adds the tokens that are given here to those that it has.
+        // PD adds these tokens to the group's current tokens.
         wire.r_u_settings = Some(GroupRequestUnitSettings {
             r_u: Some(TokenBucket {
                 settings: kept.or(Some(limits)),
@@ -193,8 +190,8 @@ impl ResourceGroup {
 }
 
 impl Pd {
-    pub(crate) fn new(regions: Regions) -> Self {
-        Pd { regions }
+    pub(crate) fn new(handle: Handle) -> Self {
+        Pd { handle }
     }
 
     /// Sends any request to PD's leader, and returns the response. The client fills in the header.
@@ -205,9 +202,10 @@ impl Pd {
     /// ```
     /// # mod tikv { pub use tikv_core::wire as request; }
     /// use tikv::request::proto::meta_storagepb::{GetRequest, PutRequest};
+    /// # use tikv_core::{RawClient, Result};
     ///
     /// /// Announces a node of a database. Returns how many there are.
-    /// async fn announce(client: tikv_core::RawClient, address: &'static str) -> tikv_core::Result<usize> {
+    /// async fn announce(client: RawClient, address: &'static str) -> Result<usize> {
     ///     let pd = client.pd();
     ///     let key = format!("/shop/nodes/{address}").into();
     ///     pd.send(PutRequest { key, value: "up".into(), ..Default::default() }).await?;
@@ -218,30 +216,30 @@ impl Pd {
     /// }
     /// ```
     ///
-    /// Keys of data in a message are as PD has them: behind the prefix of the keyspace, and, except for raw keys
+    /// Data keys in a message are in PD's format: with the keyspace prefix, and, except for raw keys
     /// without a keyspace, [encoded](crate::codec::encode).
     ///
     /// # Errors
     ///
     /// [`Error::Pd`]: PD refused the request. [`Error::Unsupported`]: PD lacks the method, or would ignore
-    /// `AllocID`'s count or the keyspace of a resource group that is changed. Others: PD did not answer in time. Some responses have errors of their
-    /// own, for instance for each item of the global configuration; these are no error of the call.
+    /// `AllocID`'s count or the keyspace of a resource group that is changed. Others: PD did not respond in time. Some responses have errors of their
+    /// own, for instance for each item of the global configuration; these do not fail the call.
     ///
     /// If a response is lost, the request is sent again, so PD may execute it twice.
     ///
     /// # Dropping the future
     ///
-    /// The request may be executed or not.
+    /// The request may or may not be executed.
     pub async fn send<M: PdRequest>(&self, message: M) -> Result<M::Response> {
         let response = self.send_command(message.into()).await?;
         crate::pd::read::<M>(response)
     }
 
-    /// All keyspaces, in the order of their ids (client-go: `GetAllKeyspaces`).
+    /// Returns all keyspaces, sorted by id (client-go: `GetAllKeyspaces`).
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
@@ -250,12 +248,12 @@ impl Pd {
         self.list_keyspaces().await
     }
 
-    /// The resource groups of the client's keyspace, by name (client-go: `ListResourceGroups`). On PD 8.5, all
+    /// Returns the resource groups of the client's keyspace, sorted by name (client-go: `ListResourceGroups`). On PD 8.5, all
     /// keyspaces share the groups of the cluster.
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
@@ -265,7 +263,7 @@ impl Pd {
     }
 
     /// Adds a resource group, or changes the one of that name (client-go: `AddResourceGroup`,
-    /// `ModifyResourceGroup`). Clients that use it follow within five seconds.
+    /// `ModifyResourceGroup`). Clients that use it apply the change within five seconds.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -280,44 +278,43 @@ impl Pd {
     ///
     /// [`Error::InvalidArgument`] if the name is empty or the fill rate is 0. [`Error::Unsupported`] in a keyspace, if PD has
     /// only the groups of the cluster: use a client without a keyspace. PD refused the settings, or did not
-    /// answer in time.
+    /// respond in time.
     ///
     /// # Dropping the future
     ///
-    /// The group may have been changed or not.
+    /// The group may or may not have been changed.
     pub async fn put_resource_group(&self, group: ResourceGroup) -> Result<()> {
         self.put(group).await
     }
 
-    /// Deletes a resource group, if there is one of that name (client-go: `DeleteResourceGroup`). Clients that use it
-    /// go on, each at the group's last rate; new ones fail.
+    /// Deletes a resource group, if there is one of that name (client-go: `DeleteResourceGroup`). Clients that use it continue, each at the group's last rate; new clients fail.
     ///
     /// # Errors
     ///
-    /// It is the group `default`, or PD did not answer in time. [`Error::Unsupported`] as for
+    /// It is the group `default`, or PD did not respond in time. [`Error::Unsupported`] as for
     /// [`put_resource_group`](Self::put_resource_group).
     ///
     /// # Dropping the future
     ///
-    /// The group may have been deleted or not.
+    /// The group may or may not have been deleted.
     pub async fn delete_resource_group(&self, name: &str) -> Result<()> {
         self.delete(name).await
     }
 
     fn send_command(&self, command: Command) -> BoxFuture<'_, Result<Response>> {
         boxed(async move {
-            let io = self.regions.io(command.label())?;
-            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
-            let pd = &self.regions.cluster.pd;
+            let scope = self.handle.begin(command.label())?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let pd = &self.handle.cluster.pd;
             pd.send_checked(&mut call, command).await
         })
     }
 
     fn list_keyspaces(&self) -> BoxFuture<'_, Result<Vec<KeyspaceInfo>>> {
         boxed(async move {
-            let io = self.regions.io("keyspaces")?;
-            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
-            let all = self.regions.cluster.pd.keyspaces(&mut call).await?;
+            let scope = self.handle.begin("keyspaces")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let all = self.handle.cluster.pd.keyspaces(&mut call).await?;
             let info = |meta: KeyspaceMeta| {
                 Some(KeyspaceInfo {
                     id: keyspace_id(&meta)?,
@@ -332,9 +329,9 @@ impl Pd {
 
     fn list_resource_groups(&self) -> BoxFuture<'_, Result<Vec<ResourceGroup>>> {
         boxed(async move {
-            let io = self.regions.io("resource_groups")?;
-            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
-            let groups = self.regions.cluster.pd.resource_groups(&mut call).await?;
+            let scope = self.handle.begin("resource_groups")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let groups = self.handle.cluster.pd.resource_groups(&mut call).await?;
             Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
         })
     }
@@ -350,18 +347,18 @@ impl Pd {
                     "the fill rate of a resource group must be at least 1",
                 ));
             }
-            let io = self.regions.io("put_resource_group")?;
-            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
-            let pd = &self.regions.cluster.pd;
+            let scope = self.handle.begin("put_resource_group")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let pd = &self.handle.cluster.pd;
             pd.put_resource_group(&mut call, group.into_wire()).await
         })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
-            let io = self.regions.io("delete_resource_group")?;
-            let mut call = Call::new(&io, &self.regions.call_options, budget::LOCATE_MS);
-            let pd = &self.regions.cluster.pd;
+            let scope = self.handle.begin("delete_resource_group")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let pd = &self.handle.cluster.pd;
             pd.delete_resource_group(&mut call, name).await
         })
     }

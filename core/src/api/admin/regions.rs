@@ -7,23 +7,17 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tikv_proto::metapb;
 
-use super::range_task::RangeTask;
-use super::split::Split;
 use crate::backoff::budget;
 use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
+use crate::base::error::Result;
 use crate::base::key::{Key, KeyRange};
-use crate::call::{Call, CallOptions};
-use crate::cluster::Cluster;
-use crate::driver::Driver;
-use crate::driver::io::Io;
+use crate::dispatch::Handle;
 use crate::routing;
 use crate::routing::store;
 use crate::routing::store::{Engine, Liveness};
 use crate::routing::{RegionVerId, in_order};
 
-/// The regions of a cluster, for builders of databases and for services that warm up before they take
-/// requests (client-go: `RegionCache`).
+/// The regions of a cluster, for database builders and for services that warm up the region cache at startup (client-go: `RegionCache`).
 ///
 /// Cheap to clone. The client's timeout applies to each call.
 ///
@@ -41,33 +35,30 @@ use crate::routing::{RegionVerId, in_order};
 /// ```
 #[derive(Clone)]
 pub struct Regions {
-    pub(crate) driver: Arc<dyn Driver>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) call_options: Arc<CallOptions>,
+    pub(super) handle: Handle,
 }
 
 /// A region: a range of keys whose replicas form one Raft group (client-go: `KeyLocation`).
 ///
-/// This is what was known when it was looked up. Regions split, merge and move at any time.
+/// It describes the region at the time of the lookup. Regions split, merge and move at any time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Region {
-    /// Its id. A region keeps it when another one is split off.
+    /// The region id. It stays the same when another region is split off.
     pub id: u64,
-    /// Which version of the region this is.
+    /// The epoch of the region.
     pub epoch: RegionEpoch,
-    /// Its keys.
+    /// The key range of the region.
     pub range: KeyRange,
-    /// The replica that serves writes and consistent reads, `None` if PD knew of none.
+    /// The replica that serves writes and consistent reads, `None` if PD reported no leader.
     pub leader: Option<Peer>,
-    /// Its replicas, those on TiFlash included, without those that are down.
+    /// The replicas, including those on TiFlash and excluding those that are down.
     pub peers: Vec<Peer>,
-    /// Finer parts of [`range`](Region::range) of about equal size, in order, by which work can be
-    /// divided; one if nothing finer is known. TiKV makes them if `coprocessor.enable-region-bucket` is
+    /// Subranges of [`range`](Region::range) of about equal size, in order, for dividing work; the whole range if no buckets are known. TiKV creates them if `coprocessor.enable-region-bucket` is
     /// on. (client-go: `LocateBucket`)
     pub buckets: Vec<KeyRange>,
     /// The version of the buckets, 0 if none are known. A coprocessor request [to this
-    /// region](crate::api::Request::to_region) that has it in its context fails once TiKV has others.
+    /// region](crate::api::Request::to_region) with this version in its context fails once TiKV has changed the buckets.
     pub buckets_version: u64,
 }
 
@@ -75,9 +66,9 @@ pub struct Region {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct RegionEpoch {
-    /// Rises when the range changes: by a split or a merge.
+    /// Increases with each split or merge.
     pub version: u64,
-    /// Rises when the replicas change.
+    /// Increases when the replicas change.
     pub conf_version: u64,
 }
 
@@ -85,11 +76,11 @@ pub struct RegionEpoch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Peer {
-    /// Its id.
+    /// The peer id.
     pub id: u64,
-    /// The store that it is on.
+    /// The id of the store that hosts the replica.
     pub store: u64,
-    /// Whether it has no vote, as all replicas on TiFlash.
+    /// Whether it is a learner, which has no vote. All replicas on TiFlash are learners.
     pub is_learner: bool,
 }
 
@@ -97,33 +88,25 @@ pub struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Store {
-    /// Its id.
+    /// The store id.
     pub id: u64,
-    /// Where it takes requests.
+    /// The gRPC address of the store.
     pub address: Arc<str>,
-    /// Its labels, such as `zone`.
+    /// The labels of the store, such as `zone`.
     pub labels: BTreeMap<String, String>,
-    /// What it runs.
+    /// The storage engine of the store.
     pub engine: Engine,
-    /// Whether it answers, as far as this client knows.
+    /// The liveness of the store, as last seen by this client.
     pub liveness: Liveness,
 }
 
 impl Regions {
-    pub(crate) fn new(
-        driver: Arc<dyn Driver>,
-        cluster: Arc<Cluster>,
-        call_options: Arc<CallOptions>,
-    ) -> Self {
-        Regions {
-            driver,
-            cluster,
-            call_options,
-        }
+    pub(crate) fn new(handle: Handle) -> Self {
+        Regions { handle }
     }
 
-    /// The region that holds a key, with its buckets (client-go: `LocateKey`). Requests and range look-ups cache regions
-    /// without buckets, so the first call for a region asks PD.
+    /// Returns the region that holds a key, with its buckets (client-go: `LocateKey`). Requests and range lookups cache regions
+    /// without buckets, so the first call for a region queries PD.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -135,21 +118,21 @@ impl Regions {
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
-    /// Harmless, as for every look-up.
+    /// Harmless, as for every lookup.
     pub async fn locate(&self, key: impl Into<Key>) -> Result<Region> {
         self.locate_key(key.into()).await
     }
 
-    /// The regions that hold the keys of a range, in order. Each begins where the one before it ends; the
+    /// Returns the regions that hold the keys of a range, in order. Each begins where the one before it ends; the
     /// first and the last one may reach beyond the range. (client-go: `LocateKeyRange`)
     ///
     /// # Errors
     ///
-    /// PD did not answer in time, or a region has no available replica.
+    /// PD did not respond in time, or a region has no available replica.
     ///
     /// # Dropping the future
     ///
@@ -158,7 +141,7 @@ impl Regions {
         self.locate_all(vec![range.into()]).await
     }
 
-    /// The regions that hold the keys of some ranges, in order, each once. Those that are not cached are looked up
+    /// Returns the regions that hold the keys of some ranges, in order, each once. Those that are not cached are looked up
     /// together (client-go: `BatchLocateKeyRanges`).
     ///
     /// ```
@@ -185,13 +168,13 @@ impl Regions {
             .await
     }
 
-    /// The region with this id, from the cache if it is there. `None` if there is none, or if it is outside of the
+    /// Returns the region with this id, from the cache if possible. `None` if it does not exist, or if it is outside of the
     /// client's keyspace (client-go: `LocateRegionByID`).
     ///
     /// ```
     /// # async fn example(regions: tikv_core::Regions) -> tikv_core::Result<()> {
     /// let cached = regions.locate("user/7").await?;
-    /// // The next look-up asks PD.
+    /// // The next lookup queries PD.
     /// regions.invalidate(&cached);
     /// match regions.locate_id(cached.id).await? {
     ///     Some(region) => println!("it now holds {:?}", region.range),
@@ -203,7 +186,7 @@ impl Regions {
     ///
     /// # Errors
     ///
-    /// PD did not answer in time, or the region has no available replica.
+    /// PD did not respond in time, or the region has no available replica.
     ///
     /// # Dropping the future
     ///
@@ -223,49 +206,33 @@ impl Regions {
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
-    /// Keeps what is loaded by then.
+    /// The regions loaded so far stay in the cache.
     pub async fn warm_up(&self, range: impl Into<KeyRange>) -> Result<usize> {
         self.load(range.into()).await
     }
 
-    /// Removes a region from the cache, unless another version of it is there by now. The next request for
-    /// its keys asks PD. The client does this by itself when a store refuses a request.
+    /// Removes a region from the cache, unless a different epoch of it is cached. The next request for its keys queries PD. The client does this automatically after a region error.
     /// (client-go: `InvalidateCachedRegion`)
     pub fn invalidate(&self, region: &Region) {
-        let now = self.driver.now();
-        self.cluster.regions.invalidate(region.ver_id(), now);
+        let now = self.handle.driver.now();
+        self.handle.cluster.regions.invalidate(region.ver_id(), now);
     }
 
-    /// Every store that has not been removed from the cluster, by id (client-go: `GetAllStores`). PD is
-    /// asked each time.
+    /// Returns every store that has not been removed from the cluster, sorted by id (client-go: `GetAllStores`). Each call queries PD.
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
     /// Harmless.
     pub async fn stores(&self) -> Result<Vec<Store>> {
         self.list_stores().await
-    }
-
-    /// Splits regions so that each of these keys begins one. See [`Split`].
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// let split = client.regions().split_at(["t7/", "t8/"]).group("t7");
-    /// let new_regions = split.wait(Duration::from_secs(60)).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn split_at<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> Split {
-        Split::new(self.clone(), keys.into_iter().map(Into::into).collect())
     }
 
     /// Whether PD is still moving the replicas of a region that was scattered
@@ -284,7 +251,7 @@ impl Regions {
     ///
     /// # Errors
     ///
-    /// PD did not answer in time.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
@@ -292,55 +259,15 @@ impl Regions {
     pub async fn is_scattering(&self, region: u64) -> Result<bool> {
         self.scatters(region).await
     }
-
-    /// Runs a task on each part of a range, several at once; a part is a number of whole regions. See
-    /// [`RangeTask`].
-    ///
-    /// ```
-    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
-    /// let regions = client.regions();
-    /// let delete = regions.for_each("log/".."log0", |part| client.delete_range(part));
-    /// let count = delete.concurrency(4).regions_per_task(16).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn for_each<'t, F, Fut>(&self, range: impl Into<KeyRange>, task: F) -> RangeTask<'t>
-    where
-        F: Fn(KeyRange) -> Fut + Send + Sync + 't,
-        Fut: Future<Output = Result<()>> + Send + 't,
-    {
-        let task = move |part| -> BoxFuture<'t, Result<()>> { boxed(task(part)) };
-        RangeTask::new(self.clone(), range.into(), Box::new(task))
-    }
 }
 
-/// The calls themselves, without type parameters: compiled once.
+/// Implementations without type parameters, so that they are compiled once.
 impl Regions {
-    /// Begins a call.
-    pub(crate) fn io(&self, label: &'static str) -> Result<Io<'_>> {
-        self.check_open()?;
-        Ok(Io::new(&self.driver, label))
-    }
-
-    /// Begins a part of a call.
-    pub(crate) fn unmeasured_io(&self, label: &'static str) -> Result<Io<'_>> {
-        self.check_open()?;
-        Ok(Io::unmeasured(&self.driver, label))
-    }
-
-    /// Whether the client can still be used.
-    pub(crate) fn check_open(&self) -> Result<()> {
-        match self.cluster.background.is_closed() {
-            true => Err(Error::Closed),
-            false => Ok(()),
-        }
-    }
-
     fn locate_key(&self, key: Key) -> BoxFuture<'_, Result<Region>> {
         boxed(async move {
-            let io = self.io("locate")?;
-            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
-            let regions = &self.cluster.regions;
+            let scope = self.handle.begin("locate")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let regions = &self.handle.cluster.regions;
             let region = regions.locate_with_buckets(&mut call, &key).await?;
             Ok(Region::of(&region))
         })
@@ -348,18 +275,19 @@ impl Regions {
 
     fn find(&self, id: u64) -> BoxFuture<'_, Result<Option<Region>>> {
         boxed(async move {
-            let io = self.io("locate")?;
-            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
-            let found = self.cluster.regions.locate_id(&mut call, id).await?;
+            let scope = self.handle.begin("locate")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let found = self.handle.cluster.regions.locate_id(&mut call, id).await?;
             Ok(found.as_deref().map(Region::of))
         })
     }
 
     fn locate_all(&self, ranges: Vec<KeyRange>) -> BoxFuture<'_, Result<Vec<Region>>> {
         boxed(async move {
-            let io = self.io("locate_range")?;
-            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
+            let scope = self.handle.begin("locate_range")?;
+            let mut call = scope.call(budget::LOCATE_MS);
             let regions = self
+                .handle
                 .cluster
                 .regions
                 .locate_ranges(&mut call, &in_order(ranges)?)
@@ -370,17 +298,23 @@ impl Regions {
 
     fn load(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
         boxed(async move {
-            let io = self.io("warm_up")?;
-            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
-            Ok(self.cluster.regions.cover(&mut call, &[range]).await?.len())
+            let scope = self.handle.begin("warm_up")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            Ok(self
+                .handle
+                .cluster
+                .regions
+                .cover(&mut call, &[range])
+                .await?
+                .len())
         })
     }
 
     fn list_stores(&self) -> BoxFuture<'_, Result<Vec<Store>>> {
         boxed(async move {
-            let io = self.io("stores")?;
-            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
-            let stores = &self.cluster.stores;
+            let scope = self.handle.begin("stores")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let stores = &self.handle.cluster.stores;
             let mut ids: Vec<u64> = stores
                 .list(&mut call)
                 .await?
@@ -395,9 +329,13 @@ impl Regions {
 
     fn scatters(&self, region: u64) -> BoxFuture<'_, Result<bool>> {
         boxed(async move {
-            let io = self.io("is_scattering")?;
-            let mut call = Call::new(&io, &self.call_options, budget::LOCATE_MS);
-            self.cluster.pd.is_scattering(&mut call, region).await
+            let scope = self.handle.begin("is_scattering")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            self.handle
+                .cluster
+                .pd
+                .is_scattering(&mut call, region)
+                .await
         })
     }
 }
@@ -406,7 +344,7 @@ impl Region {
     fn of(region: &routing::CachedRegion) -> Self {
         let RegionVerId { id, conf_ver, ver } = region.ver_id();
         let leads = region.has_leader().then(|| region.leader_index());
-        let leader = leads.and_then(|place| region.peers().get(place));
+        let leader = leads.and_then(|index| region.peers().get(index));
         let peers = region.peers().iter().map(|peer| &peer.peer);
         let (range, buckets) = (region.range().clone(), region.buckets());
         Region {

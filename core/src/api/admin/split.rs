@@ -1,4 +1,4 @@
-//! Splitting regions at given keys, and having PD spread the new ones over the stores.
+//! The builder of region splits. `dispatch::split` runs them.
 
 use std::fmt;
 use std::future::IntoFuture;
@@ -11,18 +11,12 @@ use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::Key;
 use crate::base::keyspace::KeyMode;
-use crate::call::Call;
-use crate::dispatch::{split, until_scattered};
-
-/// The budget of pauses for each key (client-go: `splitRegionBackoff`).
-const BUDGET_PER_KEY_MS: u32 = 20_000;
-/// The budget of pauses in all (client-go: `maxSplitRegionsBackoff`).
-const BUDGET_MAX_MS: u32 = 120_000;
+use crate::dispatch::{Handle, split_and_scatter};
 
 /// A split of regions, from [`Regions::split_at`]. It begins when it is awaited, and returns the ids of
-/// the regions that are new, in no order. (client-go: `SplitRegions`)
+/// the new regions, in any order. (client-go: `SplitRegions`)
 ///
-/// Keys that begin a region already are skipped, so a split can be repeated. If a response was lost, the
+/// Keys that are already the start of a region are skipped, so a split can be repeated. If a response was lost, the
 /// regions that it would have named are missing, and are not scattered. PD merges small regions again an
 /// hour later (`split-merge-interval`), unless its `max-merge-region-size` is 0.
 ///
@@ -30,7 +24,8 @@ const BUDGET_MAX_MS: u32 = 120_000;
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
 /// // Spreads a table over the stores before a bulk load.
 /// let keys = (1..10).map(|shard| format!("order/{shard}"));
-/// let new_regions = client.regions().split_at(keys).wait(std::time::Duration::from_secs(60)).await?;
+/// let split = client.regions().split_at(keys);
+/// let new_regions = split.wait(std::time::Duration::from_secs(60)).await?;
 /// println!("{} regions are new", new_regions.len());
 /// # Ok(())
 /// # }
@@ -38,41 +33,53 @@ const BUDGET_MAX_MS: u32 = 120_000;
 ///
 /// # Errors
 ///
-/// A region was not available within the budget, or PD did not answer. Some of the regions may be split
-/// then, and stay so. The client's timeout covers everything that was asked for. It is no error if PD declines to
+/// A region was not available within the budget, or PD did not respond. Some of the regions may be split
+/// then, and stay so. The client's timeout covers the split, the scattering and the wait. It is not an error if PD declines to
 /// scatter a region, such as a hot one. [`Error::KeyTooLarge`]: a key exceeds the limit; no region was split.
 ///
 /// # Dropping the future
 ///
-/// Regions may be split, and scattered, or not.
+/// Regions may or may not be split and scattered.
 #[must_use = "nothing is split until this is awaited"]
 pub struct Split {
-    regions: Regions,
+    handle: Handle,
     keys: Vec<Key>,
     scatter: bool,
     group: String,
     wait: Option<Duration>,
 }
 
-impl Split {
-    pub(crate) fn new(regions: Regions, keys: Vec<Key>) -> Self {
+impl Regions {
+    /// Splits regions so that each of these keys is the start of a region. See [`Split`].
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let split = client.regions().split_at(["t7/", "t8/"]).group("t7");
+    /// let new_regions = split.wait(Duration::from_secs(60)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn split_at<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> Split {
         Split {
-            regions,
-            keys,
+            handle: self.handle.clone(),
+            keys: keys.into_iter().map(Into::into).collect(),
             scatter: false,
             group: String::new(),
             wait: None,
         }
     }
+}
 
-    /// Asks PD to spread the new regions over the stores. Without this they stay where the old ones are, until
+impl Split {
+    /// Makes PD scatter the new regions over the stores. Without this they stay on the stores of the old regions, until
     /// PD balances the cluster.
     pub fn scatter(mut self) -> Self {
         self.scatter = true;
         self
     }
 
-    /// As [`scatter`](Self::scatter); PD spreads the regions of each group by themselves. A group is
+    /// As [`scatter`](Self::scatter); PD scatters the regions of each group independently. A group is
     /// usually a table.
     pub fn group(mut self, name: impl Into<String>) -> Self {
         self.group = name.into();
@@ -80,7 +87,7 @@ impl Split {
     }
 
     /// As [`scatter`](Self::scatter), and waits until PD has moved the new regions. If that takes longer
-    /// than `timeout` the call fails with [`Error::DeadlineExceeded`], and PD goes on.
+    /// than `timeout` the call fails with [`Error::DeadlineExceeded`], and PD continues.
     /// (client-go: `WaitScatterRegionFinish`)
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.wait = Some(timeout);
@@ -95,17 +102,10 @@ impl Split {
         if self.keys.is_empty() {
             return Ok(Vec::new());
         }
-        let Regions {
-            cluster,
-            call_options,
-            ..
-        } = &self.regions;
         // A split key becomes a region boundary, which range requests send as a key, so it must fit the size limit.
         // A raw client's limit excludes the prefix already.
-        let (codec, limit) = (
-            cluster.regions.codec(),
-            call_options.config.requests.max_key_bytes,
-        );
+        let codec = self.handle.cluster.regions.codec();
+        let limit = self.handle.call_options.config.requests.max_key_bytes;
         let limit = match codec.mode() {
             KeyMode::Raw => limit,
             KeyMode::Txn => codec.key_len_max(limit),
@@ -118,44 +118,8 @@ impl Split {
         {
             return Err(Error::KeyTooLarge { size, limit });
         }
-        let io = self.regions.io("split")?;
-        let keys = u32::try_from(self.keys.len()).unwrap_or(u32::MAX);
-        let budget_ms = keys.saturating_mul(BUDGET_PER_KEY_MS).min(BUDGET_MAX_MS);
-        let mut call = Call::new(&io, call_options, budget_ms);
-        let (new, split) = split(cluster, &mut call, &self.keys).await;
-        if self.scatter {
-            // Those that were split before something failed, too: nobody would do it later.
-            let (mut spent_ms, mut failed) = (0, None);
-            for region in &new {
-                let mut call = call.step(BUDGET_PER_KEY_MS);
-                let Err(error) = cluster.pd.scatter(&mut call, *region, &self.group).await else {
-                    continue;
-                };
-                // One that has been merged away does not keep the others from being scattered.
-                let is_refused =
-                    matches!(&error, Error::Unavailable(it) if matches!(it.last, Error::Pd { .. }));
-                failed.get_or_insert(error);
-                spent_ms += BUDGET_PER_KEY_MS;
-                if !is_refused || spent_ms >= BUDGET_MAX_MS {
-                    break;
-                }
-            }
-            split.clone()?;
-            failed.map_or(Ok(()), Err)?;
-        }
-        split?;
-        if let Some(timeout) = self.wait {
-            let deadline = call
-                .deadline()
-                .into_iter()
-                .chain([call.now() + timeout])
-                .min();
-            let mut call = call.step(0).with_deadline(deadline);
-            for region in &new {
-                until_scattered(cluster, &mut call, *region).await?;
-            }
-        }
-        Ok(new)
+        let group = self.scatter.then_some(&*self.group);
+        split_and_scatter(&self.handle, &self.keys, group, self.wait).await
     }
 }
 

@@ -1,8 +1,10 @@
-//! Garbage collection: the removal of versions that no snapshot needs.
+//! The API of garbage collection. The protocol is in `txn::gc`.
 //!
-//! A round has four steps. PD lets no new snapshot begin below a safe point; the locks of older
-//! transactions are resolved; every client learns of the safe point; then TiKV may collect.
-//! (client-go: `KVStore.GC`; TiDB: `gcworker`)
+//! | File | Content |
+//! |---|---|
+//! | `mod` | safe points, single rounds, range deletion |
+//! | `barrier` | barriers and their renewal |
+//! | `worker` | periodic rounds |
 
 mod barrier;
 mod worker;
@@ -10,36 +12,28 @@ mod worker;
 use std::fmt;
 use std::future::IntoFuture;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, join_all, select};
+use futures_util::future::{BoxFuture, join_all};
 use tikv_proto::kvrpcpb;
 
 pub use self::barrier::Barrier;
-pub(super) use self::barrier::Barriers;
 pub use self::worker::GcWorker;
-use super::admin::range_task::OnProgress;
-use super::transaction_client::before;
-use super::{Progress, RangeTask, TransactionClient};
-use crate::backoff::budget;
+use super::admin::range_task::RangeTask;
+use super::admin::regions::Regions;
+use super::send::Request;
+use super::transaction_client::TransactionClient;
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange};
-use crate::base::keyspace::{KeyMode, Keyspace};
-use crate::base::planted_bug::{Bug, planted};
+use crate::base::key::KeyRange;
 use crate::base::time::Timestamp;
-use crate::call::{Call, RequestSource};
-use crate::pd::{Advanced, GcAdvance, GcState};
+use crate::call::RequestSource;
+use crate::dispatch::{OnProgress, Progress};
 use crate::routing::store::Engine;
+use crate::txn::gc::{Collector, GcReport};
+use crate::txn::timestamps::before;
 
-/// After so long every client knows of a new safe point (client-go: `gcSafePointCacheInterval`).
-const KNOWN_AFTER: Duration = Duration::from_secs(100);
-/// How often a round announces its safe point while another collector, such as TiDB, lowers it.
-const ROUND_ATTEMPTS_MAX: usize = 3;
-/// How often a round checks that its safe point is still in effect.
-const WATCH_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a store may take to destroy a range (client-go: `UnsafeDestroyRangeTimeout`).
+/// The timeout for a store to destroy a range (client-go: `UnsafeDestroyRangeTimeout`).
 const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Garbage collection, from [`TransactionClient::gc`].
@@ -64,22 +58,28 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 /// rounds are refused until it is archived.
 #[derive(Clone)]
 pub struct Gc {
-    client: TransactionClient,
+    collector: Collector,
+}
+
+impl TransactionClient {
+    /// Garbage collection: the removal of old versions.
+    pub fn gc(&self) -> Gc {
+        let (mut handle, shared) = (self.handle(), self.shared());
+        handle
+            .options_mut()
+            .set_source(&RequestSource::internal("gc"));
+        let (services, barriers) = (shared.read_services.clone(), shared.barriers.clone());
+        Gc {
+            collector: Collector {
+                handle,
+                services,
+                barriers,
+            },
+        }
+    }
 }
 
 impl Gc {
-    pub(super) fn new(client: &TransactionClient) -> Self {
-        let source = RequestSource::internal("gc");
-        Gc {
-            client: client.with_request_source(source),
-        }
-    }
-
-    /// Collects garbage every ten minutes until the worker is dropped. See [`GcWorker`].
-    pub fn worker(&self, keep: Duration) -> GcWorker {
-        GcWorker::start(self.clone(), keep)
-    }
-
     /// Collects garbage once, which takes at least 100 s. See [`GcRun`].
     ///
     /// ```
@@ -99,11 +99,12 @@ impl Gc {
         }
     }
 
-    /// Below this timestamp snapshots are no longer valid: what they read may be incomplete, so it fails with
+    /// Returns the safe point. Snapshots below it may read incomplete data, so their reads fail with
     /// [`Error::SnapshotTooOld`].
     ///
     /// ```
-    /// # async fn example(client: tikv_core::TransactionClient, version: tikv_core::Timestamp) -> tikv_core::Result<()> {
+    /// # use tikv_core::{Result, Timestamp, TransactionClient};
+    /// # async fn example(client: TransactionClient, version: Timestamp) -> Result<()> {
     /// if version < client.gc().safe_point().await? {
     ///     println!("version {version} can no longer be read");
     /// }
@@ -113,16 +114,16 @@ impl Gc {
     ///
     /// # Errors
     ///
-    /// PD did not answer.
+    /// PD did not respond.
     ///
     /// # Dropping the future
     ///
     /// Harmless.
     pub async fn safe_point(&self) -> Result<Timestamp> {
-        Ok(self.state().await?.txn_safe_point)
+        Ok(self.collector.state().await?.txn_safe_point)
     }
 
-    /// The safe point of the last complete round, up to which TiKV may remove old versions; zero before the first one.
+    /// Returns the safe point of the last complete round, up to which TiKV may remove old versions; zero before the first one.
     ///
     /// A round advances [`safe_point`](Self::safe_point) first, even if it fails later. So alert on the age of this one.
     ///
@@ -143,10 +144,10 @@ impl Gc {
     ///
     /// Harmless.
     pub async fn collected_safe_point(&self) -> Result<Timestamp> {
-        Ok(self.state().await?.gc_safe_point)
+        Ok(self.collector.state().await?.gc_safe_point)
     }
 
-    /// Keeps all versions that a snapshot at `at` needs. `ttl` is rounded up to seconds. See [`Barrier`].
+    /// Sets a barrier that protects all versions that a snapshot at `at` needs. `ttl` is rounded up to seconds. See [`Barrier`].
     ///
     /// The safe point stops at [`at.previous()`](Timestamp::previous), so that a transaction that began at `at` can commit.
     /// If it has reached `at` already, the barrier protects reads only.
@@ -170,16 +171,16 @@ impl Gc {
     ///
     /// [`Error::SnapshotTooOld`]: the safe point is above `at` already. [`Error::Pd`]: the name is empty or
     /// `gc_worker`, or `ttl` is zero. [`Error::Unsupported`]: PD 8.5 can't store a name with an empty, `.` or `..` part
-    /// between slashes. Others: PD did not answer.
+    /// between slashes. Others: PD did not respond.
     ///
     /// # Dropping the future
     ///
     /// PD may keep the barrier until `ttl` is over.
     pub async fn barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Barrier> {
-        let gc = self.with_one_deadline();
+        let gc = self.collector.with_one_deadline();
         let set = Barrier::set(gc.clone(), name, at, ttl).await;
         if let Err(Error::Pd { .. }) = set
-            && let Ok(safe_point) = gc.safe_point().await
+            && let Ok(safe_point) = gc.state().await.map(|state| state.txn_safe_point)
             && safe_point > at
         {
             return Err(Error::SnapshotTooOld {
@@ -207,10 +208,14 @@ impl Gc {
     /// # }
     /// ```
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
-        let client = self.client.clone();
-        let regions = client.regions();
+        let gc = self.collector.clone();
+        let regions = Regions::new(gc.handle.clone());
         regions.for_each(range, move |part| {
-            let request = client.send(kvrpcpb::DeleteRangeRequest::default());
+            let request = Request::new(
+                gc.handle.clone(),
+                gc.services.clone(),
+                kvrpcpb::DeleteRangeRequest::default(),
+            );
             let mut replies = request.over([part]).concurrency(1).stream();
             async move {
                 while let Some(reply) = replies.try_next().await? {
@@ -246,203 +251,49 @@ impl Gc {
     /// - [`Error::Aborted`]: the cluster has API v2, the client has no keyspace, and the range has other keys than
     ///   TiDB's, which begin with `m` or `t`; or the cluster has API v1, and the client has a keyspace. Nothing was
     ///   destroyed.
-    /// - A store did not do it; the others may have. It can be repeated.
+    /// - A store failed; the others may have destroyed the range. The call can be retried.
     ///
     /// # Dropping the future
     ///
-    /// Some stores may do it.
+    /// Some stores may destroy the range.
     pub async fn unsafe_destroy_range(&self, range: impl Into<KeyRange>) -> Result<()> {
         self.destroy(range.into()).await
     }
 }
 
-/// The calls themselves, without type parameters: compiled once.
 impl Gc {
-    /// For work that goes on after the call that began it: without the client's timeout.
-    fn without_deadline(mut self) -> Self {
-        let call_options = Arc::make_mut(&mut self.client.call_options);
-        (call_options.timeout, call_options.until) = (None, None);
-        self
-    }
-
-    /// For a call with several steps, which share one timeout. It begins now.
-    fn with_one_deadline(&self) -> Self {
-        let mut gc = self.clone();
-        Arc::make_mut(&mut gc.client.call_options).until = self.client.deadline();
-        gc
-    }
-
+    /// Has no type parameters, so it is compiled once.
     fn destroy(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             // TiKV crashes if one of the two bounds is empty. In a keyspace none is.
-            let range = match self.client.regions().cluster.pd.codec().keyspace() {
+            let range = match self.collector.handle.cluster.pd.codec().keyspace() {
                 Some(_) => range,
                 None => range.intersect(&("\0"..).into()),
             };
             if range.is_empty() {
                 return Ok(());
             }
-            let mut client = self.with_one_deadline().client;
-            let stores = client.regions().stores().await?;
+            let mut gc = self.collector.with_one_deadline();
+            let stores = Regions::new(gc.handle.clone()).stores().await?;
             let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
-            let config = &mut Arc::make_mut(&mut client.call_options).config;
+            let config = &mut gc.handle.options_mut().config;
             Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
             let destroyed = stores.map(|store| {
                 let (start_key, end_key) = range.wire_bounds_with_end();
-                let request = client.send(kvrpcpb::UnsafeDestroyRangeRequest {
-                    start_key,
-                    end_key,
-                    ..Default::default()
-                });
+                let request = Request::new(
+                    gc.handle.clone(),
+                    gc.services.clone(),
+                    kvrpcpb::UnsafeDestroyRangeRequest {
+                        start_key,
+                        end_key,
+                        ..Default::default()
+                    },
+                );
                 let request = request.to_store(store.id);
                 async move { request.await?.refusal.map_or(Ok(()), Err) }
             });
             join_all(destroyed).await.into_iter().collect()
         })
-    }
-
-    /// Resolves the locks of all transactions that began before a safe point, and lets TiKV collect.
-    async fn collect(
-        &self,
-        ranges: &[KeyRange],
-        advanced: Advanced,
-        concurrency: usize,
-        mut report: OnProgress<'_>,
-    ) -> Result<GcReport> {
-        let (runtime, safe_point) = (self.client.runtime(), advanced.new);
-        let resolved = AtomicU64::new(0);
-        for _ in 0..ROUND_ATTEMPTS_MAX {
-            let attempt = async {
-                let known = runtime.now() + KNOWN_AFTER;
-                let resolving =
-                    self.resolve_locks(ranges, safe_point, concurrency, &mut report, &resolved);
-                let regions = resolving.await?;
-                // Prewrites that were sent before may still arrive; see `ResolveLocks::roll_back_open`.
-                let settled = runtime.now() + self.client.call_options.config.txn.safe_window;
-                runtime.sleep(known.max(settled) - runtime.now()).await;
-                Ok::<_, Error>(regions)
-            };
-            let regions = match select(boxed(attempt), boxed(self.until_lowered(safe_point))).await
-            {
-                Either::Left((regions, _)) => Some(regions?),
-                Either::Right((lowered, _)) => lowered.map(|()| None)?,
-            };
-            if let Some(regions) = regions
-                && self.advance_gc_safe_point(safe_point).await? == GcAdvance::Done
-            {
-                return Ok(GcReport {
-                    safe_point,
-                    blocker: Some(advanced.blocker).filter(|text| !text.is_empty()),
-                    resolved_locks: resolved.into_inner(),
-                    regions,
-                });
-            }
-            match self.advance(safe_point).await {
-                // Another round has raised it further.
-                Err(Error::Pd { .. }) if self.state().await?.txn_safe_point > safe_point => {}
-                restored => drop(restored?),
-            }
-        }
-        Err(Error::Pd {
-            call: "UpdateGCSafePoint",
-            message: "not sent: another collector keeps lowering the safe point".into(),
-        })
-    }
-
-    /// Returns once the transactions' safe point is below that of a round. TiDB lowers it on a PD that keeps it as
-    /// metadata. A check at the end alone would miss that if a third collector has raised it again.
-    async fn until_lowered(&self, safe_point: Timestamp) -> Result<()> {
-        loop {
-            self.client.runtime().sleep(WATCH_INTERVAL).await;
-            match self.state().await {
-                Ok(state) if state.txn_safe_point < safe_point => return Ok(()),
-                Err(Error::Closed) => return Err(Error::Closed),
-                Ok(_) | Err(_) => {}
-            }
-        }
-    }
-
-    /// Resolves the locks of all transactions that began before a safe point. Counts them in `resolved`,
-    /// and returns the number of regions.
-    async fn resolve_locks(
-        &self,
-        ranges: &[KeyRange],
-        safe_point: Timestamp,
-        concurrency: usize,
-        report: &mut OnProgress<'_>,
-        resolved: &AtomicU64,
-    ) -> Result<usize> {
-        // A barrier holds the safe point just below the start of the transaction that it protects.
-        let valid_from = match planted(Bug::RollBackAtBarrier) {
-            false => safe_point,
-            true => safe_point.next().next(),
-        };
-        let locks = self.client.locks();
-        // The timeout applies to each page of locks, not to the search of a whole range.
-        let untimed = self.clone().without_deadline().client.regions();
-        let mut regions = 0;
-        let mut ranges = ranges.iter().cloned().peekable();
-        while let Some(range) = ranges.next() {
-            let resolving = untimed.for_each(range, |part| {
-                let part = locks.resolve(part).started_before(valid_from);
-                async move {
-                    resolved.fetch_add(part.roll_back_open().await?, Ordering::Relaxed);
-                    Ok(())
-                }
-            });
-            let before = regions;
-            let resolving = resolving.on_progress(|progress| {
-                report(&Progress {
-                    regions: before + progress.regions,
-                    remaining: progress.remaining.as_ref().or(ranges.peek()).cloned(),
-                })
-            });
-            regions += resolving.concurrency(concurrency).await?;
-        }
-        Ok(regions)
-    }
-
-    /// The keys to which the safe point of a round applies. Fails if this client must not run one, so it is called
-    /// before the safe point is advanced.
-    async fn ranges(&self) -> Result<Vec<KeyRange>> {
-        let regions = self.client.regions();
-        let io = regions.io("gc_keyspaces")?;
-        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
-        let left_out = regions.cluster.pd.plan_gc_round(&mut call).await?;
-        Ok(ranges_without(&left_out))
-    }
-
-    async fn state(&self) -> Result<GcState> {
-        let regions = self.client.regions();
-        let io = regions.io("gc_state")?;
-        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
-        regions.cluster.pd.gc_state(&mut call).await
-    }
-
-    /// Lets no snapshot begin below `target`, if nothing needs older ones.
-    async fn advance(&self, target: Timestamp) -> Result<Advanced> {
-        let regions = self.client.regions();
-        let io = regions.io("advance_txn_safe_point")?;
-        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
-        // Closing the client waits for this.
-        let running = Arc::new(regions.cluster.background.enter());
-        let pd = &regions.cluster.pd;
-        pd.advance_txn_safe_point(&mut call, target, running).await
-    }
-
-    /// Lets TiKV remove what is not visible at `safe_point` or later.
-    async fn advance_gc_safe_point(&self, safe_point: Timestamp) -> Result<GcAdvance> {
-        let regions = self.client.regions();
-        let io = regions.io("advance_gc_safe_point")?;
-        let mut call = Call::new(&io, &regions.call_options, budget::TSO_MS);
-        let pd = &regions.cluster.pd;
-        match pd.advance_gc_safe_point(&mut call, safe_point).await {
-            // A later round has ended before.
-            Err(Error::Pd { .. }) if self.state().await?.gc_safe_point >= safe_point => {
-                Ok(GcAdvance::Done)
-            }
-            other => other,
-        }
     }
 }
 
@@ -471,14 +322,13 @@ impl Gc {
 ///
 /// # Errors
 ///
-/// PD did not answer, or a region was not available within the budget. The next round does what this one has
-/// left. [`Error::Pd`]: an earlier round has advanced the safe point further than `keep` allows.
+/// PD did not respond, or a region was not available within the budget. The next round finishes the work. [`Error::Pd`]: an earlier round has advanced the safe point further than `keep` allows.
 /// [`Error::Unsupported`], or [`Error::Pd`] from PD `master`: the round would need a safe point for one keyspace; see
 /// [`Gc`].
 ///
 /// # Dropping the future
 ///
-/// As after an error.
+/// Has the same effect as an error.
 #[must_use = "nothing is collected until this is awaited"]
 pub struct GcRun {
     gc: Gc,
@@ -488,7 +338,7 @@ pub struct GcRun {
 }
 
 impl GcRun {
-    /// In how many parts of the key space locks are resolved at the same time. Default 8; at most
+    /// Sets the number of parts of the key space in which locks are resolved concurrently. Default 8; at most
     /// `stores.max_in_flight`.
     pub fn concurrency(mut self, parts: usize) -> Self {
         self.concurrency = parts;
@@ -507,12 +357,11 @@ impl GcRun {
                 "the concurrency of GC is 0, the minimum is 1",
             ));
         }
-        let now = self.gc.client.current_timestamp().await?;
-        let target = before(now, self.keep)?;
-        let ranges = self.gc.ranges().await?;
-        let advanced = self.gc.advance(target).await?;
-        self.gc
-            .collect(&ranges, advanced, self.concurrency, self.on_progress)
+        let gc = &self.gc.collector;
+        let target = before(gc.current_timestamp().await?, self.keep)?;
+        let ranges = gc.ranges().await?;
+        let advanced = gc.advance(target).await?;
+        gc.collect(&ranges, advanced, self.concurrency, self.on_progress)
             .await
     }
 }
@@ -524,36 +373,6 @@ impl IntoFuture for GcRun {
     fn into_future(self) -> Self::IntoFuture {
         boxed(self.run())
     }
-}
-
-/// What a round of garbage collection has done.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct GcReport {
-    /// Versions that are not visible at this timestamp, or later, are removed.
-    pub safe_point: Timestamp,
-    /// PD's description of what blocked the safe point from advancing further, usually a barrier.
-    pub blocker: Option<String>,
-    /// How many locks of old transactions were removed.
-    pub resolved_locks: u64,
-    /// How many regions were searched for them.
-    pub regions: usize,
-}
-
-/// All keys but those of these keyspaces, whose ids must be in order.
-fn ranges_without(keyspaces: &[u32]) -> Vec<KeyRange> {
-    let (mut ranges, mut rest) = (Vec::new(), KeyRange::all());
-    let keyspaces = keyspaces.iter().map(|id| Keyspace::Id(*id));
-    for keyspace in keyspaces.filter_map(|keyspace| keyspace.range(KeyMode::Txn)) {
-        let before = KeyRange::new(Key::EMPTY, Some(keyspace.start().clone()));
-        ranges.push(rest.intersect(&before));
-        if let Some(end) = keyspace.end() {
-            rest = KeyRange::new(end.clone(), None);
-        }
-    }
-    ranges.push(rest);
-    ranges.retain(|range| !range.is_empty());
-    ranges
 }
 
 impl fmt::Debug for Gc {
@@ -568,28 +387,5 @@ impl fmt::Debug for GcRun {
             .field("keep", &self.keep)
             .field("concurrency", &self.concurrency)
             .finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_keys_of_keyspaces_can_be_left_out() {
-        let key = |id: u8| Key::from(vec![b'x', 0, 0, id]);
-        let all = KeyRange::all();
-        let before_and_after = |first, end| {
-            vec![
-                KeyRange::new(Key::EMPTY, Some(key(first))),
-                KeyRange::new(key(end), None),
-            ]
-        };
-        assert_eq!(ranges_without(&[]), [all]);
-        assert_eq!(ranges_without(&[1]), before_and_after(1, 2));
-        assert_eq!(ranges_without(&[1, 2]), before_and_after(1, 3));
-        let mut expected = before_and_after(1, 6);
-        expected.insert(1, KeyRange::new(key(2), Some(key(5))));
-        assert_eq!(ranges_without(&[1, 5]), expected);
     }
 }

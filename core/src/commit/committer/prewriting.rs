@@ -204,7 +204,7 @@ impl BatchWork for Prewrite<'_> {
         self.committer.sent.add(items);
     }
 
-    fn on_answer(
+    fn on_response(
         &self,
         batch: &mut Batch<Blocked>,
         response: kvrpcpb::PrewriteResponse,

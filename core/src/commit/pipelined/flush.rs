@@ -127,7 +127,7 @@ impl BatchWork for Flush<'_> {
         }
     }
 
-    fn on_answer(
+    fn on_response(
         &self,
         _: &mut Batch<Vec<TxnLock>>,
         response: kvrpcpb::FlushResponse,

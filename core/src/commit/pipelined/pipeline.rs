@@ -364,7 +364,7 @@ impl Pipeline {
                 version: self.start_ts.as_u64(),
                 ..Default::default()
             },
-            on_answer: |_, reply: kvrpcpb::BufferBatchGetResponse| {
+            on_response: |_, reply: kvrpcpb::BufferBatchGetResponse| {
                 if let Some(error) = reply.error {
                     return Err(KeyFailure::from(*error).into_error());
                 }

@@ -1,10 +1,15 @@
-//! Reads of one version: point reads, batches, and scans page by page, past the locks in the way.
+//! Reads of one version: gets, batch gets and scan pages. (client-go: `KVSnapshot`, `Scanner`)
 //!
-//! What a read learns of others' transactions helps all later reads of the same snapshot: it is
-//! sent along, and TiKV then looks past, or through, their locks by itself. Values that were read
-//! are kept, so that a key is read once.
-//! (client-go: `KVSnapshot`, `Scanner`)
+//! A snapshot records the transactions whose locks it has resolved. Later requests carry them, so
+//! that TiKV bypasses those locks. Values are cached, so that a key is read once.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `mod` | the reads |
+//! | `services` | lock handling and timestamp checks, shared with `txn::send` |
+//! | `values` | the value cache |
 
+mod services;
 mod values;
 
 use std::collections::BTreeSet;
@@ -16,74 +21,65 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
+pub(crate) use self::services::ReadServices;
 use self::values::ValueCache;
 pub(crate) use self::values::{ReadValue, ValueRequest};
 use crate::base::boxed::boxed;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KvPair};
-use crate::base::planted_bug::{Bug, planted};
 use crate::base::sync::{Mutex, MutexGuard};
 use crate::base::time::{Instant, Timestamp};
 use crate::base::wait_reason::BackoffKind;
 use crate::call::Call;
-use crate::cluster::{Cluster, LookupKey};
+use crate::cluster::LookupKey;
 use crate::dispatch::{
     Batch, BatchOutcome, BatchWork, Kind, Page, Policy, ScanCursor, SendOptions, fan_out, index_of,
     response_to, send_to,
 };
+use crate::plant;
 use crate::replica::Isolation;
 use crate::routing::CachedRegion;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{TxnLock, locked};
-use crate::txn::resolver::LockResolver;
-use crate::txn::safe_point::SafePoint;
+use crate::txn::resolver::Resolved;
 use crate::wire::command::{Command, Response};
 
-/// How many keys one batch request asks for (client-go: `batchGetSize`).
+/// The maximum number of keys per batch request (client-go: `batchGetSize`).
 const BATCH_GET_SIZE: usize = 5120;
-/// How many requests of one batch may be under way at once.
+/// The maximum number of requests in flight for one batch get.
 const BATCH_GET_CONCURRENCY: usize = 128;
 
-/// How long a scan for [`LockedRows::ReturnKeys`] waits for an async commit, counted from its prewrite. Such a commit may
+/// The time that a scan for [`LockedRows::ReturnKeys`] waits for an async commit, counted from its prewrite. Such a commit may
 /// have returned to its caller already, and a healthy one removes its locks within this time.
 const FRESH_COMMIT: Duration = Duration::from_millis(250);
-/// How often such a scan requests one page again because of its locks.
+/// The maximum number of times that such a scan retries a page because of its locks.
 const LOCK_CHECKS_MAX: u32 = 16;
 
-/// What the snapshots of a client share, behind one reference count for each thread.
-// Keeps the counts of two threads off the same cache line.
-#[repr(align(128))]
-pub(crate) struct ReadServices {
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) resolver: Arc<LockResolver>,
-    pub(crate) safe_point: Arc<SafePoint>,
-}
-
-/// One version of the data.
+/// A reader of one version of the data.
 pub(crate) struct SnapshotReader {
-    pub(crate) shared: Arc<ReadServices>,
-    pub(crate) version: Timestamp,
+    shared: Arc<ReadServices>,
+    version: Timestamp,
     known: Mutex<KnownLocks>,
     cache: Mutex<ValueCache>,
-    /// Until when garbage collection is known not to have reached this version, in nanoseconds of
+    /// The time until which GC is known not to have reached this version, in nanoseconds of
     /// the driver's clock.
     checked_until: AtomicU64,
     /// Whether PD's time is known to have reached this version.
     is_reached: AtomicBool,
 }
 
-/// How a scan treats rows that another transaction is committing.
+/// The handling of scanned rows that another transaction is committing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockedRows {
     /// Waits until they can be read.
     Wait,
-    /// Passes the locks that it can, and returns the keys of the other rows, whether they have a value or not. For
+    /// Bypasses the locks that it can, and returns the keys of the other rows, whether they have a value or not. For
     /// callers that lock the rows next.
     ReturnKeys,
 }
 
-/// Transactions whose locks are known not to matter to this version.
+/// Transactions whose locks do not block this version: reads ignore them, or read their values.
 #[derive(Clone, Default)]
 struct KnownLocks {
     ignore: BTreeSet<Timestamp>,
@@ -96,13 +92,12 @@ impl KnownLocks {
     }
 }
 
-/// What one read knows of locks.
+/// The lock state of one read.
 #[derive(Default)]
 struct EncounteredLocks {
     /// The transaction whose lock was met first.
     first: Option<Timestamp>,
-    /// Of the latest version: what this read has learned. A later one reads a later version, to
-    /// which a transaction that was passed by may matter.
+    /// The known locks of a read of the latest version. They are not shared: a later read may have to see a transaction that this one ignored.
     latest: KnownLocks,
     /// The number of `resolved_locks` and `committed_locks` in the last request.
     sent: usize,
@@ -120,13 +115,9 @@ impl SnapshotReader {
         }
     }
 
-    /// Reads look past the locks of this transaction.
+    /// Makes reads ignore the locks of this transaction.
     pub(crate) fn ignore_locks_of(&self, txn: Timestamp) {
         self.known().ignore.insert(txn);
-    }
-
-    pub(crate) fn services(&self) -> &Arc<ReadServices> {
-        &self.shared
     }
 
     /// Frees the cached values.
@@ -139,7 +130,8 @@ impl SnapshotReader {
     }
 
     fn is_latest(&self) -> bool {
-        self.version == Timestamp::MAX && !planted(Bug::LatestRemembersLocks)
+        plant!(LatestRemembersLocks => false);
+        self.version == Timestamp::MAX
     }
 
     fn known(&self) -> MutexGuard<'_, KnownLocks> {
@@ -150,7 +142,7 @@ impl SnapshotReader {
         self.cache.lock()
     }
 
-    /// Looks at, or adds to, what is known of locks.
+    /// Gives access to the known locks that apply to this read.
     fn with_known<T>(
         &self,
         met: &mut EncounteredLocks,
@@ -193,25 +185,23 @@ impl SnapshotReader {
         if self.is_reached.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let oracle = &self.shared.cluster.oracle;
-        if !oracle.has_reached(self.version) {
-            boxed(oracle.check_reached(call, self.version)).await?;
-        }
+        self.shared.check_reached(call, self.version).await?;
         self.is_reached.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Whether a call can use values from the cache: its version never changes.
     fn uses_cache(&self, call: &Call<'_>) -> bool {
+        plant!(KeepUncheckedReads => self.version != Timestamp::MAX);
         let is_exact = call.options().reads.isolation == Isolation::Snapshot;
-        self.version != Timestamp::MAX && (is_exact || planted(Bug::KeepUncheckedReads))
+        self.version != Timestamp::MAX && is_exact
     }
 
     /// Whether the values that a call reads are cached. A stale read may miss a commit, and the reads of a transaction
     /// share this cache.
     fn fills_cache(&self, call: &Call<'_>) -> bool {
-        let is_stale = call.options().reads.stale_read && !planted(Bug::CacheStaleReads);
-        self.uses_cache(call) && !is_stale
+        plant!(CacheStaleReads => self.uses_cache(call));
+        self.uses_cache(call) && !call.options().reads.stale_read
     }
 
     /// Checks, after a read, that garbage collection had not reached this version.
@@ -220,34 +210,13 @@ impl SnapshotReader {
         if self.version == Timestamp::MAX || now.as_nanos() < until {
             return Ok(());
         }
-        let until = self
-            .shared
-            .safe_point
-            .check(call, &self.shared.cluster, self.version);
+        let until = self.shared.check_safe_point(call, self.version);
         self.checked_until
             .store(until.await?.as_nanos(), Ordering::Relaxed);
         Ok(())
     }
 
-    /// Checks that the transaction that began at this version may commit. The safe point must be below it, not at it:
-    /// rollback records have the start timestamp, and once the primary's is collected, a late prewrite succeeds
-    /// although other keys are rolled back.
-    pub(crate) async fn check_safe_point_for_commit(&self, call: &Call<'_>) -> Result<()> {
-        let (shared, start_ts) = (&self.shared, self.version);
-        match shared
-            .safe_point
-            .check(call, &shared.cluster, start_ts.previous())
-            .await
-        {
-            Err(Error::SnapshotTooOld { safe_point, .. }) => Err(Error::SnapshotTooOld {
-                start_ts,
-                safe_point,
-            }),
-            checked => checked.map(drop),
-        }
-    }
-
-    /// The value of a key, `None` if it has none.
+    /// Reads the value of a key, `None` if it has none.
     pub(crate) async fn get(
         &self,
         call: &mut Call<'_>,
@@ -291,12 +260,12 @@ impl SnapshotReader {
                 return Ok(found);
             };
             let locks = locks_of(KeyFailure::from(*error))?;
-            boxed(self.pass(call, &mut met, locks, true)).await?;
+            boxed(self.resolve_locks_or_back_off(call, &mut met, locks, true)).await?;
         }
     }
 
-    /// Gets past locks, or waits for them.
-    async fn pass(
+    /// Resolves the locks that blocked a read, or backs off. `lite` is set for a read of one key.
+    async fn resolve_locks_or_back_off(
         &self,
         call: &mut Call<'_>,
         met: &mut EncounteredLocks,
@@ -314,40 +283,27 @@ impl SnapshotReader {
             });
             locks.retain(|lock| lock.txn == first);
         }
-        let cause = locked(&locks);
-        let (learned, wait_ms) = self.resolve(call, met, locks, lite).await?;
-        let cap = match wait_ms {
-            Some(ms) => Some(Duration::from_millis(ms)),
-            None if learned => return Ok(()),
-            // The store knows already what was learned, and it has not helped. The lock is about to
-            // be cleaned up, but not sooner for being met again and again.
-            None => None,
+        let caller = LockCaller::Reader {
+            ts: self.version,
+            lite,
         };
-        call.back_off_at_most(cap, BackoffKind::TxnLockFast, cause)
+        let record = |resolved| self.record(met, resolved);
+        self.shared
+            .resolve_locks_or_back_off(call, caller, locks, record)
             .await
     }
 
-    /// Checks the transactions of locks once. Returns whether the next request can pass more locks than the last one,
-    /// and how many milliseconds to wait for the others.
-    async fn resolve(
-        &self,
-        call: &mut Call<'_>,
-        met: &mut EncounteredLocks,
-        locks: Vec<TxnLock>,
-        lite: bool,
-    ) -> Result<(bool, Option<u64>)> {
-        let (ts, before) = (self.version, met.sent);
-        let caller = LockCaller::Reader { ts, lite };
-        let resolved = self.shared.resolver.resolve(call, caller, locks).await?;
-        let learned = self.with_known(met, |known| {
+    /// Stores a resolution. Returns whether the next request can bypass more locks than the last.
+    fn record(&self, met: &mut EncounteredLocks, resolved: Resolved) -> bool {
+        let before = met.sent;
+        self.with_known(met, |known| {
             known.ignore.extend(resolved.ignore);
             known.access.extend(resolved.access);
             known.count() > before
-        });
-        Ok((learned, resolved.wait_ms))
+        })
     }
 
-    /// The values of `keys`, which are sorted and distinct.
+    /// Reads the values of `keys`, which are sorted and distinct.
     pub(crate) async fn batch_get(
         &self,
         call: &mut Call<'_>,
@@ -398,7 +354,7 @@ impl SnapshotReader {
         Ok(found)
     }
 
-    /// The next rows of a scan, `limit` at most; moves the cursor past them. A page may be empty
+    /// Reads at most `limit` rows of a scan, and moves the cursor past them. A page may be empty
     /// although the scan is not done.
     ///
     /// After an error, the cursor may have moved past rows that were not returned.
@@ -419,27 +375,12 @@ impl SnapshotReader {
         let (mut omits_end, mut checks) = (false, 0);
         call.keep_rows_encoded();
         while limit > 0
-            && let Some(place) = cursor.place()
+            && let Some(position) = cursor.lookup_key()
         {
-            let request = |region: &CachedRegion| {
-                let part = cursor.part(region.range());
-                let (start_key, mut end_key) = part.wire_bounds(cursor.reverse);
-                if omits_end && part.end() == region.range().end() {
-                    end_key = Bytes::new();
-                }
-                Command::Scan(kvrpcpb::ScanRequest {
-                    start_key,
-                    end_key,
-                    limit,
-                    version: self.version.as_u64(),
-                    key_only: cursor.keys_only,
-                    reverse: cursor.reverse,
-                    sample_step: cursor.sample_step,
-                    ..Default::default()
-                })
-            };
+            let request =
+                |region: &CachedRegion| self.scan_request(cursor, region, limit, omits_end);
             let options = self.options(&mut met, Kind::Scan, limit);
-            let sent = send_to(&self.shared.cluster, call, place, &options, request).await;
+            let sent = send_to(&self.shared.cluster, call, position, &options, request).await;
             let (region, reply) = sent?;
             let (mut page, mut locked) = match reply {
                 Response::ScanPage(rows) => (Page::encoded(rows), Vec::new()),
@@ -451,7 +392,8 @@ impl SnapshotReader {
                             continue;
                         }
                         let locks = locks_of(KeyFailure::from(*error))?;
-                        self.pass(call, &mut met, locks, false).await?;
+                        self.resolve_locks_or_back_off(call, &mut met, locks, false)
+                            .await?;
                         continue;
                     }
                     rows_of(reply.pairs)?
@@ -463,7 +405,7 @@ impl SnapshotReader {
             {
                 checks += 1;
                 let locks = locked.drain(..).flat_map(|(_, locks)| locks).collect();
-                if boxed(self.may_pass(call, &mut met, locks)).await? {
+                if boxed(self.may_bypass_locks(call, &mut met, locks)).await? {
                     continue;
                 }
             }
@@ -478,8 +420,32 @@ impl SnapshotReader {
         Ok(Page::owned(Vec::new()))
     }
 
-    /// Checks the locks of a page for [`LockedRows::ReturnKeys`]. Returns whether another request may pass some of them.
-    async fn may_pass(
+    fn scan_request(
+        &self,
+        cursor: &ScanCursor,
+        region: &CachedRegion,
+        limit: u32,
+        omits_end: bool,
+    ) -> Command {
+        let part = cursor.part(region.range());
+        let (start_key, mut end_key) = part.wire_bounds(cursor.reverse);
+        if omits_end && part.end() == region.range().end() {
+            end_key = Bytes::new();
+        }
+        Command::Scan(kvrpcpb::ScanRequest {
+            start_key,
+            end_key,
+            limit,
+            version: self.version.as_u64(),
+            key_only: cursor.keys_only,
+            reverse: cursor.reverse,
+            sample_step: cursor.sample_step,
+            ..Default::default()
+        })
+    }
+
+    /// Checks the locks of a page for [`LockedRows::ReturnKeys`]. Returns whether another request may bypass some of them.
+    async fn may_bypass_locks(
         &self,
         call: &mut Call<'_>,
         met: &mut EncounteredLocks,
@@ -491,7 +457,12 @@ impl SnapshotReader {
         };
         let has_time = now.since(call.io().began()) < FRESH_COMMIT;
         let (may_wait, cause) = (has_time && locks.iter().any(is_fresh), locked(&locks));
-        let (learned, _) = self.resolve(call, met, locks, false).await?;
+        let (ts, lite) = (self.version, false);
+        let resolved = self
+            .shared
+            .resolver
+            .resolve(call, LockCaller::Reader { ts, lite }, locks);
+        let learned = self.record(met, resolved.await?);
         if may_wait && !learned {
             let (cap, kind) = (Some(FRESH_COMMIT / 5), BackoffKind::TxnLockFast);
             call.back_off_at_most(cap, kind, cause).await?;
@@ -510,7 +481,7 @@ impl SnapshotReader {
         // `batch_get` meets the same locks and resolves them together.
         let mut found = self.batch_get(call, &locked, ValueRequest::Value).await?;
         let read = |row: KvPair| match locked.binary_search(row.key()) {
-            Ok(place) => Some(KvPair::new(row.into_parts().0, found[place].take()?.value)),
+            Ok(index) => Some(KvPair::new(row.into_parts().0, found[index].take()?.value)),
             Err(_) => Some(row),
         };
         let rows = page.into_iter().filter_map(read);
@@ -578,18 +549,18 @@ impl BatchWork for BatchGet<'_> {
         self.reads.options(&mut batch.state, Kind::Scan, keys)
     }
 
-    fn on_answer(
+    fn on_response(
         &self,
         batch: &mut Batch<EncounteredLocks>,
-        answer: kvrpcpb::BatchGetResponse,
+        response: kvrpcpb::BatchGetResponse,
     ) -> Result<BatchOutcome<Vec<TxnLock>>> {
-        if let Some(error) = answer.error {
-            // The answer's pairs are worth nothing: all keys are asked for again.
+        if let Some(error) = response.error {
+            // The pairs of this response are invalid, so all keys are retried.
             return Ok(BatchOutcome::Blocked(locks_of(KeyFailure::from(*error))?));
         }
         let (mut found, mut locks) = (self.found.lock(), Vec::new());
         let mut next = 0;
-        for pair in answer.pairs {
+        for pair in response.pairs {
             match pair.error {
                 None => {
                     let item = index_of(self.keys, &pair.key, next)?;
@@ -599,7 +570,7 @@ impl BatchWork for BatchGet<'_> {
                 Some(error) => locks.extend(locks_of(KeyFailure::from(*error))?),
             }
         }
-        if locks.is_empty() || planted(Bug::SkipLockedRows) {
+        if is_complete(&locks) {
             return Ok(BatchOutcome::Done);
         }
         let keys: BTreeSet<&Key> = locks.iter().map(|lock| &lock.key).collect();
@@ -618,11 +589,20 @@ impl BatchWork for BatchGet<'_> {
         met: &'a mut EncounteredLocks,
         locks: Vec<TxnLock>,
     ) -> BoxFuture<'a, Result<()>> {
-        boxed(self.reads.pass(call, met, locks, false))
+        boxed(
+            self.reads
+                .resolve_locks_or_back_off(call, met, locks, false),
+        )
     }
 }
 
-/// The locks of a failure; any other failure is the read's.
+/// Whether a batch needs no retry, given the locks in its response.
+fn is_complete(locks: &[TxnLock]) -> bool {
+    plant!(SkipLockedRows => true);
+    locks.is_empty()
+}
+
+/// Returns the locks of a failure, or any other failure as an error.
 fn locks_of(failure: KeyFailure) -> Result<Vec<TxnLock>> {
     match failure {
         KeyFailure::Locked(locks) => Ok(locks),

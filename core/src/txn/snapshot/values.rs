@@ -12,7 +12,7 @@ use crate::base::key::Key;
 use crate::base::time::Timestamp;
 use crate::wire::support::unsupported;
 
-/// How many bytes of keys and values a snapshot keeps.
+/// The maximum size of the keys and values that a snapshot caches.
 const CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Shorter values are copied: a slice would keep the whole response frame in memory.
 const COPIED_BELOW: usize = 4 * 1024;
@@ -21,15 +21,15 @@ const COPIED_BELOW: usize = 4 * 1024;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ReadValue {
     pub(crate) value: Bytes,
-    /// When it was committed; zero if nobody asked for it.
+    /// The commit timestamp; zero if it was not requested.
     pub(crate) commit_ts: Timestamp,
 }
 
-/// What is wanted of a key.
+/// The data that a read requests for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ValueRequest {
     Value,
-    /// Also when the value was committed.
+    /// The value and its commit timestamp.
     CommitTs,
 }
 
@@ -52,7 +52,7 @@ impl ValueRequest {
     }
 }
 
-/// What was read of a version: it never changes. Most keys are not read again, so inserting is made cheap: it takes no
+/// The values read at one version, which never change. Most keys are not read again, so inserting is made cheap: it takes no
 /// allocation of its own.
 #[derive(Default)]
 pub(super) struct ValueCache {
@@ -79,7 +79,7 @@ fn hash(key: &[u8]) -> u64 {
 }
 
 impl ValueCache {
-    /// What is known of a key, if that is enough. `Some(None)`: it has no value.
+    /// Returns the cached entry if it has the wanted data. `Some(None)`: the key has no value.
     pub(super) fn find(&self, key: &[u8], wanted: ValueRequest) -> Option<Option<ReadValue>> {
         let entry = self
             .entries
@@ -98,7 +98,7 @@ impl ValueCache {
         self.entries.is_empty()
     }
 
-    /// Makes room for these keys and values.
+    /// Reserves capacity for these keys and values.
     pub(super) fn reserve<'a>(
         &mut self,
         rows: impl ExactSizeIterator<Item = (&'a Key, Option<&'a ReadValue>)>,

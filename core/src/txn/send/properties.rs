@@ -1,4 +1,4 @@
-//! What follows from the content of a request: its timestamps, and whether it may be repeated.
+//! The properties of a message: its timestamps, and whether it may be retried.
 
 use tikv_proto::kvrpcpb;
 
@@ -48,7 +48,7 @@ pub(super) fn newest_of(command: &Command) -> Timestamp {
     }
 }
 
-/// What a request does, which says how long it may take and whether it may be repeated.
+/// The kind of a request, which determines its timeout and whether it may be retried.
 pub(super) fn kind_of(command: &Command) -> Kind {
     match command {
         Command::Get(_)

@@ -1,14 +1,14 @@
-//! The ranges of a request: which messages have any, and how they are cut where regions end.
+//! Reads and replaces the key ranges in a message.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use tikv_proto::{coprocessor, kvrpcpb};
 
-use crate::base::key::{Key, KeyRange};
+use crate::base::key::KeyRange;
 use crate::wire::command::Command;
 
-/// How many ranges one request can have.
+/// The maximum number of ranges in one request.
 pub(super) fn ranges_max(command: &Command) -> usize {
     match command {
         Command::Coprocessor(_) | Command::RawCoprocessor(_) | Command::RawChecksum(_) => {
@@ -95,32 +95,10 @@ pub(super) fn would_widen(command: &Command, ranges: &[KeyRange]) -> bool {
     !own.is_empty() && !ranges.iter().all(is_covered)
 }
 
-/// Takes off the front what comes before `end`, `None` being the end of all keys: `max` ranges at most.
-pub(super) fn take(
-    rest: &mut VecDeque<KeyRange>,
-    end: Option<&Key>,
-    max: usize,
-) -> VecDeque<KeyRange> {
-    let mut taken = VecDeque::new();
-    while taken.len() < max
-        && let Some(range) = rest.pop_front()
-    {
-        let part = range.intersect(&KeyRange::new(Key::EMPTY, end.cloned()));
-        if part.is_empty() {
-            rest.push_front(range);
-            break;
-        }
-        if part.end() != range.end() {
-            rest.push_front(KeyRange::new(part.wire_end(), range.end().cloned()));
-        }
-        taken.push_back(part);
-    }
-    taken
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::key::Key;
     use crate::routing::in_order;
 
     fn ranges(text: &str) -> Vec<KeyRange> {
@@ -129,29 +107,6 @@ mod tests {
             KeyRange::new(start, Some(Key::from(end)).filter(|end| !end.is_empty()))
         };
         text.split_whitespace().map(range).collect()
-    }
-
-    #[test]
-    fn a_part_ends_where_its_region_does() {
-        for (before, end, max, taken, after) in [
-            ("a-c e-g", Some("z"), 9, "a-c e-g", ""),
-            ("a-c e-g", Some("g"), 9, "a-c e-g", ""),
-            ("a-c e-g", Some("f"), 9, "a-c e-f", "f-g"),
-            ("a-c e-g", Some("e"), 9, "a-c", "e-g"),
-            ("a-c e-g", Some("d"), 9, "a-c", "e-g"),
-            ("a-c e-g", Some("b"), 9, "a-b", "b-c e-g"),
-            ("a-c e-", Some("f"), 9, "a-c e-f", "f-"),
-            ("a-c e-", None, 9, "a-c e-", ""),
-            ("a-c e-g", None, 1, "a-c", "e-g"),
-            ("a-c e-g", Some("b"), 1, "a-b", "b-c e-g"),
-            ("e-g", Some("c"), 9, "", "e-g"),
-        ] {
-            let mut rest = VecDeque::from(ranges(before));
-            let end = end.map(Key::from);
-            let what = format!("{before} to {end:?}");
-            assert_eq!(take(&mut rest, end.as_ref(), max), ranges(taken), "{what}");
-            assert_eq!(rest, ranges(after), "{what}");
-        }
     }
 
     #[test]

@@ -1,19 +1,20 @@
-//! Where a request goes, and which requests can go there.
+//! The destinations of a request, and the messages that each supports.
 
 use super::properties::is_paged;
 use super::ranges::{ranges_max, would_widen};
-use crate::api::admin::regions::Region;
 use crate::base::error::{Error, Result};
 use crate::base::key::{Key, KeyRange};
 use crate::dispatch::CheckedStore;
+use crate::routing::RegionVerId;
 use crate::wire::command::Command;
 
-/// Where a request goes.
+/// The destination of a request.
 #[derive(Clone, Debug)]
-pub(super) enum Destination {
+pub(crate) enum Destination {
     Missing,
     Key(Key),
-    Region(Box<Region>),
+    /// One version of a region, and its start key.
+    Region(RegionVerId, Key),
     Store(u64),
     Ranges(Vec<KeyRange>),
 }
@@ -24,7 +25,7 @@ impl Destination {
         match self {
             Destination::Missing => None,
             Destination::Key(key) => Some(CheckedStore::LeaderOf(key)),
-            Destination::Region(region) => Some(CheckedStore::LeaderOf(region.range.start())),
+            Destination::Region(_, start) => Some(CheckedStore::LeaderOf(start)),
             Destination::Store(store) => Some(CheckedStore::Store(*store)),
             Destination::Ranges(ranges) => Some(CheckedStore::LeaderOf(ranges.first()?.start())),
         }
@@ -33,7 +34,7 @@ impl Destination {
 
 /// Checks that the command supports the destination, and a single or a streamed response.
 pub(super) fn check(command: &Command, to: &Destination, as_stream: bool) -> Result<()> {
-    let needs_a_region = matches!(to, Destination::Key(_) | Destination::Region(_));
+    let needs_a_region = matches!(to, Destination::Key(_) | Destination::Region(..));
     let problem = match to {
         Destination::Missing => {
             "has no destination: call `to_key`, `to_region`, `to_store` or `over`"

@@ -1,0 +1,326 @@
+//! The builder of arbitrary requests to TiKV or TiFlash. `txn::send` sends them.
+
+use std::future::{IntoFuture, poll_fn};
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_core::Stream;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use tikv_proto::metapb;
+
+use super::admin::regions::{Peer, Region};
+use crate::base::boxed::boxed;
+use crate::base::error::Result;
+use crate::base::key::{Key, KeyRange};
+use crate::dispatch::Handle;
+use crate::replica::{ReadOptions, ReplicaChoice, ReplicaRead};
+use crate::txn::send::{Destination, Reply, Sender};
+use crate::txn::snapshot::ReadServices;
+use crate::wire::command::{Response, TikvRequest};
+
+/// An arbitrary request to TiKV or TiFlash, from `send` of a client. It needs a destination, and is then
+/// awaited for one [`Reply`] or read as a [`stream`](Request::stream). (client-go: `RegionRequestSender`)
+///
+/// The client sets the region, store, cluster and keyspace fields of the message. Pass keys without the keyspace
+/// prefix. Other context fields, such as the isolation level or resource group, are sent with the request.
+///
+/// ```
+/// # mod tikv { pub use tikv_core::wire as request; }
+/// use tikv::request::proto::coprocessor;
+/// # use tikv_core::{KeyRange, Result, TransactionClient};
+/// /// Runs a plan on every region of a table.
+/// async fn run(client: TransactionClient, plan: Vec<u8>, keys: KeyRange) -> Result<Vec<Vec<u8>>> {
+///     let request = coprocessor::Request {
+///         tp: 103,
+///         data: plan.into(),
+///         start_ts: client.current_timestamp().await?.into(),
+///         ..Default::default()
+///     };
+///     let mut replies = client.send(request).over([keys]).concurrency(15).stream();
+///     let mut parts = Vec::new();
+///     while let Some(reply) = replies.try_next().await? {
+///         parts.push(reply.message.data.to_vec());
+///     }
+///     Ok(parts)
+/// }
+/// ```
+///
+/// # Errors
+///
+/// - the region was not available within the budget, or refused;
+/// - the destination does not fit the message, or the message would crash TiKV, as a timestamp in the future or a
+///   request for TiFlash does: nothing was sent;
+/// - [`Error::Aborted`](crate::Error::Aborted) for `UnsafeDestroyRange` or a flashback outside TiDB's keys, from a client without a keyspace in
+///   a cluster with API v2; for either from a client with a keyspace in a cluster with API v1; and for `RawGetKeyTtl`
+///   in a cluster without TTLs. TiKV checks none of these, so the client first probes the store with a `RawBatchPut`
+///   that TiKV always refuses, and does not send the message;
+/// - [`Error::SnapshotTooOld`](crate::Error::SnapshotTooOld): the read timestamp is below the GC safe point;
+/// - [undetermined](crate::Error::is_undetermined) if no response arrived for a commit, a prewrite with async or one-phase
+///   commit, a compare-and-swap, a raw write with `for_cas`, or a raw coprocessor request. Other writes may be
+///   applied despite any error.
+///
+/// An error inside the response, such as a key error, does not fail the call. See [`Reply::refusal`].
+///
+/// # Dropping the future
+///
+/// The request may or may not be executed.
+#[must_use = "nothing is sent until this is awaited or streamed"]
+pub struct Request<M> {
+    sender: Sender,
+    message: PhantomData<fn() -> M>,
+}
+
+/// The responses to a [`Request`], in order of arrival. The stream ends after an error.
+///
+/// Dropping it cancels the requests in flight.
+///
+/// ```
+/// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+/// # mod tikv { pub use tikv_core::wire as request; }
+/// use tikv::request::proto::kvrpcpb::RawChecksumRequest;
+///
+/// let mut replies = client.send(RawChecksumRequest::default()).over(["a".."z"]).stream();
+/// while let Some(reply) = replies.try_next().await? {
+///     reply.refusal.map_or(Ok(()), Err)?;
+///     println!("region {:?} has {} keys", reply.region, reply.message.total_kvs);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[must_use = "nothing is sent until this is polled"]
+pub struct Replies<T> {
+    replies: BoxStream<'static, Result<Reply<Response>>>,
+    message: fn(Response) -> Option<T>,
+}
+
+impl<M: TikvRequest> Request<M> {
+    pub(super) fn new(handle: Handle, services: Arc<ReadServices>, message: M) -> Self {
+        Request {
+            sender: Sender::new(handle, services, message.into()),
+            message: PhantomData,
+        }
+    }
+
+    /// Sends the request to the region that holds a key. It is retried if the region has changed, or if a lock blocks a coprocessor request.
+    pub fn to_key(self, key: impl Into<Key>) -> Self {
+        self.to(Destination::Key(key.into()))
+    }
+
+    /// Sends the request to this version of the region. The call fails if the region has changed since it was looked
+    /// up.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::kvrpcpb::RawGetRequest;
+    ///
+    /// let region = client.regions().locate("user/7").await?;
+    /// let request = RawGetRequest { key: "user/7".into(), ..Default::default() };
+    /// let reply = client.send(request).to_region(&region).await?;
+    /// assert_eq!(reply.region, Some(region.id));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn to_region(self, region: &Region) -> Self {
+        self.to(Destination::Region(
+            region.ver_id(),
+            region.range.start().clone(),
+        ))
+    }
+
+    /// Sends the request to a store, regardless of regions. It is sent once, with the timeout `requests.range_timeout`. Resource control and `stores.max_in_flight` do not apply.
+    ///
+    /// ```
+    /// # use tikv_core::{Result, TransactionClient};
+    /// # async fn example(client: TransactionClient, store: u64) -> Result<()> {
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::proto::kvrpcpb::StoreSafeTsRequest;
+    ///
+    /// let request = StoreSafeTsRequest { key_range: Some(Default::default()) };
+    /// let safe_ts = client.send(request).to_store(store).await?.message.safe_ts;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn to_store(self, store: u64) -> Self {
+        self.to(Destination::Store(store))
+    }
+
+    /// Sends the request to one of the [replicas](Region::peers) of a region, such as one on TiFlash. It is sent once, as by
+    /// [`to_store`](Self::to_store). A region error is returned in the response: [invalidate](crate::Regions::invalidate)
+    /// the region then, and look it up again (client-go: `GetTiFlashRPCContext`).
+    ///
+    /// Read options are refused. To read from a follower or a learner of TiKV, set `replica_read` in the context of
+    /// the message.
+    ///
+    /// ```
+    /// # use tikv_core::wire::proto::kvrpcpb::{Context, RawGetRequest};
+    /// # use tikv_core::{RawClient, Result};
+    /// # async fn example(client: RawClient, request: RawGetRequest) -> Result<()> {
+    /// let region = client.regions().locate("user/7").await?;
+    /// if let Some(learner) = region.peers.iter().find(|peer| peer.is_learner) {
+    ///     let context = Context { replica_read: true, ..Default::default() };
+    ///     let request = RawGetRequest { context: Some(context.into()), ..request };
+    ///     let reply = client.send(request).to_peer(&region, learner).await;
+    ///     // After an error, too: the store may have left the cluster.
+    ///     if !reply.is_ok_and(|reply| reply.message.region_error.is_none()) {
+    ///         client.regions().invalidate(&region);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn to_peer(mut self, region: &Region, peer: &Peer) -> Self {
+        let role = match peer.is_learner {
+            true => metapb::PeerRole::Learner,
+            false => metapb::PeerRole::Voter,
+        };
+        self.sender.handle.options_mut().set_context(|context| {
+            context.region_id = region.id;
+            context.region_epoch = Some(region.ver_id().epoch());
+            context.peer = Some(metapb::Peer {
+                id: peer.id,
+                store_id: peer.store,
+                role: role.into(),
+                ..Default::default()
+            });
+        });
+        self.to_store(peer.store)
+    }
+
+    /// Sends the request to every region that has keys in these ranges, each time with the part of the ranges that the region holds. It is retried if a region has changed, or if a lock blocks a coprocessor request, so each key is covered once. Read the responses as a [`stream`](Self::stream).
+    ///
+    /// For messages that have ranges: coprocessor requests, checksums, deletions of ranges and flashbacks.
+    /// A coprocessor request with paging or `max_keys_read` is refused, since its response may cover only a part of the ranges.
+    ///
+    /// These ranges replace those in the message. If it has any, reaching beyond them is
+    /// [invalid](crate::Error::InvalidArgument). Before a deletion, read the warning at [`KeyRange`].
+    pub fn over<R: Into<KeyRange>>(self, ranges: impl IntoIterator<Item = R>) -> Self {
+        let ranges = ranges.into_iter().map(Into::into).collect();
+        self.to(Destination::Ranges(ranges))
+    }
+
+    /// Sets the timeout of the call, retries included. With [`over`](Self::over), the timeout applies to each
+    /// region separately. For a response that is a stream, it applies until the stream is open.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.sender.handle.options_mut().timeout = Some(timeout);
+        self
+    }
+
+    /// Sets the maximum number of requests in flight for [`over`](Self::over). Default 16; at most
+    /// `stores.max_in_flight`. With one, responses come in the order of the keys.
+    pub fn concurrency(mut self, requests: usize) -> Self {
+        self.sender.concurrency = requests;
+        self
+    }
+
+    /// Returns the responses as a stream: one from each region of [`over`](Self::over), or those of a server-streaming call, such as `BatchCoprocessor` and `EstablishMPPConnection`, which go to
+    /// a TiFlash store. **`BatchCoprocessor` crashes a TiKV store**, and the client does not check that.
+    ///
+    /// The timeout applies to each region, retries included. Each response of a server's stream has the timeout `requests.range_timeout`.
+    pub fn stream(self) -> Replies<M::Response> {
+        Replies {
+            replies: self.sender.stream(),
+            message: M::response,
+        }
+    }
+
+    /// Names the call in logs and metrics.
+    pub(super) fn of_call(mut self, name: &'static str) -> Self {
+        self.sender.label = name;
+        self
+    }
+
+    fn to(mut self, destination: Destination) -> Self {
+        self.sender.to = destination;
+        self
+    }
+}
+
+call_options!(request Request);
+
+impl<M: TikvRequest> IntoFuture for Request<M> {
+    type Output = Result<Reply<M::Response>>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let reply = self.sender.one();
+        boxed(async move { reply.await?.read(M::response) })
+    }
+}
+
+impl<T> Replies<T> {
+    /// Returns the next response, or `None` after the last.
+    ///
+    /// # Errors
+    ///
+    /// As for the [`Request`]. The stream ends after an error.
+    ///
+    /// # Dropping the future
+    ///
+    /// Loses no response.
+    pub async fn try_next(&mut self) -> Result<Option<Reply<T>>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx))
+            .await
+            .transpose()
+    }
+}
+
+impl<T> Stream for Replies<T> {
+    type Item = Result<Reply<T>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let message = self.message;
+        self.replies.poll_next_unpin(cx).map(|next| {
+            let reply = next?.and_then(|reply| reply.read(message));
+            if reply.is_err() {
+                self.replies = stream::empty().boxed();
+            }
+            Some(reply)
+        })
+    }
+}
+
+/// Replica selection. For reads that go to regions; other requests with these options are
+/// [invalid](crate::Error::InvalidArgument).
+impl<M> Request<M> {
+    /// Reads from these replicas. See [`Snapshot::with_replica_read`](crate::Snapshot::with_replica_read).
+    pub fn replica_read(self, replicas: ReplicaRead) -> Self {
+        self.reads(|reads| reads.replicas = ReplicaChoice::Fixed(replicas))
+    }
+
+    /// Prefers stores with all of these labels. See [`Snapshot::with_labels`](crate::Snapshot::with_labels).
+    pub fn labels<K: Into<Arc<str>>, V: Into<Arc<str>>>(
+        self,
+        labels: impl IntoIterator<Item = (K, V)>,
+    ) -> Self {
+        self.reads(|reads| reads.set_labels(labels))
+    }
+
+    /// Reads from any replica that has the data of the message's timestamp. See
+    /// [`Snapshot::with_stale_read`](crate::Snapshot::with_stale_read).
+    pub fn stale_read(self, on: bool) -> Self {
+        self.reads(|reads| reads.stale_read = on)
+    }
+
+    /// Tries another replica instead of waiting for longer than `threshold`. See
+    /// [`Snapshot::with_busy_threshold`](crate::Snapshot::with_busy_threshold).
+    pub fn busy_threshold(self, threshold: Duration) -> Self {
+        self.reads(|reads| reads.busy_threshold = threshold)
+    }
+
+    /// Tries another replica if the first has not responded within `timeout`. See
+    /// [`Snapshot::with_attempt_timeout`](crate::Snapshot::with_attempt_timeout).
+    pub fn attempt_timeout(self, timeout: Duration) -> Self {
+        self.reads(|reads| reads.attempt_timeout = Some(timeout))
+    }
+
+    fn reads(mut self, change: impl FnOnce(&mut ReadOptions)) -> Self {
+        change(&mut self.sender.handle.options_mut().reads);
+        self
+    }
+}

@@ -1,0 +1,225 @@
+//! Work over the regions of key ranges, with bounded concurrency.
+//!
+//! The ranges are cut into parts, and [`run_parts`] works on several parts at once. Requests over
+//! ranges and pipelined transactions use one [`RegionPart`] per region, which follows later splits.
+//! Range tasks and GC use [`for_each_part`], whose parts have many regions and are cut on demand.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use futures_core::Stream;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
+
+use super::concurrency::concurrency;
+use super::handle::Handle;
+use crate::backoff::budget;
+use crate::base::config::ProtocolConfig;
+use crate::base::error::Result;
+use crate::base::key::{Key, KeyRange};
+use crate::base::wait_reason::Why;
+use crate::cluster::RangePart;
+use crate::routing::{CachedRegion, remaining};
+use crate::task::wait::until;
+
+/// The default number of regions in a part of [`for_each_part`].
+pub(crate) const REGIONS_PER_PART: usize = 128;
+
+/// The work on one part of a range.
+pub(crate) type PartTask<'t> =
+    Box<dyn Fn(KeyRange) -> BoxFuture<'t, Result<()>> + Send + Sync + 't>;
+
+/// A callback for the progress of a range task.
+pub(crate) type OnProgress<'t> = Box<dyn FnMut(&Progress) + Send + Sync + 't>;
+
+/// The progress of a range task (client-go: `rangetask.TaskStat`).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The number of finished regions.
+    pub regions: usize,
+    /// The keys from the first unfinished part onward; `None` if all parts are done. Parts finish in any order, so some of these
+    /// keys may be done already.
+    ///
+    /// To resume, use [`checkpoint`](Self::checkpoint). `remaining.unwrap_or_default()` would turn a finished task into
+    /// one on **all keys**.
+    pub remaining: Option<KeyRange>,
+}
+
+impl Progress {
+    /// Returns the range with which to resume the task: [`remaining`](Self::remaining), or [`KeyRange::empty`] if all
+    /// parts are done. See [`RangeTask::on_progress`](crate::RangeTask::on_progress) for an example.
+    ///
+    /// Store both of its bounds. With the start alone, a resumed task would run to the end of all keys.
+    ///
+    /// ```
+    /// # use tikv_core::{Key, KeyRange};
+    /// # fn example(progress: &tikv_core::Progress) {
+    /// let rest = progress.checkpoint();
+    /// let start: Vec<u8> = rest.start().to_vec();
+    /// let end: Option<Vec<u8>> = rest.end().map(|end| end.to_vec());
+    /// // After a restart:
+    /// assert_eq!(KeyRange::new(start, end.map(Key::from)), rest);
+    /// # }
+    /// ```
+    pub fn checkpoint(&self) -> KeyRange {
+        self.remaining.clone().unwrap_or_else(KeyRange::empty)
+    }
+}
+
+/// Runs `work` on each part, at most `wanted` at once, and yields the results as they complete.
+/// Dropping the stream cancels the work in flight.
+pub(crate) fn run_parts<P, T, S, W, F>(
+    config: &ProtocolConfig,
+    wanted: usize,
+    parts: S,
+    work: W,
+) -> impl Stream<Item = Result<T>> + use<P, T, S, W, F>
+where
+    S: Stream<Item = Result<P>>,
+    W: FnMut(P) -> F,
+    F: Future<Output = Result<T>>,
+{
+    parts
+        .map_ok(work)
+        .try_buffer_unordered(concurrency(config, wanted))
+}
+
+/// Runs `task` on each part of `range`, and returns the number of regions. The first error drops
+/// the running tasks. The timeout of `handle` covers all tasks together.
+pub(crate) async fn for_each_part(
+    handle: &Handle,
+    range: KeyRange,
+    concurrency: usize,
+    regions_per_part: usize,
+    task: PartTask<'_>,
+    mut on_progress: OnProgress<'_>,
+) -> Result<usize> {
+    let scope = handle.begin("for_each")?;
+    let deadline = handle.call_options.deadline(scope.io.began());
+    let range = Some(range).filter(|range| !range.is_empty());
+    let mut progress = Progress {
+        regions: 0,
+        remaining: range.clone(),
+    };
+    let parts = stream::try_unfold(range, |rest| next_part(handle, rest, regions_per_part));
+    let work = |part: RangePart| task(part.range.clone()).map_ok(move |()| part);
+    // Boxed, since the compiler can't prove `Send` for this stream inside an async function.
+    let mut done = run_parts(&handle.call_options.config, concurrency, parts, work).boxed();
+    let count = async {
+        // Parts that have ended before an earlier one, by their start.
+        let mut ahead: BTreeMap<Key, KeyRange> = BTreeMap::new();
+        while let Some(part) = done.try_next().await? {
+            progress.regions += part.regions;
+            ahead.insert(part.range.start().clone(), part.range);
+            while let Some(rest) = &progress.remaining
+                && let Some(first) = ahead.remove(rest.start())
+            {
+                progress.remaining = remaining(std::slice::from_ref(rest), first.end()).pop();
+            }
+            on_progress(&progress);
+        }
+        Ok(progress.regions)
+    };
+    until(&scope.io, deadline, Why::RangeTask, count).await?
+}
+
+/// Cuts up to `limit` regions off `rest`. Returns them and the remainder.
+async fn next_part(
+    handle: &Handle,
+    rest: Option<KeyRange>,
+    limit: usize,
+) -> Result<Option<(RangePart, Option<KeyRange>)>> {
+    let Some(rest) = rest else {
+        return Ok(None);
+    };
+    let scope = handle.begin_step("for_each")?;
+    let mut call = scope.call(budget::LOCATE_MS);
+    let found = handle.cluster.regions.first_part(&mut call, rest, limit);
+    found.await.map(Some)
+}
+
+/// The unfinished ranges of what was one region when they were cut. If the region has split since,
+/// the part takes several requests.
+pub(crate) struct RegionPart(VecDeque<KeyRange>);
+
+impl RegionPart {
+    /// Cuts sorted, disjoint ranges at the ends of `regions`.
+    pub(crate) fn cut(ranges: Vec<KeyRange>, regions: &[Arc<CachedRegion>]) -> Vec<Self> {
+        let mut rest = VecDeque::from(ranges);
+        // The last part is for regions that could not be used when they were loaded.
+        let ends = regions.iter().map(|region| region.end()).chain([None]);
+        let parts = ends.map(|end| take(&mut rest, end, usize::MAX));
+        parts.filter(|part| !part.is_empty()).map(Self).collect()
+    }
+
+    /// The key whose region gets the next request, or `None` if the part is done.
+    pub(crate) fn next_key(&self) -> Option<Key> {
+        self.0.front().map(|range| range.start().clone())
+    }
+
+    /// The first `max` ranges that `region` holds.
+    pub(crate) fn ranges_in(&self, region: &CachedRegion, max: usize) -> VecDeque<KeyRange> {
+        take(&mut self.0.clone(), region.end(), max)
+    }
+
+    /// Marks the ranges that [`ranges_in`](Self::ranges_in) returns as done.
+    pub(crate) fn advance(&mut self, region: &CachedRegion, max: usize) {
+        take(&mut self.0, region.end(), max);
+    }
+}
+
+/// Removes and returns at most `max` ranges before `end`. `None` is the end of all keys.
+fn take(rest: &mut VecDeque<KeyRange>, end: Option<&Key>, max: usize) -> VecDeque<KeyRange> {
+    let mut taken = VecDeque::new();
+    while taken.len() < max
+        && let Some(range) = rest.pop_front()
+    {
+        let part = range.intersect(&KeyRange::new(Key::EMPTY, end.cloned()));
+        if part.is_empty() {
+            rest.push_front(range);
+            break;
+        }
+        if part.end() != range.end() {
+            rest.push_front(KeyRange::new(part.wire_end(), range.end().cloned()));
+        }
+        taken.push_back(part);
+    }
+    taken
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ranges(text: &str) -> Vec<KeyRange> {
+        let range = |word: &str| {
+            let (start, end) = word.split_once('-').unwrap();
+            KeyRange::new(start, Some(Key::from(end)).filter(|end| !end.is_empty()))
+        };
+        text.split_whitespace().map(range).collect()
+    }
+
+    #[test]
+    fn a_part_ends_where_its_region_does() {
+        for (before, end, max, taken, after) in [
+            ("a-c e-g", Some("z"), 9, "a-c e-g", ""),
+            ("a-c e-g", Some("g"), 9, "a-c e-g", ""),
+            ("a-c e-g", Some("f"), 9, "a-c e-f", "f-g"),
+            ("a-c e-g", Some("e"), 9, "a-c", "e-g"),
+            ("a-c e-g", Some("d"), 9, "a-c", "e-g"),
+            ("a-c e-g", Some("b"), 9, "a-b", "b-c e-g"),
+            ("a-c e-", Some("f"), 9, "a-c e-f", "f-"),
+            ("a-c e-", None, 9, "a-c e-", ""),
+            ("a-c e-g", None, 1, "a-c", "e-g"),
+            ("a-c e-g", Some("b"), 1, "a-b", "b-c e-g"),
+            ("e-g", Some("c"), 9, "", "e-g"),
+        ] {
+            let mut rest = VecDeque::from(ranges(before));
+            let end = end.map(Key::from);
+            let what = format!("{before} to {end:?}");
+            assert_eq!(take(&mut rest, end.as_ref(), max), ranges(taken), "{what}");
+            assert_eq!(rest, ranges(after), "{what}");
+        }
+    }
+}

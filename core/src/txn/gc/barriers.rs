@@ -1,0 +1,216 @@
+//! The GC barriers of one client, and the requests that set, move, renew and remove them in PD.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::AbortHandle;
+
+use super::Collector;
+use crate::backoff::budget;
+use crate::base::error::{Error, Result};
+use crate::base::sync::Mutex;
+use crate::base::time::Timestamp;
+use crate::base::wait_reason::Why;
+use crate::driver::io::Io;
+use crate::task::key_queue::{KeyQueues, Turn};
+
+/// The shortest time to live that PD supports.
+const TTL_MIN: Duration = Duration::from_secs(1);
+
+/// The barriers of one client. PD knows a barrier by its name only, so the requests for a name are sent one after
+/// the other, and one that was replaced is neither renewed nor removed.
+#[derive(Default)]
+pub(crate) struct Barriers {
+    key_queues: Arc<KeyQueues>,
+    /// The renewals of the last barrier of each name.
+    renewals: Mutex<BTreeMap<String, Renewal>>,
+}
+
+#[derive(Clone)]
+struct Renewal {
+    task: AbortHandle,
+    at: Timestamp,
+    ttl: Duration,
+    /// Whether PD may have a [guard](guard_name) at `at`.
+    has_guard: bool,
+}
+
+/// The name of a second barrier that stays at `at` while the first one is moved forward. A move that fails may be
+/// executed anyway, even after the request that undoes it; and PD 8.5 may refuse to undo it.
+fn guard_name(name: &str, at: Timestamp) -> String {
+    format!("{name} (moving from {at})")
+}
+
+pub(crate) fn renewal_interval(ttl: Duration) -> Duration {
+    ttl.max(TTL_MIN) / 3
+}
+
+/// The time to live that PD gets. It includes the time until the next renewal, so a barrier can be left at any moment
+/// without a request. PD has no conditional write, so such a request could replace the barrier of a successor.
+fn stored_ttl(ttl: Duration) -> Duration {
+    match ttl.is_zero() {
+        // Invalid, and has to stay so.
+        true => ttl,
+        false => ttl.saturating_add(renewal_interval(ttl)),
+    }
+}
+
+impl Barriers {
+    /// Records a barrier that was set, and aborts the renewals of the one that it replaces. Returns
+    /// the name of that one's guard, if any, which the caller has to remove.
+    pub(crate) fn register(
+        &self,
+        name: &str,
+        task: AbortHandle,
+        at: Timestamp,
+        ttl: Duration,
+    ) -> Option<String> {
+        let renewal = Renewal {
+            task,
+            at,
+            ttl,
+            has_guard: false,
+        };
+        let replaced = self.renewals.lock().insert(name.to_owned(), renewal)?;
+        replaced.task.abort();
+        replaced.has_guard.then(|| guard_name(name, replaced.at))
+    }
+
+    /// Records that a barrier is about to be set at the end of `unprotected`. If it is in that range now, returns the
+    /// timestamp and time to live of its guard.
+    fn begin_move(
+        &self,
+        name: &str,
+        unprotected: Range<Timestamp>,
+    ) -> Option<(Timestamp, Duration)> {
+        let mut renewals = self.renewals.lock();
+        let earlier = renewals
+            .get_mut(name)
+            .filter(|it| unprotected.contains(&it.at))?;
+        earlier.has_guard = true;
+        Some((earlier.at, earlier.ttl))
+    }
+
+    /// Whether the barrier of this name had a guard, which the caller has to remove.
+    fn take_guard(&self, name: &str) -> bool {
+        let mut renewals = self.renewals.lock();
+        renewals
+            .get_mut(name)
+            .is_some_and(|it| std::mem::take(&mut it.has_guard))
+    }
+}
+
+impl Collector {
+    /// Sets a barrier in PD. No other request for its name is sent before the returned turn is dropped.
+    pub(crate) async fn set_barrier(
+        &self,
+        name: &str,
+        at: Timestamp,
+        ttl: Duration,
+    ) -> Result<Turn> {
+        let scope = self.handle.begin("set_gc_barrier")?;
+        let mut call = scope.call(budget::TSO_MS);
+        let turn = self.barriers.key_queues.enter(name.into());
+        call.wait(Why::Response, turn.wait()).await?;
+        let pd = &self.handle.cluster.pd;
+        // No version of PD compares a barrier with the GC safe point, which another collector may have advanced alone.
+        let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;
+        if safe_point > at {
+            return Err(Error::SnapshotTooOld {
+                start_ts: at,
+                safe_point,
+            });
+        }
+        if let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at) {
+            match pd
+                .set_gc_barrier(&mut call, &guard_name(name, from), from, stored_ttl(ttl))
+                .await
+            {
+                // The earlier barrier is lost already.
+                Err(Error::SnapshotTooOld { .. }) => {}
+                set => set?,
+            }
+        }
+        pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
+            .await?;
+        Ok(turn)
+    }
+
+    /// Renews a barrier. After that, it needs no guard.
+    pub(crate) async fn renew_barrier(
+        &self,
+        name: &str,
+        at: Timestamp,
+        ttl: Duration,
+    ) -> Result<()> {
+        let barriers = &self.barriers;
+        let turn = barriers.key_queues.enter(name.into());
+        turn.wait().await;
+        self.store_barrier(name, at, ttl).await?;
+        if barriers.take_guard(name) {
+            // If it fails, the guard expires.
+            let _ = self.delete_barrier(&guard_name(name, at)).await;
+        }
+        Ok(())
+    }
+
+    /// Sets a barrier again as this client last set it with success, if it has.
+    pub(crate) async fn restore_barrier(&self, name: &str) -> Result<()> {
+        let barriers = &self.barriers;
+        let turn = barriers.key_queues.enter(name.into());
+        turn.wait().await;
+        // Only now: a request before this one may have replaced it.
+        let Some(Renewal { at, ttl, .. }) = barriers.renewals.lock().get(name).cloned() else {
+            return Ok(());
+        };
+        self.store_barrier(name, at, ttl).await
+    }
+
+    async fn store_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<()> {
+        let scope = self.handle.begin("set_gc_barrier")?;
+        let mut call = scope.call(budget::TSO_MS);
+        let pd = &self.handle.cluster.pd;
+        pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
+            .await
+    }
+
+    /// Ends the renewals of a barrier, and removes it unless it is left. Does nothing if another one has replaced it.
+    pub(crate) async fn end_barrier(
+        &self,
+        name: &str,
+        renewals: &AbortHandle,
+        is_left: bool,
+    ) -> Result<()> {
+        let barriers = &self.barriers;
+        let turn = barriers.key_queues.enter(name.into());
+        turn.wait().await;
+        if renewals.is_aborted() {
+            return Ok(());
+        }
+        renewals.abort();
+        let ended = barriers.renewals.lock().remove(name);
+        if is_left {
+            return Ok(());
+        }
+        self.delete_barrier(name).await?;
+        match ended.filter(|ended| ended.has_guard) {
+            Some(ended) => self.delete_barrier(&guard_name(name, ended.at)).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) async fn delete_barrier(&self, name: &str) -> Result<()> {
+        // The client may be closed by now.
+        let scope = self
+            .handle
+            .scope(Io::new(&self.handle.driver, "delete_gc_barrier"));
+        let mut call = scope.call(budget::TSO_MS);
+        self.handle
+            .cluster
+            .pd
+            .delete_gc_barrier(&mut call, name)
+            .await
+    }
+}

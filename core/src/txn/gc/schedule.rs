@@ -1,0 +1,118 @@
+//! Decides whether this process runs a periodic GC round.
+//!
+//! Any number of processes may have a worker. They need no leader: a round is due when the safe point has not
+//! moved for a while, and the process that moves it runs the round. PD moves it once.
+
+use std::time::Duration;
+
+use super::Collector;
+use crate::base::error::{Error, Result};
+use crate::base::time::Timestamp;
+use crate::pd::{Advanced, GcState};
+use crate::txn::timestamps::before;
+
+/// The interval between rounds.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(600);
+/// The margin by which PD's clock may fall short of an interval, due to latency and clock drift.
+const TOLERANCE: Duration = Duration::from_secs(30);
+/// The number of parts of the key space that are scanned for locks concurrently.
+const CONCURRENCY: usize = 8;
+
+/// Runs a round if one is due. `unfinished` is the safe point of a round that had not ended the last time.
+pub(crate) async fn run_if_due(
+    gc: &Collector,
+    keep: Duration,
+    unfinished: &mut Option<Timestamp>,
+) -> Result<()> {
+    let now = gc.current_timestamp().await?;
+    // The logical part makes it differ from the targets of other processes.
+    let target = Timestamp::new(before(now, keep)?.physical_ms(), now.logical());
+    let state = gc.state().await?;
+    if is_due(state.txn_safe_point, target) {
+        let ranges = gc.ranges().await?;
+        let advanced = match gc.advance(target).await {
+            // Another process has moved it further just before.
+            Err(Error::Pd { .. }) if gc.state().await?.txn_safe_point > target => return Ok(()),
+            advanced => advanced?,
+        };
+        if is_won(&advanced, target) {
+            // If it fails, the next round continues it.
+            *unfinished = Some(advanced.new);
+            gc.collect(&ranges, advanced, CONCURRENCY, Box::new(|_| ()))
+                .await?;
+            return Ok(());
+        }
+    }
+    let left = unfinished_round(state);
+    if left.is_some() && left == std::mem::replace(unfinished, left) {
+        let advanced = Advanced {
+            new: state.txn_safe_point,
+            ..Advanced::default()
+        };
+        let ranges = gc.ranges().await?;
+        gc.collect(&ranges, advanced, CONCURRENCY, Box::new(|_| ()))
+            .await?;
+    }
+    Ok(())
+}
+
+/// Whether the safe point has not moved for an interval, or almost.
+fn is_due(safe_point: Timestamp, target: Timestamp) -> bool {
+    let lag_ms = target
+        .physical_ms()
+        .saturating_sub(safe_point.physical_ms());
+    Duration::from_millis(lag_ms) >= INTERVAL - TOLERANCE
+}
+
+/// Whether this process has moved the safe point, and not another one just before. The response to its request
+/// may have been lost, and the request repeated; no other process has the same target.
+fn is_won(advanced: &Advanced, target: Timestamp) -> bool {
+    let has_moved = advanced.new > advanced.old && is_due(advanced.old, target);
+    has_moved || advanced.old == target
+}
+
+/// The safe point of a round that is running, or was abandoned.
+fn unfinished_round(state: GcState) -> Option<Timestamp> {
+    Some(state.txn_safe_point).filter(|safe_point| *safe_point > state.gc_safe_point)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn minutes(minutes: u64) -> Timestamp {
+        Timestamp::new(minutes * 60_000, 0)
+    }
+
+    #[test]
+    fn one_process_wins_a_round() {
+        for (old, new, target, expected) in [
+            (10, 20, 20, true),
+            // Another process was faster, by a minute.
+            (19, 20, 20, false),
+            // The response to the first request was lost.
+            (20, 20, 20, true),
+            // A barrier holds the safe point back, wholly or in part.
+            (10, 10, 20, false),
+            (10, 15, 20, true),
+        ] {
+            let advanced = Advanced {
+                old: minutes(old),
+                new: minutes(new),
+                blocker: String::new(),
+            };
+            assert_eq!(is_won(&advanced, minutes(target)), expected, "{advanced:?}");
+        }
+    }
+
+    #[test]
+    fn a_round_is_unfinished_until_tikv_may_collect() {
+        for (txn, gc, expected) in [(20, 10, Some(20)), (20, 20, None), (0, 0, None)] {
+            let state = GcState {
+                txn_safe_point: minutes(txn),
+                gc_safe_point: minutes(gc),
+            };
+            assert_eq!(unfinished_round(state), expected.map(minutes));
+        }
+    }
+}

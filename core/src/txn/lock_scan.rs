@@ -1,0 +1,189 @@
+//! Scans the locks of a range page by page, and resolves them. (client-go: `ResolveLocksForRange`)
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tikv_proto::kvrpcpb;
+
+use super::key_error::KeyFailure;
+use super::lock::verdict::LockCaller;
+use super::lock::{self, TxnLock};
+use super::resolver::LockResolver;
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::Result;
+use crate::base::key::{Key, KeyRange};
+use crate::base::time::Timestamp;
+use crate::base::wait_reason::BackoffKind;
+use crate::call::Call;
+use crate::cluster::{Cluster, LookupKey};
+use crate::dispatch::{Handle, Kind, ScanCursor, SendOptions, send_to};
+use crate::routing::CachedRegion;
+
+/// The maximum number of locks per response (client-go: `GCScanLockLimit`).
+const PAGE_SIZE: u32 = 1024;
+/// The `limit` for which TiKV returns all locks.
+const NO_LIMIT: u32 = 0;
+
+/// A scan of the locks in a range. The timeout of its handle applies to each page.
+pub(crate) struct LockScanner {
+    handle: Handle,
+    resolver: Arc<LockResolver>,
+    pub(crate) cursor: ScanCursor,
+    /// If set, the locks of transactions that began at or after it are skipped.
+    pub(crate) started_before: Option<Timestamp>,
+    found: VecDeque<TxnLock>,
+}
+
+impl LockScanner {
+    pub(crate) fn new(handle: Handle, resolver: Arc<LockResolver>, range: KeyRange) -> Self {
+        LockScanner {
+            handle,
+            resolver,
+            cursor: ScanCursor::new(range, false, true),
+            started_before: None,
+            found: VecDeque::new(),
+        }
+    }
+
+    /// Returns the next lock, or `None` after the last. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<Option<TxnLock>> {
+        while self.found.is_empty() && !self.cursor.done {
+            self.read_page().await?;
+        }
+        Ok(self.found.pop_front())
+    }
+
+    fn read_page(&mut self) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let scope = self.handle.begin("scan_locks")?;
+            let mut call = scope.call(budget::READ_MS);
+            let oracle = &self.handle.cluster.oracle;
+            let before = match self.started_before {
+                Some(before) if oracle.has_reached(before) => before,
+                before => {
+                    // TiKV crashes if it is sent a timestamp that PD has not granted yet.
+                    let now = oracle.timestamp(&mut call).await?;
+                    before.map_or(now, |before| before.min(now))
+                }
+            };
+            let max_version = before.as_u64().saturating_sub(1);
+            let rest = &self.cursor.rest;
+            let (region, mut locks) = read_locks(
+                &self.handle.cluster,
+                &mut call,
+                rest,
+                max_version,
+                PAGE_SIZE,
+            )
+            .await?;
+            // TiKV counts each transaction that shares a lock.
+            let count = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
+            let is_full = count.sum::<usize>() >= PAGE_SIZE as usize;
+            let last = locks.last().map(|lock| Key::from(lock.key.clone()));
+            let is_shared = |lock: &mut kvrpcpb::LockInfo| !lock.shared_lock_infos.is_empty();
+            if is_full
+                && let Some(key) = &last
+                && locks.pop_if(is_shared).is_some()
+            {
+                // The page may lack some holders of the last shared lock.
+                let all = KeyRange::new(key.clone(), Some(key.next()));
+                let (_, all) =
+                    read_locks(&self.handle.cluster, &mut call, &all, max_version, NO_LIMIT)
+                        .await?;
+                locks.extend(all);
+            }
+            remove_repeated(&mut locks);
+            let part = self.cursor.part(region.range());
+            let found = locks.into_iter().flat_map(TxnLock::expand);
+            self.found.extend(found);
+            self.cursor.advance(&part, last, is_full);
+            Ok(())
+        })
+    }
+
+    /// Resolves the remaining locks, page by page, and returns their number.
+    pub(crate) async fn resolve_all(mut self, rolls_back_open: bool) -> Result<u64> {
+        let handle = self.handle.clone();
+        let _scope = handle.begin("resolve_locks")?;
+        let mut count = 0;
+        while !self.cursor.done {
+            self.read_page().await?;
+            count += self.resolve_found(rolls_back_open).await?;
+        }
+        Ok(count)
+    }
+
+    /// Resolves the locks that were read, and returns their number.
+    async fn resolve_found(&mut self, rolls_back_open: bool) -> Result<u64> {
+        let scope = self.handle.begin_step("resolve_locks")?;
+        let mut call = scope.call(budget::GC_RESOLVE_MS);
+        let mut locks = Vec::from(std::mem::take(&mut self.found));
+        match rolls_back_open {
+            // They count as expired.
+            true => locks.iter_mut().for_each(|lock| lock.ttl_ms = 0),
+            false => locks = self.resolver.without_open(&mut call, locks).await?,
+        }
+        let caller = match rolls_back_open {
+            true => LockCaller::RollBackOpen,
+            false => LockCaller::Inspector,
+        };
+        let mut cleared = Vec::new();
+        while !locks.is_empty() && cleared.is_empty() {
+            let pending = locks.clone();
+            let waiting = self
+                .resolver
+                .wait_for_locks(&mut call, caller, pending, &mut cleared);
+            waiting.await?;
+        }
+        Ok(locks.len() as u64)
+    }
+}
+
+/// Some stores list a key twice while they move its pessimistic lock from memory to disk. If the transaction has
+/// prewritten the key meanwhile, that lock is the one to resolve.
+fn remove_repeated(locks: &mut Vec<kvrpcpb::LockInfo>) {
+    locks.dedup_by(|next, kept| {
+        let is_repeated = (&next.key, next.lock_version) == (&kept.key, kept.lock_version);
+        if is_repeated && kept.lock_type() == kvrpcpb::Op::PessimisticLock {
+            std::mem::swap(next, kept);
+        }
+        is_repeated
+    });
+}
+
+/// Reads at most `limit` locks from the first region of a range.
+async fn read_locks(
+    cluster: &Arc<Cluster>,
+    call: &mut Call<'_>,
+    range: &KeyRange,
+    max_version: u64,
+    limit: u32,
+) -> Result<(Arc<CachedRegion>, Vec<kvrpcpb::LockInfo>)> {
+    let request = |region: &CachedRegion| {
+        let (start_key, end_key) = range.intersect(region.range()).wire_bounds(false);
+        kvrpcpb::ScanLockRequest {
+            max_version,
+            start_key,
+            end_key,
+            limit,
+            ..Default::default()
+        }
+    };
+    let options = SendOptions::new(Kind::Scan);
+    loop {
+        let start = LookupKey::At(range.start());
+        let sent = send_to(cluster, call, start, &options, request);
+        let (region, reply) = sent.await?;
+        match reply.error.map(|error| KeyFailure::from(*error)) {
+            None => return Ok((region, reply.locks)),
+            // A commit that TiKV is about to write. Later ones are above `max_version`.
+            Some(KeyFailure::Locked(locks)) => {
+                let cause = lock::locked(&locks);
+                call.back_off(BackoffKind::TxnLockFast, cause).await?;
+            }
+            Some(failure) => return Err(failure.into_error()),
+        }
+    }
+}

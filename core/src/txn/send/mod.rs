@@ -1,0 +1,509 @@
+//! Sends a message that the application has built: to a region, to a store, or to every region of
+//! some ranges. The message is a [`Command`], so this code is compiled once for all types.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `destination` | the destinations, and the messages that each supports |
+//! | `hazards` | checks for messages that crash TiKV or destroy the data of other clients |
+//! | `properties` | the timestamps of a message, and whether it may be retried |
+//! | `ranges` | the key ranges in a message |
+
+mod destination;
+mod hazards;
+mod properties;
+mod ranges;
+
+use std::sync::Arc;
+
+use futures_core::Stream;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use prost::Message;
+use tikv_proto::kvrpcpb;
+
+pub(crate) use self::destination::Destination;
+use self::destination::check;
+use self::hazards::{check_content, check_engine, need_of};
+use self::properties::{kind_of, newest_of, undetermined_of, version_of};
+use self::ranges::{ranges_max, with_ranges};
+use super::lock::TxnLock;
+use super::lock::verdict::LockCaller;
+use super::resolver::Resolved;
+use super::snapshot::ReadServices;
+use crate::backoff::budget;
+use crate::base::boxed::boxed;
+use crate::base::error::refusal::rejection;
+use crate::base::error::{Error, Result, Undetermined};
+use crate::base::key::Key;
+use crate::base::time::Timestamp;
+use crate::base::wait_reason::Why;
+use crate::call::Call;
+use crate::cluster::LookupKey;
+use crate::dispatch::{
+    Failed, Handle, RegionPart, SendOptions, SendOutcome, require, run_parts, send, send_to,
+};
+use crate::driver::action::Endpoint;
+use crate::driver::io::Io;
+use crate::routing::{CachedRegion, RegionError, RegionVerId, in_order};
+use crate::task::wait::until;
+use crate::wire::command::{Command, Response};
+
+/// The response to a [`Request`](crate::Request), with its origin (client-go: `ResponseExt`, `RPCContext`).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reply<T> {
+    /// The response.
+    pub message: T,
+    /// The id of the region that served the request, `None` if the request went to a store.
+    pub region: Option<u64>,
+    /// The id of the store that responded.
+    pub store: u64,
+    /// The address of that store.
+    pub address: Arc<str>,
+    /// The number of requests sent, without those that resolved locks.
+    pub attempts: u32,
+    /// The error that other calls return for the refusal in `message`, if it has one. Locks, conflicts and other key
+    /// errors with a field of their own are only in `message`.
+    pub refusal: Option<Error>,
+}
+
+impl Reply<Response> {
+    /// Converts the response to the type that the request expects.
+    pub(crate) fn read<T>(self, message: fn(Response) -> Option<T>) -> Result<Reply<T>> {
+        let label = self.message.label();
+        let Some(message) = message(self.message) else {
+            let message = format!("{} answered with {label}", self.address);
+            return Err(Error::protocol(message));
+        };
+        Ok(Reply {
+            message,
+            region: self.region,
+            store: self.store,
+            address: self.address,
+            attempts: self.attempts,
+            refusal: self.refusal,
+        })
+    }
+}
+
+/// The default limit of requests in flight over ranges.
+const CONCURRENCY: usize = 16;
+
+/// A request without the type of its message.
+pub(crate) struct Sender {
+    pub(crate) handle: Handle,
+    services: Arc<ReadServices>,
+    command: Command,
+    pub(crate) to: Destination,
+    pub(crate) concurrency: usize,
+    /// The name of the call in logs and metrics.
+    pub(crate) label: &'static str,
+}
+
+impl Sender {
+    pub(crate) fn new(handle: Handle, services: Arc<ReadServices>, command: Command) -> Self {
+        Sender {
+            handle,
+            services,
+            command,
+            to: Destination::Missing,
+            concurrency: CONCURRENCY,
+            label: "send",
+        }
+    }
+
+    fn check_read_options(&self) -> Result<()> {
+        let reads = &self.handle.call_options.reads;
+        let has_a_choice = self.command.is_read() && !matches!(self.to, Destination::Store(_));
+        if !has_a_choice && !reads.is_for_leaders() {
+            return Err(Error::invalid_argument(format!(
+                "{} can't have read options: they apply to reads that are sent by `to_key`, `to_region` or `over`",
+                self.command.label()
+            )));
+        }
+        reads.check(version_of(&self.command).unwrap_or(Timestamp::MAX))
+    }
+
+    fn has_keyspace(&self) -> bool {
+        self.handle.cluster.regions.codec().keyspace().is_some()
+    }
+
+    /// Checks the request, and moves the fields of its context to the call options.
+    fn prepare(mut self, as_stream: bool) -> Result<Self> {
+        check(&self.command, &self.to, as_stream)?;
+        let has_keyspace = self.has_keyspace();
+        check_content(&self.command, has_keyspace)?;
+        self.check_read_options()?;
+        if self.concurrency == 0 {
+            return Err(Error::invalid_argument(
+                "the concurrency of a request must not be zero",
+            ));
+        }
+        if let Some(mut context) = self.command.take_context() {
+            (context.region_id, context.cluster_id) = (0, 0);
+            (context.region_epoch, context.peer) = (None, None);
+            if has_keyspace {
+                context.api_version = 0;
+                context.keyspace = None;
+                context.keyspace_name.clear();
+            }
+            if !matches!(self.to, Destination::Region(..)) {
+                // The request covers whole regions, whatever their buckets are.
+                context.buckets_version = 0;
+            }
+            let given = context.encode_to_vec();
+            let call_options = self.handle.options_mut();
+            if !context.request_source.is_empty() {
+                // It is sent as it is.
+                call_options.source = None;
+            }
+            call_options.set_context(|own| {
+                // Can't fail: it was encoded above.
+                let _ = own.merge(&*given);
+            });
+        }
+        Ok(self)
+    }
+
+    /// Sends the request and waits for its one response.
+    pub(crate) fn one(self) -> BoxFuture<'static, Result<Reply<Response>>> {
+        boxed(async move {
+            let sender = self.prepare(false)?;
+            let scope = sender.handle.begin(sender.label)?;
+            let mut call = scope.call(budget::READ_MS);
+            sender.check_store(&call).await?;
+            let exact;
+            let to = match &sender.to {
+                Destination::Key(key) => To::RegionOf(key),
+                Destination::Region(version, start) => {
+                    exact = sender.locate_version(&mut call, *version, start).await?;
+                    To::Region(&exact)
+                }
+                Destination::Store(store) => return sender.send_to_store(&mut call, *store).await,
+                Destination::Missing | Destination::Ranges(_) => {
+                    return Err(Error::invalid_argument("no single destination"));
+                }
+            };
+            let request = |_: &CachedRegion| sender.command.clone();
+            Ok(sender.send_to_region(&mut call, to, request).await?.1)
+        })
+    }
+
+    pub(crate) fn stream(self) -> BoxStream<'static, Result<Reply<Response>>> {
+        match (&self.to, self.command.is_streamed()) {
+            (Destination::Ranges(_), _) => match self.prepare(true) {
+                Ok(sender) => sender.over(),
+                Err(error) => stream::once(async { Err(error) }).boxed(),
+            },
+            (_, true) => stream::once(self.open()).try_flatten().boxed(),
+            (_, false) => stream::once(self.one()).boxed(),
+        }
+    }
+
+    /// Sends the request to each region of its ranges.
+    fn over(self) -> BoxStream<'static, Result<Reply<Response>>> {
+        let (config, concurrency) = (self.handle.call_options.config.clone(), self.concurrency);
+        // The call ends with the stream.
+        let call = Io::owned(self.handle.driver.clone(), self.label);
+        let sender = Arc::new(self);
+        let parts = stream::once(sender.clone().parts());
+        let parts = parts.map_ok(|parts| stream::iter(parts).map(Ok));
+        let replies = run_parts(&config, concurrency, parts.try_flatten(), move |part| {
+            let (sender, _call) = (sender.clone(), &call);
+            async move { sender.send_part(part).await }
+        });
+        let replies = replies.map_ok(|replies| stream::iter(replies).map(Ok));
+        replies.try_flatten().boxed()
+    }
+
+    /// Cuts the ranges at region boundaries.
+    async fn parts(self: Arc<Self>) -> Result<Vec<RegionPart>> {
+        let Destination::Ranges(ranges) = &self.to else {
+            return Ok(Vec::new());
+        };
+        let ranges = in_order(ranges.clone())?;
+        let scope = self.handle.begin_step(self.label)?;
+        let mut call = scope.call(budget::LOCATE_MS);
+        self.check_store(&call).await?;
+        let regions = self
+            .handle
+            .cluster
+            .regions
+            .cover(&mut call, &ranges)
+            .await?;
+        Ok(RegionPart::cut(ranges, &regions))
+    }
+
+    /// Sends the requests for one part. Each has its own timeout and backoff budget.
+    async fn send_part(&self, mut part: RegionPart) -> Result<Vec<Reply<Response>>> {
+        let max = ranges_max(&self.command);
+        let mut replies = Vec::new();
+        while let Some(start) = part.next_key() {
+            let scope = self.handle.begin_step(self.label)?;
+            let mut call = scope.call(budget::READ_MS);
+            let request = |region: &CachedRegion| {
+                with_ranges(self.command.clone(), &part.ranges_in(region, max))
+            };
+            let sent = self.send_to_region(&mut call, To::RegionOf(&start), request);
+            let (region, reply) = sent.await?;
+            part.advance(&region, max);
+            replies.push(reply);
+        }
+        Ok(replies)
+    }
+
+    /// Sends a request to a region until it responds and no lock blocks the request.
+    async fn send_to_region(
+        &self,
+        call: &mut Call<'_>,
+        to: To<'_>,
+        request: impl Fn(&CachedRegion) -> Command + Sync,
+    ) -> Result<(Arc<CachedRegion>, Reply<Response>)> {
+        let cluster = &self.handle.cluster;
+        let mut options = SendOptions::new(kind_of(&self.command));
+        options.is_batched =
+            matches!(&self.command, Command::Coprocessor(request) if !request.tasks.is_empty());
+        call.keep_details();
+        self.services
+            .check_reached(call, newest_of(&self.command))
+            .await?;
+        loop {
+            let result = match to {
+                To::RegionOf(key) => {
+                    send_to(cluster, call, LookupKey::At(key), &options, &request).await
+                }
+                To::Region(region) => {
+                    let sent = send(cluster, call, region, request(region), &options).await;
+                    let may_be_applied = sent.may_be_applied;
+                    let message = sent.outcome.and_then(|outcome| match outcome {
+                        SendOutcome::Answer(message) => Ok(message),
+                        SendOutcome::Relocate(relocate) => Err(relocate.into_cause()),
+                    });
+                    let result = message.map(|message| (region.clone(), message));
+                    result.map_err(|error| Failed {
+                        error,
+                        may_be_applied,
+                    })
+                }
+            };
+            let (region, mut message) = result.map_err(|failed| self.error(failed))?;
+            if let Response::Coprocessor(response) = &mut message {
+                let latest = response.latest_buckets_version;
+                cluster.regions.refresh_buckets(call.io(), &region, latest);
+                if let Some(lock) = response.locked.take() {
+                    boxed(self.on_lock(call, &mut options, *lock)).await?;
+                    continue;
+                }
+            }
+            self.check_safe_point(call).await?;
+            let reply = self.reply(call, Some(region.id()), message);
+            return Ok((region, reply));
+        }
+    }
+
+    /// Checks that the store is one on which the request does no harm.
+    async fn check_store(&self, call: &Call<'_>) -> Result<()> {
+        let need = need_of(&self.command, &self.to, self.has_keyspace());
+        let Some((need, probe)) = need.zip(self.to.probe()) else {
+            return Ok(());
+        };
+        // A call of its own, so that the attempts of the reply are those of the caller's request.
+        let mut call = call.step(budget::READ_MS);
+        boxed(require(&self.handle.cluster, &mut call, need, probe)).await
+    }
+
+    async fn check_safe_point(&self, call: &Call<'_>) -> Result<()> {
+        match version_of(&self.command) {
+            Some(version) => self
+                .services
+                .check_safe_point(call, version)
+                .await
+                .map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Handles a lock that blocked a coprocessor request, before the retry.
+    async fn on_lock(
+        &self,
+        call: &mut Call<'_>,
+        options: &mut SendOptions,
+        lock: kvrpcpb::LockInfo,
+    ) -> Result<()> {
+        let ts = match &self.command {
+            Command::Coprocessor(request) => request.start_ts.into(),
+            _ => Timestamp::MAX,
+        };
+        options.met_lock = true;
+        let record = |resolved: Resolved| {
+            add_new(&mut options.resolved_locks, resolved.ignore)
+                | add_new(&mut options.committed_locks, resolved.access)
+        };
+        let (caller, locks) = (
+            LockCaller::Reader { ts, lite: false },
+            TxnLock::expand(lock),
+        );
+        self.services
+            .resolve_locks_or_back_off(call, caller, locks, record)
+            .await
+    }
+
+    fn error(&self, failed: Failed) -> Error {
+        match undetermined_of(&self.command).filter(|_| failed.may_be_applied) {
+            Some((start_ts, commit_ts)) => {
+                let undetermined = Undetermined::new(start_ts, commit_ts, failed.error);
+                Error::Undetermined(Box::new(undetermined))
+            }
+            None => failed.error,
+        }
+    }
+
+    /// Locates the region at `start`, and checks that it has the caller's epoch.
+    async fn locate_version(
+        &self,
+        call: &mut Call<'_>,
+        version: RegionVerId,
+        start: &Key,
+    ) -> Result<Arc<CachedRegion>> {
+        let found = self
+            .handle
+            .cluster
+            .regions
+            .locate(call, LookupKey::At(start))
+            .await?;
+        match found.ver_id() == version {
+            true => Ok(found),
+            false => {
+                let store = found.peers()[found.leader_index()].store.id();
+                Err(RegionError::EpochNotMatch {
+                    current: Vec::new(),
+                }
+                .to_error(version.id, store))
+            }
+        }
+    }
+
+    /// Checks a request to a store whose address is resolved. Requests to regions get the cluster's checks with each attempt.
+    async fn preflight(&self, call: &Call<'_>, id: u64, to: &Endpoint) -> Result<()> {
+        let engine = self.handle.cluster.stores.table.get_or_add(id).engine();
+        check_engine(&self.command, to, engine)?;
+        match self.handle.cluster.preflight(call, &self.command) {
+            Some(checks) => checks.await,
+            None => Ok(()),
+        }
+    }
+
+    /// Sends the request to a store, once.
+    async fn send_to_store(&self, call: &mut Call<'_>, id: u64) -> Result<Reply<Response>> {
+        self.services
+            .check_reached(call, newest_of(&self.command))
+            .await?;
+        call.keep_details();
+        let stores = &self.handle.cluster.stores;
+        let to = stores.endpoint(call, id).await?;
+        self.preflight(call, id, &to).await?;
+        let timeout = call.config().requests.range_timeout;
+        let deadline = call.request_deadline(call.now(), timeout)?;
+        let command = self.command.clone();
+        match stores.send(call, &to, command, deadline).await {
+            Ok(message) => {
+                self.check_safe_point(call).await?;
+                Ok(self.reply(call, None, message))
+            }
+            Err(error) => {
+                // The store's address may have changed.
+                stores.resolve_later(call.io(), vec![id]);
+                Err(self.error(Failed {
+                    may_be_applied: error.may_have_been_sent(),
+                    error: to.failure(error),
+                }))
+            }
+        }
+    }
+
+    /// Sends the request to a store that responds with a stream.
+    async fn open(self) -> Result<impl Stream<Item = Result<Reply<Response>>> + Send + 'static> {
+        let sender = self.prepare(true)?;
+        let Destination::Store(id) = sender.to else {
+            return Err(Error::invalid_argument(
+                "a streaming request needs `to_store`",
+            ));
+        };
+        sender.handle.check_open()?;
+        let io = Io::owned(sender.handle.driver.clone(), sender.label);
+        let mut call = Call::new(&io, &sender.handle.call_options, budget::READ_MS);
+        sender
+            .services
+            .check_reached(&mut call, newest_of(&sender.command))
+            .await?;
+        let to = sender.handle.cluster.stores.endpoint(&call, id).await?;
+        sender.preflight(&call, id, &to).await?;
+        let timeout = call.config().requests.range_timeout;
+        let deadline = call.request_deadline(call.now(), timeout)?;
+        let stores = &sender.handle.cluster.stores;
+        let responses = stores.open(&mut call, &to, sender.command.clone(), deadline);
+        let responses = responses.await.map_err(|error| to.failure(error))?;
+        let attempts = call.attempts();
+        drop(call);
+        let responses = stream::try_unfold(
+            (sender, io, responses),
+            move |(sender, io, mut responses)| async move {
+                let next = until(
+                    &io,
+                    Some(io.now() + timeout),
+                    Why::Response,
+                    responses.next(),
+                );
+                let next = next.await?.transpose();
+                let next = next.map_err(|error| error.at(Some(id)))?;
+                let call = Call::new(&io, &sender.handle.call_options, budget::READ_MS)
+                    .with_deadline(None);
+                sender.check_safe_point(&call).await?;
+                drop(call);
+                Ok(next.map(|message| (message, (sender, io, responses))))
+            },
+        );
+        Ok(responses.map_ok(move |message| Reply {
+            refusal: message.refusal_text().map(rejection),
+            message,
+            region: None,
+            store: id,
+            address: to.address().clone(),
+            attempts,
+        }))
+    }
+
+    fn reply(&self, call: &Call<'_>, region: Option<u64>, message: Response) -> Reply<Response> {
+        let store = call.last_store().unwrap_or_default();
+        let known = self.handle.cluster.stores.table.get(store);
+        Reply {
+            refusal: message.refusal_text().map(rejection),
+            message,
+            region,
+            store,
+            address: known.and_then(|it| it.address()).unwrap_or_default(),
+            attempts: call.attempts(),
+        }
+    }
+}
+
+/// Appends the transactions that `known` lacks. Returns whether there were any.
+fn add_new(known: &mut Vec<u64>, found: Vec<Timestamp>) -> bool {
+    let before = known.len();
+    for txn in found.into_iter().map(Timestamp::as_u64) {
+        if !known.contains(&txn) {
+            known.push(txn);
+        }
+    }
+    known.len() > before
+}
+
+/// The target region of a request.
+#[derive(Clone, Copy)]
+enum To<'a> {
+    /// The region that holds the key.
+    RegionOf(&'a Key),
+    /// Exactly this region.
+    Region(&'a Arc<CachedRegion>),
+}

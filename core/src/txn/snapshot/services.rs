@@ -1,0 +1,75 @@
+//! The steps that every transactional read shares: the timestamp check before it, the handling of
+//! the locks that it meets, and the safe point check after it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::boxed::boxed;
+use crate::base::error::Result;
+use crate::base::time::{Instant, Timestamp};
+use crate::base::wait_reason::BackoffKind;
+use crate::call::Call;
+use crate::cluster::Cluster;
+use crate::txn::lock::verdict::LockCaller;
+use crate::txn::lock::{TxnLock, locked};
+use crate::txn::resolver::{LockResolver, Resolved};
+use crate::txn::safe_point::SafePoint;
+
+/// The services that the reads of a client share.
+pub(crate) struct ReadServices {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) resolver: Arc<LockResolver>,
+    pub(crate) safe_point: Arc<SafePoint>,
+}
+
+impl ReadServices {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
+        ReadServices {
+            resolver: Arc::new(LockResolver::new(cluster.clone())),
+            safe_point: Arc::default(),
+            cluster,
+        }
+    }
+
+    /// Checks, before a request is sent, that `ts` is not in the future.
+    pub(crate) async fn check_reached(&self, call: &mut Call<'_>, ts: Timestamp) -> Result<()> {
+        let oracle = &self.cluster.oracle;
+        match oracle.has_reached(ts) {
+            true => Ok(()),
+            false => boxed(oracle.check_reached(call, ts)).await,
+        }
+    }
+
+    /// Checks, after a read, that GC has not passed `version`: TiKV does not. Returns the time
+    /// until which the result is valid.
+    pub(crate) fn check_safe_point(
+        &self,
+        call: &Call<'_>,
+        version: Timestamp,
+    ) -> impl Future<Output = Result<Instant>> {
+        self.safe_point.check(call, &self.cluster, version)
+    }
+
+    /// Resolves the locks that blocked a read, and backs off unless a retry can succeed at once.
+    ///
+    /// `record` stores the result for the retry. It returns whether the retry can bypass more locks
+    /// than the last request.
+    pub(crate) async fn resolve_locks_or_back_off(
+        &self,
+        call: &mut Call<'_>,
+        caller: LockCaller,
+        locks: Vec<TxnLock>,
+        record: impl FnOnce(Resolved) -> bool,
+    ) -> Result<()> {
+        let cause = locked(&locks);
+        let resolved = self.resolver.resolve(call, caller, locks).await?;
+        let cap = resolved.wait_ms.map(Duration::from_millis);
+        if record(resolved) && cap.is_none() {
+            return Ok(());
+        }
+        // Without a cap, the last request already carried this result. The lock is about to be
+        // cleaned up, and immediate retries do not speed that up.
+        call.back_off_at_most(cap, BackoffKind::TxnLockFast, cause)
+            .await
+    }
+}

@@ -1,0 +1,45 @@
+//! The timestamps at which transactions, snapshots and GC rounds start.
+
+use std::time::Duration;
+
+use crate::base::boxed::boxed;
+use crate::base::error::{Error, Result};
+use crate::base::time::Timestamp;
+use crate::call::Call;
+use crate::cluster::TimestampSource;
+use crate::plant;
+
+/// Fetches a timestamp that is above those of all finished commits.
+pub(crate) async fn new_timestamp(
+    oracle: &TimestampSource,
+    call: &mut Call<'_>,
+) -> Result<Timestamp> {
+    plant!(BeginInThePast => boxed(oracle.low_resolution(call)).await);
+    oracle.timestamp(call).await
+}
+
+/// The timestamp of `age` ago.
+pub(crate) fn before(now: Timestamp, age: Duration) -> Result<Timestamp> {
+    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+    match now.physical_ms().checked_sub(age_ms) {
+        None | Some(0) => Err(Error::invalid_argument(format!(
+            "{age:?} ago is before the first timestamp"
+        ))),
+        Some(ms) => Ok(Timestamp::new(ms, 0)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pd_oracle_get_stale_timestamp() {
+        let now = Timestamp::new(10_000, 7);
+        let ago = |ms| before(now, Duration::from_millis(ms));
+        assert_eq!(ago(0), Ok(Timestamp::new(10_000, 0)));
+        assert_eq!(ago(9_000), Ok(Timestamp::new(1_000, 0)));
+        assert!(ago(10_000).is_err() && ago(10_001).is_err());
+        assert!(before(now, Duration::MAX).is_err());
+    }
+}
