@@ -3,8 +3,7 @@
 
 use std::future::Future;
 use std::hint::black_box;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use criterion::{Criterion, criterion_group, criterion_main};
@@ -13,11 +12,11 @@ use tikv_core::wire::{Command, Response};
 use tikv_core::{ProtocolConfig, Timestamp, TransactionClient};
 use tikv_proto::{kvrpcpb, metapb, pdpb};
 
-/// Completes every action at once.
+/// Responds to every request at once. Its clock stands still, so no sleep ends.
 #[derive(Default)]
 struct InMemory {
-    /// Whether something has begun to sleep.
-    sleeps: AtomicBool,
+    sleeps: Mutex<Vec<Responder>>,
+    tasks: Mutex<Vec<Task>>,
 }
 
 fn header() -> Option<pdpb::ResponseHeader> {
@@ -99,25 +98,18 @@ fn respond(command: &Command) -> Response {
 
 impl Driver for InMemory {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        reply.complete(match action {
-            Action::Send(rpc) => Reply::response(Ok(respond(rpc.command))),
-            Action::Timestamp(_) => Reply::Timestamp(Ok(Timestamp::new(1, 1))),
-            _ => {
-                self.sleeps.store(true, Ordering::Relaxed);
-                Reply::Woke
-            }
-        });
+        match action {
+            Action::Send(rpc) => reply.complete(Reply::response(Ok(respond(rpc.command)))),
+            Action::Timestamp(_) => reply.complete(Reply::Timestamp(Ok(Timestamp::new(1, 1)))),
+            _ => self.sleeps.lock().unwrap().push(reply),
+        }
         Ticket::default()
     }
 
     fn cancel(&self, _: Ticket) {}
 
-    /// Runs a task up to its first sleep: some repeat their work for as long as the client lives.
-    fn spawn(&self, mut task: Task) {
-        let mut cx = Context::from_waker(Waker::noop());
-        while task.as_mut().poll(&mut cx).is_pending()
-            && !self.sleeps.swap(false, Ordering::Relaxed)
-        {}
+    fn spawn(&self, task: Task) {
+        self.tasks.lock().unwrap().push(task);
     }
 
     fn now(&self) -> Instant {
@@ -129,30 +121,34 @@ impl Driver for InMemory {
     }
 }
 
-fn block_on<F: Future>(future: F) -> F::Output {
+fn block_on<F: Future>(driver: &InMemory, future: F) -> F::Output {
     let mut future = std::pin::pin!(future);
     loop {
         let mut cx = Context::from_waker(Waker::noop());
         if let Poll::Ready(output) = future.as_mut().poll(&mut cx) {
             return output;
         }
+        let mut tasks = std::mem::take(&mut *driver.tasks.lock().unwrap());
+        tasks.retain_mut(|task| task.as_mut().poll(&mut cx).is_pending());
+        driver.tasks.lock().unwrap().extend(tasks);
     }
 }
 
 fn point_get(c: &mut Criterion) {
     let driver = Arc::new(InMemory::default());
-    let connecting = TransactionClient::connect_on(driver, "pd:1", ProtocolConfig::default());
-    let client = block_on(connecting).expect("PD answers");
+    let connecting =
+        TransactionClient::connect_on(driver.clone(), "pd:1", ProtocolConfig::default());
+    let client = block_on(&driver, connecting).expect("PD responds");
     // Reads of the latest version are not cached: each one is a request.
     let snapshot = client.snapshot_at(Timestamp::MAX);
     assert_eq!(
-        block_on(snapshot.get("key")).unwrap().as_deref(),
+        block_on(&driver, snapshot.get("key")).unwrap().as_deref(),
         Some(&b"value"[..])
     );
 
     let mut group = c.benchmark_group("core");
     group.bench_function("cached point get", |b| {
-        b.iter(|| block_on(snapshot.get(black_box("key"))));
+        b.iter(|| block_on(&driver, snapshot.get(black_box("key"))));
     });
     let command = Command::from(kvrpcpb::GetRequest::default());
     group.bench_function("the driver's share of it", |b| {
