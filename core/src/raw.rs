@@ -12,12 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::kvrpcpb;
 
-use crate::base::config::ProtocolConfig;
 use crate::base::error::refusal::refused;
-use crate::base::error::{Error, Result, Undetermined};
-use crate::base::key::{Key, KeyRange, KvPair, Value};
-use crate::base::sync::{Counted, Mutex};
-use crate::base::time::Timestamp;
+use crate::base::{
+    Counted, Error, Key, KeyRange, KvPair, Mutex, ProtocolConfig, Result, Timestamp, Undetermined,
+    Value,
+};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
@@ -27,7 +26,7 @@ use crate::dispatch::{
 use crate::plant;
 use crate::routing::CachedRegion;
 use crate::txn::key_error::KeyFailure;
-use crate::wire::command::{Command, Response};
+use crate::wire::{Command, Response};
 
 /// The maximum number of keys in one batch request (client-go: `rawBatchPairCount`).
 const BATCH_KEYS: usize = 512;

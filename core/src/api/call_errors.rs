@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crate::base::error::{Error, Result};
+use crate::base::{Error, Result};
 
 /// A record of the errors that the calls of a transaction have returned, including its scans.
 #[derive(Clone, Default)]

@@ -118,14 +118,18 @@ macro_rules! call_options {
 mod tests {
     use tikv_proto::kvrpcpb::{self, CommandPri};
 
+    use crate::Priority;
+    use crate::ProtocolConfig;
+    use crate::RequestSource;
+    use crate::Result;
+    use crate::Timestamp;
+    use crate::TraceContext;
+    use crate::Transaction;
     use crate::api::TransactionClient;
     use crate::api::tests::connect;
     use crate::driver::test_driver::{TestDriver, one_region};
     use crate::interceptor::{Interceptor, RequestInfo};
-    use crate::wire::command::{Command, Response};
-    use crate::{
-        Priority, ProtocolConfig, RequestSource, Result, Timestamp, TraceContext, Transaction,
-    };
+    use crate::wire::{Command, Response};
 
     #[test]
     fn each_handle_sends_its_options_along() {

@@ -11,20 +11,17 @@ use tikv_proto::{kvrpcpb, metapb};
 use super::endpoints::one_of;
 use super::{Closed, Endpoints};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::config::ProtocolConfig;
-use crate::base::error::{Error, Feature, Result, TransportError};
-use crate::base::keyspace::{KeyCodec, KeyMode};
-use crate::base::time::Instant;
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{
+    BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, ProtocolConfig, Result,
+    TransportError, Why, boxed,
+};
 use crate::call::{Call, CallOptions, Observers};
 use crate::cluster::Cluster;
 use crate::dispatch::Handle;
-use crate::driver::Driver;
-use crate::driver::io::Io;
+use crate::driver::{Driver, Io};
 use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
-use crate::routing::store::{Engine, Liveness};
-use crate::task::wait::until;
+use crate::routing::{Engine, Liveness};
+use crate::task::until;
 
 /// Connects to PD, enters the keyspace, and starts refreshing the list of stores.
 pub(super) fn connect(

@@ -3,7 +3,7 @@
 use allocation_counter::measure;
 
 use crate::api::tests::connect;
-use crate::base::time::Timestamp;
+use crate::base::Timestamp;
 use crate::driver::test_driver::TestDriver;
 use crate::txn::snapshot::ValueRequest;
 

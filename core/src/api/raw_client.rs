@@ -17,20 +17,15 @@ use super::runtime::Runtime;
 use super::send::{Replies, Request};
 use super::{Closed, Endpoints};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::config::ProtocolConfig;
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange, Value};
-use crate::base::keyspace::KeyMode;
+use crate::base::{Error, Key, KeyMode, KeyRange, ProtocolConfig, Result, Value, boxed};
 use crate::call::{Call, CallOptions};
 use crate::dispatch::Handle;
-use crate::driver::Driver;
-use crate::driver::io::Io;
+use crate::driver::{Driver, Io};
 use crate::raw::{
     Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, split_delete_range, whole_seconds,
 };
 use crate::txn::snapshot::ReadServices;
-use crate::wire::command::TikvRequest;
+use crate::wire::TikvRequest;
 
 /// A client for TiKV's raw key-value API (client-go: `rawkv.Client`).
 ///

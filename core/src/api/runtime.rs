@@ -11,13 +11,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::abortable;
 
-use crate::base::error::{Error, Result};
-use crate::base::sync::Mutex;
-use crate::base::time::Instant;
-use crate::base::wait_reason::Why;
-use crate::driver::contract::Driver;
-use crate::driver::io::Io;
-use crate::task::wait::AbortOnDrop;
+use crate::base::{Error, Instant, Mutex, Result, Why};
+use crate::driver::{Driver, Io};
+use crate::task::AbortOnDrop;
 
 /// Timers, tasks and a clock: tokio's in production, virtual ones under simulation. Cheap to clone.
 ///

@@ -14,14 +14,12 @@ use futures_util::stream::{self, BoxStream};
 use tikv_proto::metapb;
 
 use super::admin::regions::{Peer, Region};
-use crate::base::boxed::boxed;
-use crate::base::error::Result;
-use crate::base::key::{Key, KeyRange};
+use crate::base::{Key, KeyRange, Result, boxed};
 use crate::dispatch::Handle;
 use crate::replica::{ReadOptions, ReplicaChoice, ReplicaRead};
 use crate::txn::send::{Destination, Reply, Sender};
 use crate::txn::snapshot::ReadServices;
-use crate::wire::command::{Response, TikvRequest};
+use crate::wire::{Response, TikvRequest};
 
 /// An arbitrary request to TiKV or TiFlash, from `send` of a client. It needs a destination, and is then
 /// awaited for one [`Reply`] or read as a [`stream`](Request::stream). (client-go: `RegionRequestSender`)

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::base::time::Timestamp;
+use crate::base::Timestamp;
 use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
-use crate::task::key_queue::KeyQueues;
+use crate::task::KeyQueues;
 use crate::txn::gc::barriers::Barriers;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;

@@ -6,8 +6,7 @@ use std::time::Duration;
 use tikv_proto::kvrpcpb::{self, CommandPri};
 
 use super::*;
-use crate::base::config::{Priority, ProtocolConfig};
-use crate::base::error::Result;
+use crate::base::{Priority, ProtocolConfig, Result};
 use crate::driver::Driver;
 use crate::driver::test_driver::TestDriver;
 

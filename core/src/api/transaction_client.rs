@@ -18,17 +18,12 @@ use super::shared::Shared;
 use super::transaction::{Mode, Transaction, TransactionOptions};
 use super::{Closed, Endpoints};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::config::ProtocolConfig;
-use crate::base::error::{Feature, Result};
-use crate::base::keyspace::KeyMode;
-use crate::base::time::{Instant, Timestamp};
+use crate::base::{Feature, Instant, KeyMode, ProtocolConfig, Result, Timestamp, boxed};
 use crate::call::CallOptions;
 use crate::dispatch::Handle;
-use crate::driver::Driver;
-use crate::driver::io::Io;
+use crate::driver::{Driver, Io};
 use crate::txn::timestamps::{before, new_timestamp};
-use crate::wire::command::TikvRequest;
+use crate::wire::TikvRequest;
 
 /// A client for TiKV's transactional API (client-go: `txnkv.Client`, `KVStore`).
 ///

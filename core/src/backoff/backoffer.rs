@@ -8,10 +8,10 @@ use smallvec::SmallVec;
 
 use super::budget::UNLIMITED;
 use super::delays::{draw_ms, is_excluded, is_lock};
-use crate::base::error::{DeadlineExceeded, Error, Locked, Result, TransportError, Unavailable};
-use crate::base::random::Random;
-use crate::base::time::Instant;
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{
+    BackoffKind, DeadlineExceeded, Error, Instant, Locked, Random, Result, TransportError,
+    Unavailable, Why,
+};
 use crate::plant;
 
 /// The backoff budget and delays of one operation. (client-go: `retry.Backoffer`)

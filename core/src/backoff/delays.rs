@@ -1,8 +1,7 @@
 //! The rules for each [`BackoffKind`]: its first delay, its longest delay, its jitter, and whether
 //! it counts against the budget. (client-go: `retry.Config`)
 
-use crate::base::random::Random;
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Random};
 
 /// Delay n (from 0) of a kind is its base doubled n times, limited to its cap, and jittered.
 const fn spec(kind: BackoffKind) -> Spec {

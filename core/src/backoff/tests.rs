@@ -2,10 +2,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::backoffer::*;
-use crate::base::error::{Error, Locked, Result, TransportError};
-use crate::base::random::Random;
-use crate::base::time::Instant;
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{BackoffKind, Error, Instant, Locked, Random, Result, TransportError, Why};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

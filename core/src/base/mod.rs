@@ -25,3 +25,18 @@ pub(crate) mod random;
 pub(crate) mod sync;
 pub(crate) mod time;
 pub(crate) mod wait_reason;
+
+pub(crate) use boxed::boxed;
+pub(crate) use committed::{CommitMode, Committed};
+pub(crate) use config::{CircuitBreaker, Priority, ProtocolConfig, RequestConfig, TxnConfig};
+pub(crate) use error::{
+    Advertiser, AssertionFailed, ConflictReason, DeadlineExceeded, Deadlock, Error, Feature,
+    Locked, RegionRefusal, Result, TransportError, Unavailable, Undetermined, Unsupported, WaitFor,
+    WriteConflict,
+};
+pub(crate) use key::{Key, KeyRange, KvPair, Value};
+pub(crate) use keyspace::{KeyCodec, KeyMode, Keyspace};
+pub(crate) use random::Random;
+pub(crate) use sync::{Counted, Gauge, Mutex, MutexGuard, RwLock};
+pub(crate) use time::{Instant, Timestamp};
+pub(crate) use wait_reason::{BackoffKind, Why};

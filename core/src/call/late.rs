@@ -12,13 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::PessimisticLockRequest;
 
-use crate::base::error::{Error, TransportError};
-use crate::base::sync::{Counted, Gauge, Mutex};
-use crate::base::wait_reason::Why;
-use crate::driver::action::{Action, Reply, Rpc};
-use crate::driver::io::{Io, Perform};
+use crate::base::{Counted, Error, Gauge, Mutex, TransportError, Why};
+use crate::driver::io::Perform;
 use crate::driver::responder::ReplySlot;
-use crate::task::wait::until;
+use crate::driver::{Action, Io, Reply, Rpc};
+use crate::task::until;
 
 /// The maximum number of late requests that a client keeps open. The locks of further ones expire by their TTL.
 const OPEN_MAX: usize = 256;

@@ -20,17 +20,16 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, Either};
 
 use crate::backoff::Backoffer;
-use crate::base::boxed::boxed;
-use crate::base::config::ProtocolConfig;
-use crate::base::error::{Error, Result, TransportError, Unavailable};
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::{BackoffKind, Why};
-use crate::driver::action::{Action, Reply, ResponseStream, Rpc, TsoRequest};
-use crate::driver::io::Io;
-use crate::task::wait::until;
+use crate::base::{
+    BackoffKind, Error, Instant, ProtocolConfig, Result, Timestamp, TransportError, Unavailable,
+    Why, boxed,
+};
+use crate::driver::{Action, Io, Reply, ResponseStream, Rpc, TsoRequest};
+use crate::task::until;
 use crate::telemetry::metrics::Measure;
 use crate::wire::batch_commands::mux::PRIORITY_HIGH;
-use crate::wire::command::{Command, Decoding, Response};
+use crate::wire::command::Decoding;
+use crate::wire::{Command, Response};
 
 pub(crate) use self::late::LateRequests;
 pub use self::observe::Interceptor;

@@ -9,10 +9,7 @@ use tikv_proto::kvrpcpb;
 
 use super::observe::Observers;
 use super::source::RequestSource;
-use crate::base::config::{Priority, ProtocolConfig};
-use crate::base::random::Random;
-use crate::base::sync::{Counted, Gauge};
-use crate::base::time::Instant;
+use crate::base::{Counted, Gauge, Instant, Priority, ProtocolConfig, Random};
 use crate::replica::{Isolation, ReadOptions};
 
 /// The options shared by all calls of a client, snapshot or transaction.

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 
-use crate::base::config::ProtocolConfig;
-use crate::base::error::{Result, limit};
-use crate::base::sync::{Counted, Gauge, Mutex};
+use crate::base::error::limit;
+use crate::base::{Counted, Gauge, Mutex, ProtocolConfig, Result};
 
 /// The background work of one client.
 pub(crate) struct Background {

@@ -9,15 +9,12 @@ use futures_util::future::BoxFuture;
 
 use super::StoreMonitor;
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Feature, Result};
-use crate::base::time::Instant;
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{BackoffKind, Feature, Instant, Result, Why, boxed};
 use crate::call::Call;
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::pd::is_final;
 use crate::plant;
-use crate::wire::command::Command;
+use crate::wire::Command;
 
 impl StoreMonitor {
     /// Checks that all stores have a feature.

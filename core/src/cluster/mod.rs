@@ -27,7 +27,7 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::base::sync::Gauge;
+use crate::base::Gauge;
 use crate::call::CallOptions;
 use crate::pd::PdClient;
 

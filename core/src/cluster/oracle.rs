@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::base::error::{Error, Result};
-use crate::base::sync::Mutex;
-use crate::base::time::{Instant, Timestamp};
+use crate::base::{Error, Instant, Mutex, Result, Timestamp};
 use crate::call::Call;
 use crate::pd::PdClient;
 

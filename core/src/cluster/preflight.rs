@@ -5,10 +5,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::Cluster;
-use crate::base::boxed::boxed;
-use crate::base::error::Result;
+use crate::base::{Result, boxed};
 use crate::call::Call;
-use crate::wire::command::Command;
+use crate::wire::Command;
 
 impl Cluster {
     /// The checks that a request has to pass. `None` for nearly all requests, which need not wait for any.

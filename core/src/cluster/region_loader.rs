@@ -12,22 +12,17 @@ use tikv_proto::metapb;
 
 use super::store_monitor::StoreMonitor;
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange};
-use crate::base::keyspace::KeyCodec;
-use crate::base::sync::{Gauge, Mutex};
-use crate::base::time::Instant;
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{
+    BackoffKind, Error, Gauge, Instant, Key, KeyCodec, KeyRange, Mutex, Result, Why, boxed,
+};
 use crate::call::{Call, CallOptions};
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::pd::{PdClient, PdRegion};
 use crate::routing::{
     Buckets, CachedRegion, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup,
     RegionCache, RegionData, RegionTtl, RegionVerId, adjoin, covers, merge, remaining,
 };
-use crate::task::shared_load::{Loads, grace_period};
-use crate::task::singleflight::Dropped;
+use crate::task::{Dropped, Loads, grace_period};
 use crate::telemetry::metrics::Measure;
 
 /// The most regions per request (client-go: `defaultRegionsPerBatch`).

@@ -12,16 +12,12 @@ use tikv_proto::{kvrpcpb, metapb};
 
 use super::StoreMonitor;
 use crate::backoff::budget;
-use crate::base::error::{Advertiser, Error, Result};
-use crate::base::sync::Mutex;
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::Why;
+use crate::base::{Advertiser, Error, Instant, Mutex, Result, Timestamp, Why};
 use crate::call::{Call, CallOptions};
-use crate::driver::action::Endpoint;
-use crate::driver::io::Io;
-use crate::routing::store::{Engine, StoreEntry};
-use crate::task::shared_load::Loads;
-use crate::wire::command::{Command, Response};
+use crate::driver::{Endpoint, Io};
+use crate::routing::{Engine, StoreEntry};
+use crate::task::Loads;
+use crate::wire::{Command, Response};
 
 /// The time for which the stores' responses are cached (client-go: `safeTSUpdateInterval`).
 const TTL: Duration = Duration::from_secs(2);

@@ -11,19 +11,15 @@ use tikv_proto::metapb;
 
 use super::Background;
 use crate::backoff::budget;
-use crate::base::error::{Error, Result, TransportError};
-use crate::base::time::Instant;
-use crate::base::wait_reason::Why;
+use crate::base::{Error, Instant, Result, TransportError, Why};
 use crate::call::{Call, CallOptions};
-use crate::driver::action::{Endpoint, ResponseStream, Rpc};
-use crate::driver::io::Io;
+use crate::driver::{Endpoint, Io, ResponseStream, Rpc};
 use crate::pd::PdClient;
-use crate::routing::store::{Liveness, Probed, ResolveState, StoreEntry, StoreTable};
-use crate::task::shared_load::Loads;
-use crate::task::singleflight::Flights;
+use crate::routing::{Liveness, Probed, ResolveState, StoreEntry, StoreTable};
+use crate::task::{Flights, Loads};
 use crate::telemetry::event::Event;
-use crate::wire::command::{Command, HealthCheckRequest, Response, ServingStatus};
 use crate::wire::context::{AttemptContext, RequestContext};
+use crate::wire::{Command, HealthCheckRequest, Response, ServingStatus};
 
 /// The first delay between probes of an unreachable store. It doubles, so a store that only
 /// restarts is found again soon.

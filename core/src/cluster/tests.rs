@@ -8,17 +8,12 @@ use futures_util::FutureExt;
 use tikv_proto::{metapb, pdpb};
 
 use super::*;
-use crate::base::config::ProtocolConfig;
-use crate::base::error::Error;
-use crate::base::key::{Key, KeyRange};
-use crate::base::keyspace::KeyMode;
-use crate::base::sync::Mutex;
+use crate::base::{Error, Key, KeyMode, KeyRange, Mutex, ProtocolConfig};
 use crate::call::Call;
-use crate::driver::Driver;
-use crate::driver::io::Io;
 use crate::driver::test_driver::{TestDriver, region_per_letter, regions_found};
+use crate::driver::{Driver, Io};
 use crate::routing::{CachedRegion, Flag, InvalidReason};
-use crate::wire::command::{Command, Response};
+use crate::wire::{Command, Response};
 
 fn cluster() -> (Arc<TestDriver>, Cluster) {
     cluster_on(TestDriver::new(region_per_letter))

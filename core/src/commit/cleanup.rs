@@ -9,14 +9,12 @@ use tikv_proto::kvrpcpb;
 
 use super::flushed::FlushedLocks;
 use crate::backoff::budget;
-use crate::base::error::Result;
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{Key, Result, Timestamp};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::dispatch::{KeyWork, Kind, Policy, SendOptions, fan_out, key_of, to_bytes};
-use crate::driver::io::Io;
-use crate::task::key_queue::Turn;
+use crate::driver::Io;
+use crate::task::Turn;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::unattended;

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::error::{Error, Result};
-use crate::base::time::Timestamp;
+use crate::base::{Error, Result, Timestamp};
 
 /// A timestamp, perhaps of another cluster, above which the transaction must commit.
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,13 +7,11 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
-use crate::base::error::Result;
-use crate::base::key::KeyRange;
-use crate::base::time::Timestamp;
+use crate::base::{KeyRange, Result, Timestamp};
 use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{Kind, RegionPart, SendOptions, run_parts, send_to};
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::routing::CachedRegion;
 use crate::txn::lock::broadcast::broadcast;
 use crate::txn::lock::verdict::TxnOutcome;

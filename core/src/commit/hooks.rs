@@ -4,9 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::base::error::Result;
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{Key, Result, Timestamp};
 use crate::txn::buffer::KeyFlags;
 
 /// Checks that a transaction may be committed up to this timestamp.

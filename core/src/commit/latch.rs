@@ -12,11 +12,8 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use crate::base::error::{ConflictReason, Error, Result, WriteConflict};
-use crate::base::key::Key;
-use crate::base::sync::Mutex;
-use crate::base::time::Timestamp;
-use crate::task::key_queue::{KeyQueues, Turn};
+use crate::base::{ConflictReason, Error, Key, Mutex, Result, Timestamp, WriteConflict};
+use crate::task::{KeyQueues, Turn};
 
 /// The latches of one client.
 pub(crate) struct Latches {
@@ -134,7 +131,7 @@ mod tests {
     use futures_util::future::join_all;
 
     use super::*;
-    use crate::base::random::Random;
+    use crate::base::Random;
     use crate::driver::test_driver::TestDriver;
 
     fn latches(keys: usize) -> Arc<Latches> {

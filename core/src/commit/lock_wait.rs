@@ -13,8 +13,7 @@
 use std::time::Duration;
 
 use super::prewrite::lock_conflict;
-use crate::base::error::Result;
-use crate::base::time::{Instant, Timestamp};
+use crate::base::{Instant, Result, Timestamp};
 use crate::txn::lock::ttl::has_long_ttl;
 use crate::txn::lock::{TxnLock, locked};
 

@@ -12,10 +12,7 @@
 use tikv_proto::kvrpcpb::{Mutation, Op};
 
 use super::mutation::Mutations;
-use crate::base::committed::CommitMode;
-use crate::base::config::TxnConfig;
-use crate::base::error::{Error, Result};
-use crate::base::time::Timestamp;
+use crate::base::{CommitMode, Error, Result, Timestamp, TxnConfig};
 use crate::plant;
 
 /// The modes still allowed besides two-phase commit. A mode that is ruled out stays ruled out.

@@ -8,9 +8,7 @@ use tikv_proto::kvrpcpb::{self, Mutation, Op, prewrite_request::PessimisticActio
 
 use super::hooks::MutationFilter;
 use super::planted;
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{Error, Key, Result, Timestamp};
 use crate::plant;
 use crate::txn::buffer::{Assertion, Entry, KeyFlags, MemBuffer};
 use crate::txn::key_error::lock_upgrade_error;

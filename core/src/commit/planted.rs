@@ -2,7 +2,7 @@
 
 use tikv_proto::kvrpcpb::{Op, prewrite_request::PessimisticAction};
 
-use crate::base::error::Error;
+use crate::base::Error;
 use crate::base::planted_bug::{Bug, planted};
 use crate::txn::key_error::KeyFailure;
 

@@ -7,13 +7,11 @@ use futures_util::future::BoxFuture;
 use smallvec::{SmallVec, smallvec};
 
 use super::safe_point_check::SafePointCheck;
-use crate::base::error::{Error, Result};
-use crate::base::sync::Mutex;
-use crate::base::time::{Instant, Timestamp};
+use crate::base::{Error, Instant, Mutex, Result, Timestamp};
 use crate::call::Call;
 use crate::dispatch::{CommitGuard, CommitParts};
 use crate::plant;
-use crate::routing::store::StoreTable;
+use crate::routing::StoreTable;
 
 /// The parts that must be executed to commit a transaction: the commit of its primary or, with
 /// async commit and one-phase commit, the prewrites of all its mutations.

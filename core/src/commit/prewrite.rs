@@ -8,10 +8,7 @@ use tikv_proto::kvrpcpb::{self, prewrite_request::ForUpdateTsConstraint};
 use super::mode::AllowedModes;
 use super::mutation::Mutations;
 use super::planted;
-use crate::base::config::TxnConfig;
-use crate::base::error::{ConflictReason, Error, Result, WriteConflict};
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{ConflictReason, Error, Key, Result, Timestamp, TxnConfig, WriteConflict};
 use crate::dispatch::BatchOutcome;
 use crate::plant;
 use crate::txn::key_error::KeyFailure;
@@ -201,7 +198,7 @@ pub(crate) fn request(
 #[cfg(test)]
 mod tests {
     use super::{PrewriteVerdict::*, *};
-    use crate::base::error::AssertionFailed;
+    use crate::base::AssertionFailed;
     use crate::txn::buffer::MemBuffer;
     use tikv_proto::kvrpcpb::{KeyError, LockInfo};
 

@@ -11,9 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::time::{Instant, Timestamp};
+use crate::base::{Error, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::txn::safe_point::SafePoint;

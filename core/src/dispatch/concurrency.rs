@@ -3,7 +3,7 @@
 //! Batches, requests over ranges, range tasks, splits, GC and the resolution of locks all use it. Calls that send one
 //! request to each store, or only to PD, are within any limit and need no rule.
 
-use crate::base::config::ProtocolConfig;
+use crate::base::ProtocolConfig;
 
 /// Returns the limit of requests in flight for a call that wants `wanted` at once.
 ///

@@ -1,8 +1,7 @@
 //! The position of a scan, which advances by page and by region.
 
 use super::page::Page;
-use crate::base::error::Result;
-use crate::base::key::{Key, KeyRange};
+use crate::base::{Key, KeyRange, Result};
 use crate::cluster::LookupKey;
 use crate::plant;
 

@@ -16,16 +16,13 @@ use super::batch::cut;
 use super::concurrency::concurrency;
 use super::to_key::Failed;
 use super::to_region::{Relocate, SendOptions, SendOutcome, send};
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::wait_reason::Why;
+use crate::base::{Error, Key, Result, Why, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::wait::until;
-use crate::wire::command::{RegionResponse, TikvRequest};
+use crate::task::until;
+use crate::wire::{RegionResponse, TikvRequest};
 
 /// An operation on many keys. Its items are indexes into a sorted list.
 pub(crate) trait BatchWork: Sync {
@@ -405,16 +402,13 @@ mod tests {
     use tikv_proto::{errorpb, kvrpcpb};
 
     use super::*;
-    use crate::base::config::ProtocolConfig;
-    use crate::base::keyspace::KeyMode;
-    use crate::base::sync::Mutex;
+    use crate::base::{KeyMode, Mutex, ProtocolConfig};
     use crate::call::CallOptions;
     use crate::dispatch::Kind;
-    use crate::driver::Driver;
-    use crate::driver::io::Io;
     use crate::driver::test_driver::{TestDriver, region_per_letter};
+    use crate::driver::{Driver, Io};
     use crate::pd::PdClient;
-    use crate::wire::command::{Command, Response};
+    use crate::wire::{Command, Response};
 
     /// Deletes keys, a region for each letter. The first request with a key named here gets this error
     /// instead. Returns the keys of each request, and how it ended.

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::error::{Error, Result};
-use crate::base::wait_reason::Why;
+use crate::base::{Error, Result, Why};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
-use crate::driver::Driver;
-use crate::driver::io::Io;
+use crate::driver::{Driver, Io};
 
 /// The part of a client that is needed to start a call. Cheap to clone.
 #[derive(Clone)]

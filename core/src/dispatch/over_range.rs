@@ -14,13 +14,10 @@ use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use super::concurrency::concurrency;
 use super::handle::Handle;
 use crate::backoff::budget;
-use crate::base::config::ProtocolConfig;
-use crate::base::error::Result;
-use crate::base::key::{Key, KeyRange};
-use crate::base::wait_reason::Why;
+use crate::base::{Key, KeyRange, ProtocolConfig, Result, Why};
 use crate::cluster::RangePart;
 use crate::routing::{CachedRegion, remaining};
-use crate::task::wait::until;
+use crate::task::until;
 
 /// The default number of regions in a part of [`for_each_part`].
 pub(crate) const REGIONS_PER_PART: usize = 128;

@@ -7,8 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange, KvPair};
+use crate::base::{Error, Key, KeyRange, KvPair, Result};
 use crate::wire::command::EncodedRows;
 
 /// Consecutive rows of a scan, from [`Scan::next_page`](crate::Scan::next_page).

@@ -2,7 +2,7 @@
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::base::sync::Mutex;
+use crate::base::Mutex;
 use crate::plant;
 
 /// A set of items, by their indices.

@@ -12,16 +12,11 @@ use super::fan_out::{Batch, BatchOutcome, BatchWork, Policy, fan_out};
 use super::handle::Handle;
 use super::to_region::{Kind, SendOptions};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
 use crate::base::error::refusal::summary;
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::keyspace::KeyMode;
-use crate::base::sync::Mutex;
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Error, Key, KeyMode, Mutex, Result, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::routing::{CachedRegion, InvalidReason};
 
 /// The maximum number of split keys per request (client-go: `splitBatchRegionLimit`).

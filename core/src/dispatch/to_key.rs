@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::to_region::{SendOptions, SendOutcome, send};
-use crate::base::error::{Error, Result};
+use crate::base::{Error, Result};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::routing::CachedRegion;
-use crate::wire::command::{RegionResponse, TikvRequest};
+use crate::wire::{RegionResponse, TikvRequest};
 
 /// The failure of a request that got no response.
 #[derive(Debug)]

@@ -12,20 +12,17 @@ use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 use tikv_proto::errorpb;
 
-use crate::base::boxed::boxed;
-use crate::base::config::RequestConfig;
-use crate::base::error::{Error, Result, TransportError};
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{
+    BackoffKind, Error, Instant, RequestConfig, Result, Timestamp, TransportError, Why, boxed,
+};
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
-use crate::driver::action::Rpc;
+use crate::driver::Rpc;
 use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
-use crate::routing::store::Liveness;
-use crate::routing::{CachedRegion, Effect, RegionError, RegionVerdict, RetryDecision};
-use crate::wire::command::{Command, RegionResponse, Response, TikvRequest};
+use crate::routing::{CachedRegion, Effect, Liveness, RegionError, RegionVerdict, RetryDecision};
 use crate::wire::context::{AttemptContext, RequestContext};
+use crate::wire::{Command, RegionResponse, Response, TikvRequest};
 
 /// The kind of a request, which decides its timeout and whether it may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

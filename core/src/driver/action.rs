@@ -11,12 +11,10 @@ use std::time::Duration;
 use futures_core::Stream;
 
 use super::endpoint_health::StoreHealth;
-use crate::base::error::{Advertiser, Error, TransportError};
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::Why;
+use crate::base::{Advertiser, Error, Instant, Timestamp, TransportError, Why};
 use crate::wire::batch_commands::frame::Answer;
-use crate::wire::command::{Command, Response};
 use crate::wire::context::RequestContext;
+use crate::wire::{Command, Response};
 
 /// An operation for the driver to perform. The driver replies once, through the
 /// [`Responder`](crate::driver::Responder) that comes with it.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::action::{Action, Endpoint};
 use super::responder::Responder;
-use crate::base::time::Instant;
+use crate::base::Instant;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Measure;
 

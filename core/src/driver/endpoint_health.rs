@@ -12,8 +12,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::base::sync::Mutex;
-use crate::base::time::Instant;
+use crate::base::{Instant, Mutex};
 
 /// The health of one store, shared by all that send requests to it.
 #[derive(Debug, Default)]

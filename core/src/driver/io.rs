@@ -15,13 +15,11 @@ use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRe
 use super::contract::{Driver, Span, Ticket};
 use super::responder::ReplySlot;
 use super::task_progress::TaskProgress;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, TransportError};
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{BackoffKind, Error, Instant, Timestamp, TransportError, Why, boxed};
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::telemetry::metrics::Measure;
-use crate::wire::command::{Decoding, Response};
+use crate::wire::Response;
+use crate::wire::command::Decoding;
 
 /// The access to the driver for one call or one background task.
 ///
@@ -486,7 +484,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::base::sync::Mutex;
+    use crate::base::Mutex;
     use crate::driver::{Responder, Task};
 
     /// Keeps what it is asked for.

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use super::action::Reply;
-use crate::base::sync::Mutex;
-use crate::base::time::Instant;
+use crate::base::{Instant, Mutex};
 
 /// Completes one action, from any thread.
 ///

@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use smallvec::SmallVec;
 
-use crate::base::sync::Mutex;
-use crate::base::time::Instant;
+use crate::base::{Instant, Mutex};
 
 /// The progress of a task. Nothing is recorded before [`start`](Self::start).
 #[derive(Default)]

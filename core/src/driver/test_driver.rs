@@ -8,12 +8,10 @@ use std::task::{Context, Poll, Waker};
 use tikv_proto::{kvrpcpb, metapb, pdpb};
 
 use super::action::{Action, Reply};
-use crate::base::error::TransportError;
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::Why;
+use crate::base::{Instant, Timestamp, TransportError, Why};
 use crate::driver::{Driver, Responder, Task, Ticket};
-use crate::wire::command::{Command, Response};
 use crate::wire::context::RequestContext;
+use crate::wire::{Command, Response};
 
 type ScriptedResponse = Box<dyn FnMut(&Command) -> Response + Send>;
 type OnSpawn = Box<dyn FnOnce() + Send>;

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use crate::base::error::Result;
-use crate::base::sync::RwLock;
-use crate::base::time::Instant;
-use crate::driver::action::TsoGroup;
-use crate::task::singleflight::Flights;
+use crate::base::{Instant, Result, RwLock};
+use crate::driver::TsoGroup;
+use crate::task::Flights;
 
 /// The known allocator of timestamps.
 #[derive(Default)]

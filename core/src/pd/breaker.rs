@@ -10,10 +10,8 @@
 //! A state ends with the first request after its time, so no timer is needed. (PD Go client: `circuitbreaker`;
 //! TiKV RFC 115)
 
-use crate::base::config::CircuitBreaker;
-use crate::base::error::{Error, TransportError};
 use crate::base::grpc_code::{DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNAVAILABLE};
-use crate::base::time::Instant;
+use crate::base::{CircuitBreaker, Error, Instant, TransportError};
 
 /// The state, and the results of the requests in it.
 #[derive(Debug, Default)]

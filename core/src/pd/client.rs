@@ -14,17 +14,15 @@ use super::forwarding::is_forwarded;
 use super::lookup_batch::Queries;
 use super::lookup_lanes::Lanes;
 use super::members::{Members, means_leader_changed};
-use crate::base::boxed::boxed;
-use crate::base::error::{Advertiser, Error, Feature, Result};
-use crate::base::keyspace::{KeyCodec, KeyMode};
-use crate::base::sync::{Mutex, RwLock};
-use crate::base::time::Instant;
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{
+    Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Mutex, Result, RwLock,
+    boxed,
+};
 use crate::call::{Call, CallOptions};
-use crate::driver::action::{Endpoint, Rpc};
-use crate::task::singleflight::Flights;
-use crate::wire::command::{Command, PdRequest, Response};
+use crate::driver::{Endpoint, Rpc};
+use crate::task::Flights;
 use crate::wire::support::{PdSupport, unsupported_by_pd};
+use crate::wire::{Command, PdRequest, Response};
 
 /// The timeout of a request for which another member can be tried.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -16,12 +16,9 @@ use super::errors::is_not_pd;
 use super::forwarding::{LeaderRoute, is_unreachable, leader_route};
 use super::members::Members;
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Advertiser, Error, Result, TransportError};
-use crate::base::time::Instant;
-use crate::base::wait_reason::Why;
+use crate::base::{Advertiser, Error, Instant, Result, TransportError, Why, boxed};
 use crate::call::Call;
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::telemetry::event::Event;
 
 /// The age at which the member list is refreshed although nothing failed (PD Go client:

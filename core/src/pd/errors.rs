@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::members::means_leader_changed;
-use crate::base::error::{Error, TransportError};
 use crate::base::grpc_code::{INVALID_ARGUMENT, RESOURCE_EXHAUSTED, UNKNOWN};
-use crate::wire::command::Response;
+use crate::base::{Error, TransportError};
+use crate::wire::Response;
 
 /// The time for which refusals are retried: PD reports a brief failure of etcd in the same way.
 const REFUSALS_RETRIED: Duration = Duration::from_secs(2);

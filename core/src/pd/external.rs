@@ -5,9 +5,7 @@ use std::sync::Arc;
 use tikv_proto::pdpb;
 
 use super::PdClient;
-use crate::base::error::{Error, Result};
-use crate::base::time::Timestamp;
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Error, Result, Timestamp};
 use crate::call::Call;
 
 impl PdClient {

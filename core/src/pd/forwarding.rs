@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::base::error::{Error, TransportError};
 use crate::base::grpc_code::UNAVAILABLE;
-use crate::wire::command::Command;
+use crate::base::{Error, TransportError};
+use crate::wire::Command;
 
 /// The route to the leader that a member has named.
 pub(super) enum LeaderRoute<'a> {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tikv_proto::resource_manager::{KeyspaceIdValue, ListResourceGroupsRequest};
 
 use super::PdClient;
-use crate::base::error::{Feature, Result};
+use crate::base::{Feature, Result};
 use crate::call::Call;
-use crate::wire::command::{Command, Response};
 use crate::wire::support::unsupported_by_pd;
+use crate::wire::{Command, Response};
 
 impl PdClient {
     /// Sends any request to the leader, until it responds or the budget is used up.

@@ -8,9 +8,8 @@ use tikv_proto::keyspacepb::{
 };
 
 use super::{KeyspaceFound, PdClient, has_message, is_final};
-use crate::base::error::{Error, Result};
-use crate::base::keyspace::{ID_MAX, Keyspace};
-use crate::base::wait_reason::BackoffKind;
+use crate::base::keyspace::ID_MAX;
+use crate::base::{BackoffKind, Error, Keyspace, Result};
 use crate::call::Call;
 
 /// The most keyspaces per request. PD reads them in one etcd transaction, which takes 128 keys at

@@ -10,9 +10,8 @@ use bytes::Bytes;
 use tikv_proto::metapb;
 use tikv_proto::pdpb::{self, QueryRegionRequest, QueryRegionResponse};
 
-use crate::base::error::{Error, Result};
-use crate::base::sync::Mutex;
-use crate::task::singleflight::Flight;
+use crate::base::{Error, Mutex, Result};
+use crate::task::Flight;
 
 /// A region from PD, with its bounds in PD's encoding.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use super::lookup_batch::{PdRegion, Query};
-use crate::base::sync::Mutex;
-use crate::task::key_queue::{KeyQueues, Turn};
+use crate::base::Mutex;
+use crate::task::{KeyQueues, Turn};
 
 /// The most requests in flight.
 const LANES: u64 = 32;

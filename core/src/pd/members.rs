@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tikv_proto::pdpb;
 
-use crate::base::error::{Error, Result};
+use crate::base::{Error, Result};
 
 /// The known members of PD.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,13 +10,10 @@ use tikv_proto::pdpb;
 use super::lookup_batch::{LookupBatch, Query};
 use super::{PdClient, PdRegion, is_final, read};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange};
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{BackoffKind, Error, Key, KeyRange, Result, Why, boxed};
 use crate::call::Call;
-use crate::driver::io::Io;
-use crate::task::wait::until;
+use crate::driver::Io;
+use crate::task::until;
 
 /// The member of PD that gets a request.
 #[derive(Clone, Copy)]

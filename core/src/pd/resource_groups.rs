@@ -11,9 +11,9 @@ use tikv_proto::resource_manager::{
 };
 
 use super::{PdClient, has_message};
-use crate::base::error::{Error, Result};
+use crate::base::{Error, Result};
 use crate::call::Call;
-use crate::wire::command::Command;
+use crate::wire::Command;
 
 /// The group that always exists.
 pub(crate) const DEFAULT_GROUP: &str = "default";

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use tikv_proto::pdpb;
 
 use super::{PdClient, is_final};
-use crate::base::error::{Error, Result};
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Error, Result};
 use crate::call::Call;
 
 /// The name of PD's operator that scatters a region.

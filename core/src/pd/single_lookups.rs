@@ -11,12 +11,11 @@ use super::lookup_batch::Query;
 use super::lookup_lanes::Requested;
 use super::{PdClient, PdRegion};
 use crate::backoff::budget;
-use crate::base::error::{Error, Result};
-use crate::base::wait_reason::Why;
+use crate::base::{Error, Result, Why};
 use crate::call::Call;
-use crate::driver::io::Io;
-use crate::task::wait::{AbortOnDrop, detached, until};
-use crate::wire::command::{Command, Response};
+use crate::driver::Io;
+use crate::task::{AbortOnDrop, detached, until};
+use crate::wire::{Command, Response};
 
 impl PdClient {
     /// Sends one lookup to the leader, once. Followers reject these requests.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tikv_proto::{metapb, pdpb};
 
 use super::{PdClient, has_message, is_final};
-use crate::base::error::{Error, Result};
+use crate::base::{Error, Result};
 use crate::call::Call;
 
 impl PdClient {

@@ -6,14 +6,11 @@ use tikv_proto::{keyspacepb, metapb, pdpb, resource_manager};
 
 use super::errors::refusal;
 use super::*;
-use crate::base::config::ProtocolConfig;
-use crate::base::error::{Error, TransportError};
-use crate::base::keyspace::{KeyMode, Keyspace};
+use crate::base::{Error, KeyMode, Keyspace, ProtocolConfig, TransportError};
 use crate::call::{Call, CallOptions};
-use crate::driver::Driver;
-use crate::driver::io::Io;
 use crate::driver::test_driver::TestDriver;
-use crate::wire::command::{Command, Response};
+use crate::driver::{Driver, Io};
+use crate::wire::{Command, Response};
 
 fn pd() -> Arc<PdClient> {
     let endpoints = ["http://pd:1".to_owned()];

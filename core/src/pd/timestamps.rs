@@ -19,14 +19,10 @@ use super::allocator::Allocator;
 use super::gc::NULL_KEYSPACE;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Advertiser, Error, Result};
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{Advertiser, BackoffKind, Error, Instant, Result, Timestamp, Why, boxed};
 use crate::call::Call;
-use crate::driver::action::{TsoGroup, TsoRequest};
-use crate::driver::io::Io;
-use crate::wire::command::{Command, Response};
+use crate::driver::{Io, TsoGroup, TsoRequest};
+use crate::wire::{Command, Response};
 
 /// The age at which the allocator is looked up again (PD Go client: `serviceModeUpdateInterval`).
 const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);

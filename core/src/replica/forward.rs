@@ -3,9 +3,8 @@
 
 use super::read_options::ReplicaRead;
 use super::selector::Selector;
-use crate::base::time::Instant;
-use crate::routing::store::Liveness;
-use crate::routing::{InvalidReason, ReplicaFlag};
+use crate::base::Instant;
+use crate::routing::{InvalidReason, Liveness, ReplicaFlag};
 
 impl Selector<'_> {
     /// Whether requests to the leader must be forwarded. If not, the region's proxy is cleared, so

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use tikv_proto::kvrpcpb::IsolationLevel;
 
-use crate::base::error::{Error, Result};
-use crate::base::time::Timestamp;
-use crate::routing::store::Label;
+use crate::base::{Error, Result, Timestamp};
+use crate::routing::Label;
 
 /// The replicas of a region that may serve a read (client-go: `kv.ReplicaReadType`).
 ///

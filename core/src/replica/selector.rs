@@ -14,15 +14,12 @@ use tikv_proto::metapb;
 use super::read_options::{ReplicaRead, SelectorOptions};
 use super::score::{Candidate, Criteria};
 use crate::backoff::base_ms;
-use crate::base::error::{Error, TransportError};
-use crate::base::random::Random;
-use crate::base::time::Instant;
-use crate::base::wait_reason::BackoffKind;
-use crate::driver::action::Endpoint;
-use crate::routing::store::{Liveness, ResolveState, StoreEntry};
+use crate::base::{BackoffKind, Error, Instant, Random, TransportError};
+use crate::driver::Endpoint;
 use crate::routing::{
-    CachedRegion, Effect, Flag, Hint, InvalidReason, RegionError, RegionVerdict, ReplicaFlag,
-    RetryDecision, Route, has_store_failed, judge, transport_verdict,
+    CachedRegion, Effect, Flag, Hint, InvalidReason, Liveness, RegionError, RegionVerdict,
+    ReplicaFlag, ResolveState, RetryDecision, Route, StoreEntry, has_store_failed, judge,
+    transport_verdict,
 };
 
 /// The target of one attempt, and its flags.

@@ -6,8 +6,7 @@ use tikv_proto::metapb;
 
 use super::store::StoreTable;
 use super::{CachedRegion, InsertMode, Lookup, RegionCache, RegionData, RegionTtl};
-use crate::base::key::{Key, KeyRange};
-use crate::base::time::Instant;
+use crate::base::{Instant, Key, KeyRange};
 
 /// A region cache filled with neighbouring regions of three peers each.
 #[derive(Debug)]

@@ -16,9 +16,7 @@ use super::{
     BuildError, CachedRegion, Flag, InsertMode, Inserted, InvalidReason, RegionData, RegionTtl,
     RegionVerId,
 };
-use crate::base::key::{Key, KeyRange};
-use crate::base::sync::RwLock;
-use crate::base::time::Instant;
+use crate::base::{Instant, Key, KeyRange, RwLock};
 
 /// All cached regions. (client-go: `RegionCache`)
 #[derive(Debug)]

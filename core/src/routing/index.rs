@@ -13,8 +13,7 @@ use smallvec::SmallVec;
 
 use super::tree::{KeyTree, Keyed};
 use super::{CachedRegion, InvalidReason, RegionVerId};
-use crate::base::key::{Key, KeyRange};
-use crate::base::time::Instant;
+use crate::base::{Instant, Key, KeyRange};
 use crate::plant;
 
 impl Keyed for Arc<CachedRegion> {

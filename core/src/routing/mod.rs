@@ -42,3 +42,4 @@ pub(crate) use region_error::{
     Effect, Hint, RegionError, RegionVerdict, ReplicaFlag, RetryDecision, Route, has_store_failed,
     judge, transport_verdict,
 };
+pub(crate) use store::{Engine, Label, Liveness, Probed, ResolveState, StoreEntry, StoreTable};

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use super::CachedRegion;
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange};
+use crate::base::{Error, Key, KeyRange, Result};
 
 /// The parts of `ranges` at or after `done`; `None` is the end of all keys. (client-go:
 /// `rangesAfterKey`)

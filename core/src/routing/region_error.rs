@@ -15,11 +15,9 @@ use tikv_proto::{errorpb, metapb};
 
 use super::store::Liveness;
 use super::{InvalidReason, RegionVerId};
+use crate::base::error::ENTRY_TOO_LARGE;
 use crate::base::error::refusal::summary;
-use crate::base::error::{ENTRY_TOO_LARGE, Error, RegionRefusal, TransportError};
-use crate::base::grpc_code;
-use crate::base::key::{Key, KeyRange};
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Error, Key, KeyRange, RegionRefusal, TransportError, grpc_code};
 use crate::plant;
 
 /// The reason why a store did not serve a request that reached it.

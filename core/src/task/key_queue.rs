@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 
-use crate::base::key::Key;
-use crate::base::sync::{Mutex, MutexGuard};
+use crate::base::{Key, Mutex, MutexGuard};
 
 /// The queues of one client, or of one transaction.
 #[derive(Default)]

@@ -13,10 +13,8 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, Abortable, Either, select};
 
 use super::singleflight::{Dropped, Flight};
-use crate::base::config::ProtocolConfig;
-use crate::base::sync::Mutex;
-use crate::base::wait_reason::Why;
-use crate::driver::io::Io;
+use crate::base::{Mutex, ProtocolConfig, Why};
+use crate::driver::Io;
 
 /// The time for which a load may run without a waiter: long enough for its few requests, however slow a working PD is.
 pub(crate) fn grace_period(config: &ProtocolConfig) -> Duration {

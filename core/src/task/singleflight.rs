@@ -10,9 +10,8 @@ use std::task::{Poll, Waker};
 
 use smallvec::SmallVec;
 
-use crate::base::error::{Error, Result};
-use crate::base::sync::Mutex;
-use crate::driver::io::Io;
+use crate::base::{Error, Mutex, Result};
+use crate::driver::Io;
 
 /// The work was dropped before its end: the driver is closed, or the work panicked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,8 +229,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::base::time::Instant;
-    use crate::base::wait_reason::Why;
+    use crate::base::{Instant, Why};
     use crate::driver::Driver;
     use crate::driver::test_driver::TestDriver;
 

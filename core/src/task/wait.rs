@@ -6,10 +6,8 @@ use std::sync::Arc;
 use futures_util::future::{AbortHandle, Either, select};
 
 use super::singleflight::{Dropped, Flight};
-use crate::base::error::{DeadlineExceeded, Error, Result};
-use crate::base::time::Instant;
-use crate::base::wait_reason::Why;
-use crate::driver::io::Io;
+use crate::base::{DeadlineExceeded, Error, Instant, Result, Why};
+use crate::driver::Io;
 
 /// Runs work as an operation of its own and waits for its result: the work completes even if the caller is cancelled.
 ///

@@ -4,9 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::error::Error;
-use crate::base::time::Timestamp;
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Error, Timestamp};
 
 /// An event for the application's log.
 #[derive(Clone, Debug, PartialEq)]

@@ -15,9 +15,7 @@ use bytes::Bytes;
 use tikv_proto::resource_manager::Consumption;
 
 use super::stats::{ServerStats, SlowestRequest, Stats, StatsReport};
-use crate::base::committed::CommitMode;
-use crate::base::time::Timestamp;
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, CommitMode, Timestamp};
 
 /// A metric event: an operation that has ended, or a wait.
 #[derive(Clone, Copy, Debug)]

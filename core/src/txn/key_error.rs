@@ -5,13 +5,10 @@
 use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 
 use super::lock::TxnLock;
-use crate::base::codec;
 use crate::base::error::refusal::{Refusal, locks_lost, rejection, summary};
-use crate::base::error::{
-    AssertionFailed, ConflictReason, Deadlock, Error, WaitFor, WriteConflict,
+use crate::base::{
+    AssertionFailed, ConflictReason, Deadlock, Error, Key, Timestamp, WaitFor, WriteConflict, codec,
 };
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
 
 /// One key's failure.
 #[derive(Clone, Debug, PartialEq)]

@@ -8,18 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::sync::{Mutex, MutexGuard};
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{BackoffKind, Error, Instant, Mutex, MutexGuard, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::pd::is_lasting_refusal;
 use crate::plant;
-use crate::task::singleflight::Flights;
-use crate::task::wait::until;
+use crate::task::{Flights, until};
 
 /// A snapshot of this age may be below the safe point.
 const OLD: Duration = Duration::from_secs(1);

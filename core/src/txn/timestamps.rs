@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::time::Timestamp;
+use crate::base::{Error, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::TimestampSource;
 use crate::plant;

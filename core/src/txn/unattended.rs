@@ -12,17 +12,12 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use futures_util::task::AtomicWaker;
 
-use crate::base::boxed::boxed;
-use crate::base::config::ProtocolConfig;
-use crate::base::error::{DeadlineExceeded, Error, Result};
-use crate::base::key::Key;
-use crate::base::time::Instant;
-use crate::base::wait_reason::Why;
+use crate::base::{DeadlineExceeded, Error, Instant, Key, ProtocolConfig, Result, Why, boxed};
 use crate::cluster::Cluster;
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::driver::task_progress::TaskProgress;
 use crate::plant;
-use crate::task::wait::until;
+use crate::task::until;
 
 /// Runs work for which no caller waits, in a background task, as long as it makes progress.
 ///

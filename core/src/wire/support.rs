@@ -11,7 +11,7 @@ use semver::Version;
 use tikv_proto::kvrpcpb::{Mutation, Op};
 
 use super::command::Command;
-use crate::base::error::{Error, Feature, Unsupported};
+use crate::base::{Error, Feature, Unsupported};
 
 /// The versions of TiKV that have a feature.
 struct Requirement {

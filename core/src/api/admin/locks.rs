@@ -9,10 +9,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::Result;
-use crate::base::key::{Key, KeyRange};
-use crate::base::time::Timestamp;
+use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
 use crate::dispatch::Handle;
 use crate::txn::lock::LockKind;
 use crate::txn::lock::status::LockHolderStatus;

@@ -7,9 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::locks::Lock;
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::Result;
-use crate::base::time::Timestamp;
+use crate::base::{Result, Timestamp, boxed};
 use crate::dispatch::Handle;
 
 /// Cached, safe and external timestamps, for database builders (client-go: `oracle.Oracle`).

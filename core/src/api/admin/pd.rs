@@ -10,11 +10,10 @@ use tikv_proto::resource_manager::{
 };
 
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
+use crate::base::{Error, Result, boxed};
 use crate::dispatch::Handle;
 use crate::pd::keyspace_id;
-use crate::wire::command::{Command, PdRequest, Response};
+use crate::wire::{Command, PdRequest, Response};
 
 /// A handle to PD, the cluster manager, for operators and database builders. From `pd()` of a client
 /// (client-go: `GetPDClient`).

@@ -6,9 +6,7 @@ use std::future::IntoFuture;
 use futures_util::future::BoxFuture;
 
 use super::regions::Regions;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::KeyRange;
+use crate::base::{Error, KeyRange, Result, boxed};
 use crate::dispatch::{Handle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part};
 
 /// Runs a task on each part of a range, from [`Regions::for_each`]. It begins when it is awaited, and

@@ -8,14 +8,9 @@ use futures_util::future::BoxFuture;
 use tikv_proto::metapb;
 
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::Result;
-use crate::base::key::{Key, KeyRange};
+use crate::base::{Key, KeyRange, Result, boxed};
 use crate::dispatch::Handle;
-use crate::routing;
-use crate::routing::store;
-use crate::routing::store::{Engine, Liveness};
-use crate::routing::{RegionVerId, in_order};
+use crate::routing::{self, Engine, Liveness, RegionVerId, in_order, store};
 
 /// The regions of a cluster, for database builders and for services that warm up the region cache at startup (client-go: `RegionCache`).
 ///

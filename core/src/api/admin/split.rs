@@ -7,10 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::regions::Regions;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::keyspace::KeyMode;
+use crate::base::{Error, Key, KeyMode, Result, boxed};
 use crate::dispatch::{Handle, split_and_scatter};
 
 /// A split of regions, from [`Regions::split_at`]. It begins when it is awaited, and returns the ids of

@@ -4,8 +4,7 @@ mod syntax;
 
 use std::fmt;
 
-use crate::base::error::{Error, Result};
-use crate::base::keyspace::Keyspace;
+use crate::base::{Error, Keyspace, Result};
 
 /// The addresses of the PD members that a client contacts first. One reachable member is enough.
 /// (client-go: `ParsePath`)

@@ -8,8 +8,7 @@
 use core::net::Ipv6Addr;
 
 use super::one_of;
-use crate::base::error::{Error, Result};
-use crate::base::keyspace::Keyspace;
+use crate::base::{Error, Keyspace, Result};
 
 /// A well-formed list of addresses.
 #[derive(Debug, Default)]

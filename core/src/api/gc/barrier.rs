@@ -7,8 +7,7 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, Abortable};
 
 use crate::api::runtime::Runtime;
-use crate::base::error::{Error, Result};
-use crate::base::time::Timestamp;
+use crate::base::{Error, Result, Timestamp};
 use crate::pd::GcState;
 use crate::telemetry::event::Event;
 use crate::txn::gc::Collector;

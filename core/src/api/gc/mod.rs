@@ -23,13 +23,10 @@ use super::admin::range_task::RangeTask;
 use super::admin::regions::Regions;
 use super::send::Request;
 use super::transaction_client::TransactionClient;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::KeyRange;
-use crate::base::time::Timestamp;
+use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
 use crate::call::RequestSource;
 use crate::dispatch::{OnProgress, Progress};
-use crate::routing::store::Engine;
+use crate::routing::Engine;
 use crate::txn::gc::{Collector, GcReport};
 use crate::txn::timestamps::before;
 

@@ -7,7 +7,7 @@ use futures_util::future::{AbortHandle, Abortable};
 
 use super::Gc;
 use crate::api::runtime::Runtime;
-use crate::base::error::Error;
+use crate::base::Error;
 use crate::telemetry::event::Event;
 use crate::txn::gc::schedule::{INTERVAL, run_if_due};
 

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::base::key::{Key, common_prefix_len};
+use crate::base::Key;
+use crate::base::key::common_prefix_len;
 
 /// Keys in the caller's order.
 pub(crate) struct KeyList {

@@ -6,12 +6,9 @@ use futures_util::future::BoxFuture;
 
 use super::key_list::{KeyList, in_caller_order};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::Result;
-use crate::base::key::Key;
+use crate::base::{Key, Result, boxed};
 use crate::call::{Call, CallOptions};
-use crate::driver::Driver;
-use crate::driver::io::Io;
+use crate::driver::{Driver, Io};
 use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 
 /// Reads one key. Not boxed: allocators are slow for blocks as large as this future.

@@ -9,12 +9,9 @@ use futures_util::future::BoxFuture;
 use super::key_list::KeyList;
 use super::point::{batch_get, get};
 use super::scan::{Scan, ScanSource};
-use crate::base::error::Result;
-use crate::base::key::{Key, KeyRange};
-use crate::base::time::Timestamp;
+use crate::base::{Key, KeyRange, Result, Timestamp};
 use crate::call::CallOptions;
-use crate::driver::Driver;
-use crate::driver::io::Io;
+use crate::driver::{Driver, Io};
 use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 
 /// A consistent, read-only view of the data at one timestamp (client-go: `KVSnapshot`).
@@ -205,10 +202,10 @@ mod tests {
 
     use super::*;
     use crate::api::tests::connect;
-    use crate::base::error::Error;
+    use crate::base::Error;
     use crate::driver::test_driver::{TestDriver, region_per_letter};
     use crate::replica::Isolation;
-    use crate::wire::command::{Command, Response};
+    use crate::wire::{Command, Response};
 
     #[test]
     fn options_go_along_with_each_request() {

@@ -12,14 +12,10 @@ use std::time::Duration;
 use self::queue::QueuePolicy;
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
-use crate::base::error::{DeadlineExceeded, Error, Result};
-use crate::base::sync::Gauge;
-use crate::base::time::Instant;
-use crate::base::wait_reason::{BackoffKind, Why};
-use crate::driver::io::Io;
+use crate::base::{BackoffKind, DeadlineExceeded, Error, Gauge, Instant, Result, Why};
+use crate::driver::Io;
 use crate::plant;
-use crate::task::key_queue::Turn;
-use crate::task::wait::until;
+use crate::task::{Turn, until};
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 
 /// The longest time that a call may block others at the head of a queue. It may be waiting for

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::api::transaction::Mode;
-use crate::base::key::Key;
-use crate::task::key_queue::{KeyQueues, Turn};
+use crate::base::Key;
+use crate::task::{KeyQueues, Turn};
 
 /// The queue policy of one call. A call is in at most one queue: two calls that are each in two
 /// could block each other.

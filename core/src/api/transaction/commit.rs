@@ -7,17 +7,13 @@ use futures_util::future::BoxFuture;
 
 use super::{Mode, Transaction, TransactionInner};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::committed::Committed;
-use crate::base::error::{Error, Result};
-use crate::base::sync::Mutex;
-use crate::base::time::Timestamp;
-use crate::base::wait_reason::Why;
+use crate::base::{Committed, Error, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::commit::latch::Latched;
 use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit};
-use crate::driver::io::{Io, spawn};
-use crate::task::wait::{detached, until};
+use crate::driver::Io;
+use crate::driver::io::spawn;
+use crate::task::{detached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::pessimistic::HandedOver;
 

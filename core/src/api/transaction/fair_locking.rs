@@ -4,9 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::Transaction;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::driver::io::Io;
+use crate::base::{Error, Result, boxed};
+use crate::driver::Io;
 use crate::txn::pessimistic::TxnLocks;
 
 /// A statement of a pessimistic transaction with fair locking, from [`Transaction::fair_locking`].

@@ -9,10 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::Transaction;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{Error, Key, Result, Timestamp, boxed};
 use crate::txn::pessimistic::{LockOptions, LockedKey};
 
 /// A call that locks keys, from [`Transaction::lock_keys`]. It runs when it is awaited, and returns

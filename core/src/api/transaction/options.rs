@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
 
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{Error, Key, Result, Timestamp};
 use crate::call::CallOptions;
 use crate::commit::hooks::Hooks;
 use crate::commit::pipelined::PipelineOptions;

@@ -7,10 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::Transaction;
 use crate::api::read::scan::{Scan, ScanPosition};
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange, KvPair};
-use crate::base::time::Instant;
+use crate::base::{Error, Instant, Key, KeyRange, KvPair, Result, boxed};
 use crate::plant;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{MemBuffer, UndoMark};

@@ -8,14 +8,10 @@ use futures_util::future::BoxFuture;
 
 use super::{Mode, Transaction, TransactionOptions};
 use crate::api::shared::Shared;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::sync::Mutex;
-use crate::base::time::Instant;
+use crate::base::{Error, Instant, Key, Mutex, Result, boxed};
 use crate::call::CallOptions;
 use crate::commit::pipelined::Pipeline;
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
 use crate::txn::buffer::{FlagOp, MemBuffer};
 use crate::txn::pessimistic::TxnLocks;

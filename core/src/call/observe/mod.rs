@@ -13,17 +13,17 @@ use tikv_proto::kvrpcpb;
 
 use super::source::is_internal;
 use super::{Call, queued};
-use crate::base::error::{Result, TransportError};
-use crate::base::time::{Instant, Timestamp};
-use crate::driver::action::{ResponseStream, Rpc};
+use crate::base::{Instant, Result, Timestamp, TransportError};
+use crate::driver::{ResponseStream, Rpc};
 use crate::routing::RegionError;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{
     EndedRequest, Measure, PD_STORE_ID, ReadFrom, RequestInfo, ResponseInfo,
 };
 use crate::telemetry::stats::{ServerStats, Stats};
-use crate::wire::command::{Command, RegionResponse, RequestEncoder, Response};
+use crate::wire::command::RequestEncoder;
 use crate::wire::context::RequestContext;
+use crate::wire::{Command, RegionResponse, Response};
 
 /// A hook for each request to TiKV that the calls it is set on send, including each retry and their background requests (client-go: `interceptor.RPCInterceptor`).
 ///

@@ -4,10 +4,7 @@ use tikv_proto::{errorpb, kvrpcpb};
 
 use super::*;
 use crate::api::TransactionClient;
-use crate::base::config::ProtocolConfig;
-use crate::base::error::Error;
-use crate::base::sync::Mutex;
-use crate::base::time::Timestamp;
+use crate::base::{Error, Mutex, ProtocolConfig, Timestamp};
 use crate::driver::test_driver::{TestDriver, one_region};
 
 type Log = Arc<Mutex<Vec<String>>>;

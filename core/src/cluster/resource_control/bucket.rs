@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use crate::base::Instant;
 
 /// The period for which tokens are requested from PD, and the interval of consumption reports.
 pub(crate) const PERIOD: Duration = Duration::from_secs(5);

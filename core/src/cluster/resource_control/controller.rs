@@ -11,16 +11,13 @@ use tikv_proto::resource_manager::TokenBucketsRequest;
 
 use super::{Costs, GroupLimiter, PERIOD, RequestWork, Settings, Units};
 use crate::backoff::budget;
-use crate::base::error::{Error, Result};
-use crate::base::sync::{Mutex, RwLock};
-use crate::base::wait_reason::Why;
+use crate::base::{Error, Mutex, Result, RwLock, Why};
 use crate::call::{Call, CallOptions};
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::pd::{DEFAULT_GROUP, PdClient};
-use crate::task::shared_load::{Loads, grace_period};
-use crate::task::singleflight::{Dropped, Flights};
+use crate::task::{Dropped, Flights, Loads, grace_period};
 use crate::telemetry::metrics::Measure;
-use crate::wire::command::Command;
+use crate::wire::Command;
 
 /// The longest wait of a request for units that are sure to come (PD: `ltb-max-wait-duration`).
 const WAIT_MAX: Duration = Duration::from_secs(30);

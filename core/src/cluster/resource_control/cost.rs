@@ -8,7 +8,7 @@ use serde_json::Value;
 use tikv_proto::kvrpcpb;
 use tikv_proto::resource_manager::Consumption;
 
-use crate::wire::command::{Command, Response};
+use crate::wire::{Command, Response};
 
 /// The average fraction of requests that count as batches.
 const BATCHES: f64 = 0.7;

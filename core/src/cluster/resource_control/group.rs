@@ -11,7 +11,7 @@ use tikv_proto::resource_manager::{
 
 use super::bucket::{Bucket, Capacity, Grant, PERIOD};
 use super::cost::{Costs, combine, sum, units};
-use crate::base::time::Instant;
+use crate::base::Instant;
 
 /// A group requests somewhat more than it uses, so that it notices when PD has more.
 const AMPLIFICATION: f64 = 1.1;

@@ -19,9 +19,8 @@ use std::time::Duration;
 use tikv_proto::kvrpcpb::ResourceControlContext;
 use tikv_proto::resource_manager::Consumption;
 
-use crate::base::sync::Mutex;
-use crate::base::time::Instant;
-use crate::wire::command::Response;
+use crate::base::{Instant, Mutex};
+use crate::wire::Response;
 
 pub(crate) use self::bucket::PERIOD;
 pub(crate) use self::cost::{Costs, RequestWork};

@@ -28,22 +28,17 @@ use super::point::{self, CommitPoint};
 use super::prewrite::{OPTIMISTIC, PrewriteParams, check_age};
 use super::safe_point_check::SafePointCheck;
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::committed::{CommitMode, Committed};
-use crate::base::error::{AssertionFailed, Error, Feature, Result};
-use crate::base::key::Key;
-use crate::base::sync::Mutex;
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{
+    AssertionFailed, BackoffKind, CommitMode, Committed, Error, Feature, Instant, Key, Mutex,
+    Result, Timestamp, Why, boxed,
+};
 use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{Kind, SendOptions, SentItems, cut, presplit, send_to};
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::key_queue::Turn;
-use crate::task::singleflight::Dropped;
-use crate::task::wait::{detached, until};
+use crate::task::{Dropped, Turn, detached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
@@ -52,7 +47,8 @@ use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::SnapshotReader;
-use crate::txn::unattended::{self, Abandoned};
+use crate::txn::unattended;
+use crate::txn::unattended::Abandoned;
 use crate::wire::support::has_shared_lock;
 
 /// The input of a commit.
@@ -652,9 +648,9 @@ mod tests {
 
     use super::*;
     use crate::api::TransactionClient;
-    use crate::base::config::ProtocolConfig;
+    use crate::base::ProtocolConfig;
     use crate::driver::test_driver::{TestDriver, one_region};
-    use crate::wire::command::{Command, Response};
+    use crate::wire::{Command, Response};
 
     #[test]
     fn a_deadline_right_after_the_commit_does_not_make_it_a_failure() {

@@ -5,11 +5,7 @@ use tikv_proto::kvrpcpb;
 
 use super::Committer;
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::committed::CommitMode;
-use crate::base::error::{Error, Result};
-use crate::base::sync::Mutex;
-use crate::base::time::Instant;
+use crate::base::{CommitMode, Error, Instant, Mutex, Result, boxed};
 use crate::call::Call;
 use crate::commit::lock_wait::WaitingCommit;
 use crate::commit::mode::{Achieved, AllowedModes, PrewriteProgress};

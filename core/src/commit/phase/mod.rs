@@ -7,9 +7,8 @@ mod planted;
 
 use tikv_proto::kvrpcpb;
 
-use crate::base::error::{Error, Undetermined};
-use crate::base::key::Key;
-use crate::base::time::{LOGICAL_BITS, Timestamp};
+use crate::base::time::LOGICAL_BITS;
+use crate::base::{Error, Key, Timestamp, Undetermined};
 use crate::plant;
 use crate::txn::key_error::{KeyFailure, is_lock_not_found};
 

@@ -1,8 +1,8 @@
 //! The wrong transitions of the planted bugs.
 
 use super::{CommitEvent, Phase, Step};
+use crate::base::Timestamp;
 use crate::base::planted_bug::{Bug, planted};
-use crate::base::time::Timestamp;
 
 pub(super) fn transition(
     phase: &Phase,

@@ -13,12 +13,7 @@ use super::flush::Flush;
 use super::plan::{Next, PipelineOptions, next};
 use super::progress::{FlushProgress, lost_locks, unless_rolled_back};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::sync::{Counted, Mutex};
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::Why;
+use crate::base::{Counted, Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::{BackgroundTask, Cluster, LookupKey};
 use crate::commit::Mutations;
@@ -27,17 +22,17 @@ use crate::commit::prewrite::check_age;
 use crate::dispatch::{
     KeyWork, Kind, Policy, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
 };
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::routing::CachedRegion;
-use crate::task::key_queue::{KeyQueues, Turn};
-use crate::task::wait::until;
+use crate::task::{KeyQueues, Turn, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::buffer::MemBuffer;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock};
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::LockResolver;
-use crate::txn::unattended::{self, Abandoned};
+use crate::txn::unattended;
+use crate::txn::unattended::Abandoned;
 
 /// The flushed writes of one transaction.
 pub(crate) struct Pipeline {

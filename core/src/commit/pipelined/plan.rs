@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::config::TxnConfig;
+use crate::base::TxnConfig;
 
 /// The options of a pipelined transaction.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -7,9 +7,7 @@ use futures_util::future::{AbortHandle, Abortable};
 use tikv_proto::kvrpcpb;
 
 use super::plan::FlushTime;
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange};
-use crate::base::sync::Mutex;
+use crate::base::{Error, Key, KeyRange, Mutex, Result};
 use crate::commit::Mutations;
 use crate::plant;
 use crate::txn::buffer::MemBuffer;

@@ -24,11 +24,9 @@ use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
 pub(crate) use self::state::{Advanced, GcAdvance, GcState};
 use super::{PdClient, has_message};
 use crate::backoff::budget;
-use crate::base::error::{Error, Feature, Result};
-use crate::base::time::Timestamp;
-use crate::base::wait_reason::Why;
+use crate::base::{Error, Feature, Result, Timestamp, Why};
 use crate::call::Call;
-use crate::task::wait::detached;
+use crate::task::detached;
 use crate::wire::support::unsupported_by_pd;
 
 /// The keyspace of data without one.

@@ -5,7 +5,7 @@
 
 use tikv_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 
-use crate::base::error::{Error, Feature, Result};
+use crate::base::{Error, Feature, Result};
 use crate::pd::{KeyspaceFound, keyspace_id};
 use crate::wire::support::unsupported;
 

@@ -22,13 +22,12 @@ use futures_util::future::join;
 use tikv_proto::{meta_storagepb, pdpb};
 
 use super::state::{Advanced, GcAdvance, GcState};
-use crate::base::error::{Error, Feature, Result};
-use crate::base::time::Timestamp;
+use crate::base::{Error, Feature, Result, Timestamp};
 use crate::call::Call;
 use crate::pd::PdClient;
 use crate::plant;
-use crate::wire::command::{Command, EtcdRangeRequest, Response};
 use crate::wire::support::unsupported_by_pd;
+use crate::wire::{Command, EtcdRangeRequest, Response};
 
 const SAFE_POINT_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
 /// The range of keys in which each TiDB server keeps the start of its oldest transaction.

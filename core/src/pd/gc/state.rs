@@ -2,7 +2,7 @@
 
 use tikv_proto::pdpb;
 
-use crate::base::time::Timestamp;
+use crate::base::Timestamp;
 
 /// The two safe points.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -43,12 +43,8 @@ use tikv_proto::{errorpb, metapb};
 
 use super::selector::*;
 use super::*;
-use crate::base::error::{Error, TransportError};
-use crate::base::random::Random;
-use crate::base::time::Instant;
-use crate::base::wait_reason::BackoffKind;
-use crate::routing::store::{Label, Liveness, ResolveState, StoreTable};
-use crate::routing::*;
+use crate::base::{BackoffKind, Error, Instant, Random, TransportError};
+use crate::routing::{Label, Liveness, ResolveState, StoreTable, *};
 
 struct World {
     stores: StoreTable,

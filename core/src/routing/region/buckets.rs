@@ -1,7 +1,7 @@
 //! Buckets: subranges of a region, as TiKV and PD report them. Advisory: they may lie outside the
 //! region, be out of date, or be missing. (client-go: `metapb.Buckets`, `LocateBucket`)
 
-use crate::base::key::{Key, KeyRange};
+use crate::base::{Key, KeyRange};
 
 /// The bucket boundaries of one region at one version.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,9 +13,7 @@ use super::{
     Buckets, CachedRegion, Flag, NO_PROXY, REASON_NONE, RegionPeer, RegionTtl, RegionVerId,
     ShortKey,
 };
-use crate::base::key::{Key, KeyRange};
-use crate::base::sync::Mutex;
-use crate::base::time::Instant;
+use crate::base::{Instant, Key, KeyRange, Mutex};
 use crate::routing::store::{Engine, ResolveState, StoreTable};
 
 /// A region as PD described it, with its bounds already decoded to the caller's keys.

@@ -16,10 +16,7 @@ pub(crate) use buckets::Buckets;
 pub(crate) use build::{BuildError, RegionData};
 
 use super::store::StoreEntry;
-use crate::base::error::Error;
-use crate::base::key::{Key, KeyRange};
-use crate::base::sync::Mutex;
-use crate::base::time::Instant;
+use crate::base::{Error, Instant, Key, KeyRange, Mutex};
 
 /// The id and epoch of a region, which together identify a cache entry. (client-go: `RegionVerID`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -14,12 +14,9 @@ use std::time::Duration;
 
 use tikv_proto::metapb;
 
-use crate::base::error::{Error, Feature, Result, TransportError};
-use crate::base::sync::{Counted, Gauge, Mutex, RwLock};
-use crate::base::time::Instant;
-use crate::driver::action::Endpoint;
-use crate::driver::endpoint_health;
+use crate::base::{Counted, Error, Feature, Gauge, Instant, Mutex, Result, RwLock, TransportError};
 use crate::driver::endpoint_health::StoreHealth;
+use crate::driver::{Endpoint, endpoint_health};
 use crate::plant;
 use crate::wire::support::{AtomicMissing, Missing, unsupported};
 

@@ -11,8 +11,7 @@ use tikv_proto::metapb;
 
 use super::store::StoreTable;
 use super::*;
-use crate::base::key::{Key, KeyRange};
-use crate::base::time::Instant;
+use crate::base::{Instant, Key, KeyRange};
 
 /// Stores 1 to 4; the last one is a TiFlash store.
 fn stores() -> StoreTable {

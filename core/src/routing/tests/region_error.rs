@@ -1,8 +1,7 @@
 //! The table of region errors and transport errors: what each means on each way.
 
 use super::*;
-use crate::base::error::{Error, TransportError};
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Error, TransportError};
 use crate::routing::region_error::Hint;
 use crate::routing::store::Liveness;
 use tikv_proto::errorpb;

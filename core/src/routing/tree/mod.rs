@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::base::key::Key;
+use crate::base::Key;
 
 /// An item that contains its key, which must not change.
 pub(super) trait Keyed {

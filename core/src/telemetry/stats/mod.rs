@@ -13,8 +13,7 @@ use tikv_proto::kvrpcpb;
 
 pub use self::read_pool::{ReadPoolStats, Spread};
 pub use self::request_units::RequestUnits;
-use crate::base::sync::Mutex;
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Mutex};
 
 /// Collects the statistics of every client, snapshot, transaction and request that has it as its
 /// `stats` option. Clones share the totals. (client-go: `SnapshotRuntimeStats`, `util.ExecDetails`)

@@ -9,8 +9,7 @@ use super::MemBuffer;
 use super::index::Range;
 use super::overlay::Overlay;
 use super::table::{EntryId, RecordIndex};
-use crate::base::error::{Error, Result};
-use crate::base::key::KeyRange;
+use crate::base::{Error, KeyRange, Result};
 
 /// A view of a buffer's values that writes in stages do not change.
 ///

@@ -10,8 +10,7 @@ use super::before::BufferSnapshot;
 use super::flags::KeyFlags;
 use super::index::Range;
 use super::table::EntryId;
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange};
+use crate::base::{Error, Key, KeyRange, Result};
 
 /// The direction of a scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::iter::{Buffered, Direction, Write};
 pub use super::overlay::Overlay;
-use crate::base::key::{Key, KvPair};
+use crate::base::{Key, KvPair};
 
 /// Interprets the result of [`get`](super::MemBuffer::get), where an empty value is a deletion. For buffers with empty
 /// values, use [`lookup`](super::MemBuffer::lookup).

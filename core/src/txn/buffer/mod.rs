@@ -47,8 +47,7 @@ pub use stages::{Checkpoint, History, StageEntries, StageHandle};
 pub(crate) use undos::UndoMark;
 pub use write::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
+use crate::base::{Error, Key, Result};
 use crate::plant;
 use index::Index;
 use log::ValueLog;

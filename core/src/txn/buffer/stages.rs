@@ -8,7 +8,7 @@ use super::MemBuffer;
 use super::iter::Entry;
 use super::log::ValueLog;
 use super::table::{EntryTable, NO_RECORD, RecordIndex};
-use crate::base::error::{Error, Result};
+use crate::base::{Error, Result};
 
 use bytes::Bytes;
 

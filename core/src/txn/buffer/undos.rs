@@ -2,7 +2,7 @@
 
 use super::MemBuffer;
 use super::table::RecordIndex;
-use crate::base::key::KeyRange;
+use crate::base::KeyRange;
 
 /// The state of a buffer when a reader copied from it.
 #[derive(Clone, Copy, Debug)]

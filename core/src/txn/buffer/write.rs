@@ -6,7 +6,7 @@ use super::MemBuffer;
 use super::arena::ArenaInput;
 use super::flags::{FlagOp, KeyFlags};
 use super::table::EntryId;
-use crate::base::error::{Error, Result};
+use crate::base::{Error, Result};
 
 /// The maximum key size in bytes (client-go: `MaxKeyLen`).
 pub const KEY_SIZE_MAX: usize = u16::MAX as usize;

@@ -9,12 +9,9 @@ use futures_util::future::AbortHandle;
 
 use super::Collector;
 use crate::backoff::budget;
-use crate::base::error::{Error, Result};
-use crate::base::sync::Mutex;
-use crate::base::time::Timestamp;
-use crate::base::wait_reason::Why;
-use crate::driver::io::Io;
-use crate::task::key_queue::{KeyQueues, Turn};
+use crate::base::{Error, Mutex, Result, Timestamp, Why};
+use crate::driver::Io;
+use crate::task::{KeyQueues, Turn};
 
 /// The shortest time to live that PD supports.
 const TTL_MIN: Duration = Duration::from_secs(1);

@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use super::Collector;
-use crate::base::error::{Error, Result};
-use crate::base::time::Timestamp;
+use crate::base::{Error, Result, Timestamp};
 use crate::pd::{Advanced, GcState};
 use crate::txn::timestamps::before;
 

@@ -9,12 +9,12 @@ use futures_util::future::join_all;
 use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
-use crate::base::wait_reason::Why;
+use crate::base::Why;
 use crate::call::Call;
 use crate::cluster::Cluster;
-use crate::driver::io::Io;
-use crate::routing::store::StoreEntry;
-use crate::wire::command::Command;
+use crate::driver::Io;
+use crate::routing::StoreEntry;
+use crate::wire::Command;
 
 /// The timeout of each request (client-go: `broadcastRpcTimeout`).
 const TIMEOUT: Duration = Duration::from_secs(5);

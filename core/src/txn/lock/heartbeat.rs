@@ -12,15 +12,11 @@ use tikv_proto::kvrpcpb;
 use super::broadcast::broadcast;
 use super::ttl::millis;
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::Result;
-use crate::base::key::Key;
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::Why;
+use crate::base::{Instant, Key, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{Kind, SendOptions, send_to};
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::routing::CachedRegion;
 
 /// The age at which the heartbeats of a pipelined transaction end (client-go: `maxPipelinedTxnTTL`).

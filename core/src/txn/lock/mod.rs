@@ -19,9 +19,7 @@ use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
 
-use crate::base::error::{Error, Locked};
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{Error, Key, Locked, Timestamp};
 
 /// A lock, as a server reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,8 +8,7 @@ use hashbrown::HashMap;
 use tikv_proto::kvrpcpb::{Action, CheckTxnStatusResponse};
 
 use super::TxnLock;
-use crate::base::error::{Error, Result};
-use crate::base::time::Timestamp;
+use crate::base::{Error, Result, Timestamp};
 
 /// The status of the transaction that holds a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use super::status::LockHolderStatus;
 use super::{LockKind, TxnLock, planted};
-use crate::base::time::Timestamp;
+use crate::base::Timestamp;
 use crate::plant;
 
 /// The number of keys in one region from which a transaction is cleaned up by region instead of by key

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, Value};
-use crate::base::time::Timestamp;
+use crate::base::{Error, Key, Result, Timestamp, Value};
 use crate::txn::buffer::KeyFlags;
 use crate::txn::key_error::lock_upgrade_error;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tikv_proto::kvrpcpb::{self, PessimisticLockWakeUpMode};
 
 use super::plan::LockOptions;
-use crate::base::time::Timestamp;
+use crate::base::Timestamp;
 
 /// The fields of a lock request besides the keys.
 #[derive(Clone, Debug)]

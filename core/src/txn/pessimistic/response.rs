@@ -4,8 +4,7 @@ use bytes::Bytes;
 use tikv_proto::kvrpcpb::{self, PessimisticLockKeyResultType};
 
 use super::plan::LockOptions;
-use crate::base::error::{ConflictReason, Error, WriteConflict};
-use crate::base::time::Timestamp;
+use crate::base::{ConflictReason, Error, Timestamp, WriteConflict};
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::{TxnLock, locked};
 

@@ -13,18 +13,15 @@ use super::batch::Locking;
 use super::call::LockCall;
 use super::response::LockedValue;
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{ConflictReason, Error, Result, WriteConflict};
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{ConflictReason, Error, Key, Result, Timestamp, WriteConflict, boxed};
 use crate::call::{Call, CallOptions};
 use crate::dispatch::{Failed, Policy, fan_out, key_of, presplit};
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::plant;
 use crate::replica::Isolation;
-use crate::task::key_queue::Turn;
-use crate::txn::snapshot::{self, ReadServices, SnapshotReader, ValueRequest};
-use crate::txn::unattended;
+use crate::task::Turn;
+use crate::txn::snapshot::{ReadServices, SnapshotReader, ValueRequest};
+use crate::txn::{snapshot, unattended};
 
 impl LockCall {
     pub(super) async fn run(&self, io: &Io<'_>, turn: Turn) -> Result<()> {

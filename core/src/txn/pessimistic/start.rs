@@ -8,13 +8,10 @@ use super::call::LockCall;
 use super::locks::TxnLocks;
 use super::plan::{LockOptions, LockedKey, Plan, plan};
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Feature, Result};
-use crate::base::key::Key;
+use crate::base::{Error, Feature, Key, Result, boxed};
 use crate::call::{Call, CallOptions};
-use crate::driver::io::Io;
-use crate::task::key_queue::Turn;
-use crate::task::wait::detached;
+use crate::driver::Io;
+use crate::task::{Turn, detached};
 
 impl TxnLocks {
     /// Locks keys, and returns the result for each.

@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{LockOptions, LockedKey};
 use super::response::LockedValue;
-use crate::base::key::Key;
-use crate::base::time::{Instant, Timestamp};
+use crate::base::{Instant, Key, Timestamp};
 use crate::plant;
 use crate::txn::buffer::KeyFlags;
 

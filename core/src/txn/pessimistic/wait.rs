@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use crate::base::Instant;
 
 /// The margin between the end of the wait and the caller's deadline, so that the caller still learns who holds the lock: a
 /// tenth of the time left, at most.

@@ -26,21 +26,15 @@ use futures_util::stream;
 use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
-use crate::base::error::Result;
-use crate::base::key::Key;
-use crate::base::sync::{Mutex, MutexGuard};
-use crate::base::time::Timestamp;
-use crate::base::wait_reason::{BackoffKind, Why};
+use crate::base::{BackoffKind, Key, Mutex, MutexGuard, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
     KeyWork, Kind, Policy, SendOptions, concurrency, fan_out, key_of, send_to, to_bytes,
 };
-use crate::driver::io::Io;
+use crate::driver::Io;
 use crate::routing::CachedRegion;
-use crate::task::shared_load::Loads;
-use crate::task::singleflight::Flights;
+use crate::task::{Flights, Loads};
 use crate::telemetry::metrics::Measure;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::status::{LockHolderStatus, StatusCache};
@@ -48,8 +42,9 @@ use crate::txn::lock::verdict::{
     LockAction, LockCaller, LockCleanup, LowResolution, TxnOutcome, judge,
 };
 use crate::txn::lock::{LockKind, TxnLock, locked};
-use crate::txn::unattended::{self, copy_key};
-use crate::wire::command::{RegionResponse, TikvRequest};
+use crate::txn::unattended;
+use crate::txn::unattended::copy_key;
+use crate::wire::{RegionResponse, TikvRequest};
 
 use self::waits::ResolvingCalls;
 

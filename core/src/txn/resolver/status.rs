@@ -8,10 +8,7 @@ use futures_util::{StreamExt, stream};
 use tikv_proto::kvrpcpb;
 
 use super::{CLEANUP_CONCURRENCY, CheckedStatus, LockResolver, Statuses, status_query};
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{Error, Key, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::dispatch::concurrency;
 use crate::routing::CachedRegion;

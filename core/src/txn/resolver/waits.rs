@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::sync::Mutex;
-use crate::base::time::Timestamp;
+use crate::base::{Mutex, Timestamp};
 use crate::txn::lock::TxnLock;
 
 /// The calls that have met locks and have not ended.

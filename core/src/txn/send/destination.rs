@@ -2,11 +2,10 @@
 
 use super::properties::is_paged;
 use super::ranges::{ranges_max, would_widen};
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KeyRange};
+use crate::base::{Error, Key, KeyRange, Result};
 use crate::dispatch::CheckedStore;
 use crate::routing::RegionVerId;
-use crate::wire::command::Command;
+use crate::wire::Command;
 
 /// The destination of a request.
 #[derive(Clone, Debug)]

@@ -9,12 +9,11 @@ use tikv_proto::kvrpcpb::{Mutation, Op};
 
 use super::destination::Destination;
 use super::ranges::ranges_in;
-use crate::base::error::{Error, Result, TransportError};
-use crate::base::key::KeyRange;
+use crate::base::{Error, KeyRange, Result, TransportError};
 use crate::dispatch::Need;
-use crate::driver::action::Endpoint;
-use crate::routing::store::Engine;
-use crate::wire::command::Command;
+use crate::driver::Endpoint;
+use crate::routing::Engine;
+use crate::wire::Command;
 
 /// Refuses a message whose content alone would crash TiKV.
 pub(super) fn check_content(command: &Command, has_keyspace: bool) -> Result<()> {

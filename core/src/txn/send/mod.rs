@@ -32,22 +32,17 @@ use super::lock::verdict::LockCaller;
 use super::resolver::Resolved;
 use super::snapshot::ReadServices;
 use crate::backoff::budget;
-use crate::base::boxed::boxed;
 use crate::base::error::refusal::rejection;
-use crate::base::error::{Error, Result, Undetermined};
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
-use crate::base::wait_reason::Why;
+use crate::base::{Error, Key, Result, Timestamp, Undetermined, Why, boxed};
 use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{
     Failed, Handle, RegionPart, SendOptions, SendOutcome, require, run_parts, send, send_to,
 };
-use crate::driver::action::Endpoint;
-use crate::driver::io::Io;
+use crate::driver::{Endpoint, Io};
 use crate::routing::{CachedRegion, RegionError, RegionVerId, in_order};
-use crate::task::wait::until;
-use crate::wire::command::{Command, Response};
+use crate::task::until;
+use crate::wire::{Command, Response};
 
 /// The response to a [`Request`](crate::Request), with its origin (client-go: `ResponseExt`, `RPCContext`).
 #[derive(Clone, Debug, PartialEq, Eq)]

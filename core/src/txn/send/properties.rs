@@ -2,9 +2,9 @@
 
 use tikv_proto::kvrpcpb;
 
-use crate::base::time::Timestamp;
+use crate::base::Timestamp;
 use crate::dispatch::Kind;
-use crate::wire::command::Command;
+use crate::wire::Command;
 
 pub(super) fn is_paged(command: &Command) -> bool {
     matches!(command, Command::Coprocessor(request) if request.paging_size | request.paging_size_bytes | request.max_keys_read != 0)

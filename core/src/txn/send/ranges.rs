@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tikv_proto::{coprocessor, kvrpcpb};
 
-use crate::base::key::KeyRange;
-use crate::wire::command::Command;
+use crate::base::KeyRange;
+use crate::wire::Command;
 
 /// The maximum number of ranges in one request.
 pub(super) fn ranges_max(command: &Command) -> usize {
@@ -98,7 +98,7 @@ pub(super) fn would_widen(command: &Command, ranges: &[KeyRange]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::key::Key;
+    use crate::base::Key;
     use crate::routing::in_order;
 
     fn ranges(text: &str) -> Vec<KeyRange> {

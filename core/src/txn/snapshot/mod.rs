@@ -24,12 +24,9 @@ use tikv_proto::kvrpcpb;
 pub(crate) use self::services::ReadServices;
 use self::values::ValueCache;
 pub(crate) use self::values::{ReadValue, ValueRequest};
-use crate::base::boxed::boxed;
-use crate::base::error::{Error, Result};
-use crate::base::key::{Key, KvPair};
-use crate::base::sync::{Mutex, MutexGuard};
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{
+    BackoffKind, Error, Instant, Key, KvPair, Mutex, MutexGuard, Result, Timestamp, boxed,
+};
 use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{
@@ -43,7 +40,7 @@ use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::resolver::Resolved;
-use crate::wire::command::{Command, Response};
+use crate::wire::{Command, Response};
 
 /// The maximum number of keys per batch request (client-go: `batchGetSize`).
 const BATCH_GET_SIZE: usize = 5120;

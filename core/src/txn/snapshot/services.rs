@@ -4,10 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::boxed::boxed;
-use crate::base::error::Result;
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::txn::lock::verdict::LockCaller;

@@ -7,9 +7,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use crate::base::error::{Feature, Result};
-use crate::base::key::Key;
-use crate::base::time::Timestamp;
+use crate::base::{Feature, Key, Result, Timestamp};
 use crate::wire::support::unsupported;
 
 /// The maximum size of the keys and values that a snapshot caches.

@@ -25,7 +25,7 @@ pub use self::pd::{EtcdRangeRequest, EtcdRangeResponse, PdRequest};
 use self::pd::{RequestHeader, header_error};
 pub(crate) use self::rows::EncodedRows;
 use super::context::RequestContext;
-use crate::base::time::Timestamp;
+use crate::base::Timestamp;
 
 /// A request of the gRPC health checking protocol.
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -179,7 +179,7 @@ mod tests {
     use tikv_proto::kvrpcpb::{RawScanResponse, ScanRequest, ScanResponse};
 
     use super::*;
-    use crate::base::keyspace::{KeyCodec, KeyMode};
+    use crate::base::{KeyCodec, KeyMode};
     use crate::wire::command::{Command, Decoding, Response, TikvRequest};
 
     fn row() -> impl Strategy<Value = KvPair> {

@@ -20,8 +20,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::error::TransportError;
-use crate::base::time::{Instant, LOGICAL_BITS, Timestamp};
+use crate::base::time::LOGICAL_BITS;
+use crate::base::{Instant, Timestamp, TransportError};
 
 /// Batches the timestamp requests for one member of PD. `T` is the driver's handle for waking the
 /// waiting task; it is returned with the timestamp.

@@ -1,7 +1,6 @@
 //! Merges a transaction's writes into the pages of its scan.
 
-use crate::base::key::{Key, KeyRange};
-use crate::base::sync::Mutex;
+use crate::base::{Key, KeyRange, Mutex};
 use crate::dispatch::{Page, ScanCursor};
 use crate::txn::buffer::merge::merge_writes;
 use crate::txn::buffer::{Direction, Entry, MemBuffer, UndoMark};

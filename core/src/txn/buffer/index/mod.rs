@@ -14,7 +14,8 @@
 use smallvec::SmallVec;
 
 use super::table::{EntryId, EntryTable};
-use crate::base::key::{KeyRange, common_prefix_len};
+use crate::base::KeyRange;
+use crate::base::key::common_prefix_len;
 
 /// The entries of an [`EntryTable`] in the order of their keys.
 #[derive(Debug, Default)]

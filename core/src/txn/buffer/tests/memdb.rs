@@ -99,7 +99,7 @@ fn a_buffer_that_is_flushed_refuses_an_empty_value_before_anything_else() {
 
 #[test]
 fn an_empty_value_is_no_deletion() {
-    use crate::base::key::KvPair;
+    use crate::base::KvPair;
     use crate::txn::buffer::Direction::Forward;
     use crate::txn::buffer::merge::{Overlay, merge_writes};
 

@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::key::KeyRange;
+use crate::base::KeyRange;
 use crate::txn::buffer::flags::ALL_OPS;
 
 /// What the buffer should know of one key. Values are newest last, by number of record.

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::merge::*;
 use super::*;
-use crate::base::key::{KeyRange, KvPair};
+use crate::base::{KeyRange, KvPair};
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 

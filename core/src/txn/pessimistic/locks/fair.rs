@@ -11,14 +11,11 @@ use std::time::Duration;
 
 use super::{LocksState, TxnLocks};
 use crate::backoff::budget;
-use crate::base::error::{Error, Result};
-use crate::base::key::Key;
-use crate::base::time::{Instant, Timestamp};
-use crate::base::wait_reason::BackoffKind;
+use crate::base::{BackoffKind, Error, Instant, Key, Result, Timestamp};
 use crate::call::{Call, CallOptions};
-use crate::driver::Driver;
-use crate::driver::io::{Io, spawn};
-use crate::task::key_queue::Turn;
+use crate::driver::io::spawn;
+use crate::driver::{Driver, Io};
+use crate::task::Turn;
 use crate::txn::buffer::FlagOp;
 use crate::txn::pessimistic::plan::{LockOptions, LockedKey};
 use crate::txn::pessimistic::statement::{Ending, Held, Settled, Statement};

@@ -25,8 +25,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-use crate::base::error::TransportError;
-use crate::base::time::Instant;
+use crate::base::{Instant, TransportError};
 use crate::wire::command::{Command, Decoding, RequestEncoder, Response};
 use crate::wire::context::RequestContext;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::slab::SlotList;
-use crate::base::time::Instant;
+use crate::base::Instant;
 
 #[derive(Debug)]
 pub(super) struct Connection {

@@ -63,8 +63,7 @@ use self::queue::{SendQueue, level};
 use self::request::QueuedRequest;
 use self::slab::Slab;
 use super::frame::{Answer, RequestFrame, SplitFrame};
-use crate::base::error::TransportError;
-use crate::base::time::Instant;
+use crate::base::{Instant, TransportError};
 
 /// The multiplexer of one store address. `T` is the driver's handle for waking the waiting task; it
 /// is returned with the result, so that no lookup is needed.

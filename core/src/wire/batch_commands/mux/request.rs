@@ -5,8 +5,7 @@ use bytes::Bytes;
 #[cfg(doc)]
 use super::Mux;
 use super::slab::SlotId;
-use crate::base::error::TransportError;
-use crate::base::time::Instant;
+use crate::base::{Instant, TransportError};
 use crate::wire::batch_commands::frame::Answer;
 
 /// A request to be sent. (client-go: `batchCommandsEntry`)

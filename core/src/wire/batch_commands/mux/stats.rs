@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use crate::base::Instant;
 
 /// A connection with a request in flight. A driver that finds it silent for long can test it with a
 /// [probe](crate::batch_commands::frame::RequestFrame::probe).

@@ -6,9 +6,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tikv_proto::{kvrpcpb, mpp};
 
 use super::{Visitor, visit_request, visit_response};
-use crate::base::error::TransportError;
-use crate::base::key::{KeyRange, LAST, is_end_of_all};
-use crate::base::keyspace::{KeyCodec, PREFIX_LEN};
+use crate::base::key::{LAST, is_end_of_all};
+use crate::base::keyspace::PREFIX_LEN;
+use crate::base::{KeyCodec, KeyRange, TransportError};
 use crate::wire::command::{Command, EncodedRows, Response};
 
 impl Command {

@@ -5,10 +5,8 @@ use prost_reflect::{
 };
 
 use super::*;
-use crate::base::codec;
-use crate::base::error::TransportError;
-use crate::base::key::{Key, KeyRange};
-use crate::base::keyspace::{ID_MAX, KeyCodec, KeyMode};
+use crate::base::keyspace::ID_MAX;
+use crate::base::{Key, KeyCodec, KeyMode, KeyRange, TransportError, codec};
 use crate::routing::Buckets;
 use crate::wire::command;
 
