@@ -1,12 +1,13 @@
 //! The TiKV client protocol, deterministic and without I/O.
 //!
 //! This crate never opens a socket, reads a clock, starts a thread or draws an unseeded random
-//! number. Its async functions pass each [`driver::Action`] to a driver, which performs it and returns a
-//! [`driver::Reply`]. Applications use it through a driver crate: `tikv` against real clusters, `tikv-mock` against
-//! simulated ones. The same application code runs on both.
+//! number. Its async functions pass each [`driver::Action`] to a driver, which performs it and
+//! returns a [`driver::Reply`]. Applications use it through a driver crate: `tikv` against real
+//! clusters, `tikv-mock` against simulated ones. The same application code runs on both.
 //!
-//! Start with [`TransactionClient`] or [`RawClient`]. To write a driver, see [`driver`], [`batch_commands`], [`tso`]
-//! and [`wire`]. The book's page on architecture describes the private modules.
+//! Start with [`TransactionClient`] or [`RawClient`]. To write a driver, see [`driver`],
+//! [`batch_commands`], [`tso`] and [`wire`]. The book's page on architecture describes the private
+//! modules.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(
@@ -78,13 +79,13 @@ pub use telemetry::stats;
 pub use txn::pessimistic::LockedKey;
 pub use wire::{batch_commands, tso};
 
-/// What sees each request to TiKV that the calls of a caller send.
+/// Hooks that observe each request to TiKV.
 pub mod interceptor {
     pub use crate::call::Interceptor;
     pub use crate::telemetry::metrics::{RequestInfo, ResponseInfo};
 }
 
-#[doc(hidden)] // What benchmarks reach below the public API for. No promise holds here.
+#[doc(hidden)] // For benchmarks. Not a stable API.
 pub mod internal {
     pub use crate::routing::RegionTable;
 }

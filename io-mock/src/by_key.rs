@@ -18,8 +18,8 @@ fn region_of(cluster: &ClusterState, key: &Key) -> RegionId {
     region.map_or(0, |region| region.meta.id)
 }
 
-/// The store that leads the region of a key, and the context of a request to it. A store is elected if the
-/// region has no running leader.
+/// The store that leads the region of a key, and the context of a request to it. A store is elected
+/// if the region has no running leader.
 fn leader(cluster: &mut ClusterState, now_ms: u64, key: &Key) -> (StoreId, kvrpcpb::Context) {
     let id = region_of(cluster, key);
     let leader = |cluster: &ClusterState| cluster.region(id)?.leader;
@@ -86,7 +86,8 @@ fn commit_ts(cluster: &ClusterState, lock: &Lock) -> Option<u64> {
     })
 }
 
-/// Commits the lock on a key if its transaction is committed. Clients do that only after `commit` has returned.
+/// Commits the lock on a key if its transaction is committed. Clients do that only after `commit`
+/// has returned.
 fn finish_commit(cluster: &mut ClusterState, now_ms: u64, key: &Key) {
     if let Some(lock) = prewrite_lock(cluster, key)
         && let Some(commit_ts) = commit_ts(cluster, lock)

@@ -1,4 +1,5 @@
-//! [`Cluster`], which tests hold: the same type for a cluster in process, over gRPC and in simulation.
+//! [`Cluster`], which tests hold: the same type for a cluster in process, over gRPC and in
+//! simulation.
 //!
 //! A [`Host`] runs the state machine and delivers requests to it.
 
@@ -23,8 +24,9 @@ use crate::start_versions::{no_member, no_store};
 
 /// A simulated TiKV cluster with PD. Cheap to clone; a clone is the same cluster.
 ///
-/// [`start`](Cluster::start) begins one in this process, in real time; [`Sim::cluster`](crate::Sim::cluster)
-/// is the one of a simulation. Methods select a region or store by a transactional key.
+/// [`start`](Cluster::start) begins one in this process, in real time;
+/// [`Sim::cluster`](crate::Sim::cluster) is the one of a simulation. Methods select a region or
+/// store by a transactional key.
 ///
 /// ```
 /// use tikv_mock::{Cluster, Failure, Result};
@@ -84,8 +86,8 @@ impl Cluster {
     }
 
     /// Returns a handle of this cluster for a keyspace, which must have been created
-    /// ([`ClusterBuilder::keyspace`](crate::ClusterBuilder::keyspace)). Keys that its methods take are keys in
-    /// this keyspace.
+    /// ([`ClusterBuilder::keyspace`](crate::ClusterBuilder::keyspace)). Keys that its methods take
+    /// are keys in this keyspace.
     ///
     /// ```
     /// use tikv_mock::{Cluster, Result};
@@ -164,21 +166,22 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// The key is locked. A failed transaction removes its locks in the background, so they may remain briefly.
+    /// The key is locked. A failed transaction removes its locks in the background, so they may
+    /// remain briefly.
     pub fn put(&self, key: impl Into<Key>, value: impl Into<Value>) {
         let (key, value) = (self.stored(key), value.into());
         self.with(|cluster, now_ms| by_key::put(cluster, now_ms, &key, &value));
     }
 
-    /// The committed value of a key, without a client; `None` if it has none. Raw values are read with a
-    /// [`raw_client`](Self::raw_client).
+    /// The committed value of a key, without a client; `None` if it has none. Raw values are read
+    /// with a [`raw_client`](Self::raw_client).
     pub fn get(&self, key: impl Into<Key>) -> Option<Bytes> {
         let key = self.stored(key);
         self.with(|cluster, _| by_key::get(cluster, &key))
     }
 
-    /// Leaves a lock on a key, as a client does that crashes while it commits. Others can remove it after
-    /// `ttl`.
+    /// Leaves a lock on a key, as a client does that crashes while it commits. Others can remove it
+    /// after `ttl`.
     ///
     /// # Panics
     ///
@@ -188,8 +191,8 @@ impl Cluster {
         self.with(|cluster, now_ms| by_key::leave_lock(cluster, now_ms, &key, ttl));
     }
 
-    /// Checks that no transaction has left a lock, in any keyspace. Locks of committed transactions do not count:
-    /// clients remove them in the background.
+    /// Checks that no transaction has left a lock, in any keyspace. Locks of committed transactions
+    /// do not count: clients remove them in the background.
     ///
     /// # Panics
     ///
@@ -211,19 +214,22 @@ impl Cluster {
         self.with(|cluster, now_ms| by_key::merge(cluster, now_ms, &key))
     }
 
-    /// Makes another store the leader of the region of a key. Returns `false` if no other store can lead it.
+    /// Makes another store the leader of the region of a key. Returns `false` if no other store can
+    /// lead it.
     pub fn move_leader_of(&self, key: impl Into<Key>) -> bool {
         let key = self.stored(key);
         self.with(|cluster, now_ms| by_key::move_leader(cluster, now_ms, &key))
     }
 
-    /// Restarts the store that leads the region of a key. Its regions elect leaders on other stores.
+    /// Restarts the store that leads the region of a key. Its regions elect leaders on other
+    /// stores.
     pub fn restart_leader_of(&self, key: impl Into<Key>) {
         let key = self.stored(key);
         self.with(|cluster, now_ms| by_key::restart_leader(cluster, now_ms, &key));
     }
 
-    /// Stops the store that leads the region of a key, until the result is dropped. Its regions elect leaders on other stores.
+    /// Stops the store that leads the region of a key, until the result is dropped. Its regions
+    /// elect leaders on other stores.
     pub fn stop_leader_of(&self, key: impl Into<Key>) -> Outage {
         let key = self.stored(key);
         let store = self.with(|cluster, now_ms| by_key::stop_leader(cluster, now_ms, &key));
@@ -238,8 +244,8 @@ impl Cluster {
         })
     }
 
-    /// Restarts all PD members and then all stores with another version: a [`ServerVersion`], or a text such as
-    /// `"master"`.
+    /// Restarts all PD members and then all stores with another version: a [`ServerVersion`], or a
+    /// text such as `"master"`.
     ///
     /// ```
     /// use tikv_mock::Cluster;
@@ -262,7 +268,8 @@ impl Cluster {
         });
     }
 
-    /// Restarts a store with another version, which may be an older one. Its regions elect leaders on other stores.
+    /// Restarts a store with another version, which may be an older one. Its regions elect leaders
+    /// on other stores.
     ///
     /// # Panics
     ///
@@ -282,7 +289,8 @@ impl Cluster {
         assert!(exists, "{}", no_store(store));
     }
 
-    /// Restarts a PD member, counted from 0, with another version. If it was the leader, the next member becomes the leader.
+    /// Restarts a PD member, counted from 0, with another version. If it was the leader, the next
+    /// member becomes the leader.
     ///
     /// # Panics
     ///
@@ -310,7 +318,8 @@ impl Cluster {
         assert!(exists, "{}", no_store(store));
     }
 
-    /// Leaves PD without a leader until the result is dropped: timestamp requests and region look-ups fail.
+    /// Leaves PD without a leader until the result is dropped: timestamp requests and region
+    /// look-ups fail.
     pub fn stop_pd(&self) -> Outage {
         let led = self.with(|cluster, now_ms| {
             let leader = cluster.pd().leader();
@@ -326,8 +335,8 @@ impl Cluster {
         })
     }
 
-    /// Stops replication to the followers of the region of a key until the result is dropped. Reads from
-    /// them return old data or wait, as in TiKV.
+    /// Stops replication to the followers of the region of a key until the result is dropped. Reads
+    /// from them return old data or wait, as in TiKV.
     pub fn lag_followers_of(&self, key: impl Into<Key>) -> Outage {
         let key = self.stored(key);
         let paused = self.with(|cluster, now_ms| by_key::lag_followers(cluster, now_ms, &key));
@@ -353,11 +362,11 @@ impl Cluster {
         self.with(|cluster, _| cluster.fail_next(&key, failure));
     }
 
-    /// Calls `hook` for every request to a store or to PD, except for timestamps. It may make the request
-    /// fail. A later hook replaces it.
+    /// Calls `hook` for every request to a store or to PD, except for timestamps. It may make the
+    /// request fail. A later hook replaces it.
     ///
-    /// PD has fewer ways to fail: [`Failure::Reply`] is its response, and every other failure breaks the
-    /// connection.
+    /// PD has fewer ways to fail: [`Failure::Reply`] is its response, and every other failure
+    /// breaks the connection.
     ///
     /// ```
     /// use tikv_mock::{Cluster, Failure};
@@ -381,13 +390,14 @@ impl Cluster {
         self.with(|cluster, _| cluster.requests())
     }
 
-    /// Moves the clock of the cluster forward: locks and raw values expire, and timestamps grow. Client timeouts are
-    /// not affected.
+    /// Moves the clock of the cluster forward: locks and raw values expire, and timestamps grow.
+    /// Client timeouts are not affected.
     pub fn advance_time(&self, by: Duration) {
         self.host.advance_time(by);
     }
 
-    /// Calls `act` with the cluster's state and its time in milliseconds, for changes that have no method here.
+    /// Calls `act` with the cluster's state and its time in milliseconds, for changes that have no
+    /// method here.
     ///
     /// # Panics
     ///

@@ -55,7 +55,8 @@ pub struct Transaction {
     pub shared: Vec<Key>,
     /// The `for_update_ts` of locked keys, where it is later than the start timestamp.
     pub for_update: Vec<(Key, Timestamp)>,
-    /// Whether it takes pessimistic locks. The `for_update_ts` of one whose call was dropped is not known.
+    /// Whether it takes pessimistic locks. The `for_update_ts` of one whose call was dropped is not
+    /// known.
     pub is_pessimistic: bool,
     /// When `commit` was called.
     pub commit_invoked: Option<Instant>,
@@ -277,8 +278,8 @@ impl History {
         }
     }
 
-    /// Notes that a key is locked since `for_update_ts`, even if it was locked before. A statement that is run again
-    /// may lock a key again, and learns of its newest version.
+    /// Notes that a key is locked since `for_update_ts`, even if it was locked before. A statement
+    /// that is run again may lock a key again, and learns of its newest version.
     pub fn lock_again(&mut self, id: TxnId, key: Key, for_update_ts: Timestamp) {
         let locked = &mut self.transactions[id.0].for_update;
         locked.retain(|(before, _)| *before != key);

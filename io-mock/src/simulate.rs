@@ -33,8 +33,9 @@ use crate::sim::{Failure, FaultEvent, RunLimits, SeededRun, Sim, Simulation, shr
 /// });
 /// ```
 ///
-/// `name` must be the name of the test function: a failure prints the command that repeats it. `TIKV_SIM_SEED` repeats
-/// one run, and `TIKV_SIM_HTML=run.html` draws it; `TIKV_SIM_RUNS=5000` searches longer. More options: [`Simulation`].
+/// `name` must be the name of the test function: a failure prints the command that repeats it.
+/// `TIKV_SIM_SEED` repeats one run, and `TIKV_SIM_HTML=run.html` draws it; `TIKV_SIM_RUNS=5000`
+/// searches longer. More options: [`Simulation`].
 ///
 /// # Panics
 ///

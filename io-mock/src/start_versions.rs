@@ -15,12 +15,12 @@ pub(crate) struct StartVersions {
     pub(crate) next_gen: bool,
 }
 
-/// Defines the setters of a builder that has a field `versions`. `$if_absent` says what happens to the version of a
-/// server that the cluster lacks.
+/// Defines the setters of a builder that has a field `versions`. `$if_absent` says what happens to
+/// the version of a server that the cluster lacks.
 macro_rules! version_setters {
     ($if_absent:literal) => {
-        /// Sets the version of all stores and PD members: a [`ServerVersion`](crate::ServerVersion), or a text such as
-        /// `"8.5.7"`. Default: `master`.
+        /// Sets the version of all stores and PD members: a
+        /// [`ServerVersion`](crate::ServerVersion), or a text such as `"8.5.7"`. Default: `master`.
         ///
         /// # Panics
         ///
@@ -91,8 +91,8 @@ macro_rules! version_setters {
 pub(crate) use version_setters;
 
 impl StartVersions {
-    /// Sets the versions. Returns an error for a store or PD member that the cluster lacks, after it
-    /// has set those of all others.
+    /// Sets the versions. Returns an error for a store or PD member that the cluster lacks, after
+    /// it has set those of all others.
     pub(crate) fn apply(&self, cluster: &mut ClusterState) -> Result<(), String> {
         if let Some(version) = self.all {
             cluster.set_server_version(version);

@@ -15,11 +15,13 @@
 //! # }
 //! ```
 //!
-//! The types are the same as for async programs, and so are their calls; use [`Wait`] instead of `.await`. Sockets and
-//! background work have threads of their own, which all blocking clients share.
+//! The types are the same as for async programs, and so are their calls; use [`Wait`] instead of
+//! `.await`. Sockets and background work have threads of their own, which all blocking clients
+//! share.
 //!
-//! In a tokio runtime, where a thread must not wait, every function here returns an error. There, await the call.
-//! That includes the threads of `spawn_blocking`, which can use tokio's `Handle::block_on`.
+//! In a tokio runtime, where a thread must not wait, every function here returns an error. There,
+//! await the call. That includes the threads of `spawn_blocking`, which can use tokio's
+//! `Handle::block_on`.
 
 use std::future::IntoFuture;
 use std::sync::OnceLock;
@@ -64,7 +66,8 @@ pub fn connect_raw(pd: impl Into<Endpoints>) -> Result<RawClient> {
 }
 
 impl Config {
-    /// As [`connect`](Self::connect), for programs without a runtime. See [`blocking`](crate::blocking).
+    /// As [`connect`](Self::connect), for programs without a runtime. See
+    /// [`blocking`](crate::blocking).
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -18,8 +18,8 @@ use crate::driver::TokioDriver;
 ///
 /// # Errors
 ///
-/// No endpoint is valid, or no member of PD responded in time. [`Error::Unsupported`](crate::Error::Unsupported): a
-/// store is older than TiKV 8.5.
+/// No endpoint is valid, or no member of PD responded in time.
+/// [`Error::Unsupported`](crate::Error::Unsupported): a store is older than TiKV 8.5.
 ///
 /// # Panics
 ///
@@ -74,7 +74,8 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// An option or an endpoint is not valid, no member of PD responded in time, or a store is older than TiKV 8.5.
+    /// An option or an endpoint is not valid, no member of PD responded in time, or a store is
+    /// older than TiKV 8.5.
     ///
     /// # Panics
     ///

@@ -34,8 +34,9 @@ use crate::net::tls::Tls;
 pub struct Config {
     /// TLS. Default none: connections are plain.
     pub tls: Option<Tls>,
-    /// The [keyspace](Keyspace) whose keys the client reads and writes, for clusters with API version 2. Default
-    /// none, for clusters with API version 1 (client-go: `WithKeyspace`, `WithAPIVersion`).
+    /// The [keyspace](Keyspace) whose keys the client reads and writes, for clusters with API
+    /// version 2. Default none, for clusters with API version 1 (client-go: `WithKeyspace`,
+    /// `WithAPIVersion`).
     ///
     /// An address can name it as well: `tikv://pd0:2379?keyspace=shop`.
     pub keyspace: Option<Keyspace>,
@@ -44,17 +45,20 @@ pub struct Config {
     pub connect_timeout: Duration,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
-    /// Whether a request whose leader can't be reached goes through another store, or another member of PD. Default off
-    /// (client-go: `enable-forwarding`).
+    /// Whether a request whose leader can't be reached goes through another store, or another
+    /// member of PD. Default off (client-go: `enable-forwarding`).
     pub forwarding: bool,
-    /// Whether requests with a resource group wait for request units of it. Default on. If it is off, only TiKV applies their group (client-go: `EnableResourceControl`).
+    /// Whether requests with a resource group wait for request units of it. Default on. If it is
+    /// off, only TiKV applies their group (client-go: `EnableResourceControl`).
     pub resource_control: bool,
-    /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then, whatever their
-    /// options say, and there is no fair locking. Default off (client-go: the build tag `nextgen`).
+    /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then,
+    /// whatever their options say, and there is no fair locking. Default off (client-go: the build
+    /// tag `nextgen`).
     pub next_gen: bool,
     /// Connections.
     pub grpc: GrpcConfig,
-    /// Opens connections, and adds headers to calls. Default: TCP, and no headers. It can't be set in a file.
+    /// Opens connections, and adds headers to calls. Default: TCP, and no headers. It can't be set
+    /// in a file.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub connector: Connector,
     /// Requests to PD.
@@ -74,8 +78,8 @@ pub struct Config {
     pub metrics: MetricsConfig,
 }
 
-/// The names of metrics. Each client passes its metrics to the recorder that the application has installed for the crate
-/// `metrics`; without one they are lost.
+/// The names of metrics. Each client passes its metrics to the recorder that the application has
+/// installed for the crate `metrics`; without one they are lost.
 #[cfg(feature = "metrics")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -85,10 +89,11 @@ pub struct Config {
     serde(default, deny_unknown_fields)
 )]
 pub struct MetricsConfig {
-    /// The prefix of metric names. Default `tikv_client_`. Existing dashboards expect `tikv_client_go_` or
-    /// `tidb_tikvclient_` (client-go: `InitMetrics`).
+    /// The prefix of metric names. Default `tikv_client_`. Existing dashboards expect
+    /// `tikv_client_go_` or `tidb_tikvclient_` (client-go: `InitMetrics`).
     pub prefix: String,
-    /// Constant labels that are added to every metric. Default none (client-go: `InitMetricsWithConstLabels`).
+    /// Constant labels that are added to every metric. Default none (client-go:
+    /// `InitMetricsWithConstLabels`).
     pub labels: BTreeMap<String, String>,
 }
 
@@ -115,15 +120,16 @@ pub struct GrpcConfig {
     /// (client-go: `grpc-connection-count`).
     ///
     /// They form `max(1, min(worker threads, connections / 2))` groups, or one if
-    /// [`max_in_flight`](Self::max_in_flight) is set. Each group has a queue, and a thread always uses the same group.
-    /// If a group cannot connect, its requests do not move to another group.
-    /// For a busy client on many cores, use two connections per worker thread, up to the limit of 64.
+    /// [`max_in_flight`](Self::max_in_flight) is set. Each group has a queue, and a thread always
+    /// uses the same group. If a group cannot connect, its requests do not move to another group.
+    /// For a busy client on many cores, use two connections per worker thread, up to the limit
+    /// of 64.
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).
     pub max_batch_size: usize,
     /// The maximum number of requests in flight on a connection. Others wait. Requests with
-    /// [`Priority::High`](tikv_core::Priority::High), and those that take or release locks, neither wait nor
-    /// count. Default none: no limit (client-go: `max-concurrency-request-limit`).
+    /// [`Priority::High`](tikv_core::Priority::High), and those that take or release locks, neither
+    /// wait nor count. Default none: no limit (client-go: `max-concurrency-request-limit`).
     pub max_in_flight: Option<usize>,
     /// The compression of requests to TiKV. Default [`Compression::None`]
     /// (client-go: `grpc-compression-type`).
@@ -133,29 +139,32 @@ pub struct GrpcConfig {
     /// The timeout of one attempt to connect, up to the server's first HTTP/2 frame. Default 5 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub connect_timeout: Duration,
-    /// The time for which a connection in use may receive nothing before a keepalive ping is sent. Default 10 s
-    /// (client-go: `grpc-keepalive-time`). Below 5 s, PD may close a quiet connection for too many pings.
+    /// The time for which a connection in use may receive nothing before a keepalive ping is sent.
+    /// Default 10 s (client-go: `grpc-keepalive-time`). Below 5 s, PD may close a quiet connection
+    /// for too many pings.
     ///
-    /// A stream to a store that is silent for this long gets an empty request, too, because a proxy responds to
-    /// pings itself.
+    /// A stream to a store that is silent for this long gets an empty request, too, because a proxy
+    /// responds to pings itself.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub keepalive_interval: Duration,
-    /// The time for which a connection may make no progress after a ping. On Linux, it also limits how long sent bytes may stay
-    /// unacknowledged (`TCP_USER_TIMEOUT`). Default 3 s (client-go: `grpc-keepalive-timeout`).
+    /// The time for which a connection may make no progress after a ping. On Linux, it also limits
+    /// how long sent bytes may stay unacknowledged (`TCP_USER_TIMEOUT`). Default 3 s (client-go:
+    /// `grpc-keepalive-timeout`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub keepalive_timeout: Duration,
     /// The time without a request after which connections are closed. They open again with the next
     /// one. Default 3 min.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub idle_timeout: Duration,
-    /// The HTTP/2 flow-control window of a stream, in bytes: how much a server may send before it is read. All
-    /// streams of a connection share 2 GiB. Default 128 MiB.
+    /// The HTTP/2 flow-control window of a stream, in bytes: how much a server may send before it
+    /// is read. All streams of a connection share 2 GiB. Default 128 MiB.
     pub window_bytes: u32,
-    /// Replacements for addresses that PD advertises but the client can't reach, as with Docker or a forwarded port.
-    /// They apply to the endpoints of PD, too. Default none.
+    /// Replacements for addresses that PD advertises but the client can't reach, as with Docker or
+    /// a forwarded port. They apply to the endpoints of PD, too. Default none.
     ///
-    /// Keys and values are `host:port` or a host alone. A key without a port matches all other ports of its host; a value
-    /// without one keeps the port. TLS checks the certificate against the original host.
+    /// Keys and values are `host:port` or a host alone. A key without a port matches all other
+    /// ports of its host; a value without one keeps the port. TLS checks the certificate against
+    /// the original host.
     ///
     /// ```
     /// let mut config = tikv::Config::default();

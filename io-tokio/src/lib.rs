@@ -11,7 +11,8 @@
 //! # }
 //! ```
 //!
-//! This crate runs the protocol of `tikv-core` on tokio and gRPC, and re-exports the parts that applications need. No type of tokio or tonic is in its everyday API.
+//! This crate runs the protocol of `tikv-core` on tokio and gRPC, and re-exports the parts that
+//! applications need. No type of tokio or tonic is in its everyday API.
 //!
 //! Most programs need only the crate root. The rest is in modules by subject:
 //!
@@ -29,8 +30,9 @@
 //! | `blocking` | for programs without an async runtime; with the feature of that name |
 //! | [`driver`] | clients that share connections, other runtimes |
 //!
-//! It needs TiKV and PD 8.5.0 or later. Calls have no deadline until [`TransactionClient::with_timeout`] sets one.
-//! Without TiDB, the application must run [garbage collection](gc::Gc).
+//! It needs TiKV and PD 8.5.0 or later. Calls have no deadline until
+//! [`TransactionClient::with_timeout`] sets one. Without TiDB, the application must run [garbage
+//! collection](gc::Gc).
 //!
 //! # Features
 //!
@@ -98,7 +100,8 @@ pub use tikv_core::error;
 pub use tikv_core::interceptor;
 pub use tikv_core::txn::buffer;
 
-/// The regions and stores of a cluster, for builders of databases. Start with `regions()` of a client.
+/// The regions and stores of a cluster, for builders of databases. Start with `regions()` of a
+/// client.
 pub mod regions {
     pub use tikv_core::{
         Engine, Liveness, Peer, Progress, RangeTask, Region, RegionEpoch, Regions, Split, Store,
@@ -110,9 +113,11 @@ pub mod gc {
     pub use tikv_core::{Barrier, Gc, GcReport, GcRun, GcWorker};
 }
 
-/// Any request to TiKV, TiFlash or PD, for builders of databases. Start with `send` of a client, or of its `pd()`.
+/// Any request to TiKV, TiFlash or PD, for builders of databases. Start with `send` of a client, or
+/// of its `pd()`.
 ///
-/// The messages in `proto` are those of TiKV. They change with it, whatever the version of this crate.
+/// The messages in `proto` are those of TiKV. They change with it, whatever the version of this
+/// crate.
 pub mod request {
     pub use tikv_core::wire::{Command, PdRequest, Response, TikvRequest, proto};
     pub use tikv_core::{Replies, Reply, Request};

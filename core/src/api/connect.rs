@@ -17,7 +17,7 @@ use crate::base::{
 };
 use crate::call::{Call, CallOptions, Observers};
 use crate::cluster::Cluster;
-use crate::dispatch::Handle;
+use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
 use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
 use crate::routing::{Engine, Liveness};
@@ -29,7 +29,7 @@ pub(super) fn connect(
     pd: Endpoints,
     mode: KeyMode,
     mut config: ProtocolConfig,
-) -> BoxFuture<'static, Result<Handle>> {
+) -> BoxFuture<'static, Result<ClientHandle>> {
     boxed(async move {
         let tls = pd.tls;
         let (urls, keyspace) = pd.parse()?;
@@ -60,7 +60,7 @@ pub(super) fn connect(
             }
         };
         cluster.stores.keep_current(&io, &cluster.background, sweep);
-        Ok(Handle {
+        Ok(ClientHandle {
             driver: driver.clone(),
             call_options: cluster.call_options.clone(),
             cluster,
@@ -160,7 +160,7 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
 }
 
 /// Waits until PD returns timestamps and every store that sends heartbeats to PD responds.
-pub(super) fn ready(handle: &Handle, timeout: Duration) -> BoxFuture<'_, Result<()>> {
+pub(super) fn ready(handle: &ClientHandle, timeout: Duration) -> BoxFuture<'_, Result<()>> {
     boxed(async move {
         let io = Io::new(&handle.driver, "ready");
         probe_until_ready(&io, &handle.cluster, io.now() + timeout).await
@@ -212,7 +212,7 @@ fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
 const DISCONNECTED_NANOS: i64 = 20_000_000_000;
 
 /// Rejects new calls, and waits up to `grace` for background tasks.
-pub(super) fn close(handle: &Handle, grace: Duration) -> BoxFuture<'_, Closed> {
+pub(super) fn close(handle: &ClientHandle, grace: Duration) -> BoxFuture<'_, Closed> {
     boxed(async move {
         let (io, cluster) = (Io::new(&handle.driver, "close"), &handle.cluster);
         cluster.background.close();

@@ -19,7 +19,7 @@ use super::{Closed, Endpoints};
 use crate::backoff::budget;
 use crate::base::{Error, Key, KeyMode, KeyRange, ProtocolConfig, Result, Value, boxed};
 use crate::call::{Call, CallOptions};
-use crate::dispatch::Handle;
+use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
 use crate::raw::{
     Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, split_delete_range, whole_seconds,
@@ -54,7 +54,7 @@ use crate::wire::TikvRequest;
 /// ```
 #[derive(Clone)]
 pub struct RawClient {
-    handle: Handle,
+    handle: ClientHandle,
     options: RawOptions,
 }
 

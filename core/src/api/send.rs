@@ -15,17 +15,19 @@ use tikv_proto::metapb;
 
 use super::admin::regions::{Peer, Region};
 use crate::base::{Key, KeyRange, Result, boxed};
-use crate::dispatch::Handle;
+use crate::dispatch::ClientHandle;
 use crate::replica::{ReadOptions, ReplicaChoice, ReplicaRead};
 use crate::txn::send::{Destination, Reply, Sender};
 use crate::txn::snapshot::ReadServices;
 use crate::wire::{Response, TikvRequest};
 
-/// An arbitrary request to TiKV or TiFlash, from `send` of a client. It needs a destination, and is then
-/// awaited for one [`Reply`] or read as a [`stream`](Request::stream). (client-go: `RegionRequestSender`)
+/// An arbitrary request to TiKV or TiFlash, from `send` of a client. It needs a destination, and is
+/// then awaited for one [`Reply`] or read as a [`stream`](Request::stream). (client-go:
+/// `RegionRequestSender`)
 ///
-/// The client sets the region, store, cluster and keyspace fields of the message. Pass keys without the keyspace
-/// prefix. Other context fields, such as the isolation level or resource group, are sent with the request.
+/// The client sets the region, store, cluster and keyspace fields of the message. Pass keys without
+/// the keyspace prefix. Other context fields, such as the isolation level or resource group, are
+/// sent with the request.
 ///
 /// ```
 /// # mod tikv { pub use tikv_core::wire as request; }
@@ -51,18 +53,21 @@ use crate::wire::{Response, TikvRequest};
 /// # Errors
 ///
 /// - the region was not available within the budget, or refused;
-/// - the destination does not fit the message, or the message would crash TiKV, as a timestamp in the future or a
-///   request for TiFlash does: nothing was sent;
-/// - [`Error::Aborted`](crate::Error::Aborted) for `UnsafeDestroyRange` or a flashback outside TiDB's keys, from a client without a keyspace in
-///   a cluster with API v2; for either from a client with a keyspace in a cluster with API v1; and for `RawGetKeyTtl`
-///   in a cluster without TTLs. TiKV checks none of these, so the client first probes the store with a `RawBatchPut`
+/// - the destination does not fit the message, or the message would crash TiKV, as a timestamp in
+///   the future or a request for TiFlash does: nothing was sent;
+/// - [`Error::Aborted`](crate::Error::Aborted) for `UnsafeDestroyRange` or a flashback outside
+///   TiDB's keys, from a client without a keyspace in a cluster with API v2; for either from a
+///   client with a keyspace in a cluster with API v1; and for `RawGetKeyTtl` in a cluster without
+///   TTLs. TiKV checks none of these, so the client first probes the store with a `RawBatchPut`
 ///   that TiKV always refuses, and does not send the message;
-/// - [`Error::SnapshotTooOld`](crate::Error::SnapshotTooOld): the read timestamp is below the GC safe point;
-/// - [undetermined](crate::Error::is_undetermined) if no response arrived for a commit, a prewrite with async or one-phase
-///   commit, a compare-and-swap, a raw write with `for_cas`, or a raw coprocessor request. Other writes may be
-///   applied despite any error.
+/// - [`Error::SnapshotTooOld`](crate::Error::SnapshotTooOld): the read timestamp is below the GC
+///   safe point;
+/// - [undetermined](crate::Error::is_undetermined) if no response arrived for a commit, a prewrite
+///   with async or one-phase commit, a compare-and-swap, a raw write with `for_cas`, or a raw
+///   coprocessor request. Other writes may be applied despite any error.
 ///
-/// An error inside the response, such as a key error, does not fail the call. See [`Reply::refusal`].
+/// An error inside the response, such as a key error, does not fail the call. See
+/// [`Reply::refusal`].
 ///
 /// # Dropping the future
 ///
@@ -97,20 +102,21 @@ pub struct Replies<T> {
 }
 
 impl<M: TikvRequest> Request<M> {
-    pub(super) fn new(handle: Handle, services: Arc<ReadServices>, message: M) -> Self {
+    pub(super) fn new(handle: ClientHandle, services: Arc<ReadServices>, message: M) -> Self {
         Request {
             sender: Sender::new(handle, services, message.into()),
             message: PhantomData,
         }
     }
 
-    /// Sends the request to the region that holds a key. It is retried if the region has changed, or if a lock blocks a coprocessor request.
+    /// Sends the request to the region that holds a key. It is retried if the region has changed,
+    /// or if a lock blocks a coprocessor request.
     pub fn to_key(self, key: impl Into<Key>) -> Self {
         self.to(Destination::Key(key.into()))
     }
 
-    /// Sends the request to this version of the region. The call fails if the region has changed since it was looked
-    /// up.
+    /// Sends the request to this version of the region. The call fails if the region has changed
+    /// since it was looked up.
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -131,7 +137,8 @@ impl<M: TikvRequest> Request<M> {
         ))
     }
 
-    /// Sends the request to a store, regardless of regions. It is sent once, with the timeout `requests.range_timeout`. Resource control and `stores.max_in_flight` do not apply.
+    /// Sends the request to a store, regardless of regions. It is sent once, with the timeout
+    /// `requests.range_timeout`. Resource control and `stores.max_in_flight` do not apply.
     ///
     /// ```
     /// # use tikv_core::{Result, TransactionClient};
@@ -148,12 +155,13 @@ impl<M: TikvRequest> Request<M> {
         self.to(Destination::Store(store))
     }
 
-    /// Sends the request to one of the [replicas](Region::peers) of a region, such as one on TiFlash. It is sent once, as by
-    /// [`to_store`](Self::to_store). A region error is returned in the response: [invalidate](crate::Regions::invalidate)
-    /// the region then, and look it up again (client-go: `GetTiFlashRPCContext`).
+    /// Sends the request to one of the [replicas](Region::peers) of a region, such as one on
+    /// TiFlash. It is sent once, as by [`to_store`](Self::to_store). A region error is returned in
+    /// the response: [invalidate](crate::Regions::invalidate) the region then, and look it up again
+    /// (client-go: `GetTiFlashRPCContext`).
     ///
-    /// Read options are refused. To read from a follower or a learner of TiKV, set `replica_read` in the context of
-    /// the message.
+    /// Read options are refused. To read from a follower or a learner of TiKV, set `replica_read`
+    /// in the context of the message.
     ///
     /// ```
     /// # use tikv_core::wire::proto::kvrpcpb::{Context, RawGetRequest};
@@ -190,20 +198,26 @@ impl<M: TikvRequest> Request<M> {
         self.to_store(peer.store)
     }
 
-    /// Sends the request to every region that has keys in these ranges, each time with the part of the ranges that the region holds. It is retried if a region has changed, or if a lock blocks a coprocessor request, so each key is covered once. Read the responses as a [`stream`](Self::stream).
+    /// Sends the request to every region that has keys in these ranges, each time with the part of
+    /// the ranges that the region holds. It is retried if a region has changed, or if a lock blocks
+    /// a coprocessor request, so each key is covered once. Read the responses as a
+    /// [`stream`](Self::stream).
     ///
-    /// For messages that have ranges: coprocessor requests, checksums, deletions of ranges and flashbacks.
-    /// A coprocessor request with paging or `max_keys_read` is refused, since its response may cover only a part of the ranges.
+    /// For messages that have ranges: coprocessor requests, checksums, deletions of ranges and
+    /// flashbacks. A coprocessor request with paging or `max_keys_read` is refused, since its
+    /// response may cover only a part of the ranges.
     ///
     /// These ranges replace those in the message. If it has any, reaching beyond them is
-    /// [invalid](crate::Error::InvalidArgument). Before a deletion, read the warning at [`KeyRange`].
+    /// [invalid](crate::Error::InvalidArgument). Before a deletion, read the warning at
+    /// [`KeyRange`].
     pub fn over<R: Into<KeyRange>>(self, ranges: impl IntoIterator<Item = R>) -> Self {
         let ranges = ranges.into_iter().map(Into::into).collect();
         self.to(Destination::Ranges(ranges))
     }
 
-    /// Sets the timeout of the call, retries included. With [`over`](Self::over), the timeout applies to each
-    /// region separately. For a response that is a stream, it applies until the stream is open.
+    /// Sets the timeout of the call, retries included. With [`over`](Self::over), the timeout
+    /// applies to each region separately. For a response that is a stream, it applies until the
+    /// stream is open.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.sender.handle.options_mut().timeout = Some(timeout);
         self
@@ -216,10 +230,13 @@ impl<M: TikvRequest> Request<M> {
         self
     }
 
-    /// Returns the responses as a stream: one from each region of [`over`](Self::over), or those of a server-streaming call, such as `BatchCoprocessor` and `EstablishMPPConnection`, which go to
-    /// a TiFlash store. **`BatchCoprocessor` crashes a TiKV store**, and the client does not check that.
+    /// Returns the responses as a stream: one from each region of [`over`](Self::over), or those of
+    /// a server-streaming call, such as `BatchCoprocessor` and `EstablishMPPConnection`, which go
+    /// to a TiFlash store. **`BatchCoprocessor` crashes a TiKV store**, and the client does not
+    /// check that.
     ///
-    /// The timeout applies to each region, retries included. Each response of a server's stream has the timeout `requests.range_timeout`.
+    /// The timeout applies to each region, retries included. Each response of a server's stream has
+    /// the timeout `requests.range_timeout`.
     pub fn stream(self) -> Replies<M::Response> {
         Replies {
             replies: self.sender.stream(),
@@ -286,12 +303,14 @@ impl<T> Stream for Replies<T> {
 /// Replica selection. For reads that go to regions; other requests with these options are
 /// [invalid](crate::Error::InvalidArgument).
 impl<M> Request<M> {
-    /// Reads from these replicas. See [`Snapshot::with_replica_read`](crate::Snapshot::with_replica_read).
+    /// Reads from these replicas. See
+    /// [`Snapshot::with_replica_read`](crate::Snapshot::with_replica_read).
     pub fn replica_read(self, replicas: ReplicaRead) -> Self {
         self.reads(|reads| reads.replicas = ReplicaChoice::Fixed(replicas))
     }
 
-    /// Prefers stores with all of these labels. See [`Snapshot::with_labels`](crate::Snapshot::with_labels).
+    /// Prefers stores with all of these labels. See
+    /// [`Snapshot::with_labels`](crate::Snapshot::with_labels).
     pub fn labels<K: Into<Arc<str>>, V: Into<Arc<str>>>(
         self,
         labels: impl IntoIterator<Item = (K, V)>,

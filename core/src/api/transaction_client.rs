@@ -20,7 +20,7 @@ use super::{Closed, Endpoints};
 use crate::backoff::budget;
 use crate::base::{Feature, Instant, KeyMode, ProtocolConfig, Result, Timestamp, boxed};
 use crate::call::CallOptions;
-use crate::dispatch::Handle;
+use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
 use crate::txn::timestamps::{before, new_timestamp};
 use crate::wire::TikvRequest;
@@ -49,7 +49,7 @@ use crate::wire::TikvRequest;
 /// ```
 #[derive(Clone)]
 pub struct TransactionClient {
-    pub(super) handle: Handle,
+    pub(super) handle: ClientHandle,
     shared: Arc<Shared>,
 }
 
@@ -326,7 +326,7 @@ impl TransactionClient {
         Regions::new(self.handle())
     }
 
-    pub(super) fn handle(&self) -> Handle {
+    pub(super) fn handle(&self) -> ClientHandle {
         self.handle.clone()
     }
 

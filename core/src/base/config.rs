@@ -24,15 +24,15 @@ use super::keyspace::{ID_MAX, Keyspace};
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ProtocolConfig {
-    /// The keyspace whose keys the client reads and writes, for clusters with API version 2. Default none, for
-    /// clusters with API version 1 (client-go: `WithKeyspace`, `WithAPIVersion`).
+    /// The keyspace whose keys the client reads and writes, for clusters with API version 2.
+    /// Default none, for clusters with API version 1 (client-go: `WithKeyspace`, `WithAPIVersion`).
     pub keyspace: Option<Keyspace>,
     /// The total timeout for connecting. Default 10 s.
     pub connect_timeout: Duration,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
-    /// Whether a request whose leader can't be reached goes through another store, or another member of PD. Default off
-    /// (client-go: `enable-forwarding`).
+    /// Whether a request whose leader can't be reached goes through another store, or another
+    /// member of PD. Default off (client-go: `enable-forwarding`).
     pub forwarding: bool,
     /// Whether requests with a resource group wait for its request units. Default on. If it is off,
     /// only TiKV enforces their group's limits (client-go: `EnableResourceControl`).
@@ -119,8 +119,8 @@ pub struct PdConfig {
 #[cfg_attr(feature = "serde", derive(serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct CircuitBreaker {
-    /// The percentage of requests that must fail to open the breaker: by timeout, broken connection or
-    /// `ResourceExhausted`. Default 50.
+    /// The percentage of requests that must fail to open the breaker: by timeout, broken connection
+    /// or `ResourceExhausted`. Default 50.
     pub error_percent: u32,
     /// The time window over which the error rate is measured. Default 30 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
@@ -213,9 +213,9 @@ pub struct RequestConfig {
     pub page_size: u32,
     /// The maximum number of requests in flight for one raw batch call. Default 16.
     pub raw_concurrency: usize,
-    /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding of
-    /// transactional keys adds one byte to every eight, so with the default of 8 KiB they can have up
-    /// to 7279 bytes.
+    /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding
+    /// of transactional keys adds one byte to every eight, so with the default of 8 KiB they can
+    /// have up to 7279 bytes.
     pub max_key_bytes: usize,
     /// The limit on the bytes of keys and values that the client's commits, lock calls, flushes and
     /// raw writes have queued or in flight. At the limit, new ones fail with
@@ -260,8 +260,8 @@ pub struct TxnConfig {
     /// `AsyncCommit.SafeWindow`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub safe_window: Duration,
-    /// The age at which heartbeats end, and the locks of a transaction expire. Pipelined transactions have 24 h.
-    /// Default 1 h (client-go: `MaxTxnTTL`).
+    /// The age at which heartbeats end, and the locks of a transaction expire. Pipelined
+    /// transactions have 24 h. Default 1 h (client-go: `MaxTxnTTL`).
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub max_lock_ttl: Duration,
     /// The age at which a transaction may no longer commit. Default 24 h.
@@ -273,23 +273,24 @@ pub struct TxnConfig {
     /// The maximum size of all keys and values of a transaction, in bytes. Default 100 MiB.
     /// Pipelined transactions have no limit.
     pub max_bytes: usize,
-    /// A region that is about to get this many keys of one transaction is split before they are written, so that
-    /// the load is spread over several stores. Default 100,000.
+    /// A region that is about to get this many keys of one transaction is split before they are
+    /// written, so that the load is spread over several stores. Default 100,000.
     pub presplit_keys: usize,
     /// The bytes of keys and values in each part of such a split. Default 32 MiB.
     pub presplit_bytes: usize,
-    /// Optimistic commits of this client that write the same keys run one after the other; one that is certain to
-    /// conflict fails without a request. The value is the number of keys whose last commit is remembered.
-    /// Transactions with more keys take no latches. Default none (client-go: `TxnLocalLatches`).
+    /// Optimistic commits of this client that write the same keys run one after the other; one that
+    /// is certain to conflict fails without a request. The value is the number of keys whose last
+    /// commit is remembered. Transactions with more keys take no latches. Default none (client-go:
+    /// `TxnLocalLatches`).
     pub local_latches: Option<NonZeroUsize>,
     /// A pipelined transaction writes to TiKV once it has this many keys in memory, and
     /// [`flush_min_bytes`](Self::flush_min_bytes). Default 10,000 (client-go: `MinFlushKeys`).
     pub flush_min_keys: usize,
     /// See [`flush_min_keys`](Self::flush_min_keys). Default 16 MiB (client-go: `MinFlushMemSize`).
     pub flush_min_bytes: usize,
-    /// At this size, the buffer of a pipelined transaction is flushed whatever its number of keys, and writes wait
-    /// while another flush is running. Peak memory is about twice this value. Default 128 MiB
-    /// (client-go: `ForceFlushMemSizeThreshold`).
+    /// At this size, the buffer of a pipelined transaction is flushed whatever its number of keys,
+    /// and writes wait while another flush is running. Peak memory is about twice this value.
+    /// Default 128 MiB (client-go: `ForceFlushMemSizeThreshold`).
     pub flush_max_bytes: usize,
     /// The maximum number of concurrent commits, lock calls, flushes and lock clean-ups. At the
     /// limit, a transaction without locks fails to commit, lock or flush with

@@ -168,8 +168,8 @@ pub struct Key(Bytes);
 
 bytes_newtype!(Key, copy_key);
 
-/// One allocation for a short key and all its clones. A `Bytes` of a vector allocates again when it is first
-/// cloned, and each request has a clone of its key.
+/// One allocation for a short key and all its clones. A `Bytes` of a vector allocates again when it
+/// is first cloned, and each request has a clone of its key.
 fn copy_key(bytes: &[u8]) -> Bytes {
     Bytes::from_owner(SmallVec::<[u8; 48]>::from_slice(bytes))
 }
@@ -226,8 +226,8 @@ bytes_newtype!(Value, Bytes::copy_from_slice);
 
 /// One row of a read.
 ///
-/// Its key and value are slices of the response, and keep all of that in memory; those of a scan also keep the responses
-/// that arrived with it. Copy those that you keep for long.
+/// Its key and value are slices of the response, and keep all of that in memory; those of a scan
+/// also keep the responses that arrived with it. Copy those that you keep for long.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct KvPair {
     key: Key,
@@ -269,8 +269,9 @@ impl fmt::Debug for KvPair {
 ///
 /// Any Rust range of values that convert to keys converts to it. See also [`KeyRange::prefix`].
 ///
-/// Take care with calls that delete. `KeyRange::default()` and the prefix `""` are **all keys**. An empty end, as in
-/// `"a"..""`, gives **no keys**; in client-go and `tikv-client` it means "no end", which is `"a"..` here.
+/// Take care with calls that delete. `KeyRange::default()` and the prefix `""` are **all keys**. An
+/// empty end, as in `"a"..""`, gives **no keys**; in client-go and `tikv-client` it means "no end",
+/// which is `"a"..` here.
 ///
 /// ```
 /// use tikv_core::{Key, KeyRange};
@@ -304,7 +305,8 @@ impl KeyRange {
         KeyRange::default()
     }
 
-    /// No key. Neither bound is the empty key, so the range stays empty in formats where an empty end means "no end".
+    /// No key. Neither bound is the empty key, so the range stays empty in formats where an empty
+    /// end means "no end".
     ///
     /// ```
     /// let nothing = tikv_core::KeyRange::empty();
@@ -383,7 +385,8 @@ impl KeyRange {
 
     /// Whether the range starts at or before `key`.
     pub(crate) fn starts_at_or_before(&self, key: &[u8]) -> bool {
-        // An empty slice may point to unmapped memory, which makes a vectorized `memcmp` many times slower.
+        // An empty slice may point to unmapped memory, which makes a vectorized `memcmp` many times
+        // slower.
         self.start.is_empty() || key >= &*self.start
     }
 

@@ -83,8 +83,8 @@ impl Keyspace {
         Some((Keyspace::Id(id_of(*prefix)), mode))
     }
 
-    /// The keys of this keyspace with their prefix. `None` if only its name is known, or if the id has more
-    /// than 24 bits. (client-go: `CodecV2Prefixes`)
+    /// The keys of this keyspace with their prefix. `None` if only its name is known, or if the id
+    /// has more than 24 bits. (client-go: `CodecV2Prefixes`)
     pub fn range(&self, mode: KeyMode) -> Option<KeyRange> {
         match self {
             Keyspace::Id(id) if *id <= ID_MAX => {
@@ -247,8 +247,8 @@ impl KeyCodec {
         Some(key.into())
     }
 
-    /// The range of a region as the caller sees it. It may be empty where the region holds raw data only.
-    /// `None` if the region lies outside of the keyspace.
+    /// The range of a region as the caller sees it. It may be empty where the region holds raw data
+    /// only. `None` if the region lies outside of the keyspace.
     pub(crate) fn decode_range(self, start: &Bytes, end: &Bytes) -> Option<KeyRange> {
         let start = self.decode_bound(start)?;
         if end.is_empty() {

@@ -158,11 +158,13 @@ planted_bugs! {
     StaleReadToLeader = "stale-read-to-leader",
     /// Keeps what a read past all locks has seen for later reads of the snapshot.
     KeepUncheckedReads = "keep-unchecked-reads",
-    /// Never gives a replica more time than the timeout of an attempt, though none has answered in it.
+    /// Never gives a replica more time than the timeout of an attempt, though none has answered in
+    /// it.
     NeverPatient = "never-patient",
     /// Does not check at the prewrite whether pessimistic locks are still there.
     SkipLockChecks = "skip-lock-checks",
-    /// Commits with any pessimistic lock, even one that was taken by a late request after the first one was lost.
+    /// Commits with any pessimistic lock, even one that was taken by a late request after the first
+    /// one was lost.
     CommitWithLateLocks = "commit-with-late-locks",
     /// Does not tell a statement that the keys it locks were written since it has read.
     HideConflicts = "hide-conflicts",
@@ -186,7 +188,8 @@ planted_bugs! {
     ForgetKeptConflicts = "forget-kept-conflicts",
     /// Caches the results of stale reads for the other reads of a transaction.
     CacheStaleReads = "cache-stale-reads",
-    /// Returns the error of a pessimistic `transact` closure without checking that its locks were held.
+    /// Returns the error of a pessimistic `transact` closure without checking that its locks were
+    /// held.
     TrustFailedBody = "trust-failed-body",
     /// Rolls back a lock request that timed out only once, before it may arrive.
     UndoBeforeResponse = "undo-before-response",

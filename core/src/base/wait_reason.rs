@@ -55,7 +55,8 @@ backoff_kinds! {
     TikvDiskFull = "tikvDiskFull",
     /// The region is being recovered.
     RegionRecoveryInProgress = "regionRecoveryInProgress",
-    /// The command arrived after its leader's term. This client reports that as [`RegionMiss`](Self::RegionMiss).
+    /// The command arrived after its leader's term. This client reports that as
+    /// [`RegionMiss`](Self::RegionMiss).
     StaleCommand = "staleCommand",
     /// A new leader has not fetched its timestamp yet.
     MaxTsNotSynced = "maxTsNotSynced",

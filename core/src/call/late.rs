@@ -1,8 +1,9 @@
 //! Lock requests that are still in flight after their attempt has timed out.
 //!
-//! A pessimistic rollback leaves no record, so a lock request that arrives after it locks the key again. The attempt
-//! ends at its deadline like any other, but the request is kept open, so that its sender can roll back once more.
-//! A request that is still queued at its deadline is withdrawn instead.
+//! A pessimistic rollback leaves no record, so a lock request that arrives after it locks the key
+//! again. The attempt ends at its deadline like any other, but the request is kept open, so that
+//! its sender can roll back once more. A request that is still queued at its deadline is withdrawn
+//! instead.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -18,12 +19,14 @@ use crate::driver::responder::ReplySlot;
 use crate::driver::{Action, Io, Reply, Rpc};
 use crate::task::until;
 
-/// The maximum number of late requests that a client keeps open. The locks of further ones expire by their TTL.
+/// The maximum number of late requests that a client keeps open. The locks of further ones expire
+/// by their TTL.
 const OPEN_MAX: usize = 256;
 
 /// The late requests of one lock call.
 pub(crate) struct LateRequests {
-    /// The time for which a request is kept open. After the lock TTL, its lock would be expired on arrival.
+    /// The time for which a request is kept open. After the lock TTL, its lock would be expired on
+    /// arrival.
     limit: Duration,
     /// Counts the late requests of the whole client.
     all: Gauge,
@@ -36,7 +39,8 @@ struct LateRequest {
     _counted: Counted,
 }
 
-/// Keeps a request open that is still in flight when its attempt times out, or when its task is stopped.
+/// Keeps a request open that is still in flight when its attempt times out, or when its task is
+/// stopped.
 struct KeepOpen<'a, 'io> {
     late: &'a LateRequests,
     request: &'a PessimisticLockRequest,
@@ -69,8 +73,8 @@ impl LateRequests {
         }
     }
 
-    /// Sends `rpc`, which carries `request`, and waits for the reply until its deadline. Sets `sent` if the request may
-    /// have left the process.
+    /// Sends `rpc`, which carries `request`, and waits for the reply until its deadline. Sets
+    /// `sent` if the request may have left the process.
     pub(super) async fn send(
         &self,
         io: &Io<'_>,
@@ -113,8 +117,8 @@ impl LateRequests {
         })
     }
 
-    /// Waits until requests have ended. Returns the keys of those that got a response, with their keyspace prefix;
-    /// `None` if no request is left.
+    /// Waits until requests have ended. Returns the keys of those that got a response, with their
+    /// keyspace prefix; `None` if no request is left.
     pub(crate) async fn next(&self) -> Option<Vec<Bytes>> {
         poll_fn(|cx| {
             let (mut requests, mut keys) = (self.requests.lock(), Vec::new());

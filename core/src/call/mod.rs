@@ -62,8 +62,8 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Begins a call that may back off for `budget_ms` in total (see `backoff::budget`) and has the timeout
-    /// of its call options.
+    /// Begins a call that may back off for `budget_ms` in total (see `backoff::budget`) and has the
+    /// timeout of its call options.
     pub(crate) fn new(io: &'a Io<'a>, call_options: &'a CallOptions, budget_ms: u32) -> Self {
         let backoff = Backoffer::new(budget_ms, call_options.config.backoff_weight);
         Call {
@@ -84,8 +84,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Marks the call as background work. It has no deadline, and its budget counts only backoff: an open
-    /// transaction or `txn::unattended` has to limit its time.
+    /// Marks the call as background work. It has no deadline, and its budget counts only backoff:
+    /// an open transaction or `txn::unattended` has to limit its time.
     pub(crate) fn in_background(mut self) -> Self {
         self.is_background = true;
         self.with_deadline(None)
@@ -129,7 +129,8 @@ impl<'a> Call<'a> {
         self.backoff.merge(&part.backoff);
     }
 
-    /// Keeps `guard` until this call ends or another guard replaces it. Calls from [`split`](Self::split) have their own.
+    /// Keeps `guard` until this call ends or another guard replaces it. Calls from
+    /// [`split`](Self::split) have their own.
     pub(crate) fn keep(&mut self, guard: impl Send + Sync + 'static) {
         self.guard = Some(Box::new(guard));
     }
@@ -154,13 +155,15 @@ impl<'a> Call<'a> {
         self.backoff.deadline()
     }
 
-    /// The time after which a read is sent to another replica; `None` for the client's request timeout.
+    /// The time after which a read is sent to another replica; `None` for the client's request
+    /// timeout.
     pub(crate) fn attempt_timeout(&self) -> Option<Duration> {
         let own = self.call_options.reads.attempt_timeout;
         own.filter(|_| !self.attempt_timeout_disabled)
     }
 
-    /// Disables the attempt timeout, after no replica has responded within the [`attempt_timeout`](Self::attempt_timeout). Later attempts get the normal request timeout.
+    /// Disables the attempt timeout, after no replica has responded within the
+    /// [`attempt_timeout`](Self::attempt_timeout). Later attempts get the normal request timeout.
     pub(crate) fn end_attempt_timeout(&mut self) {
         self.attempt_timeout_disabled = true;
     }
@@ -176,7 +179,8 @@ impl<'a> Call<'a> {
         self.last_store
     }
 
-    /// Whether this call (excluding its parts) may have sent a request that takes locks. Resets the flag.
+    /// Whether this call (excluding its parts) may have sent a request that takes locks. Resets the
+    /// flag.
     pub(crate) fn take_sent_locks(&mut self) -> bool {
         std::mem::take(&mut self.has_sent_locks)
     }
@@ -285,7 +289,8 @@ impl<'a> Call<'a> {
         self.decoding.pages = true;
     }
 
-    /// Sends a request with a streaming response, once. The server has to accept it before its deadline.
+    /// Sends a request with a streaming response, once. The server has to accept it before its
+    /// deadline.
     ///
     /// # Errors
     ///
@@ -357,7 +362,8 @@ impl<'a> Call<'a> {
     ///
     /// # Errors
     ///
-    /// The budget is used up, or the deadline has passed, or will have passed by the end of the backoff.
+    /// The budget is used up, or the deadline has passed, or will have passed by the end of the
+    /// backoff.
     pub(crate) fn back_off(
         &mut self,
         kind: BackoffKind,
@@ -400,8 +406,9 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Counts the time since `began` as backoff, after a shared load ran out of retries. Returns whether
-    /// some of the budget is left. The next load is then awaited whole, so it may overshoot the budget.
+    /// Counts the time since `began` as backoff, after a shared load ran out of retries. Returns
+    /// whether some of the budget is left. The next load is then awaited whole, so it may overshoot
+    /// the budget.
     pub(crate) fn charge(&mut self, gave_up: &Unavailable, began: Instant) -> bool {
         let now = self.now();
         self.backoff.remember(gave_up.last.clone(), now);

@@ -27,8 +27,8 @@ pub(crate) struct CallOptions {
     pub(crate) pending: Option<Gauge>,
     /// Options that only reads use.
     pub(crate) reads: ReadOptions,
-    /// The request source of reads, whose label also names the target replica. Other requests have it
-    /// in their context.
+    /// The request source of reads, whose label also names the target replica. Other requests have
+    /// it in their context.
     pub(crate) source: Option<Arc<str>>,
     pub(super) priority: Priority,
     /// The resource group whose request units are used. It is in `context`, too.

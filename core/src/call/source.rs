@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// The source of requests: a label in TiKV's metrics. TiKV also uses its last part to recognise the background
-/// tasks of a resource group (client-go: `util.RequestSource`).
+/// The source of requests: a label in TiKV's metrics. TiKV also uses its last part to recognise the
+/// background tasks of a resource group (client-go: `util.RequestSource`).
 ///
 /// ```
 /// use tikv_core::RequestSource;
@@ -20,7 +20,8 @@ pub struct RequestSource {
 }
 
 impl RequestSource {
-    /// A source for requests caused by the application's users. A plain name, such as `"ddl"`, converts to this.
+    /// A source for requests caused by the application's users. A plain name, such as `"ddl"`,
+    /// converts to this.
     pub fn external(kind: impl Into<String>) -> Self {
         RequestSource {
             is_internal: false,
@@ -37,7 +38,8 @@ impl RequestSource {
         }
     }
 
-    /// Sets the task that the requests belong to, such as `"import"` (client-go: `ExplicitRequestSourceType`).
+    /// Sets the task that the requests belong to, such as `"import"` (client-go:
+    /// `ExplicitRequestSourceType`).
     pub fn task(mut self, task: impl Into<String>) -> Self {
         self.task = task.into();
         self
@@ -90,7 +92,8 @@ impl ReadTarget {
     }
 }
 
-/// The label of a read from `source`: with the replica that it is sent to, and for a retry also the first target. (client-go: `patchRequestSource`)
+/// The label of a read from `source`: with the replica that it is sent to, and for a retry also the
+/// first target. (client-go: `patchRequestSource`)
 pub(crate) fn label_of_read(source: &str, first: ReadTarget, retry: Option<ReadTarget>) -> String {
     let stale = if first.is_stale { "stale_" } else { "" };
     let replica = first.replica();

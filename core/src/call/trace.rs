@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-/// The trace that requests belong to. It is sent with each request, so that a server with tracing records its events under the same id (client-go: `ContextWithTraceID`, `TraceControlFlags`).
+/// The trace that requests belong to. It is sent with each request, so that a server with tracing
+/// records its events under the same id (client-go: `ContextWithTraceID`, `TraceControlFlags`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct TraceContext {

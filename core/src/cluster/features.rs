@@ -1,7 +1,7 @@
 //! Refuses the features that a store lacks, before a request is sent.
 //!
-//! Every TiKV store must have a feature, not only the one that gets the request: a follower has to read what is
-//! replicated to it, and may become the leader.
+//! Every TiKV store must have a feature, not only the one that gets the request: a follower has to
+//! read what is replicated to it, and may become the leader.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ impl StoreMonitor {
     ///
     /// # Errors
     ///
-    /// [`Error::Unsupported`](crate::Error::Unsupported); or a store may lack it, and PD did not list them.
+    /// [`Error::Unsupported`](crate::Error::Unsupported); or a store may lack it, and PD did not
+    /// list them.
     pub(crate) async fn require(self: &Arc<Self>, call: &Call<'_>, feature: Feature) -> Result<()> {
         match self.may_lack(feature) {
             true => self.list_and_require(call, feature).await,

@@ -47,7 +47,8 @@ impl TimestampSource {
                 "PD granted timestamp {ts} although it had granted {before} before"
             )));
         }
-        // Another caller of the same batch may have recorded a newer one, and then the lock is not needed.
+        // Another caller of the same batch may have recorded a newer one, and then the lock is not
+        // needed.
         if ts > self.newest()
             && let mut granted = self.granted.lock()
             && ts > granted.0

@@ -10,7 +10,8 @@ use crate::call::Call;
 use crate::wire::Command;
 
 impl Cluster {
-    /// The checks that a request has to pass. `None` for nearly all requests, which need not wait for any.
+    /// The checks that a request has to pass. `None` for nearly all requests, which need not wait
+    /// for any.
     pub(crate) fn preflight<'a>(
         self: &'a Arc<Self>,
         call: &'a Call<'_>,

@@ -229,8 +229,8 @@ impl RegionLoader {
         });
     }
 
-    /// Waits for loads until one ends, or the budget of the call is used up: the first one may have begun
-    /// long before the call.
+    /// Waits for loads until one ends, or the budget of the call is used up: the first one may have
+    /// begun long before the call.
     async fn load(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -421,8 +421,8 @@ impl RegionLoader {
         drop(self.start_load(io, LoadOf::Part(wanted.clone()), wanted));
     }
 
-    /// The region that holds a key, with its buckets if PD knows any. Requests need none, so most regions are
-    /// cached without.
+    /// The region that holds a key, with its buckets if PD knows any. Requests need none, so most
+    /// regions are cached without.
     pub(crate) async fn locate_with_buckets(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -557,7 +557,8 @@ impl RegionLoader {
         Ok(merge(cover.regions, loaded))
     }
 
-    /// The regions of sorted, disjoint ranges, in order. Within a range, each begins where the one before it ends.
+    /// The regions of sorted, disjoint ranges, in order. Within a range, each begins where the one
+    /// before it ends.
     pub(crate) async fn locate_ranges(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -612,7 +613,8 @@ impl RegionLoader {
         }
     }
 
-    /// As [`invalidate`](Self::invalidate), for the cached region that starts at `key`, if there is one.
+    /// As [`invalidate`](Self::invalidate), for the cached region that starts at `key`, if there is
+    /// one.
     pub(crate) fn invalidate_if_starts_at(&self, key: &Key, now: Instant) {
         if let Some(region) = self
             .cache

@@ -332,7 +332,8 @@ fn set_last_ts_always_push_ts() {
     });
 }
 
-/// The first answer, which is a follower's, is older than what is cached. The leader is asked without a pause.
+/// The first answer, which is a follower's, is older than what is cached. The leader is asked
+/// without a pause.
 #[test]
 fn follower_get_stale_region() {
     let mut answers = [("a", "b", 2), ("a", "", 1), ("b", "", 2)].into_iter();

@@ -1,4 +1,5 @@
-//! Commits or rolls back the flushed locks of a pipelined transaction. This is done region by region, since their keys are not in memory. (client-go: `resolveFlushedLocks`)
+//! Commits or rolls back the flushed locks of a pipelined transaction. This is done region by
+//! region, since their keys are not in memory. (client-go: `resolveFlushedLocks`)
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +18,9 @@ use crate::txn::lock::broadcast::broadcast;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::{resolve_request, resolved};
 
-/// The delay between resolving the last lock and the broadcast that lets stores drop the transaction's status. Until then,
-/// followers may still have its locks (client-go: `broadcastGracePeriod`).
+/// The delay between resolving the last lock and the broadcast that lets stores drop the
+/// transaction's status. Until then, followers may still have its locks (client-go:
+/// `broadcastGracePeriod`).
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The locks that a transaction has written.

@@ -1,7 +1,7 @@
 //! Cuts the items of one region into requests of bounded size.
 
-/// Cuts items where their weights add up to `limit`. The item that crosses the limit stays in, so one
-/// large item makes one batch. (client-go: `batchBuilder`)
+/// Cuts items where their weights add up to `limit`. The item that crosses the limit stays in, so
+/// one large item makes one batch. (client-go: `batchBuilder`)
 pub(crate) fn cut(
     items: &[usize],
     limit: usize,

@@ -1,13 +1,14 @@
 //! The limit of requests in flight for a call that spans regions.
 //!
-//! Batches, requests over ranges, range tasks, splits, GC and the resolution of locks all use it. Calls that send one
-//! request to each store, or only to PD, are within any limit and need no rule.
+//! Batches, requests over ranges, range tasks, splits, GC and the resolution of locks all use it.
+//! Calls that send one request to each store, or only to PD, are within any limit and need no rule.
 
 use crate::base::ProtocolConfig;
 
 /// Returns the limit of requests in flight for a call that wants `wanted` at once.
 ///
-/// All its regions may be on one store. A call that exceeded `stores.max_in_flight` by itself would fail at the same point on every attempt.
+/// All its regions may be on one store. A call that exceeded `stores.max_in_flight` by itself would
+/// fail at the same point on every attempt.
 pub(crate) fn concurrency(config: &ProtocolConfig, wanted: usize) -> usize {
     let limit = config.stores.max_in_flight;
     wanted.clamp(1, limit.map_or(usize::MAX, |limit| limit.get() as usize))

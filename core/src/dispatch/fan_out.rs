@@ -1,6 +1,8 @@
-//! Requests to all regions that hold some keys: grouped by region, cut into batches, sent concurrently.
+//! Requests to all regions that hold some keys: grouped by region, cut into batches, sent
+//! concurrently.
 //!
-//! Only this file retries a batch because its region has changed or its keys were locked. A [`BatchWork`] builds the requests and handles the responses. (client-go: `batchExecutor`)
+//! Only this file retries a batch because its region has changed or its keys were locked. A
+//! [`BatchWork`] builds the requests and handles the responses. (client-go: `batchExecutor`)
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -47,7 +49,8 @@ pub(crate) trait BatchWork: Sync {
 
     fn options(&self, batch: &mut Batch<Self::State>) -> SendOptions;
 
-    /// Called when a request that locks these items has ended or was dropped, if it may have left the process.
+    /// Called when a request that locks these items has ended or was dropped, if it may have left
+    /// the process.
     fn on_locks_sent(&self, items: &[usize]) {
         let _ = items;
     }
@@ -63,8 +66,8 @@ pub(crate) trait BatchWork: Sync {
         response: <Self::Request as TikvRequest>::Response,
     ) -> Result<BatchOutcome<Self::Blocker>>;
 
-    /// Called at the failure that ends the work while other batches are in flight. Returns how long to wait for them;
-    /// by default they are dropped.
+    /// Called at the failure that ends the work while other batches are in flight. Returns how long
+    /// to wait for them; by default they are dropped.
     fn on_failure(&self, error: &Error) -> Option<Duration> {
         let _ = error;
         None
@@ -94,7 +97,8 @@ pub(crate) struct Batch<S> {
     pub(crate) region: Arc<CachedRegion>,
     /// In order, at least one.
     pub(crate) items: Vec<usize>,
-    /// The number of items in its region at the first grouping. `None` if the region has split or merged since.
+    /// The number of items in its region at the first grouping. `None` if the region has split or
+    /// merged since.
     pub(crate) region_items: Option<usize>,
     /// Whether a request with these items was sent before.
     pub(crate) is_retry: bool,
@@ -120,8 +124,8 @@ pub(crate) struct Policy {
 ///
 /// # Errors
 ///
-/// The first failure of a batch, at once unless the others continue. Batches that are in flight then may be
-/// executed anyway.
+/// The first failure of a batch, at once unless the others continue. Batches that are in flight
+/// then may be executed anyway.
 pub(crate) async fn fan_out<W: BatchWork>(
     cluster: &Arc<Cluster>,
     call: &mut Call<'_>,
@@ -151,7 +155,8 @@ impl<W: BatchWork> FanOut<'_, W> {
         let batches = self.group(call, items).await.map_err(Failed::unsent)?;
         let queued = batches.into_iter().map(|batch| (call.split(), batch));
         let mut queue: BatchQueue<'_, W::State> = queued.collect();
-        // Most calls have one batch. It needs no `FuturesUnordered`, which makes two large allocations.
+        // Most calls have one batch. It needs no `FuturesUnordered`, which makes two large
+        // allocations.
         while queue.len() <= 1 {
             let Some((part, batch)) = queue.pop_front() else {
                 return Ok(());
@@ -293,7 +298,8 @@ impl<W: BatchWork> FanOut<'_, W> {
     }
 }
 
-/// Calls [`BatchWork::on_locks_sent`] when it is dropped: the failure of one batch drops the others.
+/// Calls [`BatchWork::on_locks_sent`] when it is dropped: the failure of one batch drops the
+/// others.
 struct Sending<'a, 'c, W: BatchWork> {
     call: &'a mut Call<'c>,
     work: &'a W,
@@ -383,7 +389,8 @@ pub(crate) fn key_of(key: &Key) -> &[u8] {
     key
 }
 
-/// The index of a response's key among the sorted `keys`. Stores return keys in order, so `likely` is tried first.
+/// The index of a response's key among the sorted `keys`. Stores return keys in order, so `likely`
+/// is tried first.
 pub(crate) fn index_of(keys: &[Key], key: &[u8], likely: usize) -> Result<usize> {
     if keys.get(likely).is_some_and(|known| **known == *key) {
         return Ok(likely);
@@ -410,8 +417,8 @@ mod tests {
     use crate::pd::PdClient;
     use crate::wire::{Command, Response};
 
-    /// Deletes keys, a region for each letter. The first request with a key named here gets this error
-    /// instead. Returns the keys of each request, and how it ended.
+    /// Deletes keys, a region for each letter. The first request with a key named here gets this
+    /// error instead. Returns the keys of each request, and how it ended.
     fn delete(
         keys: &[&'static str],
         policy: Policy,

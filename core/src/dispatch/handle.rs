@@ -10,7 +10,7 @@ use crate::driver::{Driver, Io};
 
 /// The part of a client that is needed to start a call. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Handle {
+pub(crate) struct ClientHandle {
     pub(crate) driver: Arc<dyn Driver>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) call_options: Arc<CallOptions>,
@@ -22,7 +22,7 @@ pub(crate) struct CallScope<'h> {
     call_options: &'h CallOptions,
 }
 
-impl Handle {
+impl ClientHandle {
     /// Starts a call that is named `label` in logs and metrics. Fails if the client is closed.
     pub(crate) fn begin(&self, label: &'static str) -> Result<CallScope<'_>> {
         self.check_open()?;

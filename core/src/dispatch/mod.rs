@@ -34,7 +34,7 @@ pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{
     Batch, BatchOutcome, BatchWork, KeyWork, Policy, fan_out, index_of, key_of, to_bytes,
 };
-pub(crate) use handle::Handle;
+pub(crate) use handle::ClientHandle;
 pub use over_range::Progress;
 pub(crate) use over_range::{
     OnProgress, PartTask, REGIONS_PER_PART, RegionPart, for_each_part, run_parts,

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 
 use super::concurrency::concurrency;
-use super::handle::Handle;
+use super::handle::ClientHandle;
 use crate::backoff::budget;
 use crate::base::{Key, KeyRange, ProtocolConfig, Result, Why};
 use crate::cluster::RangePart;
@@ -35,19 +35,21 @@ pub(crate) type OnProgress<'t> = Box<dyn FnMut(&Progress) + Send + Sync + 't>;
 pub struct Progress {
     /// The number of finished regions.
     pub regions: usize,
-    /// The keys from the first unfinished part onward; `None` if all parts are done. Parts finish in any order, so some of these
-    /// keys may be done already.
+    /// The keys from the first unfinished part onward; `None` if all parts are done. Parts finish
+    /// in any order, so some of these keys may be done already.
     ///
-    /// To resume, use [`checkpoint`](Self::checkpoint). `remaining.unwrap_or_default()` would turn a finished task into
-    /// one on **all keys**.
+    /// To resume, use [`checkpoint`](Self::checkpoint). `remaining.unwrap_or_default()` would turn
+    /// a finished task into one on **all keys**.
     pub remaining: Option<KeyRange>,
 }
 
 impl Progress {
-    /// Returns the range with which to resume the task: [`remaining`](Self::remaining), or [`KeyRange::empty`] if all
-    /// parts are done. See [`RangeTask::on_progress`](crate::RangeTask::on_progress) for an example.
+    /// Returns the range with which to resume the task: [`remaining`](Self::remaining), or
+    /// [`KeyRange::empty`] if all parts are done. See
+    /// [`RangeTask::on_progress`](crate::RangeTask::on_progress) for an example.
     ///
-    /// Store both of its bounds. With the start alone, a resumed task would run to the end of all keys.
+    /// Store both of its bounds. With the start alone, a resumed task would run to the end of all
+    /// keys.
     ///
     /// ```
     /// # use tikv_core::{Key, KeyRange};
@@ -85,7 +87,7 @@ where
 /// Runs `task` on each part of `range`, and returns the number of regions. The first error drops
 /// the running tasks. The timeout of `handle` covers all tasks together.
 pub(crate) async fn for_each_part(
-    handle: &Handle,
+    handle: &ClientHandle,
     range: KeyRange,
     concurrency: usize,
     regions_per_part: usize,
@@ -123,7 +125,7 @@ pub(crate) async fn for_each_part(
 
 /// Cuts up to `limit` regions off `rest`. Returns them and the remainder.
 async fn next_part(
-    handle: &Handle,
+    handle: &ClientHandle,
     rest: Option<KeyRange>,
     limit: usize,
 ) -> Result<Option<(RangePart, Option<KeyRange>)>> {

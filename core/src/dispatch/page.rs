@@ -12,8 +12,8 @@ use crate::wire::command::EncodedRows;
 
 /// Consecutive rows of a scan, from [`Scan::next_page`](crate::Scan::next_page).
 ///
-/// [`iter`](Self::iter) borrows keys and values from TiKV's response, which takes less CPU time than making a [`KvPair`]
-/// of each row (client-go: `Iterator.Key`, `Iterator.Value`).
+/// [`iter`](Self::iter) borrows keys and values from TiKV's response, which takes less CPU time
+/// than making a [`KvPair`] of each row (client-go: `Iterator.Key`, `Iterator.Value`).
 ///
 /// ```
 /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
@@ -33,7 +33,8 @@ pub struct Page(Rows);
 #[derive(Clone)]
 enum Rows {
     Encoded(EncodedRows),
-    /// Some rows were locked or come from the transaction's writes, or the driver has decoded the response.
+    /// Some rows were locked or come from the transaction's writes, or the driver has decoded the
+    /// response.
     Owned(VecDeque<KvPair>),
 }
 
@@ -55,7 +56,8 @@ impl Page {
         }
     }
 
-    /// Whether it has no rows. [`Scan::next_page`](crate::Scan::next_page) never returns such a page.
+    /// Whether it has no rows. [`Scan::next_page`](crate::Scan::next_page) never returns such a
+    /// page.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -137,8 +139,9 @@ impl Page {
         }
     }
 
-    /// Checks the response to a request for at most `limit` rows of `part`. Too many rows, rows outside of the part or
-    /// rows out of order would make a scan repeat rows, skip rows, or never end.
+    /// Checks the response to a request for at most `limit` rows of `part`. Too many rows, rows
+    /// outside of the part or rows out of order would make a scan repeat rows, skip rows, or never
+    /// end.
     pub(crate) fn check(&self, part: &KeyRange, reverse: bool, limit: u32) -> Result<()> {
         let reject = |key: Option<Key>, what: &str| match key {
             Some(key) => Err(Error::protocol(format!(

@@ -1,4 +1,5 @@
-//! The items of a call that may be locked, because a request for them has left the process. The others need no rollback.
+//! The items of a call that may be locked, because a request for them has left the process. The
+//! others need no rollback.
 
 use smallvec::{SmallVec, smallvec};
 

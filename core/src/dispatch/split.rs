@@ -9,7 +9,7 @@ use tikv_proto::kvrpcpb;
 
 use super::batch::cut;
 use super::fan_out::{Batch, BatchOutcome, BatchWork, Policy, fan_out};
-use super::handle::Handle;
+use super::handle::ClientHandle;
 use super::to_region::{Kind, SendOptions};
 use crate::backoff::budget;
 use crate::base::error::refusal::summary;
@@ -33,7 +33,7 @@ const BUDGET_MAX_MS: u32 = 120_000;
 /// Splits regions at sorted, distinct keys, and returns the new regions. Scatters them if there is
 /// a `group`, and waits for that if there is a `wait` timeout. (client-go: `SplitRegions`)
 pub(crate) async fn split_and_scatter(
-    handle: &Handle,
+    handle: &ClientHandle,
     keys: &[Key],
     group: Option<&str>,
     wait: Option<Duration>,
@@ -91,7 +91,8 @@ async fn split(
     keys: &[Key],
 ) -> (Vec<u64>, Result<()>) {
     for key in keys {
-        // Such a key would be skipped, although its region may have been merged since it was cached.
+        // Such a key would be skipped, although its region may have been merged since it was
+        // cached.
         cluster.regions.invalidate_if_starts_at(key, call.now());
     }
     let work = SplitWork {
@@ -124,7 +125,9 @@ async fn until_scattered(cluster: &Arc<Cluster>, call: &mut Call<'_>, region: u6
     Ok(())
 }
 
-/// Splits the regions that are about to get many writes or locks, and scatters the new regions to spread the load. Items are sorted. Errors are ignored, since the split is only an optimization. (client-go: `preSplitRegion`)
+/// Splits the regions that are about to get many writes or locks, and scatters the new regions to
+/// spread the load. Items are sorted. Errors are ignored, since the split is only an optimization.
+/// (client-go: `preSplitRegion`)
 pub(crate) async fn presplit<K: Sync>(
     cluster: &Arc<Cluster>,
     call: &Call<'_>,

@@ -1,8 +1,10 @@
-//! Probes the API version and TTL support of a store, before a request for which TiKV does not check that itself.
+//! Probes the API version and TTL support of a store, before a request for which TiKV does not
+//! check that itself.
 //!
-//! TiKV has no call that reports its API version. So it is sent a raw write that it refuses in any case: one with two
-//! TTLs and no pairs. It checks the API version first, then whether it supports TTLs, then their number, and all of that
-//! before it looks at the region. The error shows which check failed.
+//! TiKV has no call that reports its API version. So it is sent a raw write that it refuses in any
+//! case: one with two TTLs and no pairs. It checks the API version first, then whether it supports
+//! TTLs, then their number, and all of that before it looks at the region. The error shows which
+//! check failed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +22,8 @@ use crate::routing::CachedRegion;
 /// The property of a store that a request depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// It has the API version of the client. Otherwise the request could destroy the data of other clients.
+    /// It has the API version of the client. Otherwise the request could destroy the data of other
+    /// clients.
     ApiVersion,
     /// It supports TTLs. Otherwise the request would crash it.
     Ttl,

@@ -33,8 +33,8 @@ impl From<Failed> for Error {
     }
 }
 
-/// Sends a request to the region at `lookup` until it responds. Returns the region and its response. If the region
-/// has changed, it is located again and gets a new request.
+/// Sends a request to the region at `lookup` until it responds. Returns the region and its
+/// response. If the region has changed, it is located again and gets a new request.
 #[expect(clippy::manual_async_fn, reason = "it would keep the arguments twice")]
 pub(crate) fn send_to<'a, C>(
     cluster: &'a Arc<Cluster>,

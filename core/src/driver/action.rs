@@ -19,7 +19,8 @@ use crate::wire::{Command, Response};
 /// An operation for the driver to perform. The driver replies once, through the
 /// [`Responder`](crate::driver::Responder) that comes with it.
 ///
-/// More kinds may be added. A driver that does not know one drops its responder, and the call fails.
+/// More kinds may be added. A driver that does not know one drops its responder, and the call
+/// fails.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Action<'a> {
@@ -234,8 +235,8 @@ pub struct TsoRequest {
     pub url: Arc<str>,
     /// The cluster id for the request header.
     pub cluster_id: u64,
-    /// For a server of the timestamp microservice (`tsopb.TSO`), the keyspace group. `None` for a member of PD
-    /// (`pdpb.PD`).
+    /// For a server of the timestamp microservice (`tsopb.TSO`), the keyspace group. `None` for a
+    /// member of PD (`pdpb.PD`).
     pub group: Option<TsoGroup>,
     /// The deadline.
     pub deadline: Instant,
@@ -246,8 +247,8 @@ pub struct TsoRequest {
 pub struct TsoGroup {
     /// The id of the group.
     pub id: u32,
-    /// The keyspace of the client, by which the server finds the group if that has changed. [`u32::MAX`] if
-    /// the client is in none.
+    /// The keyspace of the client, by which the server finds the group if that has changed.
+    /// [`u32::MAX`] if the client is in none.
     pub keyspace_id: u32,
 }
 

@@ -33,8 +33,9 @@ pub trait Driver: Send + Sync + 'static {
     /// Cancels an action: its result is no longer needed. The action may have ended already.
     fn cancel(&self, ticket: Ticket);
 
-    /// Cancels a request if none of it has left the process, and returns `true`: it will never be sent, so it needs no
-    /// rollback. Otherwise changes nothing, and returns `false`, which is always safe.
+    /// Cancels a request if none of it has left the process, and returns `true`: it will never be
+    /// sent, so it needs no rollback. Otherwise changes nothing, and returns `false`, which is
+    /// always safe.
     fn withdraw(&self, ticket: Ticket) -> bool {
         let _ = ticket;
         false

@@ -42,7 +42,8 @@ impl StoreHealth {
         }
     }
 
-    /// The time of the last [`on_unattended_response`](Self::on_unattended_response), up to 100 ms early.
+    /// The time of the last [`on_unattended_response`](Self::on_unattended_response), up to 100 ms
+    /// early.
     pub(crate) fn last_unattended_response(&self) -> Instant {
         Instant::from_millis(self.cleanup_ms.load(Ordering::Relaxed))
     }
@@ -101,7 +102,8 @@ pub(crate) fn compare<'a>(stores: impl Iterator<Item = &'a StoreHealth>, now: In
     }
 }
 
-/// The median of several stores; the lower one of two, so that at least half of the stores are not slow.
+/// The median of several stores; the lower one of two, so that at least half of the stores are not
+/// slow.
 fn median(mut means: Vec<Duration>) -> Option<Duration> {
     means.sort_unstable();
     (means.len() > 1).then(|| means[(means.len() - 1) / 2])

@@ -118,7 +118,8 @@ impl<'d> Io<'d> {
         }
     }
 
-    /// The progress of this background task, also before it is recorded. `None` for a call of the application.
+    /// The progress of this background task, also before it is recorded. `None` for a call of the
+    /// application.
     pub(crate) fn task_progress(&self) -> Option<&TaskProgress> {
         match &self.driver {
             DriverRef::Task(task) => Some(&task.progress),
@@ -208,7 +209,8 @@ impl<'d> Io<'d> {
         }
     }
 
-    /// As [`timestamp`](Self::timestamp), through the member of PD at `via` if the driver can forward.
+    /// As [`timestamp`](Self::timestamp), through the member of PD at `via` if the driver can
+    /// forward.
     pub(crate) async fn forwarded_timestamp(
         &self,
         request: &TsoRequest,
@@ -381,8 +383,8 @@ fn no_reply(address: &Arc<str>) -> TransportError {
     }
 }
 
-/// Starts an action when it is first polled, and waits for the reply. `None`: the driver dropped the
-/// responder.
+/// Starts an action when it is first polled, and waits for the reply. `None`: the driver dropped
+/// the responder.
 pub(crate) struct Perform<'a, 'd> {
     io: &'a Io<'d>,
     stage: Stage<'a>,
@@ -397,7 +399,8 @@ enum Stage<'a> {
 }
 
 impl<'a> Perform<'a, '_> {
-    /// Sets `sent` when the request ends or is dropped, unless it is known not to have left the process.
+    /// Sets `sent` when the request ends or is dropped, unless it is known not to have left the
+    /// process.
     pub(crate) fn noting_sent(mut self, sent: Option<&'a mut bool>) -> Self {
         self.sent = sent;
         self
@@ -425,7 +428,8 @@ impl<'a> Perform<'a, '_> {
         is_withdrawn
     }
 
-    /// Stops waiting without cancelling the action. Returns its reply, if it has started and not ended.
+    /// Stops waiting without cancelling the action. Returns its reply, if it has started and not
+    /// ended.
     pub(crate) fn detach(&mut self) -> Option<Arc<ReplySlot>> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Started(slot, _) => {

@@ -80,7 +80,8 @@
 //! #     }
 //! # }
 //! # let server = |_: &Rpc| Response::GetMembers(Default::default());
-//! # let driver: Arc<dyn Driver> = Arc::new(Threads { started: std::time::Instant::now(), server });
+//! # let started = std::time::Instant::now();
+//! # let driver: Arc<dyn Driver> = Arc::new(Threads { started, server });
 //! # let io = Io::new(&driver, "test");
 //! # let until = io.now() + std::time::Duration::from_millis(2);
 //! # block_on(io.sleep_until(until, WaitReason::CallerDeadline));

@@ -15,8 +15,9 @@ pub(super) struct Timestamps {
     pub(super) lookups: Arc<Flights<(), Result<Allocator>>>,
     /// The start time of the last lookup, in nanoseconds on the driver's clock.
     pub(super) queried_at: AtomicU64,
-    /// The newest revision of the keyspace groups that a server has named. Servers that know only older ones
-    /// could name a group that the keyspace has left. Zero while there is no microservice.
+    /// The newest revision of the keyspace groups that a server has named. Servers that know only
+    /// older ones could name a group that the keyspace has left. Zero while there is no
+    /// microservice.
     pub(super) revision: AtomicU64,
     /// The newest timestamp of the default group, if the client is in another one.
     pub(super) of_default_group: AtomicU64,

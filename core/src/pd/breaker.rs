@@ -7,8 +7,8 @@
 //! | open | fail at once | after the cool-down → half-open |
 //! | half-open | a few are sent, the others fail at once | all succeed → closed; one fails → open |
 //!
-//! A state ends with the first request after its time, so no timer is needed. (PD Go client: `circuitbreaker`;
-//! TiKV RFC 115)
+//! A state ends with the first request after its time, so no timer is needed. (PD Go client:
+//! `circuitbreaker`; TiKV RFC 115)
 
 use crate::base::grpc_code::{DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNAVAILABLE};
 use crate::base::{CircuitBreaker, Error, Instant, TransportError};
@@ -18,7 +18,8 @@ use crate::base::{CircuitBreaker, Error, Instant, TransportError};
 pub(super) struct Breaker {
     phase: BreakerState,
     since: Instant,
-    /// The number of states before this one. Results of requests that were sent in another one don't count.
+    /// The number of states before this one. Results of requests that were sent in another one
+    /// don't count.
     number: u64,
     admitted: u32,
     succeeded: u32,

@@ -29,7 +29,8 @@ pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The value of `lost_since` while PD is available.
 pub(super) const NOT_LOST: u64 = 0;
 
-/// Repeats an attempt of several requests to one leader until it succeeds, is refused, or the budget is used up.
+/// Repeats an attempt of several requests to one leader until it succeeds, is refused, or the
+/// budget is used up.
 macro_rules! retry_on_leader {
     ($pd:ident, $call:ident, |$leader:ident| $attempt:expr) => {
         loop {
@@ -63,7 +64,8 @@ pub(crate) struct PdClient {
     pub(super) follower_queries: Queries,
     pub(super) lanes: Lanes,
     pub(super) support: PdSupport,
-    /// The highest safe point in PD's metadata that this client has overwritten, and may have to restore.
+    /// The highest safe point in PD's metadata that this client has overwritten, and may have to
+    /// restore.
     pub(super) overwritten_safe_point: AtomicU64,
     pub(super) timestamps: Timestamps,
     breaker: Mutex<Breaker>,
@@ -166,8 +168,8 @@ impl PdClient {
         sent.map_err(|error| self.failure(error, (url, via), advertiser))
     }
 
-    /// One call to the leader. After a failure that may be due to a change of leader, this looks up the
-    /// leader again before it returns.
+    /// One call to the leader. After a failure that may be due to a change of leader, this looks up
+    /// the leader again before it returns.
     pub(super) async fn call_once<M: PdRequest>(
         self: &Arc<Self>,
         call: &mut Call<'_>,

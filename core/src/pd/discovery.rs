@@ -55,7 +55,8 @@ impl PdClient {
         })
     }
 
-    /// The last error from the PD members, for calls whose deadline passed while they waited for PD.
+    /// The last error from the PD members, for calls whose deadline passed while they waited for
+    /// PD.
     pub(crate) fn loss(&self) -> Error {
         let loss = self.loss.lock().clone();
         loss.unwrap_or_else(|| self.timeout_error().at(None))
@@ -143,8 +144,8 @@ impl PdClient {
             }
             match error {
                 Error::Closed => return Err(Error::Closed),
-                // Another cluster may have got the address of a former member. Its error is final, so it counts
-                // only if no other member could be one of this cluster.
+                // Another cluster may have got the address of a former member. Its error is final,
+                // so it counts only if no other member could be one of this cluster.
                 Error::ClusterIdMismatch { .. } => mismatch = Some(error),
                 // The errors of the members are more useful than those of an endpoint that may be
                 // out of date.
@@ -160,8 +161,8 @@ impl PdClient {
         Err(mismatch.filter(|_| none_is_pd).unwrap_or(last))
     }
 
-    /// Learns the members from one server. If the leader is among the `unreachable`, that server forwards the
-    /// requests, or else PD counts as lost.
+    /// Learns the members from one server. If the leader is among the `unreachable`, that server
+    /// forwards the requests, or else PD counts as lost.
     async fn query_member(
         &self,
         call: &mut Call<'_>,

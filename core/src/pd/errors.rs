@@ -75,7 +75,8 @@ pub(super) fn has_message(error: &Error, words: &str) -> bool {
     matches!(error, Error::Pd { message, .. } if message.contains(words))
 }
 
-/// Released versions of PD report their rate limit like a final refusal, and newer ones by a gRPC status.
+/// Released versions of PD report their rate limit like a final refusal, and newer ones by a gRPC
+/// status.
 pub(super) fn with_rate_limit_as_status(
     sent: Result<Response, TransportError>,
     address: &Arc<str>,

@@ -1,4 +1,5 @@
-//! Requests with a field that some versions of PD ignore. They would report success without applying the field.
+//! Requests with a field that some versions of PD ignore. They would report success without
+//! applying the field.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ impl PdClient {
     ///
     /// # Errors
     ///
-    /// Also [`Error::Unsupported`](crate::Error::Unsupported), if the leader ignores a field of the request.
+    /// Also [`Error::Unsupported`](crate::Error::Unsupported), if the leader ignores a field of the
+    /// request.
     pub(crate) async fn send_checked(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -35,7 +37,8 @@ impl PdClient {
         command: Command,
     ) -> Result<Response> {
         if let Some(keyspace) = keyspace_of_changed_group(&command) {
-            // A PD with groups for each keyspace always lists the group `default`, with its keyspace.
+            // A PD with groups for each keyspace always lists the group `default`, with its
+            // keyspace.
             let request = ListResourceGroupsRequest {
                 keyspace_id: Some(keyspace),
                 ..Default::default()

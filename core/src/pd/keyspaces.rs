@@ -1,4 +1,5 @@
-//! Looks up the keyspace of a client, and those with their own garbage collection. (client-go: `GetKeyspaceMeta`, `GetKeyspaceID`)
+//! Looks up the keyspace of a client, and those with their own garbage collection. (client-go:
+//! `GetKeyspaceMeta`, `GetKeyspaceID`)
 
 use std::sync::Arc;
 
@@ -80,7 +81,8 @@ impl PdClient {
         }
     }
 
-    /// The keyspaces whose garbage collection is not that of the cluster, in the order of their ids.
+    /// The keyspaces whose garbage collection is not that of the cluster, in the order of their
+    /// ids.
     pub(super) async fn keyspaces_with_own_gc(
         self: &Arc<Self>,
         call: &mut Call<'_>,

@@ -76,8 +76,8 @@ pub(super) enum ResponseIndex {
 }
 
 impl Queries {
-    /// Adds a lookup to the request that is not sent yet, or to a new one. The caller has to send a new one,
-    /// for which the last value is `true`.
+    /// Adds a lookup to the request that is not sent yet, or to a new one. The caller has to send a
+    /// new one, for which the last value is `true`.
     pub(super) fn add(&self, query: Query) -> (Arc<LookupBatch>, ResponseIndex, bool) {
         let mut last = self.last.lock();
         let before = last.upgrade();

@@ -30,7 +30,8 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// Begins with the endpoints that the user gave, with or without a scheme. `Endpoints` has checked their syntax.
+    /// Begins with the endpoints that the user gave, with or without a scheme. `Endpoints` has
+    /// checked their syntax.
     pub(crate) fn new(endpoints: impl IntoIterator<Item = String>, tls: bool) -> Result<Self> {
         let scheme = if tls { "https" } else { "http" };
         let mut urls: Vec<Arc<str>> = Vec::new();
@@ -78,7 +79,8 @@ impl Members {
         self.followers.retain(|follower| follower != url);
     }
 
-    /// The members, the last known leader first. Until one has responded, the endpoints that the user gave.
+    /// The members, the last known leader first. Until one has responded, the endpoints that the
+    /// user gave.
     pub(crate) fn urls(&self) -> &[Arc<str>] {
         &self.urls
     }

@@ -45,7 +45,8 @@ impl PdClient {
         self.find_region(call, Query::Id(id)).await
     }
 
-    /// The region that holds a key according to a follower, which may lag. `None` if it fails or finds none.
+    /// The region that holds a key according to a follower, which may lag. `None` if it fails or
+    /// finds none.
     pub(crate) async fn region_from_follower(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -215,8 +216,8 @@ impl PdClient {
         )
     }
 
-    /// The regions of sorted ranges, `limit` at most, in order, without their buckets. PD may leave some
-    /// out.
+    /// The regions of sorted ranges, `limit` at most, in order, without their buckets. PD may leave
+    /// some out.
     pub(crate) async fn scan_regions(
         self: &Arc<Self>,
         call: &mut Call<'_>,

@@ -1,5 +1,6 @@
-//! Scattering: PD moves the replicas and leaders of regions apart, so that new regions do not all stay on
-//! the stores of the one they were split from. (PD Go client: `ScatterRegions`, `GetOperator`)
+//! Scattering: PD moves the replicas and leaders of regions apart, so that new regions do not all
+//! stay on the stores of the one they were split from. (PD Go client: `ScatterRegions`,
+//! `GetOperator`)
 
 use std::sync::Arc;
 

@@ -54,8 +54,8 @@ impl PdClient {
         }
     }
 
-    /// Whether a timestamp may be above those that the stores get. They use the default keyspace group, and each group
-    /// has a clock of its own.
+    /// Whether a timestamp may be above those that the stores get. They use the default keyspace
+    /// group, and each group has a clock of its own.
     pub(crate) fn may_be_ahead_of_stores(&self, ts: Timestamp) -> bool {
         let timestamps = &self.timestamps;
         let is_other_group = matches!(
@@ -65,7 +65,8 @@ impl PdClient {
         is_other_group && ts.as_u64() > timestamps.of_default_group.load(Ordering::Relaxed)
     }
 
-    /// Waits until the default keyspace group, to which PD's leader forwards, has reached a timestamp.
+    /// Waits until the default keyspace group, to which PD's leader forwards, has reached a
+    /// timestamp.
     pub(crate) async fn wait_for_default_group(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -142,7 +143,8 @@ impl PdClient {
     async fn allocator(self: &Arc<Self>, call: &Call<'_>) -> Result<Allocator> {
         let known = self.timestamps.allocator.read().clone();
         if let Some((known, found_at)) = known {
-            // By now, PD may forward to the microservice, whose default group does not have the keyspace.
+            // By now, PD may forward to the microservice, whose default group does not have the
+            // keyspace.
             let is_doubtful = match &known {
                 Allocator::Member(url) => {
                     call.now() >= found_at + 2 * ALLOCATOR_MAX_AGE
@@ -190,8 +192,8 @@ impl PdClient {
         let leader = self.leader(call).await?;
         let is_forwarded = self.forwarder().is_some();
         let info = self.call_once(call, request).await?;
-        // If PD switches between the two by itself, only the leader knows that the microservice is in use. It would
-        // forward to the default group.
+        // If PD switches between the two by itself, only the leader knows that the microservice is
+        // in use. It would forward to the default group.
         let may_be_wrong =
             is_forwarded && self.codec().keyspace().is_some() && self.timestamps.has_primary();
         match info.service_modes().next() {

@@ -20,7 +20,8 @@ pub enum ReplicaRead {
     /// The leader.
     #[default]
     Leader,
-    /// A follower. In every mode except `Leader`, labels and store speed take precedence over the role.
+    /// A follower. In every mode except `Leader`, labels and store speed take precedence over the
+    /// role.
     Follower,
     /// Any replica. Without labels, requests are spread over all of them.
     Mixed,
@@ -38,8 +39,8 @@ pub enum Isolation {
     /// commit below it.
     #[default]
     Snapshot,
-    /// Reads what is committed when the request arrives, up to the version, and waits for nothing: two
-    /// reads of a key may differ.
+    /// Reads what is committed when the request arrives, up to the version, and waits for nothing:
+    /// two reads of a key may differ.
     ReadCommitted,
     /// As `ReadCommitted`, but fails with [`Error::WriteConflict`] if the key is locked or has a
     /// newer version. Only leaders can check this.

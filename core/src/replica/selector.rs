@@ -191,8 +191,8 @@ impl<'a> Selector<'a> {
     pub(crate) fn next(&mut self, now: Instant) -> Option<SelectedReplica<'a>> {
         self.target = None;
         if !std::mem::take(&mut self.once_more) && !self.region.is_valid(now) {
-            // The region may have expired during backoff. The cache uses the time of the last request, and would
-            // return it again.
+            // The region may have expired during backoff. The cache uses the time of the last
+            // request, and would return it again.
             self.region.invalidate(InvalidReason::Other, now);
             return None;
         }
@@ -263,7 +263,8 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// Counts the duration of the attempt for the health of its store, if another store could have served it.
+    /// Counts the duration of the attempt for the health of its store, if another store could have
+    /// served it.
     pub(crate) fn record_latency(&self, time: Duration) {
         if let Some(target) = self.target
             && self.options.read_type != ReplicaRead::Leader

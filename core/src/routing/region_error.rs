@@ -456,7 +456,8 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
         ),
         E::NotLeader { leader: Some(_) } => follow(route.hint),
         E::DiskFull { .. } => RegionVerdict::backoff(BackoffKind::TikvDiskFull),
-        // PD lists a former witness as an ordinary peer while it waits for its data, so it would be chosen again.
+        // PD lists a former witness as an ordinary peer while it waits for its data, so it would be
+        // chosen again.
         E::IsWitness if route.reads_replica && !route.on_leader => RegionVerdict::new(
             RetryDecision::Retry,
             smallvec![

@@ -1,8 +1,8 @@
 //! Loads from PD that several callers share, and that end with their last waiter.
 //!
-//! A load that is younger than its grace period may go on without waiters, because callers whose timeout is shorter
-//! than PD's latency would otherwise never fill a cache. The number of such loads is limited. A load is dropped at any
-//! await, so a write must be safe to leave half done.
+//! A load that is younger than its grace period may go on without waiters, because callers whose
+//! timeout is shorter than PD's latency would otherwise never fill a cache. The number of such
+//! loads is limited. A load is dropped at any await, so a write must be safe to leave half done.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -16,7 +16,8 @@ use super::singleflight::{Dropped, Flight};
 use crate::base::{Mutex, ProtocolConfig, Why};
 use crate::driver::Io;
 
-/// The time for which a load may run without a waiter: long enough for its few requests, however slow a working PD is.
+/// The time for which a load may run without a waiter: long enough for its few requests, however
+/// slow a working PD is.
 pub(crate) fn grace_period(config: &ProtocolConfig) -> Duration {
     config.pd.timeout.saturating_mul(5)
 }
@@ -104,7 +105,8 @@ where
             let running = RunningLoad(handle(key.clone()));
             outcome.run(io, label, move |io| async move {
                 let result = Abortable::new(running.run(io, work), registration).await;
-                // Before the waiters wake: a caller that comes after this result must get a newer one.
+                // Before the waiters wake: a caller that comes after this result must get a newer
+                // one.
                 drop(running);
                 result.ok()
             });
@@ -125,7 +127,8 @@ struct LoadHandle<K: Ord, V> {
 }
 
 impl<K: Ord, V> LoadHandle<K, V> {
-    /// Changes the load if it is in flight, and ends it if it must not go on. `change` returns whether it is done.
+    /// Changes the load if it is in flight, and ends it if it must not go on. `change` returns
+    /// whether it is done.
     fn update(&self, change: impl FnOnce(&mut Load<V>) -> bool) {
         let mut guard = self.loads.table.lock();
         let table = &mut *guard;

@@ -1,6 +1,7 @@
 //! Deduplicates work that several callers request concurrently.
 //!
-//! The work runs as an operation of its own, so it completes even if the caller that started it is cancelled; callers wait for its result without an action. Nothing is kept once it is done.
+//! The work runs as an operation of its own, so it completes even if the caller that started it is
+//! cancelled; callers wait for its result without an action. Nothing is kept once it is done.
 //! (client-go: `singleflight.Group`)
 
 use std::collections::BTreeMap;
@@ -42,7 +43,8 @@ where
     K: Ord + Clone + Send + 'static,
     V: Clone + Send + 'static,
 {
-    /// Starts the work named `key` unless it is in flight. The future waits for it, and may be dropped.
+    /// Starts the work named `key` unless it is in flight. The future waits for it, and may be
+    /// dropped.
     ///
     /// # Errors
     ///
@@ -66,7 +68,8 @@ where
             };
             flight.run(io, label, move |io| async move {
                 let result = work(io).await;
-                // Before the flight ends: a caller that comes after this result must get a newer one.
+                // Before the flight ends: a caller that comes after this result must get a newer
+                // one.
                 drop(entry);
                 result
             });
@@ -97,7 +100,8 @@ enum FlightState<V> {
     Ended(Result<V, Dropped>),
 }
 
-/// The wakers of a flight. A waiter that leaves frees its slot, because a waker keeps the memory of its task.
+/// The wakers of a flight. A waiter that leaves frees its slot, because a waker keeps the memory of
+/// its task.
 #[derive(Default)]
 struct Wakers {
     slots: SmallVec<[Option<Waker>; 1]>,

@@ -9,7 +9,8 @@ use super::singleflight::{Dropped, Flight};
 use crate::base::{DeadlineExceeded, Error, Instant, Result, Why};
 use crate::driver::Io;
 
-/// Runs work as an operation of its own and waits for its result: the work completes even if the caller is cancelled.
+/// Runs work as an operation of its own and waits for its result: the work completes even if the
+/// caller is cancelled.
 ///
 /// # Errors
 ///

@@ -1,6 +1,7 @@
 //! Classifies the key errors that TiKV returns.
 //!
-//! A server may fill several fields of one `KeyError` (a conflict comes with a text, too); the first field that is checked here takes precedence. (client-go: `ExtractKeyErr`)
+//! A server may fill several fields of one `KeyError` (a conflict comes with a text, too); the
+//! first field that is checked here takes precedence. (client-go: `ExtractKeyErr`)
 
 use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 
@@ -25,7 +26,8 @@ pub(crate) enum KeyFailure {
     },
     /// The lock on the checked key names another key as its primary.
     PrimaryMismatch {
-        /// It is a shared lock. TiKV has not looked for the transaction then, which may be another one.
+        /// It is a shared lock. TiKV has not looked for the transaction then, which may be another
+        /// one.
         is_shared: bool,
     },
     /// A transaction was not found, and the request did not allow a rollback record.
@@ -86,16 +88,18 @@ impl KeyFailure {
     }
 }
 
-/// Whether a commit has found neither its lock nor its record. Released servers say so only in the text.
+/// Whether a commit has found neither its lock nor its record. Released servers say so only in the
+/// text.
 pub(crate) fn is_lock_not_found(error: &kvrpcpb::KeyError) -> bool {
     error.txn_lock_not_found.is_some() || Refusal::of(&error.retryable) == Refusal::LockNotFound
 }
 
-/// Decodes the user key from an MVCC key (encoded key and timestamp). TiKV names such a key if a read finds a
-/// newer version.
+/// Decodes the user key from an MVCC key (encoded key and timestamp). TiKV names such a key if a
+/// read finds a newer version.
 fn decode_mvcc_key(stored: &[u8]) -> Option<Key> {
     let (encoded, _timestamp) = stored.split_last_chunk::<8>()?;
-    // The encoding has groups of 9 bytes. The first one is short if a keyspace prefix was removed from the response.
+    // The encoding has groups of 9 bytes. The first one is short if a keyspace prefix was removed
+    // from the response.
     let removed = encoded.len().next_multiple_of(9) - encoded.len();
     let decoded = codec::decode(&[&vec![0; removed], encoded].concat()).ok()?;
     decoded.get(removed..).map(Key::from)

@@ -14,7 +14,7 @@ use crate::backoff::budget;
 use crate::base::{BackoffKind, Key, KeyRange, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
-use crate::dispatch::{Handle, Kind, ScanCursor, SendOptions, send_to};
+use crate::dispatch::{ClientHandle, Kind, ScanCursor, SendOptions, send_to};
 use crate::routing::CachedRegion;
 
 /// The maximum number of locks per response (client-go: `GCScanLockLimit`).
@@ -24,7 +24,7 @@ const NO_LIMIT: u32 = 0;
 
 /// A scan of the locks in a range. The timeout of its handle applies to each page.
 pub(crate) struct LockScanner {
-    handle: Handle,
+    handle: ClientHandle,
     resolver: Arc<LockResolver>,
     pub(crate) cursor: ScanCursor,
     /// If set, the locks of transactions that began at or after it are skipped.
@@ -33,7 +33,7 @@ pub(crate) struct LockScanner {
 }
 
 impl LockScanner {
-    pub(crate) fn new(handle: Handle, resolver: Arc<LockResolver>, range: KeyRange) -> Self {
+    pub(crate) fn new(handle: ClientHandle, resolver: Arc<LockResolver>, range: KeyRange) -> Self {
         LockScanner {
             handle,
             resolver,
@@ -137,8 +137,8 @@ impl LockScanner {
     }
 }
 
-/// Some stores list a key twice while they move its pessimistic lock from memory to disk. If the transaction has
-/// prewritten the key meanwhile, that lock is the one to resolve.
+/// Some stores list a key twice while they move its pessimistic lock from memory to disk. If the
+/// transaction has prewritten the key meanwhile, that lock is the one to resolve.
 fn remove_repeated(locks: &mut Vec<kvrpcpb::LockInfo>) {
     locks.dedup_by(|next, kept| {
         let is_repeated = (&next.key, next.lock_version) == (&kept.key, kept.lock_version);

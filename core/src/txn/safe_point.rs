@@ -1,7 +1,7 @@
 //! Rejects reads of versions that GC may have removed.
 //!
-//! Below the cluster's safe point a read may miss values without an error. TiKV does not check that, so its clients must.
-//! (client-go: `KVStore.CheckVisibility`, `runSafePointUpdater`)
+//! Below the cluster's safe point a read may miss values without an error. TiKV does not check
+//! that, so its clients must. (client-go: `KVStore.CheckVisibility`, `runSafePointUpdater`)
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +28,8 @@ const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
 #[derive(Default)]
 pub(crate) struct SafePoint {
     known: Mutex<CachedSafePoint>,
-    /// The known safe point, and until when it is fresh, in nanoseconds: reads look at these without the lock.
+    /// The known safe point, and until when it is fresh, in nanoseconds: reads look at these
+    /// without the lock.
     last: AtomicU64,
     fresh_until: AtomicU64,
     loads: Arc<Flights<(), Result<()>>>,
@@ -54,7 +55,8 @@ impl SafePoint {
         self.known.lock()
     }
 
-    /// Checks, after a read, that everything visible to `version` was still there. Returns the time until which the result is valid for further reads.
+    /// Checks, after a read, that everything visible to `version` was still there. Returns the time
+    /// until which the result is valid for further reads.
     ///
     /// # Errors
     ///

@@ -1,7 +1,9 @@
-//! Limits work that no caller waits for: abandoned commits, lock calls and flushes, and the removal of locks.
+//! Limits work that no caller waits for: abandoned commits, lock calls and flushes, and the removal
+//! of locks.
 //!
-//! Such work is stopped by dropping it. To the cluster that is the same as a client that has crashed, so it is safe at
-//! any point: other transactions resolve the locks by their primary. (client-go: none; only backoff is limited)
+//! Such work is stopped by dropping it. To the cluster that is the same as a client that has
+//! crashed, so it is safe at any point: other transactions resolve the locks by their primary.
+//! (client-go: none; only backoff is limited)
 
 use std::future::{pending, poll_fn, ready};
 use std::pin::pin;
@@ -134,8 +136,9 @@ enum StallVerdict {
     Expired,
 }
 
-/// Judges work that has made no progress for `idle`. `silence` is the longest time for which a store that it waits for
-/// has not responded to any unattended work; `None` if none of its requests is overdue.
+/// Judges work that has made no progress for `idle`. `silence` is the longest time for which a
+/// store that it waits for has not responded to any unattended work; `None` if none of its requests
+/// is overdue.
 fn judge(
     idle: Duration,
     silence: Option<Duration>,
@@ -179,7 +182,8 @@ impl Abandoned {
     }
 }
 
-/// A copy of a key for unattended work. The key itself may be a slice of a response frame, and keep all of it.
+/// A copy of a key for unattended work. The key itself may be a slice of a response frame, and keep
+/// all of it.
 pub(crate) fn copy_key(key: &Key) -> Key {
     key.to_vec().into()
 }

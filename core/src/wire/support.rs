@@ -1,8 +1,9 @@
 //! The features that each server version supports. No other module has version numbers.
 //!
-//! A store's features follow from the version that PD lists for it. Trying a request is not safe: an old store
-//! ignores unknown fields, takes an unknown operation for a put, or exits. PD reports no version, but rejects a
-//! method that it lacks without executing anything, so its features are found by trying.
+//! A store's features follow from the version that PD lists for it. Trying a request is not safe:
+//! an old store ignores unknown fields, takes an unknown operation for a put, or exits. PD reports
+//! no version, but rejects a method that it lacks without executing anything, so its features are
+//! found by trying.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -175,8 +176,8 @@ pub(crate) fn has_shared_lock(mutations: &[Mutation]) -> bool {
     mutations.iter().any(is_shared)
 }
 
-/// The methods that PD's leader has rejected as unimplemented. Only reads rely on this, and newer members still serve
-/// the older methods, so an outdated entry is harmless.
+/// The methods that PD's leader has rejected as unimplemented. Only reads rely on this, and newer
+/// members still serve the older methods, so an outdated entry is harmless.
 #[derive(Debug, Default)]
 pub(crate) struct PdSupport {
     lacks_query_region: AtomicBool,

@@ -40,12 +40,12 @@ struct Args {
     /// exists.
     #[arg(long, value_name = "DIR")]
     tls: Option<PathBuf>,
-    /// Serve the admin commands over HTTP at this address, by default at a free port. The second line
-    /// of the output names it.
+    /// Serve the admin commands over HTTP at this address, by default at a free port. The second
+    /// line of the output names it.
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:0")]
     admin_addr: Option<SocketAddr>,
-    /// How often leaders advance the timestamp up to which stale reads are possible, in milliseconds,
-    /// like TiKV's `resolved-ts.advance-ts-interval`. 0 disables it.
+    /// How often leaders advance the timestamp up to which stale reads are possible, in
+    /// milliseconds, like TiKV's `resolved-ts.advance-ts-interval`. 0 disables it.
     #[arg(long, value_name = "MS", default_value_t = 20_000)]
     resolved_ts_interval_ms: u64,
     /// The version of TiKV and PD to simulate: a release such as 8.5.7, or master.

@@ -146,7 +146,8 @@ pub fn first_committer_wins(history: &History, truth: &GroundTruth) -> CheckResu
         .flat_map(|transaction| {
             let locks = transaction.for_update.iter();
             let known = locks.map(|(key, ts)| (key, *ts));
-            // A dropped call may lock at any timestamp. It has read nothing, so no update can be lost.
+            // A dropped call may lock at any timestamp. It has read nothing, so no update can be
+            // lost.
             let asked = transaction
                 .locked
                 .iter()

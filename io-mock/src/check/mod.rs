@@ -1,22 +1,25 @@
-//! The consistency checkers: pure functions that compare the history of the clients' operations with the writes that the cluster applied.
+//! The consistency checkers: pure functions that compare the history of the clients' operations
+//! with the writes that the cluster applied.
 //!
-//! | checker | what must hold |
-//! |---|---|
-//! | `txn_outcome::atomicity` | a transaction is there with all its writes at one timestamp, or not at all |
-//! | `txn_outcome::no_lost_commit` | an acknowledged commit is there, at the timestamp that was returned |
-//! | `txn_outcome::failed_txns_left_nothing` | a transaction that was reported as failed is not there |
-//! | `txn_outcome::inserts_found_no_value` | an inserted key had no value before |
-//! | `isolation::snapshot` | a read returns exactly the commits at or below its timestamp, and its own writes |
-//! | `isolation::latest` | a read of the latest version returns what was acknowledged before |
-//! | `isolation::first_committer_wins` | two transactions that write one key do not overlap |
-//! | `isolation::real_time` | timestamps follow real time |
-//! | `append::dependencies` | there is no forbidden cycle of dependencies |
-//! | `leftover_locks::no_leftover_locks` | no lock is left after all have expired |
-//! | `queue::in_order` | each item of a queue is taken once, in its order |
-//! | `constant_total::constant_total` | every snapshot of a range has the same total |
-//! | `raw::reads_are_current` | a raw read returns a value that was current while it ran |
-//! | `raw::no_lost_write` | an acknowledged raw write was applied while its call ran |
-//! | `raw::linearizable` | raw calls on one key are linearizable |
+//! - `txn_outcome::atomicity`: a transaction is there with all its writes at one timestamp, or not
+//!   at all.
+//! - `txn_outcome::no_lost_commit`: an acknowledged commit is there, at the timestamp that was
+//!   returned.
+//! - `txn_outcome::failed_txns_left_nothing`: a transaction that was reported as failed is not
+//!   there.
+//! - `txn_outcome::inserts_found_no_value`: an inserted key had no value before.
+//! - `isolation::snapshot`: a read returns exactly the commits at or below its timestamp, and its
+//!   own writes.
+//! - `isolation::latest`: a read of the latest version returns what was acknowledged before.
+//! - `isolation::first_committer_wins`: two transactions that write one key do not overlap.
+//! - `isolation::real_time`: timestamps follow real time.
+//! - `append::dependencies`: there is no forbidden cycle of dependencies.
+//! - `leftover_locks::no_leftover_locks`: no lock is left after all have expired.
+//! - `queue::in_order`: each item of a queue is taken once, in its order.
+//! - `constant_total::constant_total`: every snapshot of a range has the same total.
+//! - `raw::reads_are_current`: a raw read returns a value that was current while it ran.
+//! - `raw::no_lost_write`: an acknowledged raw write was applied while its call ran.
+//! - `raw::linearizable`: raw calls on one key are linearizable.
 //!
 //! Write skew is no violation, since snapshot isolation allows it.
 //!

@@ -131,8 +131,8 @@ fn calls_on(history: &History, truth: &GroundTruth, key: &Key) -> Vec<Call> {
     calls
 }
 
-/// Removes the first application of a value, which belongs to the call. Deletions can't be told apart, so all
-/// of them count as they were applied.
+/// Removes the first application of a value, which belongs to the call. Deletions can't be told
+/// apart, so all of them count as they were applied.
 fn take_effect(effects: &mut Vec<RawWrite>, value: Option<&Value>) {
     let is_of_call = |it: &RawWrite| value.is_some() && it.value.as_ref() == value;
     if let Some(first) = effects.iter().position(is_of_call) {

@@ -73,8 +73,8 @@ pub fn atomicity(history: &History, truth: &GroundTruth) -> CheckResult {
     Ok(())
 }
 
-/// Whether a committed write may have no version: its lock is not resolved yet, or an optimistic transaction has
-/// deleted its own insert. That only checks that the key had no value.
+/// Whether a committed write may have no version: its lock is not resolved yet, or an optimistic
+/// transaction has deleted its own insert. That only checks that the key had no value.
 fn is_pending(
     transaction: &Transaction,
     key: &Key,

@@ -20,7 +20,8 @@ impl ClusterState {
     }
 
     /// Sets whether the stores collect garbage as next-generation stores do: in a keyspace with
-    /// keyspace-level GC, by the safe point of that keyspace. No other behaviour of such stores is simulated.
+    /// keyspace-level GC, by the safe point of that keyspace. No other behaviour of such stores is
+    /// simulated.
     pub fn set_next_gen(&mut self, next_gen: bool) {
         self.next_gen = next_gen;
     }

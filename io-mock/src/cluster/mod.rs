@@ -1,13 +1,13 @@
 //! A TiKV cluster with its PD as one deterministic state machine.
 //!
-//! [`ClusterState`] holds stores, regions, data and PD. Each request is a function call with the current
-//! time as an argument. It returns the response, and its effects are applied when it returns. Only a
-//! request that waits for a lock returns later (`lock_wait`). There is no clock, no thread, no
-//! randomness, and no map with an unspecified order.
+//! [`ClusterState`] holds stores, regions, data and PD. Each request is a function call with the
+//! current time as an argument. It returns the response, and its effects are applied when it
+//! returns. Only a request that waits for a lock returns later (`lock_wait`). There is no clock, no
+//! thread, no randomness, and no map with an unspecified order.
 //!
-//! Deliberately absent: delivery. The caller decides whether a request arrives, how long that takes,
-//! and whether the response is lost. To drop a request, don't call; to lose a response, drop the
-//! return value.
+//! Deliberately absent: delivery. The caller decides whether a request arrives, how long that
+//! takes, and whether the response is lost. To drop a request, don't call; to lose a response, drop
+//! the return value.
 //!
 //! | subject | where |
 //! |---|---|
@@ -106,8 +106,8 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
-    /// Creates a cluster with one region over the whole key space. It has a peer on each store and is led
-    /// by store 1.
+    /// Creates a cluster with one region over the whole key space. It has a peer on each store and
+    /// is led by store 1.
     pub fn new(config: Config, now_ms: u64) -> Self {
         let mut pd = Pd::new(config.cluster_id, config.pd_members);
         let mut stores = BTreeMap::new();

@@ -34,15 +34,17 @@ pub enum Failure {
     DiskFull,
     /// The request is executed, but its connection breaks before the response arrives.
     LoseReply,
-    /// The store crashes when it has executed the request. Its regions elect leaders on other stores, and it restarts at once.
+    /// The store crashes when it has executed the request. Its regions elect leaders on other
+    /// stores, and it restarts at once.
     Crash,
     /// The request is executed after this delay.
     Delay(Duration),
-    /// The request is not executed, and this is the response. For tests of what a client does with responses
-    /// that no correct server sends.
+    /// The request is not executed, and this is the response. For tests of what a client does with
+    /// responses that no correct server sends.
     Reply(Box<Response>),
-    /// A transactional write is not executed, because the store did not get its snapshot in time. The response
-    /// has a `KeyError.abort` with the text `Timeout`. Any other request gets a broken connection.
+    /// A transactional write is not executed, because the store did not get its snapshot in time.
+    /// The response has a `KeyError.abort` with the text `Timeout`. Any other request gets a broken
+    /// connection.
     SnapshotTimeout,
 }
 

@@ -1,7 +1,7 @@
 //! Delays the application of proposed writes.
 //!
-//! Usually a write is applied when its call returns. [`ClusterState::pause_apply`] delays that for a
-//! region. Other requests then see the old data and, like at a real leader, the locks of
+//! Usually a write is applied when its call returns. [`ClusterState::pause_apply`] delays that for
+//! a region. Other requests then see the old data and, like at a real leader, the locks of
 //! async-commit and 1PC prewrites in memory.
 //!
 //! Another write to the region applies the pending ones first. So do splits, merges and transfers.
@@ -20,8 +20,8 @@ use super::version::Feature;
 
 impl ClusterState {
     /// Stops applying the transactional and atomic raw writes of a region, until
-    /// [`apply_pending_writes`](ClusterState::apply_pending_writes). The caller gets the responses at
-    /// once and should deliver them after that.
+    /// [`apply_pending_writes`](ClusterState::apply_pending_writes). The caller gets the responses
+    /// at once and should deliver them after that.
     pub fn pause_apply(&mut self, id: RegionId) {
         if let Some(region) = self.regions.get_mut(id) {
             region.holds_writes = true;

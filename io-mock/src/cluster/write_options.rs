@@ -2,8 +2,8 @@
 
 use tikv_proto::kvrpcpb::{CommandPri, Context, DiskFullOpt};
 
-/// The context of a command that writes new data, other than a prewrite: only a prewrite may ask for
-/// `AllowedOnAlreadyFull`.
+/// The context of a command that writes new data, other than a prewrite: only a prewrite may ask
+/// for `AllowedOnAlreadyFull`.
 pub(super) fn write_context(context: Option<Box<Context>>) -> Context {
     let mut context = *context.unwrap_or_default();
     if context.disk_full_opt() == DiskFullOpt::AllowedOnAlreadyFull {

@@ -32,8 +32,8 @@ pub struct ClusterBuilder {
 }
 
 impl Cluster {
-    /// Starts a cluster of three stores and one region in this process. That takes microseconds and needs
-    /// neither a port nor a runtime.
+    /// Starts a cluster of three stores and one region in this process. That takes microseconds and
+    /// needs neither a port nor a runtime.
     pub fn start() -> Self {
         Cluster::builder().start()
     }
@@ -59,8 +59,8 @@ impl ClusterBuilder {
 
     version_setters!("It must exist at the start.");
 
-    /// Creates a keyspace. The cluster has API version 2 then. Clients are in the first keyspace that is created;
-    /// [`Cluster::in_keyspace`] returns a handle for another one.
+    /// Creates a keyspace. The cluster has API version 2 then. Clients are in the first keyspace
+    /// that is created; [`Cluster::in_keyspace`] returns a handle for another one.
     pub fn keyspace(mut self, name: impl Into<String>) -> Self {
         self.config.api_version = ApiVersion::V2;
         self.keyspaces.push(name.into());
@@ -112,8 +112,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Starts with this cluster, such as a clone of another one, instead of an empty one. It keeps its
-    /// stores, leaders, PD members and configuration.
+    /// Starts with this cluster, such as a clone of another one, instead of an empty one. It keeps
+    /// its stores, leaders, PD members and configuration.
     pub fn from_cluster(mut self, cluster: ClusterState) -> Self {
         self.from = Some(Box::new(cluster));
         self

@@ -1,7 +1,8 @@
 //! The host of a cluster in this process, in real time or on tokio's clock.
 //!
-//! Requests are function calls: there is no network. [`sim`](crate::sim) has one. Each client has a thread
-//! that wakes its futures, so that it needs no runtime. The gRPC servers use this host as well.
+//! Requests are function calls: there is no network. [`sim`](crate::sim) has one. Each client has a
+//! thread that wakes its futures, so that it needs no runtime. The gRPC servers use this host as
+//! well.
 
 mod builder;
 mod clock;
@@ -32,8 +33,8 @@ use crate::request;
 pub(crate) struct Shared {
     inner: Mutex<Inner>,
     clock: Clock,
-    /// The cluster's clock at the start: the wall clock, and what [`Host::advance_time`] has added. It
-    /// never goes back.
+    /// The cluster's clock at the start: the wall clock, and what [`Host::advance_time`] has added.
+    /// It never goes back.
     epoch_ms: AtomicU64,
     seeds: Mutex<oorandom::Rand64>,
     /// The threads of the clients, which also end lock waits.

@@ -1,4 +1,5 @@
-//! A thread for the timers and the background work of a client. On tokio's clock, a task replaces the thread.
+//! A thread for the timers and the background work of a client. On tokio's clock, a task replaces
+//! the thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -13,8 +13,8 @@ use super::pipe::{End, Link, Pipe};
 
 /// A handle of one connection of a [`Network`](super::Network), to inject faults.
 ///
-/// [`mute`](Self::mute), [`go_away`](Self::go_away), [`reset_streams`](Self::reset_streams) and the methods that send
-/// trailers act as a proxy that knows HTTP/2. They need a connection without TLS.
+/// [`mute`](Self::mute), [`go_away`](Self::go_away), [`reset_streams`](Self::reset_streams) and the
+/// methods that send trailers act as a proxy that knows HTTP/2. They need a connection without TLS.
 #[derive(Clone, Debug)]
 pub struct Connection(Arc<Mutex<State>>);
 
@@ -49,8 +49,8 @@ impl Connection {
         !self.lock().client.is_dropped
     }
 
-    /// Loses the packets of both directions. Their bytes arrive after [`heal`](Self::heal), as retransmissions do,
-    /// unless the [user timeout](super::Network::connect) has discarded them.
+    /// Loses the packets of both directions. Their bytes arrive after [`heal`](Self::heal), as
+    /// retransmissions do, unless the [user timeout](super::Network::connect) has discarded them.
     pub fn lose_packets(&self) {
         self.change(|state, now| {
             state.client.outgoing.set_loses_packets(true, now);
@@ -63,7 +63,8 @@ impl Connection {
         self.change(|state, now| state.server.outgoing.set_loses_packets(true, now));
     }
 
-    /// Makes the server stop reading until [`heal`](Self::heal). The buffers fill, and then the client's writes wait.
+    /// Makes the server stop reading until [`heal`](Self::heal). The buffers fill, and then the
+    /// client's writes wait.
     pub fn stop_reading(&self) {
         self.change(|state, _| state.server.is_reading = false);
     }
@@ -94,8 +95,8 @@ impl Connection {
         });
     }
 
-    /// Responds to the client's pings, and passes nothing on in either direction, as a proxy does that has lost the
-    /// connection behind it. This lasts as long as the connection.
+    /// Responds to the client's pings, and passes nothing on in either direction, as a proxy does
+    /// that has lost the connection behind it. This lasts as long as the connection.
     pub fn mute(&self) {
         self.order(Proxy::mute);
     }

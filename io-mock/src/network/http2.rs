@@ -1,7 +1,8 @@
-//! A proxy that knows HTTP/2 frames, as that of a service mesh does. It follows the frames of a connection, and can add
-//! its own between them.
+//! A proxy that knows HTTP/2 frames, as that of a service mesh does. It follows the frames of a
+//! connection, and can add its own between them.
 //!
-//! Until it gets an order it passes all bytes on unchanged, so they need not be HTTP/2. It decodes no headers.
+//! Until it gets an order it passes all bytes on unchanged, so they need not be HTTP/2. It decodes
+//! no headers.
 
 use std::collections::BTreeMap;
 

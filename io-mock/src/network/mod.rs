@@ -1,12 +1,13 @@
 //! A simulated network of byte streams in memory, on tokio's clock.
 //!
-//! On a current-thread runtime whose clock is paused, a [served cluster](crate::server::GrpcCluster) and clients with
-//! their real gRPC stack run in virtual time, without a thread or a socket. A client reaches the network through its
-//! connector:
+//! On a current-thread runtime whose clock is paused, a [served
+//! cluster](crate::server::GrpcCluster) and clients with their real gRPC stack run in virtual time,
+//! without a thread or a socket. A client reaches the network through its connector:
 //!
 //! ```text
 //! let network = network.clone();
-//! config.connector = tikv::Connector::new(move |to| network.connect(to.address(), Some(to.user_timeout())));
+//! config.connector =
+//!     tikv::Connector::new(move |to| network.connect(to.address(), Some(to.user_timeout())));
 //! ```
 //!
 //! ```
@@ -30,8 +31,9 @@
 //! # }
 //! ```
 //!
-//! Faults are set for an address, as clients name it, or for one [`Connection`]. Nothing is random, and the network has
-//! no tasks. Deliberately absent: congestion control, TCP keepalive, and faults between servers.
+//! Faults are set for an address, as clients name it, or for one [`Connection`]. Nothing is random,
+//! and the network has no tasks. Deliberately absent: congestion control, TCP keepalive, and faults
+//! between servers.
 
 mod connection;
 mod http2;
@@ -99,13 +101,15 @@ impl Network {
 
     /// Connects to an address, which takes one round trip.
     ///
-    /// With a `user_timeout`, the stream is a socket with `TCP_USER_TIMEOUT` and an `SO_LINGER` of zero. It fails when
-    /// written bytes have made no progress for this time, and dropping it discards the bytes that have not arrived.
-    /// Without one, it delivers all bytes, however late, even after it was dropped.
+    /// With a `user_timeout`, the stream is a socket with `TCP_USER_TIMEOUT` and an `SO_LINGER` of
+    /// zero. It fails when written bytes have made no progress for this time, and dropping it
+    /// discards the bytes that have not arrived. Without one, it delivers all bytes, however late,
+    /// even after it was dropped.
     ///
     /// # Errors
     ///
-    /// `ConnectionRefused` if nothing listens at the address. `TimedOut` if packets were lost for 127 s.
+    /// `ConnectionRefused` if nothing listens at the address. `TimedOut` if packets were lost for
+    /// 127 s.
     pub fn connect(
         &self,
         address: &str,
@@ -154,8 +158,8 @@ impl Network {
         Ok(Listener { address, accepted })
     }
 
-    /// Makes new connections to `alias` reach the listener at `target`, as a host name or a proxy does. The alias has
-    /// its own link, faults and connections.
+    /// Makes new connections to `alias` reach the listener at `target`, as a host name or a proxy
+    /// does. The alias has its own link, faults and connections.
     pub fn alias(&self, alias: impl ToString, target: impl ToString) {
         self.lock().route(&alias.to_string()).alias_of = Some(target.to_string());
     }
@@ -180,12 +184,14 @@ impl Network {
         self.all(&address).iter().for_each(Connection::lose_packets);
     }
 
-    /// Loses attempts to connect to an address until it is [healed](Self::heal). Open connections keep working.
+    /// Loses attempts to connect to an address until it is [healed](Self::heal). Open connections
+    /// keep working.
     pub fn black_hole_connects(&self, address: impl ToString) {
         self.lock().route(&address.to_string()).admission = Admission::Lost;
     }
 
-    /// Refuses attempts to connect to an address until it is [healed](Self::heal). Open connections keep working.
+    /// Refuses attempts to connect to an address until it is [healed](Self::heal). Open connections
+    /// keep working.
     pub fn refuse_connects(&self, address: impl ToString) {
         self.lock().route(&address.to_string()).admission = Admission::Refused;
     }
@@ -196,7 +202,8 @@ impl Network {
         connections.iter().for_each(Connection::reset);
     }
 
-    /// Accepts connections to an address again, and [heals](Connection::heal) those that exist. Its link stays.
+    /// Accepts connections to an address again, and [heals](Connection::heal) those that exist. Its
+    /// link stays.
     pub fn heal(&self, address: impl ToString) {
         let address = address.to_string();
         self.lock().route(&address).admission = Admission::Accepted;

@@ -1,4 +1,5 @@
-//! One direction of a connection: the sender's buffer, the time on the wire, and the receiver's buffer.
+//! One direction of a connection: the sender's buffer, the time on the wire, and the receiver's
+//! buffer.
 //!
 //! It reads no clock and wakes no task. Bytes move when [`Pipe::advance`] is called.
 
@@ -39,8 +40,9 @@ impl Default for Link {
 }
 
 impl Link {
-    /// Sets the time that a byte takes in one direction. Tokio's timers round it up to milliseconds. With zero, a paused
-    /// clock stands still while a client makes one call after the other.
+    /// Sets the time that a byte takes in one direction. Tokio's timers round it up to
+    /// milliseconds. With zero, a paused clock stands still while a client makes one call after the
+    /// other.
     pub fn latency(mut self, latency: Duration) -> Self {
         self.latency = latency;
         self
@@ -192,7 +194,8 @@ impl Pipe {
         }
     }
 
-    /// Moves the segments that have arrived into the receiver's buffer. Returns whether there were any.
+    /// Moves the segments that have arrived into the receiver's buffer. Returns whether there were
+    /// any.
     pub(super) fn advance(&mut self, now: Instant) -> bool {
         let before = self.in_flight_len;
         while !self.is_blocked()
@@ -250,8 +253,8 @@ impl Pipe {
     }
 }
 
-/// The time between retransmitted bytes and the end that follows them. A server that sees both at once drops the
-/// requests without executing them, which would hide late writes.
+/// The time between retransmitted bytes and the end that follows them. A server that sees both at
+/// once drops the requests without executing them, which would hide late writes.
 const LATE_END: Duration = Duration::from_millis(500);
 
 /// The most bytes that arrive at once.

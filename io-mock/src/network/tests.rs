@@ -27,7 +27,8 @@ async fn received(stream: &mut Stream) -> Vec<u8> {
 
 #[tokio::test(start_paused = true)]
 async fn lost_bytes_arrive_late_unless_the_client_has_given_up() {
-    // The user timeout, whether the client drops the stream, and whether the bytes arrive after 5 s.
+    // The user timeout, whether the client drops the stream, and whether the bytes arrive after 5
+    // s.
     for (user_timeout, drops, arrives) in [
         (None, false, true),
         (None, true, true),

@@ -1,5 +1,5 @@
-//! The connections of a run. Applies to them the state of the simulator's links, and the [faults](super::faults) that
-//! only they have.
+//! The connections of a run. Applies to them the state of the simulator's links, and the
+//! [faults](super::faults) that only they have.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -1,4 +1,5 @@
-//! The faults that only real connections have, and when they happen. Each seed enables a random part of them.
+//! The faults that only real connections have, and when they happen. Each seed enables a random
+//! part of them.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -92,7 +93,8 @@ impl Schedule {
         }
     }
 
-    /// Takes a fault that is due, with the random stream for its details. The first call starts the schedule.
+    /// Takes a fault that is due, with the random stream for its details. The first call starts the
+    /// schedule.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<(NetworkFault, &mut SimRng)> {
         for Recurring {
             fault,

@@ -1,9 +1,10 @@
-//! Runs the [workloads](crate::workload) through a real driver, gRPC and a [simulated network](crate::network).
+//! Runs the [workloads](crate::workload) through a real driver, gRPC and a [simulated
+//! network](crate::network).
 //!
-//! The simulator keeps its cluster, its faults, its checkers and the tasks of its clients. It runs as one future on
-//! tokio's paused clock. The driver under test executes the actions of the clients, and the [gRPC
-//! servers](crate::server) hand the requests back to the simulator. One seed is one run, if the driver has no chance of
-//! its own.
+//! The simulator keeps its cluster, its faults, its checkers and the tasks of its clients. It runs
+//! as one future on tokio's paused clock. The driver under test executes the actions of the
+//! clients, and the [gRPC servers](crate::server) hand the requests back to the simulator. One seed
+//! is one run, if the driver has no chance of its own.
 //!
 //! | module | contents |
 //! |---|---|
@@ -12,7 +13,8 @@
 //! | `faults` | the faults that only real connections have, and when they happen |
 //! | `recovery` | checks that drivers work again after the faults |
 //!
-//! Absent: TLS, the simulator's faults of single messages, and the protocol checks that need a client's view of a call.
+//! Absent: TLS, the simulator's faults of single messages, and the protocol checks that need a
+//! client's view of a call.
 
 mod connections;
 mod faults;
@@ -37,12 +39,14 @@ use crate::sim::runtime::executor::{Executor, HaltReason};
 use crate::sim::{ClientId, Failure, Report, SeededRun, Sim};
 use crate::workload::Workload;
 
-/// The time that a run may take after faults have ended. Drivers always have a timer, so this is what finds a hang.
+/// The time that a run may take after faults have ended. Drivers always have a timer, so this is
+/// what finds a hang.
 const TIME_LIMIT: Duration = Duration::from_secs(3_600);
 
 /// Makes a run of a workload and all checks. `new_driver` creates the driver of each client.
 ///
-/// `runtime` must be a new current-thread runtime whose clock is paused. `run` comes from [`Workload::simulation`].
+/// `runtime` must be a new current-thread runtime whose clock is paused. `run` comes from
+/// [`Workload::simulation`].
 ///
 /// # Errors
 ///
@@ -113,7 +117,8 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// Connects to a store or to PD, as [`Network::connect`](crate::network::Network::connect) does.
+    /// Connects to a store or to PD, as [`Network::connect`](crate::network::Network::connect)
+    /// does.
     ///
     /// # Errors
     ///

@@ -1,7 +1,8 @@
 //! Checks that a driver works again after the faults, also those that nothing has repaired.
 //!
-//! A driver uses its connections to a store in turn, and a call without a timeout is repeated on another one. So one
-//! call that succeeds proves little: many in a row must, each within a short time.
+//! A driver uses its connections to a store in turn, and a call without a timeout is repeated on
+//! another one. So one call that succeeds proves little: many in a row must, each within a short
+//! time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a call has failed.
 const BACKOFF: Duration = Duration::from_secs(1);
 
-/// Makes calls to PD and to each store that leads a region, on the connections of a client that has ended.
+/// Makes calls to PD and to each store that leads a region, on the connections of a client that has
+/// ended.
 pub(super) async fn check(sim: &Sim, client: ClientId, driver: Arc<RealDriver>) -> CheckResult {
     let driver = SimDriver::on_real(sim.shared.clone(), driver);
     sim.log(|| format!("{} uses the driver of {client}", driver.client_id()));
@@ -57,7 +59,8 @@ pub(super) async fn check(sim: &Sim, client: ClientId, driver: Arc<RealDriver>) 
     Ok(())
 }
 
-/// Repeats a call until it has succeeded so many times in a row, for as long as any call may take after the faults.
+/// Repeats a call until it has succeeded so many times in a row, for as long as any call may take
+/// after the faults.
 async fn succeeds(
     sim: &Sim,
     client: ClientId,

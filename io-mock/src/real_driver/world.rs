@@ -1,4 +1,5 @@
-//! Joins the simulator to tokio: keeps their clocks equal, opens connections, and executes the requests of the servers.
+//! Joins the simulator to tokio: keeps their clocks equal, opens connections, and executes the
+//! requests of the servers.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,7 +26,8 @@ use crate::sim::trace::describe::RequestRef;
 /// The longest sleep of the executor, after which it checks the time limit.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// The state of a run, and what tokio's side adds to it. Its locks are taken in the order of the fields.
+/// The state of a run, and what tokio's side adds to it. Its locks are taken in the order of the
+/// fields.
 pub(super) struct World {
     started: tokio::time::Instant,
     shared: Arc<Shared>,
@@ -55,7 +57,8 @@ impl World {
         Ok(is_due && state.step())
     }
 
-    /// Returns the time of the next event. The executor is woken if a server schedules an earlier one.
+    /// Returns the time of the next event. The executor is woken if a server schedules an earlier
+    /// one.
     pub(super) fn wait(&self, executor: &Waker) -> tokio::time::Instant {
         let mut state = self.state();
         let next = self.next_event(&mut state).min(state.now + IDLE_MAX);
@@ -63,7 +66,8 @@ impl World {
         self.started + next.since(Instant::ZERO)
     }
 
-    /// Applies the changes of the simulator to the connections. Returns the time of the next event of both.
+    /// Applies the changes of the simulator to the connections. Returns the time of the next event
+    /// of both.
     fn next_event(&self, state: &mut SimState) -> Instant {
         let change = self.connections().update(state);
         state.queue.next_time().map_or(change, |at| at.min(change))

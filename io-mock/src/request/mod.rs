@@ -582,7 +582,8 @@ pub(crate) fn call(
     reply.map_err(|error| to_transport_error(address, error))
 }
 
-/// Allocates `count` timestamps on a member of PD, or on the TSO server at its address, and returns the last one.
+/// Allocates `count` timestamps on a member of PD, or on the TSO server at its address, and returns
+/// the last one.
 pub(crate) fn timestamp(
     cluster: &mut ClusterState,
     now_ms: u64,

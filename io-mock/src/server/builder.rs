@@ -105,22 +105,24 @@ impl GrpcClusterBuilder {
     /// Encrypts all connections. The directory has the certificate, `cert.pem`, and its key,
     /// `key.pem`. If neither exists, both are created.
     ///
-    /// If the directory has a `client-ca.pem`, clients must present a certificate of this authority.
+    /// If the directory has a `client-ca.pem`, clients must present a certificate of this
+    /// authority.
     pub fn tls(mut self, directory: impl Into<PathBuf>) -> Self {
         self.servers.tls = Some(directory.into());
         self
     }
 
-    /// Listens on a simulated network instead of the system's. The cluster then follows the clock of the tokio runtime,
-    /// which may be paused, and starts no thread. Its own clock starts at a fixed date.
+    /// Listens on a simulated network instead of the system's. The cluster then follows the clock
+    /// of the tokio runtime, which may be paused, and starts no thread. Its own clock starts at a
+    /// fixed date.
     pub fn network(mut self, network: &Network) -> Self {
         self.servers.network = Some(network.clone());
         self
     }
 
     /// Advances the safe timestamps of all regions at the start and then in this interval, so that
-    /// stale reads become possible. If it is zero or not set, only [`ClusterState::advance_safe_ts`]
-    /// does that.
+    /// stale reads become possible. If it is zero or not set, only
+    /// [`ClusterState::advance_safe_ts`] does that.
     pub fn resolved_ts_interval(mut self, every: Duration) -> Self {
         self.servers.resolved_ts_interval = Some(every).filter(|every| !every.is_zero());
         self
@@ -226,10 +228,12 @@ impl Servers {
 }
 
 impl Cluster {
-    /// Serves the cluster over gRPC on free ports of the loopback address, for clients in any language.
-    /// Returns the PD endpoints. The servers stop when the last handle of the cluster is dropped.
+    /// Serves the cluster over gRPC on free ports of the loopback address, for clients in any
+    /// language. Returns the PD endpoints. The servers stop when the last handle of the cluster is
+    /// dropped.
     ///
-    /// Must be called on a tokio runtime, which runs the servers. Clients in this process keep working.
+    /// Must be called on a tokio runtime, which runs the servers. Clients in this process keep
+    /// working.
     ///
     /// # Errors
     ///

@@ -21,7 +21,8 @@ use crate::cluster::ClusterState;
 use crate::cluster::types::{RegionId, StoreId};
 use crate::handle::Cluster;
 
-/// A simulated cluster, served over gRPC on loopback in real time, or on a [simulated network](crate::network).
+/// A simulated cluster, served over gRPC on loopback in real time, or on a [simulated
+/// network](crate::network).
 ///
 /// A clone is a handle of the same cluster. The servers stop when the last handle is dropped.
 ///
@@ -204,7 +205,8 @@ impl GrpcCluster {
         self.with(|cluster, _| set_store_address(cluster, id, address));
     }
 
-    /// Makes PD name another address, `host:port`, for one of its members. The member keeps listening where it does.
+    /// Makes PD name another address, `host:port`, for one of its members. The member keeps
+    /// listening where it does.
     pub fn advertise_pd_member(&self, member: usize, address: impl ToString) {
         let url = self.shared.transport.url(address);
         self.with(|cluster, _| cluster.pd_mut().set_client_urls(member, vec![url]));
@@ -259,8 +261,8 @@ impl GrpcCluster {
         self.shared.state.faults(Node::Store(id)).slow_down(delay);
     }
 
-    /// Makes the writes to a store hang, as with a stalled disk, or ends that for later ones. They are never executed.
-    /// Reads and health checks get their responses.
+    /// Makes the writes to a store hang, as with a stalled disk, or ends that for later ones. They
+    /// are never executed. Reads and health checks get their responses.
     pub fn hang_writes(&self, id: StoreId, hang: bool) {
         self.shared.state.faults(Node::Store(id)).hang_writes(hang);
     }

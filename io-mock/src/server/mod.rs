@@ -1,9 +1,10 @@
-//! Serves the simulated cluster over gRPC on loopback in real time, or on a [simulated network](crate::network).
+//! Serves the simulated cluster over gRPC on loopback in real time, or on a [simulated
+//! network](crate::network).
 //!
-//! One lock protects the [`ClusterState`](crate::cluster::ClusterState). Each store and each member of PD has
-//! a listener. Requests are decoded, executed by `request`, and the responses
-//! encoded. The requests of a batch are executed under one lock. A request that waits for a lock of
-//! the data gets its response in a separate batch.
+//! One lock protects the [`ClusterState`](crate::cluster::ClusterState). Each store and each member
+//! of PD has a listener. Requests are decoded, executed by `request`, and the responses encoded.
+//! The requests of a batch are executed under one lock. A request that waits for a lock of the data
+//! gets its response in a separate batch.
 //!
 //! A test can stop, pause and delay the servers, drop their responses, and change regions.
 //! Deliberately absent: compressed responses.

@@ -1,5 +1,5 @@
-//! Serves one connection to the cluster of the simulator. It has no listeners: the simulator decides which servers run,
-//! and at which addresses.
+//! Serves one connection to the cluster of the simulator. It has no listeners: the simulator
+//! decides which servers run, and at which addresses.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The configuration that a seed draws before the run starts: the cluster, the network and the faults. One seed
-//! always draws the same.
+//! The configuration that a seed draws before the run starts: the cluster, the network and the
+//! faults. One seed always draws the same.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,7 +24,8 @@ pub struct SimConfig {
     pub latency: Latency,
     /// Whether messages between a client and a node arrive in order.
     pub in_order_delivery: bool,
-    /// Whether requests to stores travel in `BatchCommands` streams. Otherwise each is a unary call.
+    /// Whether requests to stores travel in `BatchCommands` streams. Otherwise each is a unary
+    /// call.
     pub batch_commands: bool,
     /// Whether clients reach leaders through other stores, and look up regions at PD's followers.
     pub indirect_routes: bool,
@@ -36,7 +37,8 @@ pub struct SimConfig {
     pub scan_page_size: u32,
     /// The TTL of locks that a client keeps alive.
     pub managed_lock_ttl: Duration,
-    /// The number of keys that a pipelined transaction keeps in memory before it writes them to TiKV.
+    /// The number of keys that a pipelined transaction keeps in memory before it writes them to
+    /// TiKV.
     pub flush_keys: usize,
     /// The duration of the fault phase.
     pub fault_duration: Duration,
@@ -120,8 +122,8 @@ impl SimConfig {
         }
     }
 
-    /// Multiplies the duration of the fault phase and the intervals between faults. For applications that take minutes
-    /// over one step.
+    /// Multiplies the duration of the fault phase and the intervals between faults. For
+    /// applications that take minutes over one step.
     pub fn slow_faults_down(&mut self, times: u32) {
         self.fault_duration *= times;
         self.faults.slow_down(times);

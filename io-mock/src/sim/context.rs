@@ -85,8 +85,8 @@ impl Sim {
         SimDriver::new(self.shared.clone())
     }
 
-    /// The driver as a client takes it. While [`lock_expiry`](super::lock_expiry) is checked, it stays until the run
-    /// ends: dropping it would stop the removal of locks, as a crash does.
+    /// The driver as a client takes it. While [`lock_expiry`](super::lock_expiry) is checked, it
+    /// stays until the run ends: dropping it would stop the removal of locks, as a crash does.
     pub(crate) fn share(&self, driver: &SimDriver) -> Arc<SimDriver> {
         let shared = Arc::new(driver.clone());
         if self.shared.lock().lock_expiry.is_some() {
@@ -108,7 +108,8 @@ impl Sim {
         self.cluster.client().await
     }
 
-    /// As [`client`](Sim::client), on a driver that can be crashed. Its operations are not recorded.
+    /// As [`client`](Sim::client), on a driver that can be crashed. Its operations are not
+    /// recorded.
     ///
     /// # Errors
     ///
@@ -127,7 +128,8 @@ impl Sim {
         self.cluster.raw_client().await
     }
 
-    /// As [`raw_client`](Sim::raw_client), on a driver that can be crashed. Its operations are not recorded.
+    /// As [`raw_client`](Sim::raw_client), on a driver that can be crashed. Its operations are not
+    /// recorded.
     ///
     /// # Errors
     ///
@@ -201,8 +203,8 @@ impl Sim {
         self.shared.lock().faults.competing_writes_allowed = true;
     }
 
-    /// When faults end, resets the connections with messages that are lost or still delayed. Otherwise these
-    /// faults last until the requests time out.
+    /// When faults end, resets the connections with messages that are lost or still delayed.
+    /// Otherwise these faults last until the requests time out.
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn reset_stalled_links_after_faults(&self) {
         self.shared.lock().faults.resets_stalled_links = true;
@@ -295,8 +297,8 @@ impl Sim {
         self.shared.lock().phase == Phase::Faults
     }
 
-    /// Decides randomly whether a fault of the application happens now. For applications that crash their
-    /// clients.
+    /// Decides randomly whether a fault of the application happens now. For applications that crash
+    /// their clients.
     pub fn should_inject(&self, fault: Fault) -> bool {
         let mut state = self.shared.lock();
         let now = state.now;
@@ -377,23 +379,24 @@ impl Sim {
         state.network.delay_replies(Node::Store(store), more);
     }
 
-    /// Partitions a store from all clients that have used it, for `time`. Other stores still reach it.
+    /// Partitions a store from all clients that have used it, for `time`. Other stores still reach
+    /// it.
     pub fn partition_from_clients(&self, store: StoreId, time: Duration) {
         let mut state = self.shared.lock();
         let until = state.now + time;
         state.network.partition_all_until(Node::Store(store), until);
     }
 
-    /// Partitions a member of PD, counted from 0, from all clients that have used it, for `time`. Other members
-    /// still reach it.
+    /// Partitions a member of PD, counted from 0, from all clients that have used it, for `time`.
+    /// Other members still reach it.
     pub fn partition_pd_from_clients(&self, member: usize, time: Duration) {
         let mut state = self.shared.lock();
         let until = state.now + time;
         state.network.partition_all_until(Node::Pd(member), until);
     }
 
-    /// The operations of clients and their results. Clients of this simulation are recorded; an application may add
-    /// calls of its own.
+    /// The operations of clients and their results. Clients of this simulation are recorded; an
+    /// application may add calls of its own.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn history(&self) -> &Recorder {
         &self.recorder

@@ -1,8 +1,9 @@
 //! Checks that no call waits for a lock to expire, in runs without faults.
 //!
-//! There, a client keeps the locks of a running transaction alive and removes those of an ended one. So no other
-//! transaction finds a lock expired, with two exceptions: a commit that waits for another lock may let its own locks
-//! expire, and GC takes the locks of old transactions. The owner must still clean up afterwards.
+//! There, a client keeps the locks of a running transaction alive and removes those of an ended
+//! one. So no other transaction finds a lock expired, with two exceptions: a commit that waits for
+//! another lock may let its own locks expire, and GC takes the locks of old transactions. The owner
+//! must still clean up afterwards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! The deterministic simulator: one thread, one seed, virtual time.
 //!
-//! [`simulate`](crate::simulate) is the way to test an application. [`Simulation::seed`] makes a single run: it
-//! draws a cluster, a network and faults from the seed and runs an application against them. All
-//! the application does through a [`Sim`] happens in virtual time. A run of minutes takes
-//! milliseconds, and the same seed always makes the same run.
+//! [`simulate`](crate::simulate) is the way to test an application. [`Simulation::seed`] makes a
+//! single run: it draws a cluster, a network and faults from the seed and runs an application
+//! against them. All the application does through a [`Sim`] happens in virtual time. A run of
+//! minutes takes milliseconds, and the same seed always makes the same run.
 //!
 //! ```
 //! use std::time::Duration;

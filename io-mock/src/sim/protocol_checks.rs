@@ -60,7 +60,8 @@ struct KnownEpoch {
     since: Instant,
     /// How many rejected requests with an older version were sent since.
     ignored: u32,
-    /// How many requests got `RegionNotFound` since. Each may go to the leader once more, with the old version.
+    /// How many requests got `RegionNotFound` since. Each may go to the leader once more, with the
+    /// old version.
     not_found: u32,
 }
 
@@ -99,8 +100,8 @@ impl ProtocolChecks {
         }
     }
 
-    /// Checks that a request may not be executed after its caller has given up: a write could undo a later
-    /// one then.
+    /// Checks that a request may not be executed after its caller has given up: a write could undo
+    /// a later one then.
     pub(crate) fn check_execution_limit(&mut self, now: Instant, rpc: &Rpc<'_>) {
         let limit = rpc.context.map(|it| it.attempt.max_execution_duration_ms);
         // No limit is below a millisecond.

@@ -1,4 +1,5 @@
-//! A driver with connections and timers of its own, to which a [`SimDriver`](super::SimDriver) hands its actions.
+//! A driver with connections and timers of its own, to which a [`SimDriver`](super::SimDriver)
+//! hands its actions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ pub struct RealDriver {
 pub(crate) type NewRealDriver = Arc<dyn Fn(ClientId) -> Arc<RealDriver> + Send + Sync>;
 
 impl RealDriver {
-    /// Wraps a driver. `close` must close its connections and fail its pending actions, without waiting.
+    /// Wraps a driver. `close` must close its connections and fail its pending actions, without
+    /// waiting.
     pub fn new(driver: impl Driver, close: impl Fn() + Send + Sync + 'static) -> Self {
         RealDriver {
             driver: Arc::new(driver),

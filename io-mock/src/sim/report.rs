@@ -32,8 +32,8 @@ pub struct Report {
     /// The states that the run has reached.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub coverage: Coverage,
-    /// The methods of the client that a built-in workload has called, such as `RawClient::get`. Calls that failed
-    /// do not count.
+    /// The methods of the client that a built-in workload has called, such as `RawClient::get`.
+    /// Calls that failed do not count.
     pub calls: BTreeSet<String>,
 }
 

@@ -99,8 +99,8 @@ impl SeededRun {
         self
     }
 
-    /// Creates a keyspace, as [`ClusterBuilder::keyspace`](crate::ClusterBuilder::keyspace) does. Clients are in
-    /// the first one.
+    /// Creates a keyspace, as [`ClusterBuilder::keyspace`](crate::ClusterBuilder::keyspace) does.
+    /// Clients are in the first one.
     pub fn keyspace(mut self, name: impl Into<String>) -> Self {
         self.keyspaces.push(name.into());
         self
@@ -162,8 +162,8 @@ impl SeededRun {
         self
     }
 
-    /// Writes the same drawing as an SVG image, for documents. Every message takes some rows, so the run
-    /// should be short.
+    /// Writes the same drawing as an SVG image, for documents. Every message takes some rows, so
+    /// the run should be short.
     pub fn svg_timeline(mut self, into: impl Write + Send + 'static) -> Self {
         self.timeline = Some((Form::Svg, Box::new(into)));
         self

@@ -1,4 +1,5 @@
-//! [`Simulation`], which names a simulation test and its options. [`simulate`](crate::simulate) runs it.
+//! [`Simulation`], which names a simulation test and its options. [`simulate`](crate::simulate)
+//! runs it.
 
 use super::fault_plan::list::Faults;
 use super::seeded_run::SeededRun;
@@ -41,8 +42,9 @@ impl Simulation {
         self
     }
 
-    /// Creates a keyspace, in which raw values may also have a TTL. [`Sim::client`](crate::Sim::client) is in the first
-    /// one; [`Cluster::in_keyspace`](crate::Cluster::in_keyspace) reaches the others.
+    /// Creates a keyspace, in which raw values may also have a TTL.
+    /// [`Sim::client`](crate::Sim::client) is in the first one;
+    /// [`Cluster::in_keyspace`](crate::Cluster::in_keyspace) reaches the others.
     pub fn keyspace(mut self, name: impl Into<String>) -> Self {
         self.keyspaces.push(name.into());
         self

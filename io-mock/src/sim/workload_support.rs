@@ -24,8 +24,8 @@ impl Sim {
             && upgrade.is_none_or(|upgrade| upgrade.targets.is_empty())
     }
 
-    /// Watches for expired locks from now on, if the run is [fault-free](Self::is_fault_free). New clients then stay
-    /// open until the run ends.
+    /// Watches for expired locks from now on, if the run is [fault-free](Self::is_fault_free). New
+    /// clients then stay open until the run ends.
     pub(crate) fn watch_lock_expiry(&self) {
         if self.is_fault_free() {
             let mut state = self.shared.lock();
@@ -41,7 +41,8 @@ impl Sim {
         lock_expiry.map_or(Ok(()), LockExpiry::result)
     }
 
-    /// The locked keys with the start timestamps of their transactions, also those in the memory of leaders.
+    /// The locked keys with the start timestamps of their transactions, also those in the memory of
+    /// leaders.
     pub(crate) fn held_locks(&self) -> Vec<(Key, Timestamp)> {
         let cluster = &self.shared.lock().cluster;
         let stored = GroundTruth::locks_of(cluster).into_iter();
@@ -57,7 +58,8 @@ impl Sim {
         self.shared.lock().recorder.calls.insert(method);
     }
 
-    /// Makes the protocol checks fail if a call that ends now is late. A paused client gets its timers when it resumes.
+    /// Makes the protocol checks fail if a call that ends now is late. A paused client gets its
+    /// timers when it resumes.
     pub(crate) fn check_timeout(
         &self,
         client: ClientId,
@@ -80,8 +82,8 @@ impl Sim {
         }
     }
 
-    /// Whether a leader that the client took for a follower has served a stale read at this timestamp, above its safe
-    /// timestamp.
+    /// Whether a leader that the client took for a follower has served a stale read at this
+    /// timestamp, above its safe timestamp.
     pub(crate) fn was_read_stale_on_leader(&self, ts: u64) -> bool {
         let state = self.shared.lock();
         let mut reads = state.faults.reads_on_unknown_leaders.iter();

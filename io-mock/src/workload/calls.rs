@@ -1,5 +1,5 @@
-//! Makes calls of the client for the workloads: records which methods a run has called, and checks that each call
-//! ends within its timeout.
+//! Makes calls of the client for the workloads: records which methods a run has called, and checks
+//! that each call ends within its timeout.
 //!
 //! The macros take the recorded name from the call itself, so the two can't differ.
 
@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::sim::{ClientId, Sim, SimDriver};
 
-/// Awaits `receiver.method(..)`, which returns a `Result`, for a [`Caller`]. Options of a builder may follow.
+/// Awaits `receiver.method(..)`, which returns a `Result`, for a [`Caller`]. Options of a builder
+/// may follow.
 macro_rules! call {
     ($caller:expr, $receiver:ident.$method:ident($($argument:tt)*) $($options:tt)*) => {
         $caller.call(
@@ -23,7 +24,8 @@ macro_rules! call {
     };
 }
 
-/// Records and evaluates `receiver.method(..)` if that is no future of a `Result`: a scan, for example.
+/// Records and evaluates `receiver.method(..)` if that is no future of a `Result`: a scan, for
+/// example.
 macro_rules! start {
     ($sim:expr, $receiver:ident.$method:ident($($argument:tt)*) $($options:tt)*) => {{
         $sim.note_call((std::any::type_name_of_val(&$receiver), stringify!($method)));

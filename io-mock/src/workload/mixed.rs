@@ -1,7 +1,6 @@
 //! Many kinds of calls on few keys: gets, batch gets, limited scans in both directions, puts,
-//! inserts and deletions, savepoints, and statements with fair locking, in transactions of all kinds and sizes.
-//! Values are empty, short and long,
-//! since TiKV stores them in different places.
+//! inserts and deletions, savepoints, and statements with fair locking, in transactions of all
+//! kinds and sizes. Values are empty, short and long, since TiKV stores them in different places.
 
 use bytes::Bytes;
 use tikv_core::{Key, KeyRange, Mode, Result, Value, codec};
@@ -119,8 +118,8 @@ async fn transaction(client: &mut RecordedClient, size: Size) -> Result<()> {
             // Reads the same few keys many times while others commit to them.
             let among = client.rng.range(1..=size.hot.min(4));
             let reads = client.rng.log_uniform(1..=40);
-            // The highest ones: the smallest key of a transaction is its primary, and the others stay locked
-            // a little longer.
+            // The highest ones: the smallest key of a transaction is its primary, and the others
+            // stay locked a little longer.
             let keys = (0..reads).map(|_| key(size.hot - 1 - client.rng.below(among)));
             let keys: Vec<Key> = keys.collect();
             return client.read_latest(&keys).await;

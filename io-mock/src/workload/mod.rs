@@ -1,19 +1,23 @@
 //! The workloads that test the client in the simulator, and a client that records its history.
 //!
-//! | workload | what clients do | what must hold |
-//! |---|---|---|
-//! | `admin` | all other calls: TTLs, range deletions, splits, lock inspection, calls to PD | results agree with the cluster; other data is untouched |
-//! | `append` | append to lists and read them | no forbidden cycle of dependencies |
-//! | `bank` | move money and count it | the total; all rules for transactions |
-//! | `combined` | combine all calls of transactions, also at once, dropped and with short timeouts | each result agrees with a model; calls end in time |
-//! | `gc` | collect garbage beside writers, old snapshots and long transactions | a barrier holds; all rules for transactions |
-//! | `mixed` | all kinds of reads and writes on few keys | all rules for transactions |
-//! | `pipelined_load` | large pipelined transactions beside small ones | all rules for transactions |
-//! | `queues` | put items in and take them out under pessimistic locks | each item is taken once, in its order; all rules for transactions |
-//! | `raw_register` | raw reads, writes and deletions | all rules for raw calls |
-//! | `replica_reads` | reads of all replicas, now and in the past, beside writers | all rules for transactions; reads end in time |
-//! | `scans` | scans of all kinds beside writers | all rules for transactions |
-//! | `write_skew` | switch one of two lamps | never both off if the other one is locked |
+//! - `admin`: all other calls: TTLs, range deletions, splits, lock inspection, calls to PD. Checks:
+//!   results agree with the cluster; other data is untouched.
+//! - `append`: append to lists and read them. Checks: no forbidden cycle of dependencies.
+//! - `bank`: move money and count it. Checks: the total; all rules for transactions.
+//! - `combined`: combine all calls of transactions, also at once, dropped and with short timeouts.
+//!   Checks: each result agrees with a model; calls end in time.
+//! - `gc`: collect garbage beside writers, old snapshots and long transactions. Checks: a barrier
+//!   holds; all rules for transactions.
+//! - `mixed`: all kinds of reads and writes on few keys. Checks: all rules for transactions.
+//! - `pipelined_load`: large pipelined transactions beside small ones. Checks: all rules for
+//!   transactions.
+//! - `queues`: put items in and take them out under pessimistic locks. Checks: each item is taken
+//!   once, in its order; all rules for transactions.
+//! - `raw_register`: raw reads, writes and deletions. Checks: all rules for raw calls.
+//! - `replica_reads`: reads of all replicas, now and in the past, beside writers. Checks: all rules
+//!   for transactions; reads end in time.
+//! - `scans`: scans of all kinds beside writers. Checks: all rules for transactions.
+//! - `write_skew`: switch one of two lamps. Checks: never both off if the other one is locked.
 //!
 //! Each client is a task that makes one call after the other. As the seed draws, calls are dropped
 //! and clients crash.
@@ -120,8 +124,8 @@ workloads! {
     Admin = admin, "admin";
 }
 
-/// The shortest time to live of locks in runs without faults, as a time and as a number of the slowest messages. A lock
-/// that expires there was not merely removed or renewed a little late.
+/// The shortest time to live of locks in runs without faults, as a time and as a number of the
+/// slowest messages. A lock that expires there was not merely removed or renewed a little late.
 const FAULT_FREE_LOCK_TTL: (Duration, u32) = (Duration::from_secs(5), 20);
 /// Longer than a commit goes on in the background without faults.
 const CLEANUP_SECS_MAX: u32 = 120;

@@ -1,5 +1,5 @@
-//! Clients that put items into queues, take them out and move them, in transactions of all kinds. Each item is
-//! taken once, in its order.
+//! Clients that put items into queues, take them out and move them, in transactions of all kinds.
+//! Each item is taken once, in its order.
 //!
 //! A queue has two counters, and an item for each number between them. Clients lock keys in any
 //! order, so some deadlock.
@@ -227,9 +227,9 @@ impl Job {
     }
 }
 
-/// Checks a transaction whose insert has found its key taken. That needs a fault which has cost it the lock of the
-/// counter, and another transaction that has raised the counter from `read`. Returns the error of the commit, which
-/// must fail.
+/// Checks a transaction whose insert has found its key taken. That needs a fault which has cost it
+/// the lock of the counter, and another transaction that has raised the counter from `read`.
+/// Returns the error of the commit, which must fail.
 async fn after_lost_lock(
     sim: &Sim,
     txn: RecordedTransaction,
@@ -279,8 +279,8 @@ async fn lock_counters(
     Ok(numbers.collect())
 }
 
-/// Has two clients lock two keys in opposite order, without faults. One gets an error, and the other its lock
-/// as soon as the first has released it.
+/// Has two clients lock two keys in opposite order, without faults. One gets an error, and the
+/// other its lock as soon as the first has released it.
 async fn deadlock(sim: &Sim, keys: [Key; 2]) -> CheckResult {
     if sim.config().latency.max > LATENCY_MAX {
         return Ok(());

@@ -110,8 +110,8 @@ impl Client {
                     if !error.is_undetermined() || attempts == 0 {
                         return Err(error);
                     }
-                    // A forwarded write to a store that has moved fails until the client asks PD for its address,
-                    // after five health checks in 2.5 s.
+                    // A forwarded write to a store that has moved fails until the client asks PD
+                    // for its address, after five health checks in 2.5 s.
                     self.sim.sleep(Duration::from_secs(3)).await;
                 }
                 self.get(key(number)).await

@@ -18,7 +18,8 @@ use crate::cluster::version::Feature;
 use crate::history::{Outcome, Query, TxnId};
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver, SimRng};
 
-/// A client that records its operations for the checkers. After a crash it reconnects as a new client.
+/// A client that records its operations for the checkers. After a crash it reconnects as a new
+/// client.
 pub struct RecordedClient {
     sim: Sim,
     number: u32,
@@ -257,7 +258,8 @@ impl RecordedClient {
                 Err(Error::Locked(lock)) if lock.waited <= LOCK_TIMEOUT_MAX * 2 => {
                     self.think().await
                 }
-                // The lock's owner may be waiting for a response that was lost before the faults ended.
+                // The lock's owner may be waiting for a response that was lost before the faults
+                // ended.
                 Err(Error::Locked(_)) if began < all_answered => conflicts += 1,
                 Err(error) if error.is_retryable() => {
                     conflicts += 1;
@@ -322,7 +324,8 @@ impl RecordedClient {
     }
 }
 
-/// Reads the latest version of a key, and records it unless a store is known to return an older one.
+/// Reads the latest version of a key, and records it unless a store is known to return an older
+/// one.
 pub(super) async fn read_latest(
     sim: &Sim,
     caller: &Caller,
@@ -348,7 +351,8 @@ pub(super) async fn read_latest(
     Ok(())
 }
 
-/// Rolls back a transaction. In a run without faults, checks that its locks are gone unless the timeout has passed.
+/// Rolls back a transaction. In a run without faults, checks that its locks are gone unless the
+/// timeout has passed.
 pub(super) async fn roll_back(sim: &Sim, caller: &Caller, txn: Transaction) -> Result<()> {
     let (start_ts, began) = (txn.start_timestamp(), sim.now());
     call!(caller, txn.rollback()).await?;
@@ -590,8 +594,8 @@ impl RecordedTransaction {
         Ok(())
     }
 
-    /// Writes keys in a statement of a pessimistic transaction, as a database does: it locks them, and begins again if
-    /// one was written since it has read.
+    /// Writes keys in a statement of a pessimistic transaction, as a database does: it locks them,
+    /// and begins again if one was written since it has read.
     ///
     /// # Errors
     ///

@@ -1,7 +1,8 @@
 //! Clients that read in every way that a snapshot has, now and in the past, from leaders, followers
 //! and learners, while others move values between keys.
 //!
-//! Stores have labels, and regions advance the safe timestamps up to which replicas serve stale reads.
+//! Stores have labels, and regions advance the safe timestamps up to which replicas serve stale
+//! reads.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -94,7 +95,8 @@ pub async fn run(sim: Sim) -> CheckResult {
     check.constant_total(&everything(), KEYS / 2 * AMOUNT)
 }
 
-/// Removes the reads from the history that a leader may have got wrong while the client took it for a follower.
+/// Removes the reads from the history that a leader may have got wrong while the client took it for
+/// a follower.
 fn remove_excused_reads(sim: &Sim) {
     let excused = sim.stale_reads_overtaken();
     for transaction in &mut sim.history().lock().transactions {

@@ -1,5 +1,6 @@
-//! A streaming gRPC call whose responses are not copied. tonic's client copies all that it receives into a buffer of its
-//! own, which takes about a sixth of the CPU time of a scan. tonic only encodes the requests.
+//! A streaming gRPC call whose responses are not copied. tonic's client copies all that it receives
+//! into a buffer of its own, which takes about a sixth of the CPU time of a scan. tonic only
+//! encodes the requests.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -142,7 +143,8 @@ impl Splitter {
     }
 }
 
-/// The length of the message at the start of `bytes`, including its header. `HEADER_BYTES` if the header is incomplete.
+/// The length of the message at the start of `bytes`, including its header. `HEADER_BYTES` if the
+/// header is incomplete.
 fn known_len(bytes: &[u8]) -> usize {
     let content = bytes
         .get(1..HEADER_BYTES)

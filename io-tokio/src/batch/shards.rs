@@ -1,4 +1,5 @@
-//! Divides the connections to one store among several pools, so that threads do not all take the same lock.
+//! Divides the connections to one store among several pools, so that threads do not all take the
+//! same lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +15,8 @@ const CONNECTIONS_MIN: usize = 2;
 pub(crate) struct Shards(Box<[Arc<Pool>]>);
 
 impl Shards {
-    /// Creates the pools for `workers` worker threads. `make` receives each pool's connection count.
+    /// Creates the pools for `workers` worker threads. `make` receives each pool's connection
+    /// count.
     pub(crate) fn new(
         config: &GrpcConfig,
         workers: usize,
@@ -59,10 +61,11 @@ fn sizes(config: &GrpcConfig, workers: usize) -> impl Iterator<Item = usize> {
     (0..pools).map(move |pool| (config.connections + pool) / pools)
 }
 
-/// The index of the calling thread's pool. Threads are numbered for the whole process, so beside other
-/// runtimes the workers may be spread unevenly.
+/// The index of the calling thread's pool. Threads are numbered for the whole process, so beside
+/// other runtimes the workers may be spread unevenly.
 fn thread_index(count: usize) -> usize {
-    // Threads that run tasks are numbered separately, so that the main thread leaves no gap among them.
+    // Threads that run tasks are numbered separately, so that the main thread leaves no gap among
+    // them.
     static WORKERS: AtomicUsize = AtomicUsize::new(0);
     static OTHERS: AtomicUsize = AtomicUsize::new(0);
     thread_local! {

@@ -41,7 +41,8 @@ type Registry<K, V> = RwLock<hashbrown::HashMap<K, Arc<V>, FixedState>>;
 /// The address of a pool, and the store to which that server forwards its requests.
 type PoolKey = (Arc<str>, Option<Arc<str>>);
 
-/// The address of the stream, the server that allocates, the cluster and, for the microservice, the keyspace group.
+/// The address of the stream, the server that allocates, the cluster and, for the microservice, the
+/// keyspace group.
 type OracleKey = (Arc<str>, Arc<str>, u64, Option<TsoGroup>);
 
 /// The state that all tasks of a driver share.
@@ -71,7 +72,7 @@ pub(super) struct DriverInner {
     closed: AtomicBool,
 }
 
-/// How often the gauges of a driver are set.
+/// The interval at which the gauges of a driver are set.
 #[cfg(feature = "metrics")]
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -197,8 +198,8 @@ impl DriverInner {
     /// Runs a call in a task of its own, which its ticket names.
     fn run_call(self: &Arc<Self>, call: impl Future<Output = ()> + Send + 'static) -> Ticket {
         let (id, inner) = (self.next_id(), Arc::downgrade(self));
-        // In the map before the task exists, so that its end can take it out. Not locked meanwhile: a
-        // runtime that has ended drops the task here, which wakes the caller.
+        // In the map before the task exists, so that its end can take it out. Not locked meanwhile:
+        // a runtime that has ended drops the task here, which wakes the caller.
         self.calls().insert(id, None);
         let task = self.io.spawn(async move {
             call.await;
@@ -216,7 +217,8 @@ impl DriverInner {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gets a timestamp from the server at `to`, which forwards the request if it is for another one.
+    /// Gets a timestamp from the server at `to`, which forwards the request if it is for another
+    /// one.
     pub(super) fn timestamp(
         &self,
         request: &TsoRequest,
@@ -359,7 +361,8 @@ impl DriverInner {
 
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        // Before `timers.close()` ends all sleeps: a background task would continue as if its sleep were over.
+        // Before `timers.close()` ends all sleeps: a background task would continue as if its sleep
+        // were over.
         self.background.stop();
         let pools = std::mem::take(&mut *write(&self.pools));
         let oracles = std::mem::take(&mut *write(&self.oracles));
@@ -376,8 +379,8 @@ impl DriverInner {
         self.io.stop();
     }
 
-    /// Runs the timers, and closes the driver when its runtime ends, which drops this task: without one,
-    /// no call would ever end.
+    /// Runs the timers, and closes the driver when its runtime ends, which drops this task: without
+    /// one, no call would ever end.
     fn start_timers(self: &Arc<Self>) {
         struct Close(Weak<DriverInner>);
         impl Drop for Close {

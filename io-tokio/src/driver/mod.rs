@@ -74,8 +74,9 @@ struct DriverHandle {
 
 impl TokioDriver {
     /// Creates a driver on the current tokio runtime, without connecting. It uses the connection
-    /// options: [`Config::grpc`], [`Config::tls`], [`Config::connector`] and the timeout of [`Config::pd`].
-    /// With the feature `metrics`, it also uses `Config::metrics`. The runtime must have I/O and time enabled.
+    /// options: [`Config::grpc`], [`Config::tls`], [`Config::connector`] and the timeout of
+    /// [`Config::pd`]. With the feature `metrics`, it also uses `Config::metrics`. The runtime must
+    /// have I/O and time enabled.
     ///
     /// # Errors
     ///
@@ -113,8 +114,9 @@ impl TokioDriver {
         })
     }
 
-    /// Stops all background tasks and closes every connection. Pending requests, open response streams and all later
-    /// requests fail with [`TransportError::Closed`]. To let commits finish, close the clients first.
+    /// Stops all background tasks and closes every connection. Pending requests, open response
+    /// streams and all later requests fail with [`TransportError::Closed`]. To let commits finish,
+    /// close the clients first.
     ///
     /// # Dropping the future
     ///

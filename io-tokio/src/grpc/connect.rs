@@ -54,11 +54,13 @@ impl Dialer {
         &self.config
     }
 
-    /// Connects to a store's address or a URL of PD, and waits for the server's HTTP/2 settings. Ends after
-    /// [`connect_timeout`](GrpcConfig::connect_timeout) at the latest. The connection's tasks belong to `tasks`.
+    /// Connects to a store's address or a URL of PD, and waits for the server's HTTP/2 settings.
+    /// Ends after [`connect_timeout`](GrpcConfig::connect_timeout) at the latest. The connection's
+    /// tasks belong to `tasks`.
     ///
-    /// While one attempt hangs, others begin beside it: lost packets are retransmitted so seldom that a server that has come
-    /// back would be noticed late, and a load balancer may choose another server.
+    /// While one attempt hangs, others begin beside it: lost packets are retransmitted so seldom
+    /// that a server that has come back would be noticed late, and a load balancer may choose
+    /// another server.
     pub(crate) async fn connect(
         &self,
         address: &Arc<str>,
@@ -132,7 +134,8 @@ impl Dialer {
         Ok((server, origin))
     }
 
-    /// The headers of a call: those of the application, and the server that the call is to be forwarded to.
+    /// The headers of a call: those of the application, and the server that the call is to be
+    /// forwarded to.
     pub(crate) fn metadata(
         &self,
         connection: &Connection,
@@ -162,7 +165,8 @@ impl Dialer {
 
         use crate::config::Compression;
 
-        // Whether responses are compressed is up to the store. `batch::messages` accepts the same encodings.
+        // Whether responses are compressed is up to the store. `batch::messages` accepts the same
+        // encodings.
         let client = connection.client();
         let client = client.accept_compressed(CompressionEncoding::Gzip);
         match self.config.compression {

@@ -45,7 +45,8 @@ pub(crate) struct ConnectFailure {
 enum ConnectVerdict {
     Permanent,
     Temporary,
-    /// The server closed the connection without a reason. The core adds what to check if this persists.
+    /// The server closed the connection without a reason. The core adds what to check if this
+    /// persists.
     Closed,
 }
 
@@ -72,7 +73,8 @@ impl ConnectFailure {
     }
 
     fn classify(&self) -> (ConnectVerdict, Option<&'static str>) {
-        // Once the certificates have worked, a rejection probably means that they are being renewed.
+        // Once the certificates have worked, a rejection probably means that they are being
+        // renewed.
         let certificate = match self.has_connected {
             true => ConnectVerdict::Temporary,
             false => ConnectVerdict::Permanent,

@@ -1,4 +1,5 @@
-//! A stream with one response for each request. Only one request is in flight, so responses need no id.
+//! A stream with one response for each request. Only one request is in flight, so responses need no
+//! id.
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -18,7 +19,8 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    /// Sends a request on the stream that was kept, or as the first of a new one. Returns the stream with the response.
+    /// Sends a request on the stream that was kept, or as the first of a new one. Returns the
+    /// stream with the response.
     pub(crate) async fn send_on(
         kept: Option<Self>,
         mut grpc: Grpc<Connection>,

@@ -9,8 +9,8 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder
 
 /// The initial capacity of a write buffer. Most frames of point requests fit in.
 const WRITE_BUFFER_BYTES: usize = 8 * 1024;
-/// Each message goes to the connection before the next one is polled. Otherwise a connection without send
-/// capacity would look idle, and requests would wait for it while the others are free.
+/// Each message goes to the connection before the next one is polled. Otherwise a connection
+/// without send capacity would look idle, and requests would wait for it while the others are free.
 const WRITE_THRESHOLD_BYTES: usize = 1;
 /// Shorter responses are copied: a slice would keep the read buffer of its stream in memory.
 const COPIED_BELOW: usize = 64 * 1024;

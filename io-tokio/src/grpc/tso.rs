@@ -53,7 +53,7 @@ pub(crate) struct TsoStream {
 struct TsoState {
     batcher: TsoBatcher<TimestampWaiter>,
     deadlines: Deadlines<TsoTicket>,
-    /// When the task wakes by itself.
+    /// The next wake-up of the task.
     wake_at: Instant,
     /// Whether there is a task.
     streaming: bool,
@@ -208,7 +208,8 @@ impl TsoStream {
                 let mut state = self.lock();
                 state.batcher.on_broken(&error, &mut done);
                 if !has_received {
-                    // A stream without a response counts as a failed connection; the next request tries again.
+                    // A stream without a response counts as a failed connection; the next request
+                    // tries again.
                     state.batcher.on_connect_failed(&message, &mut done);
                 }
                 state.retire(&done);
@@ -246,7 +247,8 @@ impl TsoStream {
             Err(error) => return error,
         };
         let failed = |status: tonic::Status| {
-            // The name in the address may belong to another server by now: the next stream resolves it anew.
+            // The name in the address may belong to another server by now: the next stream resolves
+            // it anew.
             self.channel.discard(connection);
             status::call_failed(address, &status)
         };
@@ -280,7 +282,8 @@ impl TsoStream {
 
     fn next_batch(&self, writer: &Writer) -> Option<Bytes> {
         let now = self.clock.now();
-        // Checked under the lock: a stream that has just broken must not take the batch of its successor.
+        // Checked under the lock: a stream that has just broken must not take the batch of its
+        // successor.
         let batch = self.change(|batcher, done| match writer.is_over() {
             true => None,
             false => batcher.poll_batch(now, done),
@@ -317,7 +320,8 @@ impl TsoStream {
             .map_err(|error| unreadable(error.to_string()))
     }
 
-    /// Fails the requests that pass their deadline. Returns an error if the stream must be closed, or `None` if it is idle.
+    /// Fails the requests that pass their deadline. Returns an error if the stream must be closed,
+    /// or `None` if it is idle.
     async fn watch(&self) -> Option<TransportError> {
         loop {
             let now = self.clock.now();

@@ -1,5 +1,6 @@
-//! The connection to one address for requests that BatchCommands does not carry: those to PD and TiFlash,
-//! a few to TiKV, and those with a streaming response. The timestamp stream opens on it, too.
+//! The connection to one address for requests that BatchCommands does not carry: those to PD and
+//! TiFlash, a few to TiKV, and those with a streaming response. The timestamp stream opens on it,
+//! too.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -34,8 +35,8 @@ type Connecting = BoxFuture<'static, Result<Connection, TransportError>>;
 pub(crate) struct UnaryChannel {
     address: Arc<str>,
     dialer: Arc<Dialer>,
-    /// Runs the attempts to connect, independently of the callers: a slow connection is established even if
-    /// every caller has a short deadline.
+    /// Runs the attempts to connect, independently of the callers: a slow connection is established
+    /// even if every caller has a short deadline.
     tasks: Tasks,
     state: Mutex<UnaryState>,
 }
@@ -124,7 +125,8 @@ impl UnaryChannel {
             Exchange::send_on(kept, grpc, path, request).await
         };
         let mut ended = self.send(request.clone(), deadline, send).await;
-        // The server may have ended the stream that was kept, or its connection. These requests only read.
+        // The server may have ended the stream that was kept, or its connection. These requests
+        // only read.
         if used_kept
             && matches!(
                 ended,
@@ -245,8 +247,8 @@ impl UnaryChannel {
         .boxed()
     }
 
-    /// Closes the connection once it has not been used for as long as connections are kept. Calls and
-    /// streams that use it then end by themselves.
+    /// Closes the connection once it has not been used for as long as connections are kept. Calls
+    /// and streams that use it then end by themselves.
     async fn close_when_idle(channel: Weak<Self>) {
         while let Some(this) = channel.upgrade() {
             let idle_at = {
@@ -276,8 +278,8 @@ impl UnaryChannel {
         }
     }
 
-    /// A request on a connection has had no response for `waited`. A new connection is kept: a proxy may still be
-    /// connecting to the server, and would have to begin again.
+    /// A request on a connection has had no response for `waited`. A new connection is kept: a
+    /// proxy may still be connecting to the server, and would have to begin again.
     pub(crate) fn on_timeout(&self, connection: &Connection, waited: Duration) {
         if waited >= SILENCE_MAX && connection.age() >= self.dialer.config().connect_timeout {
             self.discard(connection);

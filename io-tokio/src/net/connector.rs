@@ -1,7 +1,7 @@
 //! Hooks for connections: byte streams from the application, and headers for each gRPC call.
 //!
-//! For addresses that PD advertises but the client can't reach, [`address_map`](crate::config::GrpcConfig::address_map)
-//! is enough.
+//! For addresses that PD advertises but the client can't reach,
+//! [`address_map`](crate::config::GrpcConfig::address_map) is enough.
 
 use std::fmt;
 use std::io;
@@ -17,7 +17,8 @@ use tokio::net::TcpStream;
 
 use super::tcp::Tcp;
 
-/// Opens the connections of a client, and adds headers to its calls. The default uses TCP and adds none.
+/// Opens the connections of a client, and adds headers to its calls. The default uses TCP and adds
+/// none.
 ///
 /// ```no_run
 /// use tikv::connector::Target;
@@ -54,15 +55,16 @@ pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 impl Connector {
-    /// A connector that calls `open` for each connection to PD or to a store. The client runs TLS, if
-    /// [`Config::tls`](crate::Config::tls) is set, and HTTP/2 on the stream.
+    /// A connector that calls `open` for each connection to PD or to a store. The client runs TLS,
+    /// if [`Config::tls`](crate::Config::tls) is set, and HTTP/2 on the stream.
     ///
-    /// The future is dropped after [`connect_timeout`](crate::config::GrpcConfig::connect_timeout). Until the server
-    /// responds, `open` is called again each second, five times at most, and the first result counts. An error or a panic
-    /// fails one attempt to connect.
+    /// The future is dropped after [`connect_timeout`](crate::config::GrpcConfig::connect_timeout).
+    /// Until the server responds, `open` is called again each second, five times at most, and the
+    /// first result counts. An error or a panic fails one attempt to connect.
     ///
-    /// The client drops a stream to abandon it, and repeats its requests on another one. A dropped stream should discard
-    /// what it has not delivered, or a repeated raw write may be applied late. Streams from [`Target::connect_tcp`] do.
+    /// The client drops a stream to abandon it, and repeats its requests on another one. A dropped
+    /// stream should discard what it has not delivered, or a repeated raw write may be applied
+    /// late. Streams from [`Target::connect_tcp`] do.
     pub fn new<F, S>(open: impl Fn(Target) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<S>> + Send + 'static,
@@ -78,11 +80,12 @@ impl Connector {
         }
     }
 
-    /// Calls `add` before each gRPC call, replacing an earlier function. It must not block. If it fails, the call is
-    /// not sent. The client retries as after a failed connection, and its error has the cause.
+    /// Calls `add` before each gRPC call, replacing an earlier function. It must not block. If it
+    /// fails, the call is not sent. The client retries as after a failed connection, and its error
+    /// has the cause.
     ///
-    /// Most requests share a few long streams, each of which is one call. A new header value, such as a renewed token,
-    /// is sent when a stream is opened again.
+    /// Most requests share a few long streams, each of which is one call. A new header value, such
+    /// as a renewed token, is sent when a stream is opened again.
     ///
     /// ```
     /// let connector = tikv::Connector::default().with_headers(|headers| {
@@ -158,20 +161,21 @@ impl Target {
         Target { address, tcp }
     }
 
-    /// The server's `host:port`, after [`address_map`](crate::config::GrpcConfig::address_map). An IPv6 host is in
-    /// brackets.
+    /// The server's `host:port`, after [`address_map`](crate::config::GrpcConfig::address_map). An
+    /// IPv6 host is in brackets.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// The time for which sent bytes may stay unacknowledged before the stream should fail: the value for `TCP_USER_TIMEOUT`. It is
+    /// The time for which sent bytes may stay unacknowledged before the stream should fail: the
+    /// value for `TCP_USER_TIMEOUT`. It is
     /// [`keepalive_timeout`](crate::config::GrpcConfig::keepalive_timeout).
     pub fn user_timeout(&self) -> Duration {
         self.tcp.user_timeout()
     }
 
-    /// Connects to any `host:port`, such as that of a proxy, as the default connector does: with `TCP_NODELAY`, an
-    /// `SO_LINGER` of 0 and, on Linux, `TCP_USER_TIMEOUT`.
+    /// Connects to any `host:port`, such as that of a proxy, as the default connector does: with
+    /// `TCP_NODELAY`, an `SO_LINGER` of 0 and, on Linux, `TCP_USER_TIMEOUT`.
     ///
     /// # Errors
     ///
@@ -179,7 +183,8 @@ impl Target {
     ///
     /// # Dropping the future
     ///
-    /// No connection is left behind. A name lookup continues, and later calls for that name share it.
+    /// No connection is left behind. A name lookup continues, and later calls for that name share
+    /// it.
     pub async fn connect_tcp(&self, address: &str) -> io::Result<TcpStream> {
         let connected = self.tcp.connect(address).await;
         connected.map_err(|error| with_context(error, address))
@@ -210,7 +215,8 @@ const RESERVED: [&str; 11] = [
 ];
 
 impl Headers<'_> {
-    /// The `host:port` of the server that receives the call, as given to `connect` or advertised by PD.
+    /// The `host:port` of the server that receives the call, as given to `connect` or advertised by
+    /// PD.
     pub fn address(&self) -> &str {
         self.address
     }
@@ -220,12 +226,13 @@ impl Headers<'_> {
         self.method
     }
 
-    /// Sets a header. Whitespace around the value, such as the line break after a token from a file, is removed.
+    /// Sets a header. Whitespace around the value, such as the line break after a token from a
+    /// file, is removed.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] if the name is not valid or is reserved by the protocol, or if the value is not
-    /// printable ASCII. The error does not show the value.
+    /// [`Error::InvalidArgument`] if the name is not valid or is reserved by the protocol, or if
+    /// the value is not printable ASCII. The error does not show the value.
     pub fn insert(&mut self, name: &str, value: &str) -> Result<()> {
         let invalid = |problem| Error::invalid_argument(format!("the header {name:?} {problem}"));
         let name = HeaderName::try_from(name).map_err(|_| invalid("has an invalid name"))?;

@@ -1,7 +1,7 @@
 //! Converts gRPC statuses and connection failures to the core's errors.
 //!
-//! A status that the server has sent is a [`TransportError::Status`]. One that was made in this process
-//! is a broken connection.
+//! A status that the server has sent is a [`TransportError::Status`]. One that was made in this
+//! process is a broken connection.
 
 use std::error::Error as _;
 use std::fmt::{self, Write as _};
@@ -69,7 +69,8 @@ pub(crate) fn reason(error: &TransportError) -> Arc<str> {
     }
 }
 
-/// The cause of a failure: the system's error if there is one, because the layers above add no detail.
+/// The cause of a failure: the system's error if there is one, because the layers above add no
+/// detail.
 pub(crate) fn cause(error: &(dyn std::error::Error + 'static)) -> Arc<str> {
     match io_error(error) {
         Some(error) => error.to_string().into(),
@@ -101,8 +102,8 @@ fn chain(error: &(dyn std::error::Error + 'static)) -> Arc<str> {
     line.into()
 }
 
-/// The prefixes of the statuses that tonic creates, without a source, for a response that is cut off or has
-/// no status.
+/// The prefixes of the statuses that tonic creates, without a source, for a response that is cut
+/// off or has no status.
 const NO_STATUS: [&str; 3] = [
     "protocol error: missing grpc-status",
     "grpc-status header missing",

@@ -45,7 +45,8 @@ impl Tcp {
         let uri = Address::parse(address).and_then(|address| address.uri(false));
         let uri = uri.map_err(invalid)?;
         let mut connector = HttpConnector::new_with_resolver(self.resolver.clone());
-        // It is divided among the addresses of a name, so that one that drops packets does not hide the others.
+        // It is divided among the addresses of a name, so that one that drops packets does not hide
+        // the others.
         connector.set_connect_timeout(Some(self.connect_timeout));
         let stream = connector.call(uri).await.map_err(|error| {
             let kind = status::io_error(&error).map_or(io::ErrorKind::Other, io::Error::kind);
@@ -53,8 +54,9 @@ impl Tcp {
         })?;
         let stream = stream.into_inner();
         stream.set_nodelay(true)?;
-        // Without these, the kernel retransmits a request long after the client has repeated it on another connection,
-        // even on a closed socket. They are set after connecting, because the user timeout would limit that, too.
+        // Without these, the kernel retransmits a request long after the client has repeated it on
+        // another connection, even on a closed socket. They are set after connecting, because the
+        // user timeout would limit that, too.
         let socket = SockRef::from(&stream);
         socket.set_linger(Some(Duration::ZERO))?;
         // Some sandboxes lack the option. Keepalive finds a dead peer there, later.
@@ -66,8 +68,8 @@ impl Tcp {
 
 type NameLookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<str>>>>;
 
-/// Runs one lookup per name at a time. A lookup can't be cancelled, and blocks a thread of the pool that the
-/// application's file I/O uses, too.
+/// Runs one lookup per name at a time. A lookup can't be cancelled, and blocks a thread of the pool
+/// that the application's file I/O uses, too.
 #[derive(Clone, Debug)]
 struct Resolver {
     look_up: fn(&str) -> io::Result<Vec<SocketAddr>>,

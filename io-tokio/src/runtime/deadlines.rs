@@ -1,7 +1,8 @@
 //! The deadlines of everything in flight at one endpoint, behind one timer.
 //!
-//! Nearly every deadline passes long after its request has ended. So nothing is sorted and no
-//! timer is armed per request: insertion and removal change one slot, and all slots are scanned when the earliest of them may have passed.
+//! Nearly every deadline passes long after its request has ended. So nothing is sorted and no timer
+//! is armed per request: insertion and removal change one slot, and all slots are scanned when the
+//! earliest of them may have passed.
 
 use tikv_core::driver::Instant;
 

@@ -84,7 +84,7 @@ impl Tasks {
         self.running.wait().await;
     }
 
-    /// How many are running.
+    /// The number of running tasks.
     pub(crate) fn len(&self) -> usize {
         self.running.len()
     }
@@ -97,7 +97,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Tasks {
     }
 }
 
-/// Turns a panic in a library or in a hook of the application into an error, so that the task can report its end.
+/// Turns a panic in a library or in a hook of the application into an error, so that the task can
+/// report its end.
 pub(crate) async fn catch_panic<T>(future: impl Future<Output = T>) -> Result<T, Arc<str>> {
     tikv_core::plant!(StreamPanicNotReported => Ok(future.await));
     let ended = AssertUnwindSafe(future).catch_unwind().await;

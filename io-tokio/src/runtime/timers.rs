@@ -21,7 +21,7 @@ pub(crate) struct Timers {
 struct TimersState {
     sleeps: BTreeMap<(Instant, u64), Responder>,
     started: u64,
-    /// When the task wakes by itself.
+    /// The next wake-up of the task.
     wake_at: Instant,
     closed: bool,
 }

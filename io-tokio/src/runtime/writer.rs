@@ -2,7 +2,8 @@
 //! stream.
 //!
 //! HTTP/2 does not end what a client sends when the client stops reading: a body that waits for
-//! more to send keeps its connection open for ever. So the owner of a stream holds its [`StreamGuard`].
+//! more to send keeps its connection open for ever. So the owner of a stream holds its
+//! [`StreamGuard`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,9 +35,9 @@ impl Writer {
 
 /// The sending half of a stream.
 ///
-/// After a wake-up it first yields once, so that all ready tasks run. Most of them are callers that have just
-/// received a response and send their next request now. These requests then go out in one message, which
-/// costs client and server less than many messages.
+/// After a wake-up it first yields once, so that all ready tasks run. Most of them are callers that
+/// have just received a response and send their next request now. These requests then go out in one
+/// message, which costs client and server less than many messages.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     writer: Arc<Writer>,

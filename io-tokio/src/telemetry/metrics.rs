@@ -1,6 +1,8 @@
-//! Passes the metric events of the core to the `metrics` facade, and so to the recorder that the application has installed.
+//! Passes the metric events of the core to the `metrics` facade, and so to the recorder that the
+//! application has installed.
 //!
-//! Names and labels are those of client-go, so that its dashboards work. An operator finds the table in the book.
+//! Names and labels are those of client-go, so that its dashboards work. An operator finds the
+//! table in the book.
 
 use std::time::Duration;
 

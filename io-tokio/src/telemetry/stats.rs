@@ -4,14 +4,16 @@ pub use tikv_core::stats::*;
 
 use crate::batch::pool::PoolStats;
 
-/// The current queue sizes and task counts of a [`TokioDriver`](crate::driver::TokioDriver), and its totals.
+/// The current queue sizes and task counts of a [`TokioDriver`](crate::driver::TokioDriver), and
+/// its totals.
 ///
-/// Requests and responses are those of BatchCommands streams. Unary calls (to PD and TiFlash, and compare-and-swap) count
-/// only as `tasks`. Closing the driver sets all counts to 0.
+/// Requests and responses are those of BatchCommands streams. Unary calls (to PD and TiFlash, and
+/// compare-and-swap) count only as `tasks`. Closing the driver sets all counts to 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IoStats {
-    /// Stores to which streams are open or being opened. Each route through a forwarding store counts as one more.
+    /// Stores to which streams are open or being opened. Each route through a forwarding store
+    /// counts as one more.
     pub stores: usize,
     /// Requests that wait to be sent to a store.
     pub queued: usize,

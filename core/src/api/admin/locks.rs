@@ -10,7 +10,7 @@ use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
 use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
-use crate::dispatch::Handle;
+use crate::dispatch::ClientHandle;
 use crate::txn::lock::LockKind;
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::LockCaller;
@@ -18,7 +18,9 @@ use crate::txn::lock_scan::LockScanner;
 use crate::txn::snapshot::ReadServices;
 use crate::txn::{lock, resolver};
 
-/// Lists and resolves locks, from [`TransactionClient::locks`](crate::api::TransactionClient::locks). For database builders, and to find blocking transactions: transactions and snapshots resolve the locks that they meet
+/// Lists and resolves locks, from
+/// [`TransactionClient::locks`](crate::api::TransactionClient::locks). For database builders, and
+/// to find blocking transactions: transactions and snapshots resolve the locks that they meet
 /// automatically. (client-go: `LockResolver`)
 ///
 /// ```
@@ -39,7 +41,7 @@ use crate::txn::{lock, resolver};
 /// ```
 #[derive(Clone)]
 pub struct Locks {
-    handle: Handle,
+    handle: ClientHandle,
     services: Arc<ReadServices>,
 }
 
@@ -59,7 +61,8 @@ pub enum TxnStatus {
     Open,
 }
 
-/// A lock that a transaction or snapshot of this client waits for (client-go: `txnlock.ResolvingLock`).
+/// A lock that a transaction or snapshot of this client waits for (client-go:
+/// `txnlock.ResolvingLock`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ResolvingLock {
@@ -77,7 +80,8 @@ pub struct ResolvedLocks {
     pub wait: Option<Duration>,
     /// Transactions whose locks the read can ignore: for `resolved_locks` of its context.
     pub ignore: Vec<Timestamp>,
-    /// Transactions that were committed before the read's version: for `committed_locks` of its context.
+    /// Transactions that were committed before the read's version: for `committed_locks` of its
+    /// context.
     pub access: Vec<Timestamp>,
 }
 
@@ -97,7 +101,8 @@ impl Lock {
         self.0.txn
     }
 
-    /// The time to live, counted from the start timestamp. After it, other transactions may roll the transaction back.
+    /// The time to live, counted from the start timestamp. After it, other transactions may roll
+    /// the transaction back.
     pub fn ttl(&self) -> Duration {
         Duration::from_millis(self.0.ttl_ms)
     }
@@ -114,15 +119,15 @@ impl Lock {
 }
 
 impl From<kvrpcpb::LockInfo> for Lock {
-    /// Converts a lock from the response to a custom request. For a shared lock, only the locks in its
-    /// `shared_lock_infos` have an owner.
+    /// Converts a lock from the response to a custom request. For a shared lock, only the locks in
+    /// its `shared_lock_infos` have an owner.
     fn from(info: kvrpcpb::LockInfo) -> Self {
         Lock(info.into())
     }
 }
 
 impl Locks {
-    pub(crate) fn new(handle: Handle, services: Arc<ReadServices>) -> Self {
+    pub(crate) fn new(handle: ClientHandle, services: Arc<ReadServices>) -> Self {
         Locks { handle, services }
     }
 
@@ -145,8 +150,8 @@ impl Locks {
         }
     }
 
-    /// Returns the locks that calls of this client are waiting for or resolving. Use it to show lock waits.
-    /// (client-go: `Resolving`)
+    /// Returns the locks that calls of this client are waiting for or resolving. Use it to show
+    /// lock waits. (client-go: `Resolving`)
     ///
     /// ```
     /// # fn example(client: tikv_core::TransactionClient) {
@@ -165,16 +170,18 @@ impl Locks {
         waits.map(resolving).collect()
     }
 
-    /// Returns the status of the transaction that holds a lock. If its lock has expired, this rolls the transaction back, or
-    /// commits it if all its keys are prewritten for async commit. (client-go: `GetTxnStatus`)
+    /// Returns the status of the transaction that holds a lock. If its lock has expired, this rolls
+    /// the transaction back, or commits it if all its keys are prewritten for async commit.
+    /// (client-go: `GetTxnStatus`)
     ///
-    /// An expired pessimistic lock on the primary is only removed. That leaves no record, so the status stays
-    /// [`Open`](TxnStatus::Open), even if the lock holder has crashed or rolled back.
+    /// An expired pessimistic lock on the primary is only removed. That leaves no record, so the
+    /// status stays [`Open`](TxnStatus::Open), even if the lock holder has crashed or rolled back.
     ///
     /// # Errors
     ///
-    /// The region of the primary was not available within the budget. [`Error::InvalidArgument`](crate::Error::InvalidArgument):
-    /// the lock is a shared one; pass the locks in its `shared_lock_infos`.
+    /// The region of the primary was not available within the budget.
+    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument): the lock is a shared one; pass
+    /// the locks in its `shared_lock_infos`.
     ///
     /// # Dropping the future
     ///
@@ -183,8 +190,9 @@ impl Locks {
         self.status_of(&lock.0).await
     }
 
-    /// Resolves the locks that a read at `version` has met: a request of your own, such as one of a coprocessor,
-    /// that was not sent by [`send`](crate::api::TransactionClient::send). (client-go: `ResolveLocksForRead`)
+    /// Resolves the locks that a read at `version` has met: a request of your own, such as one of a
+    /// coprocessor, that was not sent by [`send`](crate::api::TransactionClient::send). (client-go:
+    /// `ResolveLocksForRead`)
     ///
     /// ```
     /// # mod tikv { pub use tikv_core::wire as request; }
@@ -210,8 +218,8 @@ impl Locks {
     ///
     /// # Errors
     ///
-    /// A region was not available within the budget, the version is in the future, or a lock is a shared one, as
-    /// for [`status`](Self::status).
+    /// A region was not available within the budget, the version is in the future, or a lock is a
+    /// shared one, as for [`status`](Self::status).
     ///
     /// # Dropping the future
     ///
@@ -277,7 +285,8 @@ impl Locks {
     }
 }
 
-/// A scan of the locks on a range, in key order, from [`Locks::scan`]. It returns the locks that each region had when it was read.
+/// A scan of the locks on a range, in key order, from [`Locks::scan`]. It returns the locks that
+/// each region had when it was read.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -308,8 +317,8 @@ impl LockScan {
     ///
     /// # Errors
     ///
-    /// A region was not available within the budget. The call can be retried. The client's timeout applies to each
-    /// page of locks.
+    /// A region was not available within the budget. The call can be retried. The client's timeout
+    /// applies to each page of locks.
     ///
     /// # Dropping the future
     ///
@@ -319,12 +328,12 @@ impl LockScan {
     }
 }
 
-/// Removes the locks on a range, from [`Locks::resolve`]: commits those of committed transactions, and rolls back those
-/// of transactions that have expired. It begins when it is awaited, and returns how many locks it has removed.
-/// (client-go: `ResolveLocksForRange`)
+/// Removes the locks on a range, from [`Locks::resolve`]: commits those of committed transactions,
+/// and rolls back those of transactions that have expired. It begins when it is awaited, and
+/// returns how many locks it has removed. (client-go: `ResolveLocksForRange`)
 ///
-/// Garbage collection needs this for all transactions that began before its safe point. Large ranges can be done in
-/// parts, with [`Regions::for_each`](crate::Regions::for_each).
+/// Garbage collection needs this for all transactions that began before its safe point. Large
+/// ranges can be done in parts, with [`Regions::for_each`](crate::Regions::for_each).
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -340,8 +349,8 @@ impl LockScan {
 ///
 /// # Errors
 ///
-/// A region was not available within the budget. The client's timeout applies to each page of locks, not to the
-/// whole range.
+/// A region was not available within the budget. The client's timeout applies to each page of
+/// locks, not to the whole range.
 ///
 /// # Dropping the future
 ///
@@ -359,13 +368,15 @@ impl ResolveLocks {
         self
     }
 
-    /// Also rolls back transactions that have **not** expired. One with async commit whose keys are all locked is
-    /// committed already, and stays so.
+    /// Also rolls back transactions that have **not** expired. One with async commit whose keys are
+    /// all locked is committed already, and stays so.
     ///
-    /// A pessimistic transaction that has not begun its commit only loses its locks. It can still commit, unless another
-    /// transaction writes one of those keys first or the GC safe point passes its start.
+    /// A pessimistic transaction that has not begun its commit only loses its locks. It can still
+    /// commit, unless another transaction writes one of those keys first or the GC safe point
+    /// passes its start.
     ///
-    /// Prewrites of these transactions may still arrive. So before garbage is collected up to their start, wait for `Config::txn.safe_window`.
+    /// Prewrites of these transactions may still arrive. So before garbage is collected up to their
+    /// start, wait for `Config::txn.safe_window`.
     pub fn roll_back_open(mut self) -> Self {
         self.rolls_back_open = true;
         self

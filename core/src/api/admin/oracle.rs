@@ -8,10 +8,10 @@ use futures_util::future::BoxFuture;
 use super::locks::Lock;
 use crate::backoff::budget;
 use crate::base::{Result, Timestamp, boxed};
-use crate::dispatch::Handle;
+use crate::dispatch::ClientHandle;
 
-/// Cached, safe and external timestamps, for database builders (client-go: `oracle.Oracle`).
-/// New timestamps come from [`current_timestamp`](crate::api::TransactionClient::current_timestamp).
+/// Cached, safe and external timestamps, for database builders (client-go: `oracle.Oracle`). New
+/// timestamps come from [`current_timestamp`](crate::api::TransactionClient::current_timestamp).
 ///
 /// Cheap to clone. The client's timeout applies to each call.
 ///
@@ -25,19 +25,21 @@ use crate::dispatch::Handle;
 /// ```
 #[derive(Clone)]
 pub struct Oracle {
-    handle: Handle,
+    handle: ClientHandle,
 }
 
 impl Oracle {
-    pub(crate) fn new(handle: Handle) -> Self {
+    pub(crate) fn new(handle: ClientHandle) -> Self {
         Oracle { handle }
     }
 
-    /// Returns the newest timestamp that this client has received from PD, if that was less than two seconds ago
+    /// Returns the newest timestamp that this client has received from PD, if that was less than
+    /// two seconds ago
     /// ([`OracleConfig::low_resolution_interval`](crate::config::OracleConfig::low_resolution_interval)),
-    /// else a new one. Use it where a slightly stale timestamp is acceptable; it usually needs no request
-    /// (client-go: `GetLowResolutionTimestamp`). Do not use it as the [`start_ts`](crate::TransactionOptions::start_ts)
-    /// of a transaction that writes: another transaction may have the same start timestamp.
+    /// else a new one. Use it where a slightly stale timestamp is acceptable; it usually needs no
+    /// request (client-go: `GetLowResolutionTimestamp`). Do not use it as the
+    /// [`start_ts`](crate::TransactionOptions::start_ts) of a transaction that writes: another
+    /// transaction may have the same start timestamp.
     ///
     /// # Errors
     ///
@@ -50,12 +52,13 @@ impl Oracle {
         self.recent().await
     }
 
-    /// Returns the timestamp up to which all replicas have the data: a stale read of this version, or an older one, succeeds
-    /// on any of them. With a `zone`, only replicas on stores with this label `zone` count
-    /// (client-go: `GetMinSafeTS`).
+    /// Returns the timestamp up to which all replicas have the data: a stale read of this version,
+    /// or an older one, succeeds on any of them. With a `zone`, only replicas on stores with this
+    /// label `zone` count (client-go: `GetMinSafeTS`).
     ///
-    /// It lags a few seconds behind PD's time. Stores are queried at most every two seconds. A store that has stopped holds the result back until it is removed from the cluster. [`Timestamp::ZERO`] means that
-    /// no replica is known to be complete yet.
+    /// It lags a few seconds behind PD's time. Stores are queried at most every two seconds. A
+    /// store that has stopped holds the result back until it is removed from the cluster.
+    /// [`Timestamp::ZERO`] means that no replica is known to be complete yet.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -70,7 +73,8 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// No store has this label, or one of the stores has never responded, or PD did not respond in time.
+    /// No store has this label, or one of the stores has never responded, or PD did not respond in
+    /// time.
     ///
     /// # Dropping the future
     ///
@@ -79,17 +83,17 @@ impl Oracle {
         self.least_safe(zone).await
     }
 
-    /// Returns the remaining TTL of a lock, by an estimate of PD's time; zero once other transactions may remove it
-    /// (client-go: `UntilExpired`).
+    /// Returns the remaining TTL of a lock, by an estimate of PD's time; zero once other
+    /// transactions may remove it (client-go: `UntilExpired`).
     pub fn time_left(&self, lock: &Lock) -> Duration {
         let now = self.handle.driver.now();
         let age = self.handle.cluster.oracle.age_of(lock.held_by(), now);
         lock.ttl().saturating_sub(age)
     }
 
-    /// Returns the external timestamp that was [set](Self::set_external) for all clients of the cluster, and
-    /// [`Timestamp::ZERO`] if none was set. An example is the latest timestamp at which a replicated cluster can be
-    /// read (client-go: `GetExternalTimestamp`).
+    /// Returns the external timestamp that was [set](Self::set_external) for all clients of the
+    /// cluster, and [`Timestamp::ZERO`] if none was set. An example is the latest timestamp at
+    /// which a replicated cluster can be read (client-go: `GetExternalTimestamp`).
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -112,7 +116,8 @@ impl Oracle {
         self.external_timestamp().await
     }
 
-    /// Sets the timestamp that [`external`](Self::external) returns (client-go: `SetExternalTimestamp`).
+    /// Sets the timestamp that [`external`](Self::external) returns (client-go:
+    /// `SetExternalTimestamp`).
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -125,8 +130,8 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// [`Error::Pd`](crate::Error::Pd): it is below the last one, or in the future. Others: PD did not respond
-    /// in time.
+    /// [`Error::Pd`](crate::Error::Pd): it is below the last one, or in the future. Others: PD did
+    /// not respond in time.
     ///
     /// # Dropping the future
     ///
@@ -135,8 +140,9 @@ impl Oracle {
         self.set_external_timestamp(at).await
     }
 
-    /// Returns the minimum current timestamp of the timestamp oracles of all keyspace groups. It is not ahead of any keyspace's
-    /// time. Keyspaces whose oracle is ahead may have later commits (client-go: `GetAllTSOKeyspaceGroupMinTS`).
+    /// Returns the minimum current timestamp of the timestamp oracles of all keyspace groups. It is
+    /// not ahead of any keyspace's time. Keyspaces whose oracle is ahead may have later commits
+    /// (client-go: `GetAllTSOKeyspaceGroupMinTS`).
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

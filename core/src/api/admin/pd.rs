@@ -11,12 +11,12 @@ use tikv_proto::resource_manager::{
 
 use crate::backoff::budget;
 use crate::base::{Error, Result, boxed};
-use crate::dispatch::Handle;
+use crate::dispatch::ClientHandle;
 use crate::pd::keyspace_id;
 use crate::wire::{Command, PdRequest, Response};
 
-/// A handle to PD, the cluster manager, for operators and database builders. From `pd()` of a client
-/// (client-go: `GetPDClient`).
+/// A handle to PD, the cluster manager, for operators and database builders. From `pd()` of a
+/// client (client-go: `GetPDClient`).
 ///
 /// For PD requests that have no method here, use [`send`](Self::send).
 ///
@@ -36,7 +36,7 @@ use crate::wire::{Command, PdRequest, Response};
 /// ```
 #[derive(Clone)]
 pub struct Pd {
-    handle: Handle,
+    handle: ClientHandle,
 }
 
 /// The metadata of a keyspace in PD (client-go: `KeyspaceMeta`).
@@ -47,7 +47,8 @@ pub struct KeyspaceInfo {
     pub id: u32,
     /// The name of the keyspace.
     pub name: String,
-    /// Whether clients can use it. A keyspace that is being created or has been retired can't be used.
+    /// Whether clients can use it. A keyspace that is being created or has been retired can't be
+    /// used.
     pub is_enabled: bool,
     /// The settings of the keyspace, such as `gc_management_type`.
     pub config: BTreeMap<String, String>,
@@ -56,9 +57,9 @@ pub struct KeyspaceInfo {
 /// A budget of request units, shared by all clients that
 /// [name](crate::api::TransactionClient::with_resource_group) the group.
 ///
-/// A small read costs about half a unit, a small write 1.7 units for each replica. Each 64 KiB read by a
-/// transaction, each 3 ms of CPU time, and each 1 KiB written to a replica, adds one. Requests that are sent to a
-/// store instead of a region cost nothing.
+/// A small read costs about half a unit, a small write 1.7 units for each replica. Each 64 KiB read
+/// by a transaction, each 3 ms of CPU time, and each 1 KiB written to a replica, adds one. Requests
+/// that are sent to a store instead of a region cost nothing.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -81,8 +82,9 @@ pub struct ResourceGroup {
     pub burstable: Burstable,
     /// The priority in TiKV's queues, from 1 (lowest) to 16 (highest). Default 8.
     pub priority: u32,
-    /// Requests whose [source](crate::RequestSource) ends with one of these words, such as `br`, are background work: they use no units, and TiKV throttles them when it is busy. Groups that never had a list use that of the
-    /// group `default`.
+    /// Requests whose [source](crate::RequestSource) ends with one of these words, such as `br`,
+    /// are background work: they use no units, and TiKV throttles them when it is busy. Groups that
+    /// never had a list use that of the group `default`.
     pub background: Vec<String>,
     /// PD's message, which preserves the settings that have no field above.
     wire: resource_manager::ResourceGroup,
@@ -95,7 +97,8 @@ pub enum Burstable {
     /// No bursts.
     #[default]
     Off,
-    /// Up to 10,000 additional request units per second. PD 8.5 lacks this mode, and treats it as [`Unlimited`](Self::Unlimited).
+    /// Up to 10,000 additional request units per second. PD 8.5 lacks this mode, and treats it as
+    /// [`Unlimited`](Self::Unlimited).
     Moderated,
     /// No limit: units are only counted.
     Unlimited,
@@ -189,7 +192,7 @@ impl ResourceGroup {
 }
 
 impl Pd {
-    pub(crate) fn new(handle: Handle) -> Self {
+    pub(crate) fn new(handle: ClientHandle) -> Self {
         Pd { handle }
     }
 
@@ -215,14 +218,15 @@ impl Pd {
     /// }
     /// ```
     ///
-    /// Data keys in a message are in PD's format: with the keyspace prefix, and, except for raw keys
-    /// without a keyspace, [encoded](crate::codec::encode).
+    /// Data keys in a message are in PD's format: with the keyspace prefix, and, except for raw
+    /// keys without a keyspace, [encoded](crate::codec::encode).
     ///
     /// # Errors
     ///
-    /// [`Error::Pd`]: PD refused the request. [`Error::Unsupported`]: PD lacks the method, or would ignore
-    /// `AllocID`'s count or the keyspace of a resource group that is changed. Others: PD did not respond in time. Some responses have errors of their
-    /// own, for instance for each item of the global configuration; these do not fail the call.
+    /// [`Error::Pd`]: PD refused the request. [`Error::Unsupported`]: PD lacks the method, or would
+    /// ignore `AllocID`'s count or the keyspace of a resource group that is changed. Others: PD did
+    /// not respond in time. Some responses have errors of their own, for instance for each item of
+    /// the global configuration; these do not fail the call.
     ///
     /// If a response is lost, the request is sent again, so PD may execute it twice.
     ///
@@ -247,8 +251,8 @@ impl Pd {
         self.list_keyspaces().await
     }
 
-    /// Returns the resource groups of the client's keyspace, sorted by name (client-go: `ListResourceGroups`). On PD 8.5, all
-    /// keyspaces share the groups of the cluster.
+    /// Returns the resource groups of the client's keyspace, sorted by name (client-go:
+    /// `ListResourceGroups`). On PD 8.5, all keyspaces share the groups of the cluster.
     ///
     /// # Errors
     ///
@@ -275,9 +279,9 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] if the name is empty or the fill rate is 0. [`Error::Unsupported`] in a keyspace, if PD has
-    /// only the groups of the cluster: use a client without a keyspace. PD refused the settings, or did not
-    /// respond in time.
+    /// [`Error::InvalidArgument`] if the name is empty or the fill rate is 0.
+    /// [`Error::Unsupported`] in a keyspace, if PD has only the groups of the cluster: use a client
+    /// without a keyspace. PD refused the settings, or did not respond in time.
     ///
     /// # Dropping the future
     ///
@@ -286,7 +290,8 @@ impl Pd {
         self.put(group).await
     }
 
-    /// Deletes a resource group, if there is one of that name (client-go: `DeleteResourceGroup`). Clients that use it continue, each at the group's last rate; new clients fail.
+    /// Deletes a resource group, if there is one of that name (client-go: `DeleteResourceGroup`).
+    /// Clients that use it continue, each at the group's last rate; new clients fail.
     ///
     /// # Errors
     ///

@@ -7,13 +7,15 @@ use futures_util::future::BoxFuture;
 
 use super::regions::Regions;
 use crate::base::{Error, KeyRange, Result, boxed};
-use crate::dispatch::{Handle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part};
+use crate::dispatch::{
+    ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part,
+};
 
-/// Runs a task on each part of a range, from [`Regions::for_each`]. It begins when it is awaited, and
-/// returns the number of regions processed. (client-go: `rangetask.Runner`)
+/// Runs a task on each part of a range, from [`Regions::for_each`]. It begins when it is awaited,
+/// and returns the number of regions processed. (client-go: `rangetask.Runner`)
 ///
-/// The parts cover the range and do not overlap. They are cut at the region boundaries known when each part starts.
-/// Regions may split and merge while a task runs.
+/// The parts cover the range and do not overlap. They are cut at the region boundaries known when
+/// each part starts. Regions may split and merge while a task runs.
 ///
 /// The tasks run within the future that is awaited, not on threads of their own.
 ///
@@ -32,16 +34,19 @@ use crate::dispatch::{Handle, OnProgress, PartTask, Progress, REGIONS_PER_PART, 
 ///
 /// # Errors
 ///
-/// The first error of a task, or of a region lookup. No other task starts after it, and the running tasks are dropped. The client's timeout covers all tasks together; see [`on_progress`](Self::on_progress) for resuming.
+/// The first error of a task, or of a region lookup. No other task starts after it, and the running
+/// tasks are dropped. The client's timeout covers all tasks together; see
+/// [`on_progress`](Self::on_progress) for resuming.
 ///
-/// Tasks return this crate's [`Error`]. To stop for an error of your own, keep it in a variable, and return any `Error`.
+/// Tasks return this crate's [`Error`]. To stop for an error of your own, keep it in a variable,
+/// and return any `Error`.
 ///
 /// # Dropping the future
 ///
 /// Drops the running tasks.
 #[must_use = "no task runs until this is awaited"]
 pub struct RangeTask<'t> {
-    handle: Handle,
+    handle: ClientHandle,
     range: KeyRange,
     task: PartTask<'t>,
     on_progress: OnProgress<'t>,
@@ -50,8 +55,8 @@ pub struct RangeTask<'t> {
 }
 
 impl Regions {
-    /// Runs a task on each part of a range, several at once; a part is a number of whole regions. See
-    /// [`RangeTask`].
+    /// Runs a task on each part of a range, several at once; a part is a number of whole regions.
+    /// See [`RangeTask`].
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -72,7 +77,7 @@ impl Regions {
 }
 
 impl<'t> RangeTask<'t> {
-    fn new(handle: Handle, range: KeyRange, task: PartTask<'t>) -> Self {
+    fn new(handle: ClientHandle, range: KeyRange, task: PartTask<'t>) -> Self {
         RangeTask {
             handle,
             range,
@@ -83,8 +88,9 @@ impl<'t> RangeTask<'t> {
         }
     }
 
-    /// Sets the maximum number of concurrent tasks. Default 8; at most `stores.max_in_flight`, which suffices if each task has one
-    /// request in flight. If tasks make calls that send several at once, choose fewer tasks.
+    /// Sets the maximum number of concurrent tasks. Default 8; at most `stores.max_in_flight`,
+    /// which suffices if each task has one request in flight. If tasks make calls that send several
+    /// at once, choose fewer tasks.
     pub fn concurrency(mut self, tasks: usize) -> Self {
         self.concurrency = tasks;
         self
@@ -99,9 +105,9 @@ impl<'t> RangeTask<'t> {
 
     /// Calls `report` whenever a part is done.
     ///
-    /// A part has 128 regions by default, so a smaller range reports nothing before its end. The client's timeout
-    /// covers all parts: if the first one takes longer, resuming makes no progress. Lower
-    /// [`regions_per_task`](Self::regions_per_task) then, or raise the timeout.
+    /// A part has 128 regions by default, so a smaller range reports nothing before its end. The
+    /// client's timeout covers all parts: if the first one takes longer, resuming makes no
+    /// progress. Lower [`regions_per_task`](Self::regions_per_task) then, or raise the timeout.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

@@ -9,10 +9,11 @@ use tikv_proto::metapb;
 
 use crate::backoff::budget;
 use crate::base::{Key, KeyRange, Result, boxed};
-use crate::dispatch::Handle;
+use crate::dispatch::ClientHandle;
 use crate::routing::{self, Engine, Liveness, RegionVerId, in_order, store};
 
-/// The regions of a cluster, for database builders and for services that warm up the region cache at startup (client-go: `RegionCache`).
+/// The regions of a cluster, for database builders and for services that warm up the region cache
+/// at startup (client-go: `RegionCache`).
 ///
 /// Cheap to clone. The client's timeout applies to each call.
 ///
@@ -30,7 +31,7 @@ use crate::routing::{self, Engine, Liveness, RegionVerId, in_order, store};
 /// ```
 #[derive(Clone)]
 pub struct Regions {
-    pub(super) handle: Handle,
+    pub(super) handle: ClientHandle,
 }
 
 /// A region: a range of keys whose replicas form one Raft group (client-go: `KeyLocation`).
@@ -49,11 +50,13 @@ pub struct Region {
     pub leader: Option<Peer>,
     /// The replicas, including those on TiFlash and excluding those that are down.
     pub peers: Vec<Peer>,
-    /// Subranges of [`range`](Region::range) of about equal size, in order, for dividing work; the whole range if no buckets are known. TiKV creates them if `coprocessor.enable-region-bucket` is
-    /// on. (client-go: `LocateBucket`)
+    /// Subranges of [`range`](Region::range) of about equal size, in order, for dividing work; the
+    /// whole range if no buckets are known. TiKV creates them if `coprocessor.enable-region-bucket`
+    /// is on. (client-go: `LocateBucket`)
     pub buckets: Vec<KeyRange>,
     /// The version of the buckets, 0 if none are known. A coprocessor request [to this
-    /// region](crate::api::Request::to_region) with this version in its context fails once TiKV has changed the buckets.
+    /// region](crate::api::Request::to_region) with this version in its context fails once TiKV has
+    /// changed the buckets.
     pub buckets_version: u64,
 }
 
@@ -96,12 +99,12 @@ pub struct Store {
 }
 
 impl Regions {
-    pub(crate) fn new(handle: Handle) -> Self {
+    pub(crate) fn new(handle: ClientHandle) -> Self {
         Regions { handle }
     }
 
-    /// Returns the region that holds a key, with its buckets (client-go: `LocateKey`). Requests and range lookups cache regions
-    /// without buckets, so the first call for a region queries PD.
+    /// Returns the region that holds a key, with its buckets (client-go: `LocateKey`). Requests and
+    /// range lookups cache regions without buckets, so the first call for a region queries PD.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -122,8 +125,9 @@ impl Regions {
         self.locate_key(key.into()).await
     }
 
-    /// Returns the regions that hold the keys of a range, in order. Each begins where the one before it ends; the
-    /// first and the last one may reach beyond the range. (client-go: `LocateKeyRange`)
+    /// Returns the regions that hold the keys of a range, in order. Each begins where the one
+    /// before it ends; the first and the last one may reach beyond the range. (client-go:
+    /// `LocateKeyRange`)
     ///
     /// # Errors
     ///
@@ -136,8 +140,8 @@ impl Regions {
         self.locate_all(vec![range.into()]).await
     }
 
-    /// Returns the regions that hold the keys of some ranges, in order, each once. Those that are not cached are looked up
-    /// together (client-go: `BatchLocateKeyRanges`).
+    /// Returns the regions that hold the keys of some ranges, in order, each once. Those that are
+    /// not cached are looked up together (client-go: `BatchLocateKeyRanges`).
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -163,8 +167,8 @@ impl Regions {
             .await
     }
 
-    /// Returns the region with this id, from the cache if possible. `None` if it does not exist, or if it is outside of the
-    /// client's keyspace (client-go: `LocateRegionByID`).
+    /// Returns the region with this id, from the cache if possible. `None` if it does not exist, or
+    /// if it is outside of the client's keyspace (client-go: `LocateRegionByID`).
     ///
     /// ```
     /// # async fn example(regions: tikv_core::Regions) -> tikv_core::Result<()> {
@@ -210,14 +214,16 @@ impl Regions {
         self.load(range.into()).await
     }
 
-    /// Removes a region from the cache, unless a different epoch of it is cached. The next request for its keys queries PD. The client does this automatically after a region error.
+    /// Removes a region from the cache, unless a different epoch of it is cached. The next request
+    /// for its keys queries PD. The client does this automatically after a region error.
     /// (client-go: `InvalidateCachedRegion`)
     pub fn invalidate(&self, region: &Region) {
         let now = self.handle.driver.now();
         self.handle.cluster.regions.invalidate(region.ver_id(), now);
     }
 
-    /// Returns every store that has not been removed from the cluster, sorted by id (client-go: `GetAllStores`). Each call queries PD.
+    /// Returns every store that has not been removed from the cluster, sorted by id (client-go:
+    /// `GetAllStores`). Each call queries PD.
     ///
     /// # Errors
     ///

@@ -8,14 +8,15 @@ use futures_util::future::BoxFuture;
 
 use super::regions::Regions;
 use crate::base::{Error, Key, KeyMode, Result, boxed};
-use crate::dispatch::{Handle, split_and_scatter};
+use crate::dispatch::{ClientHandle, split_and_scatter};
 
-/// A split of regions, from [`Regions::split_at`]. It begins when it is awaited, and returns the ids of
-/// the new regions, in any order. (client-go: `SplitRegions`)
+/// A split of regions, from [`Regions::split_at`]. It begins when it is awaited, and returns the
+/// ids of the new regions, in any order. (client-go: `SplitRegions`)
 ///
-/// Keys that are already the start of a region are skipped, so a split can be repeated. If a response was lost, the
-/// regions that it would have named are missing, and are not scattered. PD merges small regions again an
-/// hour later (`split-merge-interval`), unless its `max-merge-region-size` is 0.
+/// Keys that are already the start of a region are skipped, so a split can be repeated. If a
+/// response was lost, the regions that it would have named are missing, and are not scattered. PD
+/// merges small regions again an hour later (`split-merge-interval`), unless its
+/// `max-merge-region-size` is 0.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -30,16 +31,17 @@ use crate::dispatch::{Handle, split_and_scatter};
 ///
 /// # Errors
 ///
-/// A region was not available within the budget, or PD did not respond. Some of the regions may be split
-/// then, and stay so. The client's timeout covers the split, the scattering and the wait. It is not an error if PD declines to
-/// scatter a region, such as a hot one. [`Error::KeyTooLarge`]: a key exceeds the limit; no region was split.
+/// A region was not available within the budget, or PD did not respond. Some of the regions may be
+/// split then, and stay so. The client's timeout covers the split, the scattering and the wait. It
+/// is not an error if PD declines to scatter a region, such as a hot one. [`Error::KeyTooLarge`]: a
+/// key exceeds the limit; no region was split.
 ///
 /// # Dropping the future
 ///
 /// Regions may or may not be split and scattered.
 #[must_use = "nothing is split until this is awaited"]
 pub struct Split {
-    handle: Handle,
+    handle: ClientHandle,
     keys: Vec<Key>,
     scatter: bool,
     group: String,
@@ -69,22 +71,22 @@ impl Regions {
 }
 
 impl Split {
-    /// Makes PD scatter the new regions over the stores. Without this they stay on the stores of the old regions, until
-    /// PD balances the cluster.
+    /// Makes PD scatter the new regions over the stores. Without this they stay on the stores of
+    /// the old regions, until PD balances the cluster.
     pub fn scatter(mut self) -> Self {
         self.scatter = true;
         self
     }
 
-    /// As [`scatter`](Self::scatter); PD scatters the regions of each group independently. A group is
-    /// usually a table.
+    /// As [`scatter`](Self::scatter); PD scatters the regions of each group independently. A group
+    /// is usually a table.
     pub fn group(mut self, name: impl Into<String>) -> Self {
         self.group = name.into();
         self.scatter()
     }
 
-    /// As [`scatter`](Self::scatter), and waits until PD has moved the new regions. If that takes longer
-    /// than `timeout` the call fails with [`Error::DeadlineExceeded`], and PD continues.
+    /// As [`scatter`](Self::scatter), and waits until PD has moved the new regions. If that takes
+    /// longer than `timeout` the call fails with [`Error::DeadlineExceeded`], and PD continues.
     /// (client-go: `WaitScatterRegionFinish`)
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.wait = Some(timeout);
@@ -99,8 +101,8 @@ impl Split {
         if self.keys.is_empty() {
             return Ok(Vec::new());
         }
-        // A split key becomes a region boundary, which range requests send as a key, so it must fit the size limit.
-        // A raw client's limit excludes the prefix already.
+        // A split key becomes a region boundary, which range requests send as a key, so it must fit
+        // the size limit. A raw client's limit excludes the prefix already.
         let codec = self.handle.cluster.regions.codec();
         let limit = self.handle.call_options.config.requests.max_key_bytes;
         let limit = match codec.mode() {

@@ -16,24 +16,26 @@ use crate::txn::gc::barriers::renewal_interval;
 /// The delay after a failed renewal.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// A GC barrier, which protects the versions that a long-lived snapshot needs, such as that of a backup. From
-/// [`Gc::barrier`](super::Gc::barrier). (client-go: `SetGCBarrier`)
+/// A GC barrier, which protects the versions that a long-lived snapshot needs, such as that of a
+/// backup. From [`Gc::barrier`](super::Gc::barrier). (client-go: `SetGCBarrier`)
 ///
 /// A transaction that has to stay open for longer than the GC retention time needs a barrier at its
 /// [start](crate::Transaction::start_timestamp): without one, it is rolled back.
 ///
-/// It is renewed in the background, and removed when it is dropped. If this process ends otherwise, PD keeps it for
-/// its time to live, and up to a third longer: each renewal also covers the time until the next one.
+/// It is renewed in the background, and removed when it is dropped. If this process ends otherwise,
+/// PD keeps it for its time to live, and up to a third longer: each renewal also covers the time
+/// until the next one.
 ///
-/// To continue in another process, [`leave`](Self::leave) it, and set one
-/// with the same name there. If two processes hold the same name, dropping either barrier removes it for both until
-/// the next renewal. An early return with `?` drops it, too.
+/// To continue in another process, [`leave`](Self::leave) it, and set one with the same name there.
+/// If two processes hold the same name, dropping either barrier removes it for both until the next
+/// renewal. An early return with `?` drops it, too.
 ///
-/// A barrier replaces an earlier one with its name. To move a barrier, assign the new one to the same variable.
-/// Until a move has succeeded, PD has a second barrier at the old timestamp, named `NAME (moving from TS)`.
-/// PD removes a barrier by its name alone. If you drop one and set the same name again, a removal that timed out and
-/// arrives late can remove the new one until its next renewal. Give each use its own name to rule that out.
-/// If the first call for a name fails or is dropped, PD may keep the barrier until its time to live is over.
+/// A barrier replaces an earlier one with its name. To move a barrier, assign the new one to the
+/// same variable. Until a move has succeeded, PD has a second barrier at the old timestamp, named
+/// `NAME (moving from TS)`. PD removes a barrier by its name alone. If you drop one and set the
+/// same name again, a removal that timed out and arrives late can remove the new one until its next
+/// renewal. Give each use its own name to rule that out. If the first call for a name fails or is
+/// dropped, PD may keep the barrier until its time to live is over.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -61,7 +63,8 @@ pub struct Barrier {
     held: AbortHandle,
 }
 
-/// Unless the request has succeeded, dropping this restores the barrier that the request may have replaced.
+/// Unless the request has succeeded, dropping this restores the barrier that the request may have
+/// replaced.
 struct Replacing<'a> {
     gc: &'a Collector,
     name: &'a str,
@@ -124,10 +127,11 @@ impl Barrier {
         self.at
     }
 
-    /// Stops the renewals, and leaves the barrier in PD for its time to live from now, and up to a third longer. If
-    /// renewals have been failing, the time counts from the first one that failed.
+    /// Stops the renewals, and leaves the barrier in PD for its time to live from now, and up to a
+    /// third longer. If renewals have been failing, the time counts from the first one that failed.
     ///
-    /// It sends no request, so it does not change a barrier that another process has set under the same name.
+    /// It sends no request, so it does not change a barrier that another process has set under the
+    /// same name.
     ///
     /// ```
     /// # use std::time::Duration;

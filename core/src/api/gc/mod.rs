@@ -35,8 +35,9 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Garbage collection, from [`TransactionClient::gc`].
 ///
-/// TiKV keeps every version of every value until a client advances the GC safe point. TiDB does so for
-/// its clusters. In a cluster without TiDB, let one or more processes run a [`worker`](Self::worker):
+/// TiKV keeps every version of every value until a client advances the GC safe point. TiDB does so
+/// for its clusters. In a cluster without TiDB, let one or more processes run a
+/// [`worker`](Self::worker):
 ///
 /// ```
 /// # use std::time::Duration;
@@ -48,11 +49,11 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 /// # }
 /// ```
 ///
-/// All [keyspaces](crate::Keyspace) share the safe point of the cluster. Clients in a keyspace can set barriers, but
-/// rounds need a client without a keyspace. Only next-generation clusters
-/// ([`next_gen`](crate::ProtocolConfig::next_gen)) can collect a keyspace by its own safe point. On others, do not
-/// create a keyspace with `gc_management_type = keyspace_level`: TiKV ignores its safe point, and with PD `master`,
-/// rounds are refused until it is archived.
+/// All [keyspaces](crate::Keyspace) share the safe point of the cluster. Clients in a keyspace can
+/// set barriers, but rounds need a client without a keyspace. Only next-generation clusters
+/// ([`next_gen`](crate::ProtocolConfig::next_gen)) can collect a keyspace by its own safe point. On
+/// others, do not create a keyspace with `gc_management_type = keyspace_level`: TiKV ignores its
+/// safe point, and with PD `master`, rounds are refused until it is archived.
 #[derive(Clone)]
 pub struct Gc {
     collector: Collector,
@@ -96,8 +97,8 @@ impl Gc {
         }
     }
 
-    /// Returns the safe point. Snapshots below it may read incomplete data, so their reads fail with
-    /// [`Error::SnapshotTooOld`].
+    /// Returns the safe point. Snapshots below it may read incomplete data, so their reads fail
+    /// with [`Error::SnapshotTooOld`].
     ///
     /// ```
     /// # use tikv_core::{Result, Timestamp, TransactionClient};
@@ -120,9 +121,11 @@ impl Gc {
         Ok(self.collector.state().await?.txn_safe_point)
     }
 
-    /// Returns the safe point of the last complete round, up to which TiKV may remove old versions; zero before the first one.
+    /// Returns the safe point of the last complete round, up to which TiKV may remove old versions;
+    /// zero before the first one.
     ///
-    /// A round advances [`safe_point`](Self::safe_point) first, even if it fails later. So alert on the age of this one.
+    /// A round advances [`safe_point`](Self::safe_point) first, even if it fails later. So alert on
+    /// the age of this one.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -144,10 +147,11 @@ impl Gc {
         Ok(self.collector.state().await?.gc_safe_point)
     }
 
-    /// Sets a barrier that protects all versions that a snapshot at `at` needs. `ttl` is rounded up to seconds. See [`Barrier`].
+    /// Sets a barrier that protects all versions that a snapshot at `at` needs. `ttl` is rounded up
+    /// to seconds. See [`Barrier`].
     ///
-    /// The safe point stops at [`at.previous()`](Timestamp::previous), so that a transaction that began at `at` can commit.
-    /// If it has reached `at` already, the barrier protects reads only.
+    /// The safe point stops at [`at.previous()`](Timestamp::previous), so that a transaction that
+    /// began at `at` can commit. If it has reached `at` already, the barrier protects reads only.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -166,9 +170,9 @@ impl Gc {
     ///
     /// # Errors
     ///
-    /// [`Error::SnapshotTooOld`]: the safe point is above `at` already. [`Error::Pd`]: the name is empty or
-    /// `gc_worker`, or `ttl` is zero. [`Error::Unsupported`]: PD 8.5 can't store a name with an empty, `.` or `..` part
-    /// between slashes. Others: PD did not respond.
+    /// [`Error::SnapshotTooOld`]: the safe point is above `at` already. [`Error::Pd`]: the name is
+    /// empty or `gc_worker`, or `ttl` is zero. [`Error::Unsupported`]: PD 8.5 can't store a name
+    /// with an empty, `.` or `..` part between slashes. Others: PD did not respond.
     ///
     /// # Dropping the future
     ///
@@ -188,13 +192,14 @@ impl Gc {
         set
     }
 
-    /// Deletes all versions of all keys in a range, region by region. Snapshots of the past lose them, too, and
-    /// open transactions do not notice; so this is for data that nobody uses any more. It returns the number of regions
-    /// in the range (client-go: `DeleteRange`).
+    /// Deletes all versions of all keys in a range, region by region. Snapshots of the past lose
+    /// them, too, and open transactions do not notice; so this is for data that nobody uses any
+    /// more. It returns the number of regions in the range (client-go: `DeleteRange`).
     ///
-    /// **`KeyRange::prefix("")` and `KeyRange::default()` delete all keys**, so check a prefix that comes from a variable.
-    /// `"a"..""` deletes nothing; write `"a"..` for a range without an end. **With API v1, raw data in the range is
-    /// removed, too**: only keyspaces separate the two kinds.
+    /// **`KeyRange::prefix("")` and `KeyRange::default()` delete all keys**, so check a prefix that
+    /// comes from a variable. `"a"..""` deletes nothing; write `"a"..` for a range without an end.
+    /// **With API v1, raw data in the range is removed, too**: only keyspaces separate the two
+    /// kinds.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -223,16 +228,18 @@ impl Gc {
         })
     }
 
-    /// As [`delete_range`](Self::delete_range), but on all stores at once and bypassing Raft: it is much faster, and
-    /// frees the disk at once. Replicas may differ afterwards, so the range must never be read or written
-    /// again (client-go: `UnsafeDestroyRange`). Without a keyspace, the empty key is not removed.
+    /// As [`delete_range`](Self::delete_range), but on all stores at once and bypassing Raft: it is
+    /// much faster, and frees the disk at once. Replicas may differ afterwards, so the range must
+    /// never be read or written again (client-go: `UnsafeDestroyRange`). Without a keyspace, the
+    /// empty key is not removed.
     ///
-    /// **`KeyRange::prefix("")` and `KeyRange::default()` destroy all keys**, so check a prefix that comes from a variable.
-    /// `"a"..""` destroys nothing; write `"a"..` for a range without an end. **With API v1, raw data in the range is
-    /// removed, too**: only keyspaces separate the two kinds.
+    /// **`KeyRange::prefix("")` and `KeyRange::default()` destroy all keys**, so check a prefix
+    /// that comes from a variable. `"a"..""` destroys nothing; write `"a"..` for a range without an
+    /// end. **With API v1, raw data in the range is removed, too**: only keyspaces separate the two
+    /// kinds.
     ///
-    /// The client first checks the API version of each store with a `RawBatchPut` that has no keys and that TiKV always
-    /// refuses. Operators see one such refusal for each store.
+    /// The client first checks the API version of each store with a `RawBatchPut` that has no keys
+    /// and that TiKV always refuses. Operators see one such refusal for each store.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -245,9 +252,9 @@ impl Gc {
     ///
     /// # Errors
     ///
-    /// - [`Error::Aborted`]: the cluster has API v2, the client has no keyspace, and the range has other keys than
-    ///   TiDB's, which begin with `m` or `t`; or the cluster has API v1, and the client has a keyspace. Nothing was
-    ///   destroyed.
+    /// - [`Error::Aborted`]: the cluster has API v2, the client has no keyspace, and the range has
+    ///   other keys than TiDB's, which begin with `m` or `t`; or the cluster has API v1, and the
+    ///   client has a keyspace. Nothing was destroyed.
     /// - A store failed; the others may have destroyed the range. The call can be retried.
     ///
     /// # Dropping the future
@@ -296,13 +303,14 @@ impl Gc {
 
 /// One round of garbage collection, from [`Gc::run`]. It begins when it is awaited.
 ///
-/// Snapshots and transactions older than `keep` fail from then on; open transactions are rolled back. A
-/// [`Barrier`] keeps what is needed for longer. The round takes at least 100 s, until all clients know of the
-/// new safe point; TiKV removes the old versions in the time after it. The client's timeout applies to each
-/// step, not to the round. Test it in the simulator, where these 100 s take no time.
+/// Snapshots and transactions older than `keep` fail from then on; open transactions are rolled
+/// back. A [`Barrier`] keeps what is needed for longer. The round takes at least 100 s, until all
+/// clients know of the new safe point; TiKV removes the old versions in the time after it. The
+/// client's timeout applies to each step, not to the round. Test it in the simulator, where these
+/// 100 s take no time.
 ///
-/// Beside TiDB it is not needed: TiDB's rounds cover all keys. If both run, the shorter retention applies to all data,
-/// TiDB's too; a round stays below TiDB's open transactions.
+/// Beside TiDB it is not needed: TiDB's rounds cover all keys. If both run, the shorter retention
+/// applies to all data, TiDB's too; a round stays below TiDB's open transactions.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -319,9 +327,10 @@ impl Gc {
 ///
 /// # Errors
 ///
-/// PD did not respond, or a region was not available within the budget. The next round finishes the work. [`Error::Pd`]: an earlier round has advanced the safe point further than `keep` allows.
-/// [`Error::Unsupported`], or [`Error::Pd`] from PD `master`: the round would need a safe point for one keyspace; see
-/// [`Gc`].
+/// PD did not respond, or a region was not available within the budget. The next round finishes the
+/// work. [`Error::Pd`]: an earlier round has advanced the safe point further than `keep` allows.
+/// [`Error::Unsupported`], or [`Error::Pd`] from PD `master`: the round would need a safe point for
+/// one keyspace; see [`Gc`].
 ///
 /// # Dropping the future
 ///
@@ -335,8 +344,8 @@ pub struct GcRun {
 }
 
 impl GcRun {
-    /// Sets the number of parts of the key space in which locks are resolved concurrently. Default 8; at most
-    /// `stores.max_in_flight`.
+    /// Sets the number of parts of the key space in which locks are resolved concurrently. Default
+    /// 8; at most `stores.max_in_flight`.
     pub fn concurrency(mut self, parts: usize) -> Self {
         self.concurrency = parts;
         self

@@ -14,12 +14,13 @@ use crate::txn::gc::schedule::{INTERVAL, run_if_due};
 /// The retry interval after a failed round.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Collects garbage every ten minutes until it is dropped, from [`Gc::worker`]: versions older than `keep` are
-/// removed, as by [`GcRun`](super::GcRun).
+/// Collects garbage every ten minutes until it is dropped, from [`Gc::worker`]: versions older than
+/// `keep` are removed, as by [`GcRun`](super::GcRun).
 ///
-/// Any number of processes may have one; each round is run by one of them. If that process ends before the
-/// round is over, another one finishes the round after the next interval. A round that fails is reported to the
-/// log, and repeated a minute after its start. The client's timeout does not apply.
+/// Any number of processes may have one; each round is run by one of them. If that process ends
+/// before the round is over, another one finishes the round after the next interval. A round that
+/// fails is reported to the log, and repeated a minute after its start. The client's timeout does
+/// not apply.
 ///
 /// Beside TiDB it is not needed; see [`GcRun`](super::GcRun).
 ///

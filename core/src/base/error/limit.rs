@@ -1,4 +1,5 @@
-//! The limits of a whole client, as [`Error::TooManyRequests`] represents them: by ids that no store has.
+//! The limits of a whole client, as [`Error::TooManyRequests`] represents them: by ids that no
+//! store has.
 
 use super::Error;
 

@@ -31,8 +31,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another transaction committed a write to a key after this one began, or a newer transaction holds a lock on the
-    /// key. Retry in a new transaction.
+    /// Another transaction committed a write to a key after this one began, or a newer transaction
+    /// holds a lock on the key. Retry in a new transaction.
     #[error("{0}")]
     WriteConflict(Box<WriteConflict>),
     /// An inserted key exists already.
@@ -41,8 +41,8 @@ pub enum Error {
         /// The key.
         key: Key,
     },
-    /// Waiting for this lock would cause a deadlock. The lock was not taken; earlier locks and writes remain. Roll
-    /// back, and begin again.
+    /// Waiting for this lock would cause a deadlock. The lock was not taken; earlier locks and
+    /// writes remain. Roll back, and begin again.
     #[error("{0}")]
     Deadlock(Box<Deadlock>),
     /// Another transaction held a lock on a key for longer than the call could wait.
@@ -63,12 +63,14 @@ pub enum Error {
         /// The reason, TiKV's name for it if there is one, and the next step.
         message: Arc<str>,
     },
-    /// The outcome is unknown: the response to a commit or to an atomic raw write was lost. It may have taken effect,
-    /// or may still do so, so a retry may apply the writes twice, and a read right afterwards does not settle it.
+    /// The outcome is unknown: the response to a commit or to an atomic raw write was lost. It may
+    /// have taken effect, or may still do so, so a retry may apply the writes twice, and a read
+    /// right afterwards does not settle it.
     ///
     /// Store a request id with the writes, and let the retry check for it under a lock
-    /// ([`get_for_update`](crate::Transaction::get_for_update)). To learn the outcome without a retry, wait until the
-    /// transaction's locks have expired, and then read a value that only it could have written.
+    /// ([`get_for_update`](crate::Transaction::get_for_update)). To learn the outcome without a
+    /// retry, wait until the transaction's locks have expired, and then read a value that only it
+    /// could have written.
     #[error("{0}")]
     Undetermined(Box<Undetermined>),
     /// A region, a store or PD could not serve the call within its backoff budget.
@@ -86,11 +88,13 @@ pub enum Error {
         /// The region.
         region: u64,
     },
-    /// The client has reached one of its limits, which the message names: `Config::stores.max_in_flight`,
-    /// `Config::txn.max_background_tasks` or `Config::requests.max_queued_bytes`.
+    /// The client has reached one of its limits, which the message names:
+    /// `Config::stores.max_in_flight`, `Config::txn.max_background_tasks` or
+    /// `Config::requests.max_queued_bytes`.
     #[error("{}", limit::message(*.store, *.limit))]
     TooManyRequests {
-        /// The store. The limits of the whole client have none: 0 stands for tasks, and `u64::MAX` for bytes.
+        /// The store. The limits of the whole client have none: 0 stands for tasks, and `u64::MAX`
+        /// for bytes.
         store: u64,
         /// The limit in requests, tasks or bytes; `u32::MAX` if it is larger.
         limit: u32,
@@ -129,7 +133,8 @@ pub enum Error {
         /// The address of that server.
         from: Arc<str>,
     },
-    /// A key exceeds the maximum key size (`Config::requests.max_key_bytes`). Nothing was stored or sent.
+    /// A key exceeds the maximum key size (`Config::requests.max_key_bytes`). Nothing was stored or
+    /// sent.
     #[error(
         "key is {size} bytes, the limit is {limit} (Config::requests.max_key_bytes, minus the encoding overhead)"
     )]
@@ -162,8 +167,8 @@ pub enum Error {
         /// Bytes allowed.
         limit: usize,
     },
-    /// A pipelined transaction was given an empty value. TiKV cannot tell a flushed empty value from a deletion. All
-    /// other transactions store empty values.
+    /// A pipelined transaction was given an empty value. TiKV cannot tell a flushed empty value
+    /// from a deletion. All other transactions store empty values.
     #[error(
         "the value of key {key} is empty, which a pipelined transaction can't store; store at least one byte, or use \
          an ordinary transaction"
@@ -221,8 +226,8 @@ pub enum Error {
     /// start their own runtime must each connect their own client.
     #[error("the client is closed, or the runtime on which it was connected has ended")]
     Closed,
-    /// A [spawned task](crate::Runtime::spawn) or a [`commit_check`](crate::TransactionOptions::commit_check) has
-    /// panicked.
+    /// A [spawned task](crate::Runtime::spawn) or a
+    /// [`commit_check`](crate::TransactionOptions::commit_check) has panicked.
     #[error("a task or callback of the application has panicked: {message}")]
     Panicked {
         /// The message of the panic.
@@ -236,13 +241,15 @@ pub enum Error {
         /// The name, or the id if that was given.
         name: Arc<str>,
     },
-    /// A response violates the protocol. This is a bug in the server or in this client; please report it.
+    /// A response violates the protocol. This is a bug in the server or in this client; please
+    /// report it.
     #[error("invalid response from TiKV or PD: {message}")]
     Protocol {
         /// A description of the problem.
         message: Arc<str>,
     },
-    /// A server lacks a feature that the call needs. Retrying does not help until the server is upgraded.
+    /// A server lacks a feature that the call needs. Retrying does not help until the server is
+    /// upgraded.
     #[error("{0}")]
     Unsupported(Box<Unsupported>),
 }
@@ -280,7 +287,8 @@ pub enum ErrorKind {
     TooLarge,
     /// An argument or option is invalid.
     InvalidArgument,
-    /// The server rejected the request, sent an invalid response, or is not the kind of server that was expected.
+    /// The server rejected the request, sent an invalid response, or is not the kind of server that
+    /// was expected.
     Server,
     /// The client, the transaction or a spawned task has ended.
     Closed,
@@ -288,8 +296,8 @@ pub enum ErrorKind {
 
 impl Error {
     /// Whether a new transaction that does the same may succeed (conflicts, deadlocks, locks that
-    /// were lost). An [undetermined](Error::is_undetermined) commit never is. Neither are the `…TooOld` errors:
-    /// the transaction would take as long again.
+    /// were lost). An [undetermined](Error::is_undetermined) commit never is. Neither are the
+    /// `…TooOld` errors: the transaction would take as long again.
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,
@@ -298,8 +306,8 @@ impl Error {
     }
 
     /// Whether the same call may succeed later: the cluster was not available in time, or a key
-    /// stayed locked. A commit that fails with such an error has not taken effect; retry in a new transaction.
-    /// A raw write may have taken effect.
+    /// stayed locked. A commit that fails with such an error has not taken effect; retry in a new
+    /// transaction. A raw write may have taken effect.
     pub fn is_temporary(&self) -> bool {
         matches!(
             self.kind(),
@@ -457,7 +465,8 @@ impl fmt::Display for Undetermined {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unavailable {
-    /// The kind of backoff that used most of the budget, or `TikvServerBusy` if its own limit of 10 minutes was reached.
+    /// The kind of backoff that used most of the budget, or `TikvServerBusy` if its own limit of 10
+    /// minutes was reached.
     pub reason: BackoffKind,
     /// The number of attempts.
     pub attempts: u32,
@@ -591,7 +600,8 @@ impl fmt::Display for RequestFailure {
 /// A transport failure: the request got no response, or an unreadable one.
 ///
 /// The driver alone knows whether the request may have reached the server; it reports this in
-/// [`TransportError::may_have_been_sent`], which decides whether a commit without a response is undetermined.
+/// [`TransportError::may_have_been_sent`], which decides whether a commit without a response is
+/// undetermined.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 /// A feature that a server lacks. The call has changed no data.
 ///
-/// During a rolling upgrade, a feature of TiKV is refused until the last store has it. The client need not be
-/// restarted.
+/// During a rolling upgrade, a feature of TiKV is refused until the last store has it. The client
+/// need not be restarted.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
 /// # use tikv_core::{Error, TransactionOptions, error::Feature};
 /// let txn = match client.begin_with(TransactionOptions::pipelined()).await {
-///     Err(Error::Unsupported(unsupported)) if unsupported.feature == Feature::PipelinedTransactions => {
+///     Err(Error::Unsupported(error)) if error.feature == Feature::PipelinedTransactions => {
 ///         client.begin().await?
 ///     }
 ///     begun => begun?,

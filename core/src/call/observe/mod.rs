@@ -1,4 +1,5 @@
-//! Passes the requests of a call to its interceptors and statistics. Calls without any skip this module. (client-go: `interceptor.RPCInterceptor`, `SetRuntimeStats`)
+//! Passes the requests of a call to its interceptors and statistics. Calls without any skip this
+//! module. (client-go: `interceptor.RPCInterceptor`, `SetRuntimeStats`)
 
 #[cfg(test)]
 mod tests;
@@ -25,10 +26,12 @@ use crate::wire::command::RequestEncoder;
 use crate::wire::context::RequestContext;
 use crate::wire::{Command, RegionResponse, Response};
 
-/// A hook for each request to TiKV that the calls it is set on send, including each retry and their background requests (client-go: `interceptor.RPCInterceptor`).
+/// A hook for each request to TiKV that the calls it is set on send, including each retry and their
+/// background requests (client-go: `interceptor.RPCInterceptor`).
 ///
-/// The interceptor that was added first is the outermost: it sees requests first and responses last. Both
-/// methods are called in the middle of a call, so they must not block. Requests to PD, and store health probes, are not intercepted.
+/// The interceptor that was added first is the outermost: it sees requests first and responses
+/// last. Both methods are called in the middle of a call, so they must not block. Requests to PD,
+/// and store health probes, are not intercepted.
 ///
 /// ```
 /// use tikv_core::interceptor::{Interceptor, RequestInfo};
@@ -62,8 +65,8 @@ pub trait Interceptor: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Runs after a request got a response or failed. Not called if [`on_request`](Self::on_request) refused it, nor if
-    /// the call was dropped meanwhile.
+    /// Runs after a request got a response or failed. Not called if
+    /// [`on_request`](Self::on_request) refused it, nor if the call was dropped meanwhile.
     fn on_response(&self, request: &RequestInfo, response: &Result<ResponseInfo>) {
         let _ = (request, response);
     }
@@ -177,7 +180,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Adds a metric event to the statistics of the caller and the metrics of the application, if there are any.
+    /// Adds a metric event to the statistics of the caller and the metrics of the application, if
+    /// there are any.
     pub(crate) fn record(&self, measure: &Measure<'_>) {
         let Some(observers) = &self.call_options.observers else {
             return;

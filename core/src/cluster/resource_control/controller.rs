@@ -55,12 +55,13 @@ impl ResourceGroups {
         }
     }
 
-    /// Waits until the resource group of a call has units for a request, which goes to a region with so many
-    /// replicas. `None`: it needs none.
+    /// Waits until the resource group of a call has units for a request, which goes to a region
+    /// with so many replicas. `None`: it needs none.
     ///
     /// # Errors
     ///
-    /// The group has too few units for too long, PD has no such group, or PD did not list them in time.
+    /// The group has too few units for too long, PD has no such group, or PD did not list them in
+    /// time.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -98,7 +99,8 @@ impl ResourceGroups {
     ) -> Result<Units> {
         let (io, began) = (call.io(), call.now());
         let work = RequestWork::of(command, replicas);
-        // While a commit waited, others would wait for its locks. The next requests of the group wait instead.
+        // While a commit waited, others would wait for its locks. The next requests of the group
+        // wait instead.
         let may_wait = !command.ignores_limit();
         let mut has_requested = false;
         loop {

@@ -78,11 +78,13 @@ impl PdClient {
         Ok(Some(state))
     }
 
-    /// Checks that this client may run a round. Returns the ids of the keyspaces that the round leaves out, in order.
+    /// Checks that this client may run a round. Returns the ids of the keyspaces that the round
+    /// leaves out, in order.
     ///
     /// # Errors
     ///
-    /// [`Error::Unsupported`] if the round needs stores that collect a keyspace by its own safe point.
+    /// [`Error::Unsupported`] if the round needs stores that collect a keyspace by its own safe
+    /// point.
     pub(crate) async fn plan_gc_round(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<u32>> {
         let is_next_gen = call.config().next_gen;
         if let Some(keyspace) = self.keyspace.get() {
@@ -100,8 +102,8 @@ impl PdClient {
         round::left_out(&separate, is_next_gen)
     }
 
-    /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower. `held` is kept until no
-    /// request is in flight any more, which can be after the future is dropped.
+    /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower. `held`
+    /// is kept until no request is in flight any more, which can be after the future is dropped.
     pub(crate) async fn advance_txn_safe_point(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -193,8 +195,9 @@ impl PdClient {
         }
     }
 
-    /// Creates a barrier, or changes the one with this name. Until it expires, the safe point stays below `at`, as
-    /// the commit of a transaction that began there requires; or at `at`, if it is there already.
+    /// Creates a barrier, or changes the one with this name. Until it expires, the safe point stays
+    /// below `at`, as the commit of a transaction that began there requires; or at `at`, if it is
+    /// there already.
     pub(crate) async fn set_gc_barrier(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -290,8 +293,8 @@ impl PdClient {
         scope(self.codec().keyspace().unwrap_or(NULL_KEYSPACE))
     }
 
-    /// The states that apply to the client's keys. Only next-generation stores exempt a keyspace with its own state
-    /// from the cluster's.
+    /// The states that apply to the client's keys. Only next-generation stores exempt a keyspace
+    /// with its own state from the cluster's.
     fn scopes(&self) -> impl Iterator<Item = Option<pdpb::KeyspaceScope>> + use<> {
         let has_own_gc = self.keyspace.get().is_some_and(|found| found.has_own_gc);
         let cluster =

@@ -1,7 +1,8 @@
-//! Decides whether a client may run a round of garbage collection, and which keyspaces the round leaves out.
+//! Decides whether a client may run a round of garbage collection, and which keyspaces the round
+//! leaves out.
 //!
-//! Only next-generation stores collect a keyspace by its own safe point. Others apply the cluster's to all keys, so a
-//! round that left out the locks of such a keyspace could lose committed writes.
+//! Only next-generation stores collect a keyspace by its own safe point. Others apply the cluster's
+//! to all keys, so a round that left out the locks of such a keyspace could lose committed writes.
 
 use tikv_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 
@@ -9,7 +10,8 @@ use crate::base::{Error, Feature, Result};
 use crate::pd::{KeyspaceFound, keyspace_id};
 use crate::wire::support::unsupported;
 
-/// Checks a round in a keyspace. PD itself refuses one in a keyspace that shares the cluster's state.
+/// Checks a round in a keyspace. PD itself refuses one in a keyspace that shares the cluster's
+/// state.
 pub(super) fn check_in_keyspace(keyspace: &KeyspaceFound, is_next_gen: bool) -> Result<()> {
     match keyspace.has_own_gc && !is_next_gen {
         true => Err(refusal(&keyspace.name)),
@@ -17,7 +19,8 @@ pub(super) fn check_in_keyspace(keyspace: &KeyspaceFound, is_next_gen: bool) -> 
     }
 }
 
-/// The ids of the keyspaces that a round of the cluster leaves out. `separate` are those with their own state.
+/// The ids of the keyspaces that a round of the cluster leaves out. `separate` are those with their
+/// own state.
 pub(super) fn left_out(separate: &[KeyspaceMeta], is_next_gen: bool) -> Result<Vec<u32>> {
     if is_next_gen {
         return Ok(separate.iter().filter_map(keyspace_id).collect());

@@ -8,9 +8,9 @@
 //!
 //! A newer PD keeps its state under the same keys, so all of it survives an upgrade.
 //!
-//! No step is atomic with the next, and PD enforces only one rule: it stores no service safe point below the lowest
-//! one. So that minimum never decreases. A round never goes above the minimum, and a barrier counts only if it was
-//! stored; together, no round passes a barrier.
+//! No step is atomic with the next, and PD enforces only one rule: it stores no service safe point
+//! below the lowest one. So that minimum never decreases. A round never goes above the minimum, and
+//! a barrier counts only if it was stored; together, no round passes a barrier.
 //!
 //! All requests go to the one member that has rejected the newer method, and none is repeated here.
 //! (TiDB: `gcworker`; client-go of 8.5: `EtcdSafePointKV`)
@@ -59,7 +59,8 @@ impl ServiceSafePoints<'_> {
         ))
     }
 
-    /// Advances the transactions' safe point to `target`, or to the lowest barrier or transaction of TiDB.
+    /// Advances the transactions' safe point to `target`, or to the lowest barrier or transaction
+    /// of TiDB.
     pub(super) async fn advance(&self, call: &mut Call<'_>, target: Timestamp) -> Result<Advanced> {
         let (mut new, mut blocker) = (target, String::new());
         if let Some((key, start_ts)) =
@@ -74,8 +75,8 @@ impl ServiceSafePoints<'_> {
             new = lowest.min_safe_point.into();
             let name = String::from_utf8_lossy(&lowest.service_id);
             blocker = format!("the barrier {name:?} at {new}");
-            // Otherwise the minimum would jump to the target once this barrier is gone, and PD would reject new
-            // barriers for versions that are still there.
+            // Otherwise the minimum would jump to the target once this barrier is gone, and PD
+            // would reject new barriers for versions that are still there.
             self.update(call, GC_WORKER, new, i64::MAX).await?;
         }
         let saved = self.state(call).await?.txn_safe_point;
@@ -140,8 +141,9 @@ impl ServiceSafePoints<'_> {
             .await
     }
 
-    /// Checks that a barrier holds: PD reports success for one that is too late, and stores nothing.
-    /// `lowest` is the lowest service safe point after the request for a barrier just below `at`.
+    /// Checks that a barrier holds: PD reports success for one that is too late, and stores
+    /// nothing. `lowest` is the lowest service safe point after the request for a barrier just
+    /// below `at`.
     async fn confirm_barrier(
         &self,
         call: &mut Call<'_>,
@@ -206,8 +208,8 @@ impl ServiceSafePoints<'_> {
         self.pd.call_member(call, self.member, request).await
     }
 
-    /// Writes the transactions' safe point, and returns the one before. `Put` can't compare, so a higher value of
-    /// another collector is written back.
+    /// Writes the transactions' safe point, and returns the one before. `Put` can't compare, so a
+    /// higher value of another collector is written back.
     async fn save(&self, call: &mut Call<'_>, safe_point: Timestamp) -> Result<Timestamp> {
         let (mut written, mut before) = (safe_point, Timestamp::ZERO);
         for _ in 0..WRITES_MAX {
@@ -256,7 +258,8 @@ impl ServiceSafePoints<'_> {
     }
 }
 
-/// PD cleans the id as a path: `a//b` is the same barrier as `a/b`, and `..` is the key of the GC safe point.
+/// PD cleans the id as a path: `a//b` is the same barrier as `a/b`, and `..` is the key of the GC
+/// safe point.
 fn is_clean_path(id: &str) -> bool {
     id.split('/').all(|part| !["", ".", ".."].contains(&part))
 }
@@ -274,7 +277,8 @@ fn parse_safe_point(entry: Option<&meta_storagepb::KeyValue>) -> Result<Timestam
     }
 }
 
-/// The key and the start timestamp of TiDB's oldest transaction. As in TiDB, an entry without a timestamp is skipped.
+/// The key and the start timestamp of TiDB's oldest transaction. As in TiDB, an entry without a
+/// timestamp is skipped.
 fn oldest_transaction(entries: &[meta_storagepb::KeyValue]) -> Option<(String, Timestamp)> {
     let starts = entries.iter().filter_map(|it| Some((it, number(it)?)));
     let starts = starts.filter(|(_, start_ts)| !start_ts.is_zero());

@@ -14,7 +14,8 @@ pub(crate) struct GcState {
 }
 
 impl GcState {
-    /// On a PD without `GetGCState`, a collector can advance the GC safe point alone. That state survives an upgrade.
+    /// On a PD without `GetGCState`, a collector can advance the GC safe point alone. That state
+    /// survives an upgrade.
     pub(super) fn new(txn_safe_point: Timestamp, gc_safe_point: Timestamp) -> Self {
         GcState {
             txn_safe_point: txn_safe_point.max(gc_safe_point),

@@ -152,8 +152,8 @@ fn stale_reads() {
     );
 }
 
-/// The leader stands in zone 1, followers in the zones 2 and 3. A region that is due for a reload is
-/// marked `due`.
+/// The leader stands in zone 1, followers in the zones 2 and 3. A region that is due for a reload
+/// is marked `due`.
 #[test]
 fn region_cache_stale_read() {
     let mut wrong = Vec::new();

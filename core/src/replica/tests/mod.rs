@@ -317,8 +317,8 @@ fn check(table: &str) {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// Takes in what a probe found. The verdict is client-go's, which always pauses; the sender does not
-/// pause after an unreachable store.
+/// Takes in what a probe found. The verdict is client-go's, which always pauses; the sender does
+/// not pause after an unreachable store.
 fn probed(selector: &mut Selector<'_>, found: Liveness, now: Instant) -> RegionVerdict {
     let contacted = selector.target.unwrap().contacted();
     let store = selector.region.peers()[contacted].store.clone();

@@ -31,7 +31,8 @@ pub(crate) struct StoreEntry {
     in_flight: Gauge,
     /// The time at which the store expects an empty queue, in nanoseconds on the driver's clock.
     busy_until: AtomicU64,
-    /// The endpoint that PD named first. Few stores ever move, so requests can borrow it without the lock.
+    /// The endpoint that PD named first. Few stores ever move, so requests can borrow it without
+    /// the lock.
     first_endpoint: OnceLock<Arc<Endpoint>>,
     /// Whether the store has moved, or was removed, since.
     has_moved: AtomicBool,

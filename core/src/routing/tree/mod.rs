@@ -57,7 +57,7 @@ impl<T: Keyed> KeyTree<T> {
     }
 
     /// The items at or after `key`, in order.
-    pub(super) fn from(&self, key: &[u8]) -> Iter<'_, T> {
+    pub(super) fn from(&self, key: &[u8]) -> TreeIter<'_, T> {
         let probe = Probe::new(key);
         let mut above = SmallVec::new();
         let mut node = &*self.root;
@@ -71,7 +71,7 @@ impl<T: Keyed> KeyTree<T> {
                 }
                 Body::Leaf(items) => {
                     let items = items[rank..].iter();
-                    return Iter { above, items };
+                    return TreeIter { above, items };
                 }
             }
         }
@@ -130,7 +130,7 @@ impl<T: Keyed> KeyTree<T> {
 
 /// The items from some key on, in order.
 #[derive(Debug)]
-pub(super) struct Iter<'a, T> {
+pub(super) struct TreeIter<'a, T> {
     above: SmallVec<[Siblings<'a, T>; 8]>,
     items: std::slice::Iter<'a, Option<T>>,
 }
@@ -138,7 +138,7 @@ pub(super) struct Iter<'a, T> {
 /// The children of a node, and the index of the one being iterated.
 type Siblings<'a, T> = (&'a [Box<Node<T>>], usize);
 
-impl<'a, T> Iterator for Iter<'a, T> {
+impl<'a, T> Iterator for TreeIter<'a, T> {
     type Item = &'a T;
 
     fn next(&mut self) -> Option<&'a T> {

@@ -119,7 +119,8 @@ impl Arena {
         }
     }
 
-    /// The piece of `len` bytes at `offset`, as an owned value. Copies only what is neither sealed nor large.
+    /// The piece of `len` bytes at `offset`, as an owned value. Copies only what is neither sealed
+    /// nor large.
     pub(super) fn bytes(&self, offset: ArenaOffset, len: usize) -> Bytes {
         let at = offset.at as usize;
         if offset.chunk == IN_LARGE {

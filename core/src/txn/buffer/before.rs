@@ -37,16 +37,16 @@ impl MemBuffer {
         snapshot.seq == self.snapshot_seq
     }
 
-    /// The write of `key` in `snapshot`: a value, a deletion or none. Fails if the snapshot is no longer
-    /// [valid](Self::is_valid).
+    /// The write of `key` in `snapshot`: a value, a deletion or none. Fails if the snapshot is no
+    /// longer [valid](Self::is_valid).
     pub fn lookup_at(&self, snapshot: &BufferSnapshot, key: &[u8]) -> Result<Overlay> {
         self.check_values()?;
         let position = self.check_snapshot(snapshot)?;
         Ok(self.overlay_of(self.find(key).and_then(|id| self.record_at(id, position))))
     }
 
-    /// The value of `key` in `snapshot`, `None` if there was neither value nor deletion. A deletion is returned as an
-    /// empty value: see [`lookup_at`](Self::lookup_at).
+    /// The value of `key` in `snapshot`, `None` if there was neither value nor deletion. A deletion
+    /// is returned as an empty value: see [`lookup_at`](Self::lookup_at).
     pub fn get_at(&self, snapshot: &BufferSnapshot, key: &[u8]) -> Result<Option<Bytes>> {
         self.check_values()?;
         let position = self.check_snapshot(snapshot)?;
@@ -54,9 +54,10 @@ impl MemBuffer {
         Ok(record.and_then(|at| self.log.value_bytes(at)))
     }
 
-    /// The values and deletions that `snapshot` sees in `range`, ascending, or from the other
-    /// end with [`Iterator::rev`] (client-go: `ForEachInSnapshotRange`). A deletion is returned as an empty value;
-    /// [`cursor_at`](Self::cursor_at) with [`next_writes`](Self::next_writes) tells them apart.
+    /// The values and deletions that `snapshot` sees in `range`, ascending, or from the other end
+    /// with [`Iterator::rev`] (client-go: `ForEachInSnapshotRange`). A deletion is returned as an
+    /// empty value; [`cursor_at`](Self::cursor_at) with [`next_writes`](Self::next_writes) tells
+    /// them apart.
     pub fn iter_at(
         &self,
         snapshot: &BufferSnapshot,

@@ -25,7 +25,8 @@ impl KeyFlags {
     pub const NEED_LOCKED: KeyFlags = KeyFlags(1 << 2);
     /// The key had a value when it was locked. Persistent.
     pub const LOCKED_VALUE_EXISTS: KeyFlags = KeyFlags(1 << 3);
-    /// For the caller: a later lock should check that the key is absent. The client does not read it.
+    /// For the caller: a later lock should check that the key is absent. The client does not read
+    /// it.
     pub const NEED_CHECK_EXISTS: KeyFlags = KeyFlags(1 << 4);
     /// For the caller: the key should only be prewritten. The client does not read it.
     pub const PREWRITE_ONLY: KeyFlags = KeyFlags(1 << 5);
@@ -153,7 +154,8 @@ impl fmt::Debug for KeyFlags {
     }
 }
 
-/// An assertion about the state of a key before the transaction's writes; TiKV checks it at prewrite.
+/// An assertion about the state of a key before the transaction's writes; TiKV checks it at
+/// prewrite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Assertion {
     /// No assertion was made.

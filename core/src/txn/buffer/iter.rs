@@ -1,7 +1,8 @@
 //! Iteration in key order: iterators that borrow it, cursors that do not.
 //!
-//! The borrow checker keeps an [`Iter`] from outliving a write. An application that waits
-//! between two pages can't hold a borrow: its [`Cursor`] stores its position, and detects that the buffer was written in between.
+//! The borrow checker keeps an [`Iter`] from outliving a write. An application that waits between
+//! two pages can't hold a borrow: its [`Cursor`] stores its position, and detects that the buffer
+//! was written in between.
 
 use bytes::Bytes;
 
@@ -59,7 +60,8 @@ impl MemBuffer {
         Cursor::new(range.into(), direction, View::Before(*snapshot))
     }
 
-    /// As [`next_writes`](Self::next_writes), for buffers without empty values: [`Buffered`] treats an empty value as a deletion.
+    /// As [`next_writes`](Self::next_writes), for buffers without empty values: [`Buffered`] treats
+    /// an empty value as a deletion.
     #[deprecated(note = "takes an empty value for a deletion; use `next_writes`")]
     pub fn page(&self, cursor: &mut Cursor, limit: usize) -> Result<Vec<Buffered>> {
         let buffered = |Write { key, value }| Buffered {
@@ -70,8 +72,8 @@ impl MemBuffer {
         Ok(writes.into_iter().map(buffered).collect())
     }
 
-    /// Returns the next values and deletions of a cursor, up to `limit` (0 counts as 1). Fewer mean that
-    /// it is [finished](Cursor::is_finished).
+    /// Returns the next values and deletions of a cursor, up to `limit` (0 counts as 1). Fewer mean
+    /// that it is [finished](Cursor::is_finished).
     ///
     /// Fails with [`Error::InvalidArgument`] when the buffer has been written since the cursor
     /// was made (for a cursor of a snapshot: when the snapshot is no longer valid), and with
@@ -152,8 +154,8 @@ impl<'a> Entry<'a> {
         self.buffer.key_of(self.id)
     }
 
-    /// The newest value, also empty for a [deletion](Self::is_delete). `None` if the key has only flags, or if the values
-    /// are discarded.
+    /// The newest value, also empty for a [deletion](Self::is_delete). `None` if the key has only
+    /// flags, or if the values are discarded.
     pub fn value(&self) -> Option<&'a [u8]> {
         self.buffer.log.value(self.head()?)
     }

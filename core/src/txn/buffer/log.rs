@@ -1,6 +1,7 @@
 //! The value log: every value written, in the order of writing, each with the one it replaced.
 //!
-//! It is the undo log of stages and checkpoints: a position in it is a point in time, and an undo removes records from its end. (client-go: `MemdbVlog`)
+//! It is the undo log of stages and checkpoints: a position in it is a point in time, and an undo
+//! removes records from its end. (client-go: `MemdbVlog`)
 
 use bytes::Bytes;
 

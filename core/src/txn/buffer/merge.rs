@@ -1,6 +1,8 @@
 //! The union of a buffer and a snapshot: the data that a transaction reads.
 //!
-//! The buffer takes precedence: its deletions hide rows and are not returned themselves. The rule is `judge`; the rest applies it to iterators and batches. No I/O: the caller supplies the rows. (client-go: `KVUnionStore`, `UnionIter`)
+//! The buffer takes precedence: its deletions hide rows and are not returned themselves. The rule
+//! is `judge`; the rest applies it to iterators and batches. No I/O: the caller supplies the rows.
+//! (client-go: `KVUnionStore`, `UnionIter`)
 
 use std::collections::BTreeSet;
 
@@ -10,8 +12,8 @@ use super::iter::{Buffered, Direction, Write};
 pub use super::overlay::Overlay;
 use crate::base::{Key, KvPair};
 
-/// Interprets the result of [`get`](super::MemBuffer::get), where an empty value is a deletion. For buffers with empty
-/// values, use [`lookup`](super::MemBuffer::lookup).
+/// Interprets the result of [`get`](super::MemBuffer::get), where an empty value is a deletion. For
+/// buffers with empty values, use [`lookup`](super::MemBuffer::lookup).
 #[deprecated(note = "takes an empty value for a deletion; use `MemBuffer::lookup`")]
 pub fn overlay(buffered: Option<Bytes>) -> Overlay {
     overlay_of_flushed(buffered)
@@ -26,8 +28,9 @@ pub(crate) fn overlay_of_flushed(buffered: Option<Bytes>) -> Overlay {
     }
 }
 
-/// Interprets the results of a [batch](super::MemBuffer::batch_get): one [`Overlay`] per key, and the keys to read from the snapshot, each once, in the order given
-/// (client-go: `BufferBatchGetter`).
+/// Interprets the results of a [batch](super::MemBuffer::batch_get): one [`Overlay`] per key, and
+/// the keys to read from the snapshot, each once, in the order given (client-go:
+/// `BufferBatchGetter`).
 #[deprecated(note = "takes an empty value for a deletion; use `MemBuffer::lookup`")]
 pub fn overlay_batch(keys: &[Key], buffered: Vec<Option<Bytes>>) -> (Vec<Overlay>, Vec<Key>) {
     let verdicts: Vec<Overlay> = buffered.into_iter().map(overlay_of_flushed).collect();

@@ -1,8 +1,11 @@
 //! The write buffer of a transaction.
 //!
-//! A [`MemBuffer`] is an ordered map from keys to values, deletions and [flags](KeyFlags). Writes can be undone: a [stage](MemBuffer::staging) is a set of writes that is [kept](MemBuffer::release) or
-//! [undone](MemBuffer::cleanup) as a whole, a [checkpoint](MemBuffer::checkpoint) is a state to [revert to](MemBuffer::revert_to). Both take time in proportion to the writes that they affect. [`merge`] lays the buffer over
-//! the rows of a snapshot of the cluster.
+//! A [`MemBuffer`] is an ordered map from keys to values, deletions and [flags](KeyFlags). Writes
+//! can be undone: a [stage](MemBuffer::staging) is a set of writes that is
+//! [kept](MemBuffer::release) or [undone](MemBuffer::cleanup) as a whole, a
+//! [checkpoint](MemBuffer::checkpoint) is a state to [revert to](MemBuffer::revert_to). Both take
+//! time in proportion to the writes that they affect. [`merge`] lays the buffer over the rows of a
+//! snapshot of the cluster.
 //!
 //! | file | holds |
 //! |---|---|
@@ -17,7 +20,9 @@
 //! | `merge` | the union of buffer and snapshot |
 //! | `arena` `table` `log` `index` | bytes, entries, value log, order of keys |
 //!
-//! Nothing here locks, sends or waits. One owner writes (`&mut self`), readers share `&self`; to share the buffer for writing, put it behind a lock. (client-go: `unionstore.MemBuffer`, `unionstore.MemDB`, `art.ART`)
+//! Nothing here locks, sends or waits. One owner writes (`&mut self`), readers share `&self`; to
+//! share the buffer for writing, put it behind a lock. (client-go: `unionstore.MemBuffer`,
+//! `unionstore.MemDB`, `art.ART`)
 
 mod arena;
 mod before;
@@ -58,8 +63,9 @@ use undos::Undos;
 /// The write buffer of a transaction (client-go: `MemBuffer`).
 ///
 /// A key has a value, which may be empty, or a deletion, or neither. [`lookup`](Self::lookup),
-/// [`lookup_at`](Self::lookup_at), [`next_writes`](Self::next_writes) and [`Entry::is_delete`] tell an empty value from
-/// a deletion. The other reads follow client-go and return empty bytes for both.
+/// [`lookup_at`](Self::lookup_at), [`next_writes`](Self::next_writes) and [`Entry::is_delete`] tell
+/// an empty value from a deletion. The other reads follow client-go and return empty bytes for
+/// both.
 ///
 /// ```
 /// use tikv_core::txn::buffer::{FlagOp, MemBuffer};
@@ -141,7 +147,8 @@ impl MemBuffer {
     /// # Ok::<(), tikv_core::Error>(())
     /// ```
     ///
-    /// Fails with [`Error::TransactionEnded`] once the values are [discarded](MemBuffer::discard_values).
+    /// Fails with [`Error::TransactionEnded`] once the values are
+    /// [discarded](MemBuffer::discard_values).
     pub fn lookup(&self, key: &[u8]) -> Result<Overlay> {
         self.check_values()?;
         Ok(self.overlay_of(self.find_head(key)))
@@ -158,8 +165,9 @@ impl MemBuffer {
         }
     }
 
-    /// The newest value of `key`, `None` if the buffer has neither value nor deletion for it. A deletion is
-    /// returned as an empty value: see [`lookup`](Self::lookup). (client-go: `Get`, `GetLocal`)
+    /// The newest value of `key`, `None` if the buffer has neither value nor deletion for it. A
+    /// deletion is returned as an empty value: see [`lookup`](Self::lookup). (client-go: `Get`,
+    /// `GetLocal`)
     ///
     /// Fails with [`Error::TransactionEnded`] once the values are
     /// [discarded](MemBuffer::discard_values).
@@ -220,7 +228,8 @@ impl MemBuffer {
         self.has_deletions
     }
 
-    /// Bytes allocated (client-go: `Mem`). Zero for a buffer that was never written to; the memory of undone writes is kept for later ones.
+    /// Bytes allocated (client-go: `Mem`). Zero for a buffer that was never written to; the memory
+    /// of undone writes is kept for later ones.
     pub fn memory(&self) -> usize {
         self.table.allocated()
             + self.index.allocated()
@@ -229,12 +238,14 @@ impl MemBuffer {
             + self.checkpoints.capacity() * size_of::<Checkpoint>()
     }
 
-    /// Bytes in use: keys and values, replaced values included, with their overhead, but without the index. Exact, where [`MemBuffer::memory`] grows in steps.
+    /// Bytes in use: keys and values, replaced values included, with their overhead, but without
+    /// the index. Exact, where [`MemBuffer::memory`] grows in steps.
     pub fn used(&self) -> usize {
         self.table.used() + self.log.used()
     }
 
-    /// Seals the writes so far, so that reads share them without a copy. They can't be overwritten in place afterwards, and their memory is not reused while a reader holds a part.
+    /// Seals the writes so far, so that reads share them without a copy. They can't be overwritten
+    /// in place afterwards, and their memory is not reused while a reader holds a part.
     ///
     /// Called once, when the transaction is about to commit.
     pub fn seal(&mut self) {
@@ -294,7 +305,8 @@ impl fmt::Debug for MemBuffer {
     }
 }
 
-/// A cache of the entry that was last found or created. A key is often read, written and flagged in a row.
+/// A cache of the entry that was last found or created. A key is often read, written and flagged in
+/// a row.
 ///
 /// Atomic, so that readers may share the buffer; a lost update costs a lookup and nothing else.
 struct LastEntry {

@@ -14,7 +14,8 @@ pub(crate) struct UndoMark {
 }
 
 impl UndoMark {
-    /// The same mark for a reader that may also copy later writes: every undo from now on affects it.
+    /// The same mark for a reader that may also copy later writes: every undo from now on affects
+    /// it.
     pub(crate) fn with_later_writes(self) -> Self {
         UndoMark {
             end: RecordIndex::MAX,
@@ -39,7 +40,8 @@ impl UndoMark {
 /// The positions to which the value log was truncated.
 #[derive(Debug, Default)]
 pub(super) struct Undos {
-    /// The number of each undo and its position, both ascending. An undo replaces earlier ones that went less far back.
+    /// The number of each undo and its position, both ascending. An undo replaces earlier ones that
+    /// went less far back.
     lowest: Vec<(u64, RecordIndex)>,
 }
 

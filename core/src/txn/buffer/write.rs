@@ -28,14 +28,14 @@ impl MemBuffer {
         self.key_limit = bytes.min(KEY_SIZE_MAX);
     }
 
-    /// Refuses empty values from now on. TiKV returns a flushed deletion as an empty value, so a pipelined transaction
-    /// could not read one back.
+    /// Refuses empty values from now on. TiKV returns a flushed deletion as an empty value, so a
+    /// pipelined transaction could not read one back.
     pub(crate) fn refuse_empty_values(&mut self) {
         self.refuses_empty_values = true;
     }
 
-    /// Takes out everything that was written, to be flushed. The limits stay, and earlier checkpoints, cursors
-    /// and snapshots become invalid.
+    /// Takes out everything that was written, to be flushed. The limits stay, and earlier
+    /// checkpoints, cursors and snapshots become invalid.
     pub(crate) fn take_writes(&mut self) -> MemBuffer {
         let mut undos = std::mem::take(&mut self.undos);
         undos.record(0);

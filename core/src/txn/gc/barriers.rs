@@ -16,8 +16,8 @@ use crate::task::{KeyQueues, Turn};
 /// The shortest time to live that PD supports.
 const TTL_MIN: Duration = Duration::from_secs(1);
 
-/// The barriers of one client. PD knows a barrier by its name only, so the requests for a name are sent one after
-/// the other, and one that was replaced is neither renewed nor removed.
+/// The barriers of one client. PD knows a barrier by its name only, so the requests for a name are
+/// sent one after the other, and one that was replaced is neither renewed nor removed.
 #[derive(Default)]
 pub(crate) struct Barriers {
     key_queues: Arc<KeyQueues>,
@@ -34,8 +34,9 @@ struct Renewal {
     has_guard: bool,
 }
 
-/// The name of a second barrier that stays at `at` while the first one is moved forward. A move that fails may be
-/// executed anyway, even after the request that undoes it; and PD 8.5 may refuse to undo it.
+/// The name of a second barrier that stays at `at` while the first one is moved forward. A move
+/// that fails may be executed anyway, even after the request that undoes it; and PD 8.5 may refuse
+/// to undo it.
 fn guard_name(name: &str, at: Timestamp) -> String {
     format!("{name} (moving from {at})")
 }
@@ -44,8 +45,9 @@ pub(crate) fn renewal_interval(ttl: Duration) -> Duration {
     ttl.max(TTL_MIN) / 3
 }
 
-/// The time to live that PD gets. It includes the time until the next renewal, so a barrier can be left at any moment
-/// without a request. PD has no conditional write, so such a request could replace the barrier of a successor.
+/// The time to live that PD gets. It includes the time until the next renewal, so a barrier can be
+/// left at any moment without a request. PD has no conditional write, so such a request could
+/// replace the barrier of a successor.
 fn stored_ttl(ttl: Duration) -> Duration {
     match ttl.is_zero() {
         // Invalid, and has to stay so.
@@ -75,8 +77,8 @@ impl Barriers {
         replaced.has_guard.then(|| guard_name(name, replaced.at))
     }
 
-    /// Records that a barrier is about to be set at the end of `unprotected`. If it is in that range now, returns the
-    /// timestamp and time to live of its guard.
+    /// Records that a barrier is about to be set at the end of `unprotected`. If it is in that
+    /// range now, returns the timestamp and time to live of its guard.
     fn begin_move(
         &self,
         name: &str,
@@ -100,7 +102,8 @@ impl Barriers {
 }
 
 impl Collector {
-    /// Sets a barrier in PD. No other request for its name is sent before the returned turn is dropped.
+    /// Sets a barrier in PD. No other request for its name is sent before the returned turn is
+    /// dropped.
     pub(crate) async fn set_barrier(
         &self,
         name: &str,
@@ -112,7 +115,8 @@ impl Collector {
         let turn = self.barriers.key_queues.enter(name.into());
         call.wait(Why::Response, turn.wait()).await?;
         let pd = &self.handle.cluster.pd;
-        // No version of PD compares a barrier with the GC safe point, which another collector may have advanced alone.
+        // No version of PD compares a barrier with the GC safe point, which another collector may
+        // have advanced alone.
         let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;
         if safe_point > at {
             return Err(Error::SnapshotTooOld {
@@ -173,7 +177,8 @@ impl Collector {
             .await
     }
 
-    /// Ends the renewals of a barrier, and removes it unless it is left. Does nothing if another one has replaced it.
+    /// Ends the renewals of a barrier, and removes it unless it is left. Does nothing if another
+    /// one has replaced it.
     pub(crate) async fn end_barrier(
         &self,
         name: &str,

@@ -25,13 +25,17 @@ use super::snapshot::ReadServices;
 use super::timestamps::new_timestamp;
 use crate::backoff::budget;
 use crate::base::{Error, Key, KeyMode, KeyRange, Keyspace, Result, Timestamp, boxed};
-use crate::dispatch::{Handle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part};
+use crate::dispatch::{
+    ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part,
+};
 use crate::pd::{Advanced, GcAdvance, GcState};
 use crate::plant;
 
-/// The time after which every client knows of a new safe point (client-go: `gcSafePointCacheInterval`).
+/// The time after which every client knows of a new safe point (client-go:
+/// `gcSafePointCacheInterval`).
 const KNOWN_AFTER: Duration = Duration::from_secs(100);
-/// The maximum number of times that a round sets its safe point while another collector, such as TiDB, lowers it.
+/// The maximum number of times that a round sets its safe point while another collector, such as
+/// TiDB, lowers it.
 const ROUND_ATTEMPTS_MAX: usize = 3;
 /// The interval at which a round checks that its safe point is still in effect.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,7 +43,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// The GC protocol of one client. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Collector {
-    pub(crate) handle: Handle,
+    pub(crate) handle: ClientHandle,
     pub(crate) services: Arc<ReadServices>,
     pub(crate) barriers: Arc<Barriers>,
 }
@@ -64,7 +68,8 @@ impl Collector {
         new_timestamp(&self.handle.cluster.oracle, &mut scope.call(budget::TSO_MS)).await
     }
 
-    /// Resolves the locks of all transactions that began before a safe point, and lets TiKV collect.
+    /// Resolves the locks of all transactions that began before a safe point, and lets TiKV
+    /// collect.
     pub(crate) async fn collect(
         &self,
         ranges: &[KeyRange],
@@ -80,7 +85,8 @@ impl Collector {
                 let resolving =
                     self.resolve_locks(ranges, safe_point, concurrency, &mut report, &resolved);
                 let regions = resolving.await?;
-                // Prewrites that were sent before may still arrive; see `ResolveLocks::roll_back_open`.
+                // Prewrites that were sent before may still arrive; see
+                // `ResolveLocks::roll_back_open`.
                 let settled = handle.driver.now() + handle.call_options.config.txn.safe_window;
                 handle.sleep(known.max(settled) - handle.driver.now()).await;
                 Ok::<_, Error>(regions)
@@ -112,8 +118,9 @@ impl Collector {
         })
     }
 
-    /// Returns once the transactions' safe point is below that of a round. TiDB lowers it on a PD that keeps it as
-    /// metadata. A check at the end alone would miss that if a third collector has raised it again.
+    /// Returns once the transactions' safe point is below that of a round. TiDB lowers it on a PD
+    /// that keeps it as metadata. A check at the end alone would miss that if a third collector has
+    /// raised it again.
     async fn until_lowered(&self, safe_point: Timestamp) -> Result<()> {
         loop {
             self.handle.sleep(WATCH_INTERVAL).await;
@@ -125,8 +132,8 @@ impl Collector {
         }
     }
 
-    /// Resolves the locks of all transactions that began before a safe point. Counts them in `resolved`,
-    /// and returns the number of regions.
+    /// Resolves the locks of all transactions that began before a safe point. Counts them in
+    /// `resolved`, and returns the number of regions.
     async fn resolve_locks(
         &self,
         ranges: &[KeyRange],
@@ -163,8 +170,8 @@ impl Collector {
         Ok(regions)
     }
 
-    /// The keys to which the safe point of a round applies. Fails if this client must not run one, so it is called
-    /// before the safe point is advanced.
+    /// The keys to which the safe point of a round applies. Fails if this client must not run one,
+    /// so it is called before the safe point is advanced.
     pub(crate) async fn ranges(&self) -> Result<Vec<KeyRange>> {
         let scope = self.handle.begin("gc_keyspaces")?;
         let mut call = scope.call(budget::TSO_MS);

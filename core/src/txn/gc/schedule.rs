@@ -1,7 +1,7 @@
 //! Decides whether this process runs a periodic GC round.
 //!
-//! Any number of processes may have a worker. They need no leader: a round is due when the safe point has not
-//! moved for a while, and the process that moves it runs the round. PD moves it once.
+//! Any number of processes may have a worker. They need no leader: a round is due when the safe
+//! point has not moved for a while, and the process that moves it runs the round. PD moves it once.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ const TOLERANCE: Duration = Duration::from_secs(30);
 /// The number of parts of the key space that are scanned for locks concurrently.
 const CONCURRENCY: usize = 8;
 
-/// Runs a round if one is due. `unfinished` is the safe point of a round that had not ended the last time.
+/// Runs a round if one is due. `unfinished` is the safe point of a round that had not ended the
+/// last time.
 pub(crate) async fn run_if_due(
     gc: &Collector,
     keep: Duration,
@@ -63,8 +64,8 @@ fn is_due(safe_point: Timestamp, target: Timestamp) -> bool {
     Duration::from_millis(lag_ms) >= INTERVAL - TOLERANCE
 }
 
-/// Whether this process has moved the safe point, and not another one just before. The response to its request
-/// may have been lost, and the request repeated; no other process has the same target.
+/// Whether this process has moved the safe point, and not another one just before. The response to
+/// its request may have been lost, and the request repeated; no other process has the same target.
 fn is_won(advanced: &Advanced, target: Timestamp) -> bool {
     let has_moved = advanced.new > advanced.old && is_due(advanced.old, target);
     has_moved || advanced.old == target

@@ -1,6 +1,6 @@
-//! Broadcasts the status of a pipelined transaction to all stores. Its locks may be in any region, and a store that
-//! knows their transaction need not check its primary. Nothing depends on the delivery.
-//! (client-go: `broadcastToAllStores`)
+//! Broadcasts the status of a pipelined transaction to all stores. Its locks may be in any region,
+//! and a store that knows their transaction need not check its primary. Nothing depends on the
+//! delivery. (client-go: `broadcastToAllStores`)
 
 use std::sync::Arc;
 use std::time::Duration;

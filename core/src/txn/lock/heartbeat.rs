@@ -19,7 +19,8 @@ use crate::dispatch::{Kind, SendOptions, send_to};
 use crate::driver::Io;
 use crate::routing::CachedRegion;
 
-/// The age at which the heartbeats of a pipelined transaction end (client-go: `maxPipelinedTxnTTL`).
+/// The age at which the heartbeats of a pipelined transaction end (client-go:
+/// `maxPipelinedTxnTTL`).
 pub(crate) const MAX_LIFE_PIPELINED: Duration = Duration::from_secs(24 * 3600);
 /// The interval between heartbeats that extend no lock.
 const RETRY: Duration = Duration::from_millis(500);
@@ -31,9 +32,9 @@ pub(crate) struct PrimaryLock {
     pub(crate) start_ts: Timestamp,
     /// Whether the lock is known to exist. If not, it may still be written.
     pub(crate) is_locked: bool,
-    /// Whether heartbeats raise the lowest commit timestamp to PD's time, so that reads and change data capture
-    /// do not wait for a transaction that takes hours. Not while it commits: a heartbeat could raise it above the
-    /// timestamp that is being fetched.
+    /// Whether heartbeats raise the lowest commit timestamp to PD's time, so that reads and change
+    /// data capture do not wait for a transaction that takes hours. Not while it commits: a
+    /// heartbeat could raise it above the timestamp that is being fetched.
     pub(crate) raises_min_commit_ts: bool,
     /// The maximum age of the transaction: `txn.max_lock_ttl`, or [`MAX_LIFE_PIPELINED`].
     pub(crate) max_life: Duration,
@@ -41,8 +42,9 @@ pub(crate) struct PrimaryLock {
     pub(crate) margin: Duration,
 }
 
-/// Extends a primary lock from `due` on, until it is lost or the deadline of the call has passed. Others may
-/// end the transaction once the lock has expired. A heartbeat is postponed as long as `may_send` returns `false`.
+/// Extends a primary lock from `due` on, until it is lost or the deadline of the call has passed.
+/// Others may end the transaction once the lock has expired. A heartbeat is postponed as long as
+/// `may_send` returns `false`.
 ///
 /// `due` is when half of the lock TTL is over, so that a short commit of any size sends none.
 /// (client-go: only for large transactions, as soon as the primary is locked)
@@ -77,8 +79,8 @@ pub(crate) async fn keep_alive(
     }
 }
 
-/// Sends a heartbeat, and more if it gets no response in time for the lock's expiry. The first stays in flight: the
-/// network may only be slow.
+/// Sends a heartbeat, and more if it gets no response in time for the lock's expiry. The first
+/// stays in flight: the network may only be slow.
 async fn extend_before(
     call: &Call<'_>,
     cluster: &Arc<Cluster>,
@@ -102,7 +104,8 @@ async fn extend_before(
     select(pin!(first), pin!(more)).await.factor_first().0
 }
 
-/// The time to wait for the response to a heartbeat before the next one, if the lock expires in `left`.
+/// The time to wait for the response to a heartbeat before the next one, if the lock expires in
+/// `left`.
 fn resend_after(left: Duration) -> Duration {
     (left / 2).max(RETRY)
 }

@@ -21,7 +21,8 @@ pub(crate) enum LockHolderStatus {
     Alive {
         /// Milliseconds.
         ttl_ms: u64,
-        /// Whether it can only commit after the reader's timestamp, so that the reader may ignore its locks.
+        /// Whether it can only commit after the reader's timestamp, so that the reader may ignore
+        /// its locks.
         pushed: bool,
         /// The lock on the primary.
         primary: Option<Box<TxnLock>>,

@@ -1,13 +1,14 @@
-//! Decides from the status of a lock's transaction how to clean up the lock, and whether the blocked request can continue. No I/O, no clock.
-//! (client-go: `LockResolver.resolve` and `resolveLocks`)
+//! Decides from the status of a lock's transaction how to clean up the lock, and whether the
+//! blocked request can continue. No I/O, no clock. (client-go: `LockResolver.resolve` and
+//! `resolveLocks`)
 
 use super::status::LockHolderStatus;
 use super::{LockKind, TxnLock, planted};
 use crate::base::Timestamp;
 use crate::plant;
 
-/// The number of keys in one region from which a transaction is cleaned up by region instead of by key
-/// (client-go: `bigTxnThreshold`, `liteResolveLocksThreshold`).
+/// The number of keys in one region from which a transaction is cleaned up by region instead of by
+/// key (client-go: `bigTxnThreshold`, `liteResolveLocksThreshold`).
 const LITE_THRESHOLD: u64 = 512;
 
 /// The kind of operation that encountered the lock.
@@ -41,8 +42,9 @@ impl LockCaller {
         }
     }
 
-    /// Whether each lock must be named in a request. A request for a whole region misses the locks that a split has
-    /// moved. Reads and writes meet them again; a scan does not, and GC would remove the record of their commit.
+    /// Whether each lock must be named in a request. A request for a whole region misses the locks
+    /// that a split has moved. Reads and writes meet them again; a scan does not, and GC would
+    /// remove the record of their commit.
     pub(crate) fn resolves_by_key(self) -> bool {
         matches!(self, LockCaller::Inspector | LockCaller::RollBackOpen)
     }
@@ -120,7 +122,8 @@ impl LowResolution {
     }
 }
 
-/// Decides on a lock whose transaction has `status`. `async_commit_ended` means that its secondaries have been checked, so that an async-commit primary counts like any other.
+/// Decides on a lock whose transaction has `status`. `async_commit_ended` means that its
+/// secondaries have been checked, so that an async-commit primary counts like any other.
 pub(crate) fn judge(
     lock: &TxnLock,
     status: &LockHolderStatus,

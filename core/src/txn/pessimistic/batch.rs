@@ -17,7 +17,8 @@ use crate::txn::lock::TxnLock;
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
 
-/// TiKV normally waits before it reports a blocker. If responses repeatedly arrive sooner than this, the client backs off.
+/// TiKV normally waits before it reports a blocker. If responses repeatedly arrive sooner than
+/// this, the client backs off.
 const EARLY: Duration = Duration::from_millis(10);
 /// The number of write conflicts at which a call fails once its wait is over.
 const NEWER_VERSIONS_MAX: u32 = 3;
@@ -70,7 +71,8 @@ impl BatchWork for Locking<'_> {
     fn request(&self, batch: &Batch<LockAttempts>) -> kvrpcpb::PessimisticLockRequest {
         let (call, now) = (self.call, self.io.now());
         let ttl = call.locks.age(now) + call.call_options.config.txn.lock_ttl;
-        // The first request has to find out whether there is anything that the statement has not read.
+        // The first request has to find out whether there is anything that the statement has not
+        // read.
         let read_ts = call.options.read_ts;
         let read_ts = read_ts.filter(|_| call.newest.lock().is_zero());
         let for_update_ts = call.options.for_update_ts.or(read_ts);
@@ -189,8 +191,9 @@ impl Locking<'_> {
         attempts.early = if is_early { attempts.early + 1 } else { 0 };
         let mut backoff = (attempts.early > 1).then_some(BackoffKind::LockTaken);
         let cause = match blocker {
-            // TiKV also reports a conflict, with commit timestamp 0, when the awaited lock was rolled back. The next
-            // request is sent at once, or the restarted owner would lock the key first.
+            // TiKV also reports a conflict, with commit timestamp 0, when the awaited lock was
+            // rolled back. The next request is sent at once, or the restarted owner would lock the
+            // key first.
             Blocker::NewerVersion(conflict) => {
                 locks.raise_for_update_ts(conflict.conflict_commit_ts);
                 locks.reach_for_update_ts(call).await?;

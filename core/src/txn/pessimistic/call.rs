@@ -29,7 +29,8 @@ pub(super) struct LockCall {
     pub(super) primary: Key,
     /// Whether the first key is the primary because of this call.
     pub(super) is_first: bool,
-    /// Whether the transaction has no lock besides the requested one: then it can't be part of a deadlock.
+    /// Whether the transaction has no lock besides the requested one: then it can't be part of a
+    /// deadlock.
     pub(super) is_only_lock: bool,
     /// The `for_update_ts` of the last request, and when it was sent.
     pub(super) sent: Mutex<(Timestamp, Instant)>,
@@ -109,7 +110,8 @@ impl LockCall {
             self.record_for_statement(key, found);
             return Ok(());
         }
-        // The caller may have been cancelled, and request the same keys again. Or it does not know of conflicts, and a statement requests them later.
+        // The caller may have been cancelled, and request the same keys again. Or it does not know
+        // of conflicts, and a statement requests them later.
         let met = found
             .iter()
             .flatten()

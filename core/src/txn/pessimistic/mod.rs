@@ -1,4 +1,5 @@
-//! Pessimistic locks: taken while a transaction runs, kept alive, and removed if it does not commit.
+//! Pessimistic locks: taken while a transaction runs, kept alive, and removed if it does not
+//! commit.
 //!
 //! | file | holds |
 //! |---|---|

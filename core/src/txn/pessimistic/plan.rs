@@ -23,10 +23,11 @@ pub(crate) struct LockOptions {
     pub(crate) must_not_exist: bool,
     /// Whether other transactions may share the locks.
     pub(crate) shared: bool,
-    /// Commits after this timestamp are conflicts. With `None`, there are no conflicts, and the newest version is locked.
+    /// Commits after this timestamp are conflicts. With `None`, there are no conflicts, and the
+    /// newest version is locked.
     pub(crate) for_update_ts: Option<Timestamp>,
-    /// Whether the locks stay until the transaction ends, even if they were taken for a statement that is
-    /// cancelled.
+    /// Whether the locks stay until the transaction ends, even if they were taken for a statement
+    /// that is cancelled.
     pub(crate) is_permanent: bool,
     /// The read timestamp of the statement that needs the locks. Newer commits are reported.
     pub(crate) read_ts: Option<Timestamp>,
@@ -40,8 +41,9 @@ pub struct LockedKey {
     pub value: Option<Bytes>,
     /// Whether the key has a value. (client-go: `CheckExistence`)
     pub exists: bool,
-    /// A commit of the key that is newer than what a statement with [fair locking](crate::FairLocking) reads. A call
-    /// that locks several keys may name the newest commit for all of them. (client-go: `LockedWithConflictTS`)
+    /// A commit of the key that is newer than what a statement with [fair
+    /// locking](crate::FairLocking) reads. A call that locks several keys may name the newest
+    /// commit for all of them. (client-go: `LockedWithConflictTS`)
     pub conflict_ts: Option<Timestamp>,
     /// Whether this transaction had locked the key before.
     pub already_locked: bool,
@@ -68,11 +70,13 @@ pub(super) struct Plan {
     pub(super) known: BTreeMap<Key, LockedKey>,
 }
 
-/// Classifies keys by their flags in the transaction's buffer. Keys that are locked are not locked again.
+/// Classifies keys by their flags in the transaction's buffer. Keys that are locked are not locked
+/// again.
 ///
 /// # Errors
 ///
-/// A key that must not exist is locked, and exists; or one that is locked in share mode is to be locked exclusively.
+/// A key that must not exist is locked, and exists; or one that is locked in share mode is to be
+/// locked exclusively.
 pub(super) fn plan(
     keys: &[Key],
     flags: impl Fn(&Key) -> KeyFlags,

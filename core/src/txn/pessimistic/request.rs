@@ -15,15 +15,18 @@ pub(super) struct LockParams {
     /// Counted from the start timestamp, so it grows with each request.
     pub(super) lock_ttl_ms: u64,
     pub(super) wait_timeout: i64,
-    /// Whether the transaction has no lock yet, and requests no other: then it can't be part of a deadlock.
+    /// Whether the transaction has no lock yet, and requests no other: then it can't be part of a
+    /// deadlock.
     pub(super) is_first_lock: bool,
-    /// Whether the request also locks a key that was written after `for_update_ts` (`WakeUpModeForceLock`). Without
-    /// it, a request that has waited for a lock fails with a write conflict, and the next one may be too late again.
-    /// For a single key, and not for shared locks: after a wait, TiKV would lock the key exclusively.
+    /// Whether the request also locks a key that was written after `for_update_ts`
+    /// (`WakeUpModeForceLock`). Without it, a request that has waited for a lock fails with a write
+    /// conflict, and the next one may be too late again. For a single key, and not for shared
+    /// locks: after a wait, TiKV would lock the key exclusively.
     pub(super) is_forced: bool,
 }
 
-/// The request for `keys`. It always checks whether they exist, which costs TiKV nothing and serves a later insert.
+/// The request for `keys`. It always checks whether they exist, which costs TiKV nothing and serves
+/// a later insert.
 pub(super) fn request(
     keys: impl Iterator<Item = Bytes>,
     params: LockParams,

@@ -8,8 +8,8 @@ use crate::base::{ConflictReason, Error, Timestamp, WriteConflict};
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::{TxnLock, locked};
 
-/// The owner of a lock that changed so recently, in milliseconds, is alive. TiKV says so after it made the
-/// request wait. (client-go: `skipResolveThresholdMs`)
+/// The owner of a lock that changed so recently, in milliseconds, is alive. TiKV says so after it
+/// made the request wait. (client-go: `skipResolveThresholdMs`)
 const RECENT_MS: u64 = 300;
 
 /// The meaning of a response.
@@ -53,7 +53,8 @@ pub(super) enum Blocker {
     },
 }
 
-/// Classifies the response to a request for `keys` keys. Of several errors the first that is final decides.
+/// Classifies the response to a request for `keys` keys. Of several errors the first that is final
+/// decides.
 pub(super) fn judge(
     response: kvrpcpb::PessimisticLockResponse,
     keys: usize,
@@ -119,7 +120,8 @@ fn forced(
     }
     let exists = result.existence;
     let conflict_ts = Timestamp::from(result.locked_with_conflict_ts);
-    // With a conflict TiKV returns the value even if it was not requested. The next attempt of the statement may need it.
+    // With a conflict TiKV returns the value even if it was not requested. The next attempt of the
+    // statement may need it.
     let has_value = options.return_values || (options.read_ts.is_some() && !conflict_ts.is_zero());
     LockResponseVerdict::Locked(vec![LockedValue {
         value: (exists && has_value).then(|| result.value.clone()),

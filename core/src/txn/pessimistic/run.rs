@@ -67,7 +67,8 @@ impl LockCall {
         let policy = Policy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
-            // The other locks name the primary, so it has to be locked, and kept alive while they wait.
+            // The other locks name the primary, so it has to be locked, and kept alive while they
+            // wait.
             first: self.is_first.then_some(0),
             // All requests must end before the locks are removed.
             continue_on_error: true,
@@ -138,13 +139,15 @@ impl LockCall {
         self.record()
     }
 
-    /// Checks the keys that were skipped as absent. If a delayed request has locked one, TiKV reads it at the
-    /// `for_update_ts` and reports no newer commit. For keys that are not skipped, the commit detects that.
+    /// Checks the keys that were skipped as absent. If a delayed request has locked one, TiKV reads
+    /// it at the `for_update_ts` and reports no newer commit. For keys that are not skipped, the
+    /// commit detects that.
     async fn check_skipped(&self, call: &mut Call<'_>) -> Result<()> {
         let Some((key, row)) = self.read_absent(call, ValueRequest::CommitTs).await?.pop() else {
             return Ok(());
         };
-        // Raise `for_update_ts` to at least that of the delayed lock, so that this call's rollback removes the lock.
+        // Raise `for_update_ts` to at least that of the delayed lock, so that this call's rollback
+        // removes the lock.
         let now = self.locks.cluster.oracle.timestamp(call).await?;
         self.locks.raise_for_update_ts(now);
         Err(Error::WriteConflict(Box::new(WriteConflict {
@@ -154,7 +157,8 @@ impl LockCall {
         })))
     }
 
-    /// Corrects the results of shared locks: TiKV also reports "absent" for a key whose lock the transaction shares already, as after a lost response.
+    /// Corrects the results of shared locks: TiKV also reports "absent" for a key whose lock the
+    /// transaction shares already, as after a lost response.
     async fn complete_shared(&self, call: &mut Call<'_>) -> Result<()> {
         // Nobody else can commit to the keys now.
         let rows = self.read_absent(call, ValueRequest::Value).await?;
@@ -172,7 +176,8 @@ impl LockCall {
         Ok(())
     }
 
-    /// Reads the newest version of the keys that TiKV reported as absent. Returns those that have a value.
+    /// Reads the newest version of the keys that TiKV reported as absent. Returns those that have a
+    /// value.
     async fn read_absent(
         &self,
         call: &Call<'_>,
@@ -196,7 +201,8 @@ impl LockCall {
             safe_point: Arc::default(),
         };
         let newest = SnapshotReader::new(Arc::new(shared), Timestamp::MAX);
-        // Only keys that this transaction has locked matter, so the read does not wait for the locks of others.
+        // Only keys that this transaction has locked matter, so the read does not wait for the
+        // locks of others.
         let mut call_options = CallOptions::clone(&self.call_options);
         call_options.set_isolation(Isolation::ReadCommitted);
         let mut call = Call::new(call.io(), &call_options, budget::PESSIMISTIC_LOCK_MS)

@@ -1,7 +1,7 @@
 //! The locks of one statement, which is run again if it has read old versions. No I/O.
 //!
-//! An attempt begins with the locks of the one before. It takes over those that it requests, and the others are
-//! released when it ends. (client-go: `aggressiveLockingContext`)
+//! An attempt begins with the locks of the one before. It takes over those that it requests, and
+//! the others are released when it ends. (client-go: `aggressiveLockingContext`)
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,9 +20,11 @@ pub(super) struct Statement {
     pub(super) is_retried: bool,
     /// Whether the caller has dropped it.
     pub(super) is_dropped: bool,
-    /// The number of dropped statements whose locks are still to be released. The next one may have begun since.
+    /// The number of dropped statements whose locks are still to be released. The next one may have
+    /// begun since.
     pub(super) cancellations: u32,
-    /// The newest commit that this attempt has not read, among the keys that stay locked until the transaction ends.
+    /// The newest commit that this attempt has not read, among the keys that stay locked until the
+    /// transaction ends.
     pub(super) conflict_ts: Timestamp,
     /// The locks of this attempt.
     current: BTreeMap<Key, Held>,
@@ -126,8 +128,8 @@ impl Statement {
         self.previous.remove(key).is_some()
     }
 
-    /// Notes a request with `only_if_exists`. If the attempt before has locked the key, TiKV rewrites the lock
-    /// even if it reports the key as absent.
+    /// Notes a request with `only_if_exists`. If the attempt before has locked the key, TiKV
+    /// rewrites the lock even if it reports the key as absent.
     pub(super) fn note_rewritten(&mut self, key: &Key) {
         if let Some(held) = self.previous.get_mut(key) {
             held.is_rewritten = true;
@@ -142,8 +144,9 @@ impl Statement {
         }
     }
 
-    /// Takes over a lock from the attempt before, without a request. `None`: it has to be requested again, because it
-    /// names another primary, was rewritten, may have expired, or because more has to be known of the key.
+    /// Takes over a lock from the attempt before, without a request. `None`: it has to be requested
+    /// again, because it names another primary, was rewritten, may have expired, or because more
+    /// has to be known of the key.
     pub(super) fn take_over(
         &mut self,
         key: &Key,
@@ -183,7 +186,8 @@ impl Statement {
     /// Ends the attempt.
     pub(super) fn end(&mut self, ending: Ending) -> Settled {
         if ending.keeps_conflicts() {
-            // The next statement may have begun, and read before a call of this one locked a key permanently.
+            // The next statement may have begun, and read before a call of this one locked a key
+            // permanently.
             let kept = self.current.values().filter(|held| held.is_permanent);
             let conflicts = kept.map(|held| held.found.conflict_ts);
             self.conflict_ts = conflicts.fold(self.conflict_ts, Timestamp::max);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::base::Instant;
 
-/// The margin between the end of the wait and the caller's deadline, so that the caller still learns who holds the lock: a
-/// tenth of the time left, at most.
+/// The margin between the end of the wait and the caller's deadline, so that the caller still
+/// learns who holds the lock: a tenth of the time left, at most.
 const RESPONSE_TIME: Duration = Duration::from_millis(100);
 /// `wait_timeout` of a request that does not wait.
 const NO_WAIT: i64 = -1;
@@ -31,8 +31,8 @@ impl LockWait {
         }
     }
 
-    /// The `wait_timeout` of a request that is sent `now`, in milliseconds. TiKV makes the request wait for
-    /// the lock, for a second at most.
+    /// The `wait_timeout` of a request that is sent `now`, in milliseconds. TiKV makes the request
+    /// wait for the lock, for a second at most.
     pub(super) fn on_the_wire(&self, now: Instant) -> i64 {
         match (self.end - now).as_millis() {
             0 => NO_WAIT,

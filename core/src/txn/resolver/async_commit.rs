@@ -19,13 +19,15 @@ use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::unattended;
 
-/// Callers within one interval of this many milliseconds share requests, and at first wait only that long for them, so that one lost response does not block all callers.
+/// Callers within one interval of this many milliseconds share requests, and at first wait only
+/// that long for them, so that one lost response does not block all callers.
 const SHARED_MS: u64 = 2_000;
 /// The longest time for which a caller waits for shared requests.
 const WAIT_MAX: Duration = Duration::from_millis(4 * SHARED_MS);
 
 impl LockResolver {
-    /// Determines the outcome of an async commit with an expired primary from its secondaries. Concurrent callers share the requests. All its keys are cleaned up in the background.
+    /// Determines the outcome of an async commit with an expired primary from its secondaries.
+    /// Concurrent callers share the requests. All its keys are cleaned up in the background.
     pub(super) async fn end_async_commit(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -40,7 +42,8 @@ impl LockResolver {
         else {
             return Ok(status.clone());
         };
-        // The timeout grows: a fallback to two-phase commit is not cached, so a slow check could always time out.
+        // The timeout grows: a fallback to two-phase commit is not cached, so a slow check could
+        // always time out.
         let mut timeout = Duration::from_millis(SHARED_MS);
         loop {
             if let Some(status) = self.ended().get(lock.txn) {
@@ -75,14 +78,16 @@ impl LockResolver {
                 Ok(checked) => match checked?? {
                     Some(LockHolderStatus::Unknown) => boxed(self.status_by_key(call, lock)).await,
                     Some(status) => Ok(status),
-                    // A secondary was prewritten without async commit, so the primary decides after all.
+                    // A secondary was prewritten without async commit, so the primary decides after
+                    // all.
                     None => self.status_of(call, lock, caller, true).await,
                 },
             };
         }
     }
 
-    /// The status of a transaction of which the primary and a secondary have no record, by the key of `lock`.
+    /// The status of a transaction of which the primary and a secondary have no record, by the key
+    /// of `lock`.
     async fn status_by_key(&self, call: &mut Call<'_>, lock: &TxnLock) -> Result<LockHolderStatus> {
         Ok(match self.outcome_on(call, &lock.key, lock.txn).await? {
             // GC collects no record of a transaction that still has a lock.
@@ -92,8 +97,8 @@ impl LockResolver {
         })
     }
 
-    /// Checks the secondaries of `primary` for the outcome, and cleans up all keys of the transaction in the
-    /// background. `None`: the primary decides after all.
+    /// Checks the secondaries of `primary` for the outcome, and cleans up all keys of the
+    /// transaction in the background. `None`: the primary decides after all.
     async fn end_by_secondaries(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -104,7 +109,8 @@ impl LockResolver {
             return Ok(None);
         };
         if ending == TxnOutcome::RolledBack {
-            // A secondary also has no record after GC has collected it. Then the primary is no longer locked.
+            // A secondary also has no record after GC has collected it. Then the primary is no
+            // longer locked.
             match self
                 .primary_record(&mut call, &primary.key, primary.txn)
                 .await?
@@ -162,8 +168,8 @@ impl LockResolver {
 /// (client-go: `asyncResolveData`)
 struct Secondaries {
     commit_ts: Timestamp,
-    /// Set once a lock was missing. From then on only a commit record changes the outcome: GC may have collected
-    /// those of other keys.
+    /// Set once a lock was missing. From then on only a commit record changes the outcome: GC may
+    /// have collected those of other keys.
     missing: bool,
     locked: Vec<Key>,
 }

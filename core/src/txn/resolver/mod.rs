@@ -1,5 +1,5 @@
-//! Resolves locks: checks the status of their transactions, removes the locks of ended transactions, and
-//! returns whether the caller can continue, can ignore the locks, or has to wait.
+//! Resolves locks: checks the status of their transactions, removes the locks of ended
+//! transactions, and returns whether the caller can continue, can ignore the locks, or has to wait.
 //!
 //! The decisions are in `lock::verdict`. A reader's clean-up runs in the background, a writer waits
 //! for its own. (client-go: `LockResolver`)
@@ -54,7 +54,8 @@ pub(crate) struct LockResolver {
     ended: Mutex<StatusCache>,
     /// The background cleanups in flight, by transaction.
     in_flight: Mutex<BTreeSet<(Timestamp, CleanupTarget)>>,
-    /// Requests that remove all locks of a transaction from a region, by transaction, region and `is_async`.
+    /// Requests that remove all locks of a transaction from a region, by transaction, region and
+    /// `is_async`.
     regions: Arc<RegionsResolved>,
     /// Requests to the secondaries of a transaction with async commit, by transaction and
     /// interval. `None`: its primary decides after all.
@@ -116,7 +117,8 @@ impl Drop for Claimed {
 /// The results of status checks.
 type Statuses = BTreeMap<StatusQuery, CheckedStatus>;
 
-/// A status check: the transaction, lock kind and primary. Left-over pessimistic locks may name another one.
+/// A status check: the transaction, lock kind and primary. Left-over pessimistic locks may name
+/// another one.
 type StatusQuery = (Timestamp, LockKind, Key);
 
 struct CheckedStatus {
@@ -142,7 +144,8 @@ struct Cleanups {
     pessimistic_keys: BTreeMap<(Timestamp, Option<Timestamp>), Vec<Key>>,
 }
 
-/// A live transaction may end long before its locks expire, so its status is checked again at this interval. (client-go: the backoff grows to 3 s)
+/// A live transaction may end long before its locks expire, so its status is checked again at this
+/// interval. (client-go: the backoff grows to 3 s)
 const RECHECK_MS: u64 = 1_000;
 /// The maximum bytes of keys in one request. TiKV writes them in one Raft entry.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -198,7 +201,8 @@ impl LockResolver {
         }
     }
 
-    /// The locks that calls wait for, each with the timestamp of the transaction or snapshot that waits.
+    /// The locks that calls wait for, each with the timestamp of the transaction or snapshot that
+    /// waits.
     pub(crate) fn waits(&self) -> Vec<(Timestamp, TxnLock)> {
         self.waits.all()
     }
@@ -228,7 +232,8 @@ impl LockResolver {
         resolved
     }
 
-    /// Waits until the locks that a writer met are gone, or may be. `cleared` are those that were resolved after its last request.
+    /// Waits until the locks that a writer met are gone, or may be. `cleared` are those that were
+    /// resolved after its last request.
     pub(crate) async fn wait_for_locks(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -300,14 +305,16 @@ impl LockResolver {
                 .await
                 .is_err()
             {
-                // Its requests may still be queued at the store, so the claim keeps other readers from repeating them.
+                // Its requests may still be queued at the store, so the claim keeps other readers
+                // from repeating them.
                 let until = io.began() + unattended::progress_timeout(&call_options.config);
                 io.sleep_until(until, Why::Response).await;
             }
         });
     }
 
-    /// Filters out the cleanups that are in flight: many readers may meet the same locks. The rest count as in flight until the result is dropped.
+    /// Filters out the cleanups that are in flight: many readers may meet the same locks. The rest
+    /// count as in flight until the result is dropped.
     fn claim(self: &Arc<Self>, cleanups: &mut Cleanups) -> Claimed {
         let mut in_flight = self.in_flight.lock();
         let mut items = BTreeSet::new();
@@ -496,7 +503,8 @@ impl LockResolver {
         Ok(())
     }
 
-    /// Removes all locks of a transaction from the region that holds `key`. Concurrent callers share one request, which ends with the last of them. (client-go: `reqCollapse`)
+    /// Removes all locks of a transaction from the region that holds `key`. Concurrent callers
+    /// share one request, which ends with the last of them. (client-go: `reqCollapse`)
     async fn end_in_region(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -531,7 +539,8 @@ fn copy_keys(lock: &mut TxnLock) {
         .for_each(|key| *key = copy_key(key));
 }
 
-/// Removes these pessimistic locks of a transaction, up to a `for_update_ts`; without keys, all in the region.
+/// Removes these pessimistic locks of a transaction, up to a `for_update_ts`; without keys, all in
+/// the region.
 fn rollback_request(
     txn: Timestamp,
     up_to: Option<Timestamp>,

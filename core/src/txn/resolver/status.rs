@@ -148,8 +148,8 @@ impl LockResolver {
             let mut reply = self.send(call, &lock.primary, request).await?;
             match reply.error.take().map(|error| KeyFailure::from(*error)) {
                 None => return self.cache(lock.txn, LockHolderStatus::from_reply(reply)?),
-                // The primary lock is missing, and may still be written. Its absence may only be made final
-                // once it is certain that nobody is about to write it.
+                // The primary lock is missing, and may still be written. Its absence may only be
+                // made final once it is certain that nobody is about to write it.
                 Some(KeyFailure::TxnNotFound) if rollback_if_not_exist => {
                     return Err(Error::protocol(format!(
                         "TiKV did not find transaction {}, but did not roll it back either",
@@ -164,8 +164,8 @@ impl LockResolver {
                 Some(KeyFailure::PrimaryMismatch { .. }) if lock.kind == LockKind::Pessimistic => {
                     return Ok(LockHolderStatus::Unknown);
                 }
-                // Other transactions share a lock on the primary, so this one has none there: it has ended, or is about to
-                // lock the key. (client-go: an error)
+                // Other transactions share a lock on the primary, so this one has none there: it
+                // has ended, or is about to lock the key. (client-go: an error)
                 Some(KeyFailure::PrimaryMismatch { is_shared: true }) => {
                     if is_live {
                         return Ok(not_found(lock));
@@ -187,8 +187,8 @@ impl LockResolver {
         Ok(status)
     }
 
-    /// The commit timestamp of a transaction, from the record of its primary; `None` if the primary is still locked, or
-    /// rolled back. Changes nothing.
+    /// The commit timestamp of a transaction, from the record of its primary; `None` if the primary
+    /// is still locked, or rolled back. Changes nothing.
     ///
     /// # Errors
     ///
@@ -229,8 +229,9 @@ impl LockResolver {
         }
     }
 
-    /// The outcome of a transaction, from its record on one of its keys; `None` if it has locked the key. Without a
-    /// record, the store forbids the transaction to lock the key, which counts as rolled back.
+    /// The outcome of a transaction, from its record on one of its keys; `None` if it has locked
+    /// the key. Without a record, the store forbids the transaction to lock the key, which counts
+    /// as rolled back.
     pub(crate) async fn outcome_on(
         &self,
         call: &mut Call<'_>,
@@ -267,8 +268,8 @@ fn status_error(failure: KeyFailure, txn: Timestamp, primary: &Key) -> Error {
     }
 }
 
-/// The status of a transaction whose primary key has neither its lock nor its record, as long as the lock that was met
-/// has not expired.
+/// The status of a transaction whose primary key has neither its lock nor its record, as long as
+/// the lock that was met has not expired.
 fn not_found(lock: &TxnLock) -> LockHolderStatus {
     LockHolderStatus::Alive {
         ttl_ms: lock.ttl_ms,

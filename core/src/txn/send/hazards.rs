@@ -1,9 +1,11 @@
-//! Requests that TiKV executes without a check, although they crash it or destroy the data of others.
+//! Requests that TiKV executes without a check, although they crash it or destroy the data of
+//! others.
 //!
-//! TiKV checks the API version of reads, writes, pessimistic locks and range deletions. It does not check that of
-//! `UnsafeDestroyRange` and of flashbacks, so the client does. Nor does it check the requests that list and resolve
-//! locks; those are left alone, since GC needs them for all keyspaces and they remove no committed data.
-//! Timestamps in the future, which crash TiKV too, are in `properties`.
+//! TiKV checks the API version of reads, writes, pessimistic locks and range deletions. It does not
+//! check that of `UnsafeDestroyRange` and of flashbacks, so the client does. Nor does it check the
+//! requests that list and resolve locks; those are left alone, since GC needs them for all
+//! keyspaces and they remove no committed data. Timestamps in the future, which crash TiKV too, are
+//! in `properties`.
 
 use tikv_proto::kvrpcpb::{Mutation, Op};
 
@@ -44,8 +46,9 @@ pub(super) fn check_content(command: &Command, has_keyspace: bool) -> Result<()>
 const NO_WRITE: &str =
     "has a pessimistic lock or a rollback as a mutation; set its `op` to a write or to `Lock`";
 
-/// Refuses a message that only TiFlash serves, if the store is TiKV. Its handlers for these are `unimplemented!()`.
-/// So is that for `BatchCoprocessor`, which is not refused: programs send it to the stores of `tikv-mock`, which serve it.
+/// Refuses a message that only TiFlash serves, if the store is TiKV. Its handlers for these are
+/// `unimplemented!()`. So is that for `BatchCoprocessor`, which is not refused: programs send it to
+/// the stores of `tikv-mock`, which serve it.
 pub(super) fn check_engine(command: &Command, store: &Endpoint, engine: Engine) -> Result<()> {
     let needs_tiflash = matches!(
         command,

@@ -37,14 +37,15 @@ use crate::base::{Error, Key, Result, Timestamp, Undetermined, Why, boxed};
 use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{
-    Failed, Handle, RegionPart, SendOptions, SendOutcome, require, run_parts, send, send_to,
+    ClientHandle, Failed, RegionPart, SendOptions, SendOutcome, require, run_parts, send, send_to,
 };
 use crate::driver::{Endpoint, Io};
 use crate::routing::{CachedRegion, RegionError, RegionVerId, in_order};
 use crate::task::until;
 use crate::wire::{Command, Response};
 
-/// The response to a [`Request`](crate::Request), with its origin (client-go: `ResponseExt`, `RPCContext`).
+/// The response to a [`Request`](crate::Request), with its origin (client-go: `ResponseExt`,
+/// `RPCContext`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reply<T> {
@@ -58,8 +59,8 @@ pub struct Reply<T> {
     pub address: Arc<str>,
     /// The number of requests sent, without those that resolved locks.
     pub attempts: u32,
-    /// The error that other calls return for the refusal in `message`, if it has one. Locks, conflicts and other key
-    /// errors with a field of their own are only in `message`.
+    /// The error that other calls return for the refusal in `message`, if it has one. Locks,
+    /// conflicts and other key errors with a field of their own are only in `message`.
     pub refusal: Option<Error>,
 }
 
@@ -87,7 +88,7 @@ const CONCURRENCY: usize = 16;
 
 /// A request without the type of its message.
 pub(crate) struct Sender {
-    pub(crate) handle: Handle,
+    pub(crate) handle: ClientHandle,
     services: Arc<ReadServices>,
     command: Command,
     pub(crate) to: Destination,
@@ -97,7 +98,7 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    pub(crate) fn new(handle: Handle, services: Arc<ReadServices>, command: Command) -> Self {
+    pub(crate) fn new(handle: ClientHandle, services: Arc<ReadServices>, command: Command) -> Self {
         Sender {
             handle,
             services,
@@ -379,7 +380,8 @@ impl Sender {
         }
     }
 
-    /// Checks a request to a store whose address is resolved. Requests to regions get the cluster's checks with each attempt.
+    /// Checks a request to a store whose address is resolved. Requests to regions get the cluster's
+    /// checks with each attempt.
     async fn preflight(&self, call: &Call<'_>, id: u64, to: &Endpoint) -> Result<()> {
         let engine = self.handle.cluster.stores.table.get_or_add(id).engine();
         check_engine(&self.command, to, engine)?;

@@ -27,8 +27,8 @@ pub(super) fn version_of(command: &Command) -> Option<Timestamp> {
     (!version.is_zero() && version != Timestamp::MAX).then_some(version)
 }
 
-/// The newest timestamp in a request that TiKV compares with PD's time: it crashes if PD has not granted it
-/// yet. Zero if there is none.
+/// The newest timestamp in a request that TiKV compares with PD's time: it crashes if PD has not
+/// granted it yet. Zero if there is none.
 pub(super) fn newest_of(command: &Command) -> Timestamp {
     let newest = match command {
         Command::Prewrite(request) => request.start_version,
@@ -59,7 +59,8 @@ pub(super) fn kind_of(command: &Command) -> Kind {
         _ if command.is_read() => Kind::Scan,
         // A plugin may do anything.
         Command::RawCompareAndSwap(_) | Command::RawCoprocessor(_) => Kind::WriteOnce,
-        // Repeated after a lost response, these could overwrite what a compare-and-swap has written since.
+        // Repeated after a lost response, these could overwrite what a compare-and-swap has written
+        // since.
         Command::RawPut(kvrpcpb::RawPutRequest { for_cas: true, .. })
         | Command::RawBatchPut(kvrpcpb::RawBatchPutRequest { for_cas: true, .. })
         | Command::RawDelete(kvrpcpb::RawDeleteRequest { for_cas: true, .. })
@@ -70,8 +71,8 @@ pub(super) fn kind_of(command: &Command) -> Kind {
     }
 }
 
-/// The start and commit timestamps to report if the request may have been executed without a response. `None` if
-/// the request is neither a commit point nor a send-once write.
+/// The start and commit timestamps to report if the request may have been executed without a
+/// response. `None` if the request is neither a commit point nor a send-once write.
 pub(super) fn undetermined_of(command: &Command) -> Option<(Timestamp, Timestamp)> {
     let (start_ts, commit_ts) = match command {
         Command::Commit(request) => (request.start_version, request.commit_version),

@@ -47,8 +47,9 @@ const BATCH_GET_SIZE: usize = 5120;
 /// The maximum number of requests in flight for one batch get.
 const BATCH_GET_CONCURRENCY: usize = 128;
 
-/// The time that a scan for [`LockedRows::ReturnKeys`] waits for an async commit, counted from its prewrite. Such a commit may
-/// have returned to its caller already, and a healthy one removes its locks within this time.
+/// The time that a scan for [`LockedRows::ReturnKeys`] waits for an async commit, counted from its
+/// prewrite. Such a commit may have returned to its caller already, and a healthy one removes its
+/// locks within this time.
 const FRESH_COMMIT: Duration = Duration::from_millis(250);
 /// The maximum number of times that such a scan retries a page because of its locks.
 const LOCK_CHECKS_MAX: u32 = 16;
@@ -71,8 +72,8 @@ pub(crate) struct SnapshotReader {
 pub(crate) enum LockedRows {
     /// Waits until they can be read.
     Wait,
-    /// Bypasses the locks that it can, and returns the keys of the other rows, whether they have a value or not. For
-    /// callers that lock the rows next.
+    /// Bypasses the locks that it can, and returns the keys of the other rows, whether they have a
+    /// value or not. For callers that lock the rows next.
     ReturnKeys,
 }
 
@@ -94,7 +95,8 @@ impl KnownLocks {
 struct EncounteredLocks {
     /// The transaction whose lock was met first.
     first: Option<Timestamp>,
-    /// The known locks of a read of the latest version. They are not shared: a later read may have to see a transaction that this one ignored.
+    /// The known locks of a read of the latest version. They are not shared: a later read may have
+    /// to see a transaction that this one ignored.
     latest: KnownLocks,
     /// The number of `resolved_locks` and `committed_locks` in the last request.
     sent: usize,
@@ -194,8 +196,8 @@ impl SnapshotReader {
         self.version != Timestamp::MAX && is_exact
     }
 
-    /// Whether the values that a call reads are cached. A stale read may miss a commit, and the reads of a transaction
-    /// share this cache.
+    /// Whether the values that a call reads are cached. A stale read may miss a commit, and the
+    /// reads of a transaction share this cache.
     fn fills_cache(&self, call: &Call<'_>) -> bool {
         plant!(CacheStaleReads => self.uses_cache(call));
         self.uses_cache(call) && !call.options().reads.stale_read
@@ -365,8 +367,9 @@ impl SnapshotReader {
         self.check(call)?;
         self.check_reached(call).await?;
         let mut met = EncounteredLocks::default();
-        // A region that was split by raw data may end at a key that no request can name, and TiKV rejects the next
-        // one. Only then does a scan omit its end key: without one, TiKV checks the whole store's in-memory locks.
+        // A region that was split by raw data may end at a key that no request can name, and TiKV
+        // rejects the next one. Only then does a scan omit its end key: without one, TiKV checks
+        // the whole store's in-memory locks.
         let may_omit_end =
             !cursor.reverse && self.shared.cluster.regions.codec().keyspace().is_none();
         let (mut omits_end, mut checks) = (false, 0);
@@ -441,7 +444,8 @@ impl SnapshotReader {
         })
     }
 
-    /// Checks the locks of a page for [`LockedRows::ReturnKeys`]. Returns whether another request may bypass some of them.
+    /// Checks the locks of a page for [`LockedRows::ReturnKeys`]. Returns whether another request
+    /// may bypass some of them.
     async fn may_bypass_locks(
         &self,
         call: &mut Call<'_>,

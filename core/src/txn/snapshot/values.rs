@@ -50,8 +50,8 @@ impl ValueRequest {
     }
 }
 
-/// The values read at one version, which never change. Most keys are not read again, so inserting is made cheap: it takes no
-/// allocation of its own.
+/// The values read at one version, which never change. Most keys are not read again, so inserting
+/// is made cheap: it takes no allocation of its own.
 #[derive(Default)]
 pub(super) struct ValueCache {
     entries: HashTable<CachedValue>,

@@ -11,7 +11,8 @@ use super::{Command, Response};
 /// The parts of a response to decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Decoding {
-    /// Whether to decode `exec_details_v2`. TiKV always sends it, and decoding it takes longer than decoding a value.
+    /// Whether to decode `exec_details_v2`. TiKV always sends it, and decoding it takes longer than
+    /// decoding a value.
     pub(crate) details: bool,
     /// Whether a scan response that contains only keys and values becomes [`EncodedRows`].
     pub(crate) pages: bool,

@@ -141,8 +141,8 @@ macro_rules! catalogue {
             $( $variant($response), )*
             $( $pd_variant($pd_response), )*
             $( $other_variant($other_response), )*
-            // Only the client's own scans get these (see `Decoding`). They are never sent: they have no batch arm, and
-            // `encode` returns them as received, with keyspace prefixes.
+            // Only the client's own scans get these (see `Decoding`). They are never sent: they
+            // have no batch arm, and `encode` returns them as received, with keyspace prefixes.
             #[doc(hidden)]
             ScanPage(EncodedRows),
             #[doc(hidden)]
@@ -509,8 +509,8 @@ impl Command {
         )
     }
 
-    /// Whether drivers keep the gRPC stream of this method open for the next request. Its responses come in the order
-    /// of the requests.
+    /// Whether drivers keep the gRPC stream of this method open for the next request. Its responses
+    /// come in the order of the requests.
     pub const fn keeps_stream(&self) -> bool {
         matches!(self, Command::QueryRegion(_))
     }
@@ -532,8 +532,8 @@ impl Command {
         )
     }
 
-    /// The newest timestamp of a request for which TiKV allows no margin: it must not be above the store's own next
-    /// timestamp from PD. `None` for other requests.
+    /// The newest timestamp of a request for which TiKV allows no margin: it must not be above the
+    /// store's own next timestamp from PD. `None` for other requests.
     pub(crate) fn exactly_checked_timestamp(&self) -> Option<Timestamp> {
         let timestamps: &[u64] = match self {
             Command::ScanLock(request) => &[request.max_version],
@@ -658,8 +658,8 @@ impl<'a> RequestEncoder<'a> {
         }
     }
 
-    /// Writes the context, then the body that has none. prost writes into a vector three times as fast as into
-    /// `BytesMut`.
+    /// Writes the context, then the body that has none. prost writes into a vector three times as
+    /// fast as into `BytesMut`.
     pub(crate) fn encode(&self, buf: &mut Vec<u8>) {
         if let Some((context, len)) = self.context {
             encode_key(CONTEXT_FIELD, WireType::LengthDelimited, buf);

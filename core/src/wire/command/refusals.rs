@@ -1,12 +1,13 @@
-//! Finds the text with which a store refused a request, in whichever field its response has for that.
+//! Finds the text with which a store refused a request, in whichever field its response has for
+//! that.
 
 use tikv_proto::kvrpcpb::{KeyError, KvPair};
 
 use super::Response;
 
 impl Response {
-    /// TiKV's text for the refusal of the request. Locks, conflicts and other key errors with a field of their own
-    /// are no refusals.
+    /// TiKV's text for the refusal of the request. Locks, conflicts and other key errors with a
+    /// field of their own are no refusals.
     pub(crate) fn refusal_text(&self) -> Option<&str> {
         macro_rules! by_field {
             ($field:ident, $text:expr; $($variant:ident)*) => {

@@ -1,5 +1,5 @@
-//! Decodes the rows of scans and batch gets. The generated code changes the reference count of the message several
-//! times for each key and value, which was most of the cost of a scan.
+//! Decodes the rows of scans and batch gets. The generated code changes the reference count of the
+//! message several times for each key and value, which was most of the cost of a scan.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,8 +13,8 @@ const ROW: u8 = 2 << 3 | 2;
 const KEY: u8 = ROW;
 const VALUE: u8 = 3 << 3 | 2;
 
-/// Decodes and removes the leading plain rows (only a key and a value). The rest is left to prost's decoder, which also
-/// reports what is malformed.
+/// Decodes and removes the leading plain rows (only a key and a value). The rest is left to prost's
+/// decoder, which also reports what is malformed.
 pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
     *bytes = with_own_refcount(std::mem::take(bytes));
     let (mut rows, mut at) = (Vec::new(), 0);
@@ -33,8 +33,8 @@ pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
     rows
 }
 
-/// A response that consists of plain rows, with the positions of their keys and values. Reading a row changes no
-/// reference count.
+/// A response that consists of plain rows, with the positions of their keys and values. Reading a
+/// row changes no reference count.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EncodedRows {
     message: Bytes,
@@ -131,7 +131,8 @@ fn widen(range: &Range<u32>) -> Range<usize> {
     range.start as usize..range.end as usize
 }
 
-/// Gives a response its own reference count, because CPU cores contend for the count that a frame shares.
+/// Gives a response its own reference count, because CPU cores contend for the count that a frame
+/// shares.
 fn with_own_refcount(response: Bytes) -> Bytes {
     Bytes::from_owner(response)
 }
@@ -163,7 +164,8 @@ fn field(bytes: &[u8], at: usize, tag: u8) -> Option<Range<usize>> {
     (len <= rest.len()).then(|| start..start + len)
 }
 
-/// Decodes a length of several bytes, and returns what follows it. Not inlined, which keeps the loops over rows short.
+/// Decodes a length of several bytes, and returns what follows it. Not inlined, which keeps the
+/// loops over rows short.
 #[inline(never)]
 fn long_length(mut bytes: &[u8]) -> Option<(usize, &[u8])> {
     let len = decode_varint(&mut bytes).ok()?;

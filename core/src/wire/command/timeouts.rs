@@ -1,5 +1,5 @@
-//! Recognizes the timeout of a store that waited for its snapshot. TiKV reports it as an error of the command, not as
-//! a region error, although it has executed nothing.
+//! Recognizes the timeout of a store that waited for its snapshot. TiKV reports it as an error of
+//! the command, not as a region error, although it has executed nothing.
 
 use tikv_proto::kvrpcpb::{KeyError, KvPair};
 
@@ -32,7 +32,8 @@ impl Response {
     }
 }
 
-/// The text is a nest of error types, such as `Error(Kv(Error(Timeout(20s))))`. Keys appear only after a brace.
+/// The text is a nest of error types, such as `Error(Kv(Error(Timeout(20s))))`. Keys appear only
+/// after a brace.
 fn is_timeout(error: &KeyError) -> bool {
     let types = error.abort.split(['{', '"', '[']).next();
     types.is_some_and(|types| types.contains("(Timeout("))

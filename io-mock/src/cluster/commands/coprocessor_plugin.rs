@@ -1,6 +1,6 @@
-//! Plugins that handle the requests that stores do not implement. A coprocessor request contains a plan in the
-//! language of the database on top of TiKV. A store here checks everything around the plan, and
-//! passes the plan to a [`CoprocessorPlugin`].
+//! Plugins that handle the requests that stores do not implement. A coprocessor request contains a
+//! plan in the language of the database on top of TiKV. A store here checks everything around the
+//! plan, and passes the plan to a [`CoprocessorPlugin`].
 //!
 //! One plugin serves the whole cluster. It is part of the configuration, or set by
 //! [`ClusterState::set_coprocessor_plugin`].
@@ -57,8 +57,9 @@ use crate::cluster::mvcc::read::{ReadOptions, ScanRange, scan};
 use crate::cluster::mvcc::reader::Reader;
 use crate::cluster::types::StoreId;
 
-/// A handler of coprocessor requests, which stands for a database's extensions of TiKV. A method that returns `None` does
-/// not support the request, and the store returns the error of a TiKV without the plugin.
+/// A handler of coprocessor requests, which stands for a database's extensions of TiKV. A method
+/// that returns `None` does not support the request, and the store returns the error of a TiKV
+/// without the plugin.
 pub trait CoprocessorPlugin: Send + Sync {
     /// Handles a coprocessor request. The region has been checked, and no lock blocks a read of the
     /// ranges.
@@ -93,7 +94,8 @@ pub trait CoprocessorPlugin: Send + Sync {
 
     /// Handles any other call of `tikvpb.Tikv` that stores do not implement, such as MPP, by its
     /// path. A unary call returns the first message, a streaming call returns all. Nothing has been
-    /// checked. The client sends MPP and `BatchCoprocessor` requests only to stores with the label `engine=tiflash`.
+    /// checked. The client sends MPP and `BatchCoprocessor` requests only to stores with the label
+    /// `engine=tiflash`.
     fn call(
         &self,
         context: &PluginRequest<'_>,
@@ -134,8 +136,8 @@ pub struct PluginRequest<'a> {
 
 impl PluginRequest<'_> {
     /// The values of the keys in `[start, end)` at a version, without checking locks and regions. A
-    /// lagging store returns the data it has. As in TiKV's coprocessor, an empty `end` is the lowest key, so
-    /// the range is empty.
+    /// lagging store returns the data it has. As in TiKV's coprocessor, an empty `end` is the
+    /// lowest key, so the range is empty.
     pub fn scan(&self, version: u64, start: &[u8], end: &[u8]) -> Vec<(Bytes, Bytes)> {
         let (no_locks, open) = (BTreeMap::new(), Bytes::new());
         let everything = Reader {

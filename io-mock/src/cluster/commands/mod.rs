@@ -31,8 +31,8 @@ use super::error::CommandError;
 use super::mvcc::error::MvccError;
 use super::mvcc::write_batch::TxnContext;
 
-/// Raises the store's `max_ts` to a timestamp that must not be ahead of PD. TiKV does not check that
-/// for requests from TiDB.
+/// Raises the store's `max_ts` to a timestamp that must not be ahead of PD. TiKV does not check
+/// that for requests from TiDB.
 fn update_max_ts_exact(
     txn: &mut TxnContext<'_>,
     context: &Context,

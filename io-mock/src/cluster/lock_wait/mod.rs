@@ -5,8 +5,8 @@
 //! ends when the store restarts, but not when the region changes.
 //!
 //! There is no clock. The caller must call
-//! [`take_finished_waits`](super::ClusterState::take_finished_waits) after every request, and at the
-//! time that [`next_timer_ms`](super::ClusterState::next_timer_ms) returns.
+//! [`take_finished_waits`](super::ClusterState::take_finished_waits) after every request, and at
+//! the time that [`next_timer_ms`](super::ClusterState::next_timer_ms) returns.
 
 pub mod deadlock_detector;
 mod planted;

@@ -37,7 +37,8 @@ enum HiddenLock {
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Locks keys of one region. If another transaction holds a lock and the request allows
-    /// waiting, [`take_finished_waits`](ClusterState::take_finished_waits) returns the response later.
+    /// waiting, [`take_finished_waits`](ClusterState::take_finished_waits) returns the response
+    /// later.
     pub fn begin_pessimistic_lock(
         &mut self,
         now_ms: u64,

@@ -103,8 +103,8 @@ pub const SEEK_BOUND: u64 = 8;
 /// The commit version of the newest put or delete below a record, as far as its transaction knew.
 /// Readers use it to skip locks and rollbacks.
 ///
-/// It is modelled because a client can see it: a transaction that commits below versions it has locked
-/// leaves a wrong value, and TiKV uses it.
+/// It is modelled because a client can see it: a transaction that commits below versions it has
+/// locked leaves a wrong value, and TiKV uses it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LastChange {
     /// It has not been determined.

@@ -1,7 +1,8 @@
-//! The part of PD's embedded etcd that clients of TiKV use: they read, write and watch the transaction safe
-//! point, and list PD's members.
+//! The part of PD's embedded etcd that clients of TiKV use: they read, write and watch the
+//! transaction safe point, and list PD's members.
 //!
-//! Keys and revisions are those of the [metadata storage](super::meta_storage). Every member responds, also one that does not lead. Deliberately absent: transactions, leases, compaction and
+//! Keys and revisions are those of the [metadata storage](super::meta_storage). Every member
+//! responds, also one that does not lead. Deliberately absent: transactions, leases, compaction and
 //! reads of old revisions.
 
 use bytes::Bytes;

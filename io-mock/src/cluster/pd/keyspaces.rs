@@ -30,8 +30,8 @@ const DEFAULT_ID: u32 = 0;
 /// Reserved for the system.
 const SYSTEM_ID: u32 = 0xff_fffe;
 const NAME_LEN_MAX: usize = 64;
-/// PD reads a list in one etcd transaction with a condition for each keyspace, and etcd limits their
-/// number.
+/// PD reads a list in one etcd transaction with a condition for each keyspace, and etcd limits
+/// their number.
 const LISTED_MAX: usize = 128;
 
 /// All keyspaces, and the order of their changes.
@@ -133,7 +133,8 @@ impl ClusterState {
         }
     }
 
-    /// Begins to create a keyspace. Clients cannot use it before [`split_keyspace`](Self::split_keyspace).
+    /// Begins to create a keyspace. Clients cannot use it before
+    /// [`split_keyspace`](Self::split_keyspace).
     ///
     /// # Errors
     ///
@@ -146,7 +147,8 @@ impl ClusterState {
         Ok(id)
     }
 
-    /// Splits regions at the bounds of a keyspace. One that is being created can be used from then on.
+    /// Splits regions at the bounds of a keyspace. One that is being created can be used from then
+    /// on.
     pub fn split_keyspace(&mut self, now_ms: u64, id: u32) {
         for bound in bounds(id) {
             if let Some(region) = self.regions.find(&bound) {

@@ -157,7 +157,8 @@ impl Pd {
         })
     }
 
-    /// Allocates ids. The response has the last one. A release allocates one id, whatever the count.
+    /// Allocates ids. The response has the last one. A release allocates one id, whatever the
+    /// count.
     pub fn alloc_ids(
         &mut self,
         member: usize,

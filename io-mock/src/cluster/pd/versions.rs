@@ -33,7 +33,8 @@ impl Pd {
         exists
     }
 
-    /// Restarts a member with another version, which may be an older one. If it was the leader, the next member becomes the leader. Returns `false` if there is no such member.
+    /// Restarts a member with another version, which may be an older one. If it was the leader, the
+    /// next member becomes the leader. Returns `false` if there is no such member.
     pub fn upgrade_member(&mut self, now_ms: u64, member: usize, version: ServerVersion) -> bool {
         let exists = self.set_member_version(member, version);
         if exists && self.leader == Some(member) {

@@ -1,4 +1,5 @@
-//! The checksum of raw pairs: CRC-64 with the ECMA polynomial, reflected, inverted before and after.
+//! The checksum of raw pairs: CRC-64 with the ECMA polynomial, reflected, inverted before and
+//! after.
 
 const POLYNOMIAL: u64 = 0xC96C_5795_D787_0F42;
 

@@ -1,7 +1,7 @@
 //! Lagging peers: replicas that do not apply new log entries for a while.
 //!
-//! A lagging peer keeps the region as it knew it, and a copy of its data. It misses values and locks
-//! written since, and still has locks removed since. It serves stale reads up to its old safe
+//! A lagging peer keeps the region as it knew it, and a copy of its data. It misses values and
+//! locks written since, and still has locks removed since. It serves stale reads up to its old safe
 //! timestamp. A [read that needs the leader's read index](super::replica_read) resumes replication,
 //! because TiKV lets such a read wait until the peer has caught up; if the peer is
 //! [blocked](ClusterState::block_replica_reads), the read waits here too.
@@ -130,7 +130,8 @@ impl ClusterState {
         let mut to_do = vec![id];
         while let Some(id) = to_do.pop() {
             let old = self.remove_lagging_peer(store, id);
-            // A merged region no longer exists; the region that has its range now must be known too.
+            // A merged region no longer exists; the region that has its range now must be known
+            // too.
             let start = old.map(|old| old.meta.start_key);
             let successor = || self.regions.find(start.as_ref()?);
             let Some(region) = self.regions.get(id).or_else(successor) else {
@@ -148,8 +149,8 @@ impl ClusterState {
         }
     }
 
-    /// Prepares a merge: all peers of the source apply everything. Where the target's peer lags, the
-    /// source's peer stays instead, in the state before the merge, until the target's peer has
+    /// Prepares a merge: all peers of the source apply everything. Where the target's peer lags,
+    /// the source's peer stays instead, in the state before the merge, until the target's peer has
     /// caught up.
     pub(in crate::cluster) fn resume_replication_for_merge(
         &mut self,

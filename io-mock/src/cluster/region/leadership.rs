@@ -56,8 +56,8 @@ impl ClusterState {
         true
     }
 
-    /// Elects leaders on other stores for the regions of a stopped store, as a real cluster does after some
-    /// seconds. Returns the number of new leaders.
+    /// Elects leaders on other stores for the regions of a stopped store, as a real cluster does
+    /// after some seconds. Returns the number of new leaders.
     pub fn fail_over(&mut self, now_ms: u64, from: StoreId) -> usize {
         let led = self.regions.led_by(from);
         let others = self.store_ids().filter(|id| *id != from && self.is_up(*id));

@@ -159,8 +159,8 @@ impl Region {
         }
     }
 
-    /// The safe timestamp of the peer on a store: it serves stale reads up to this timestamp. 0 while it
-    /// applies a snapshot.
+    /// The safe timestamp of the peer on a store: it serves stale reads up to this timestamp. 0
+    /// while it applies a snapshot.
     pub fn safe_ts_on(&self, store: StoreId) -> u64 {
         let state = self.peer_states.get(&store);
         match state {

@@ -76,8 +76,8 @@ pub struct LargeTxn {
 const LARGE_KEPT_MS: u64 = 30_000;
 
 impl Store {
-    /// Resets the in-memory state, as a restart does. Sequence numbers of health feedback continue with the present
-    /// time, so they still rise.
+    /// Resets the in-memory state, as a restart does. Sequence numbers of health feedback continue
+    /// with the present time, so they still rise.
     pub fn restart(&mut self, now_ms: u64) {
         self.up = true;
         self.meta.last_heartbeat = 0;
@@ -157,8 +157,8 @@ pub enum CrashPoint {
 pub enum CrashKind {
     /// The store crashes, as after [`stop_store`](super::ClusterState::stop_store).
     StoreCrash,
-    /// The region loses its leader, as after [`clear_leader`](super::ClusterState::clear_leader), and
-    /// the client gets the error `StaleCommand`.
+    /// The region loses its leader, as after [`clear_leader`](super::ClusterState::clear_leader),
+    /// and the client gets the error `StaleCommand`.
     LeaderStepDown,
 }
 

@@ -53,7 +53,8 @@ impl ClusterState {
         store.map(|it| it.meta.version = text.to_owned()).is_some()
     }
 
-    /// Restarts a store with another version, which may be an older one. Its regions elect leaders on other stores. Returns `false` if there is no such store.
+    /// Restarts a store with another version, which may be an older one. Its regions elect leaders
+    /// on other stores. Returns `false` if there is no such store.
     pub fn upgrade_store(&mut self, now_ms: u64, store: StoreId, version: ServerVersion) -> bool {
         let exists = self.set_store_version(store, version);
         if exists {

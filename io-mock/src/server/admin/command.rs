@@ -225,7 +225,8 @@ pub enum AdminCommand {
         /// A release such as `8.5.7`, or `master`.
         version: String,
     },
-    /// Restarts a member of PD with another version. If it was the leader, another member becomes the leader.
+    /// Restarts a member of PD with another version. If it was the leader, another member becomes
+    /// the leader.
     UpgradePd {
         /// The member, counted from 0.
         member: usize,

@@ -1,5 +1,5 @@
-//! The admin commands over HTTP: `POST /COMMAND` with the arguments as a JSON object. `GET /` returns
-//! the status of the cluster.
+//! The admin commands over HTTP: `POST /COMMAND` with the arguments as a JSON object. `GET /`
+//! returns the status of the cluster.
 
 use std::io;
 use std::net::SocketAddr;
@@ -63,8 +63,8 @@ impl Service for AdminServer {
 }
 
 impl GrpcCluster {
-    /// Serves the [admin commands](crate::server::admin) over HTTP and returns the address. Port 0 means
-    /// a free port. An endpoint that was opened before is closed.
+    /// Serves the [admin commands](crate::server::admin) over HTTP and returns the address. Port 0
+    /// means a free port. An endpoint that was opened before is closed.
     ///
     /// # Errors
     ///

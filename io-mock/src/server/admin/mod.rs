@@ -1,9 +1,10 @@
 //! Commands that change a cluster while clients use it: split and merge regions, stop and pause
 //! stores, drop responses, advance GC, and more.
 //!
-//! An [`AdminCommand`] is a value. [`GrpcCluster::execute`](crate::server::GrpcCluster::execute) executes
-//! it and returns an [`AdminResponse`] or an [`AdminError`]. The same commands are served over HTTP, as
-//! JSON, at the address that [`serve_admin`](crate::server::GrpcCluster::serve_admin) opens:
+//! An [`AdminCommand`] is a value. [`GrpcCluster::execute`](crate::server::GrpcCluster::execute)
+//! executes it and returns an [`AdminResponse`] or an [`AdminError`]. The same commands are served
+//! over HTTP, as JSON, at the address that [`serve_admin`](crate::server::GrpcCluster::serve_admin)
+//! opens:
 //!
 //! ```text
 //! curl ADDRESS                                         # the status of the cluster

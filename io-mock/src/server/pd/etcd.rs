@@ -1,5 +1,5 @@
-//! The services of the etcd inside PD, at PD's own port. [`pd`](crate::server::pd) calls this for the paths
-//! that [`is_call`] accepts.
+//! The services of the etcd inside PD, at PD's own port. [`pd`](crate::server::pd) calls this for
+//! the paths that [`is_call`] accepts.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -130,7 +130,8 @@ impl PdServer {
         follower_allowed: bool,
         body: Bytes,
     ) -> Result<Bytes, Status> {
-        // A simulator injects its faults into the requests that it knows. It knows no follower reads.
+        // A simulator injects its faults into the requests that it knows. It knows no follower
+        // reads.
         if let Some(simulator) = self.state.simulator().filter(|_| !follower_allowed)
             && let Some(command) = Command::decode_request(path, body.clone())
         {

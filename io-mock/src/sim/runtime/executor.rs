@@ -88,7 +88,8 @@ impl Executor {
         }
     }
 
-    /// Polls tasks until none can run, or until `root` ends. It must be the same future in each call.
+    /// Polls tasks until none can run, or until `root` ends. It must be the same future in each
+    /// call.
     pub(crate) fn poll_ready<T>(
         &mut self,
         mut root: Pin<&mut impl Future<Output = T>>,

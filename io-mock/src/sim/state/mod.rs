@@ -1,4 +1,5 @@
-//! The state of a run: the clock, scheduled events, clients, the cluster, and all messages in flight.
+//! The state of a run: the clock, scheduled events, clients, the cluster, and all messages in
+//! flight.
 //!
 //! It is plain data behind one lock. Nothing here polls a future or wakes a task; replies are
 //! collected for the executor.

@@ -1,8 +1,9 @@
 //! Finds the stale reads that TiKV itself gets wrong.
 //!
-//! A leader serves a stale read above its safe timestamp without raising `max_ts`, so a later async commit can end up
-//! below the read. A client avoids that by sending an ordinary read to the leader, which it can only do if it knows
-//! the leader. See "Isolation" in `docs/src/guarantees.md`.
+//! A leader serves a stale read above its safe timestamp without raising `max_ts`, so a later async
+//! commit can end up below the read. A client avoids that by sending an ordinary read to the
+//! leader, which it can only do if it knows the leader. See "Isolation" in
+//! `docs/src/guarantees.md`.
 
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::Context;
@@ -15,7 +16,8 @@ use crate::sim::trace::describe::RequestRef;
 
 const RETRY: &str = "retry_";
 
-/// A stale read that a leader has served above its safe timestamp, to a client that took it for a follower.
+/// A stale read that a leader has served above its safe timestamp, to a client that took it for a
+/// follower.
 #[cfg_attr(not(feature = "workloads"), allow(dead_code))]
 pub(crate) struct ReadOnUnknownLeader {
     pub(crate) ts: u64,
@@ -27,8 +29,8 @@ pub(crate) struct ReadOnUnknownLeader {
 }
 
 impl SimState {
-    /// Looks at a request that a node is about to execute: notes such a read, and reports one that the client has
-    /// meant for the leader.
+    /// Looks at a request that a node is about to execute: notes such a read, and reports one that
+    /// the client has meant for the leader.
     pub(crate) fn note_stale_read(&mut self, node: Node, asked: RequestRef<'_>) {
         if let Some(context) = asked.context.filter(|context| context.stale_read)
             && let Some(region) = self.cluster.region(context.region_id)
@@ -46,7 +48,8 @@ impl SimState {
                     };
                     self.faults.reads_on_unknown_leaders.push(read);
                 }
-                // Before a retry, the client may learn of another leader after it has named the role.
+                // Before a retry, the client may learn of another leader after it has named the
+                // role.
                 Some("leader") if !context.request_source.starts_with(RETRY) => {
                     let detail = format!("s{leader} got {asked}, above its safe timestamp");
                     let violation = Violation::new("stale read sent to the leader", detail);
@@ -73,8 +76,8 @@ impl SimState {
     }
 }
 
-/// The role that the client has assumed of the replica. It is in the source of a read whose caller has named one:
-/// `stale_ROLE_NAME` at first, `retry_stale_FIRST_ROLE_NAME` later.
+/// The role that the client has assumed of the replica. It is in the source of a read whose caller
+/// has named one: `stale_ROLE_NAME` at first, `retry_stale_FIRST_ROLE_NAME` later.
 fn assumed_role(context: &Context) -> Option<&str> {
     let source = &context.request_source;
     let (source, skipped) = match source.strip_prefix(RETRY) {

@@ -213,8 +213,8 @@ fn raw_writes(command: &Command) -> Vec<(Key, Option<Value>)> {
     }
 }
 
-/// The query and the result of a successful read, with its version. Reads of the latest version have
-/// none.
+/// The query and the result of a successful read, with its version. Reads of the latest version
+/// have none.
 fn read(command: &Command, response: &Response) -> Option<(u64, Query, Vec<Row>)> {
     let (version, query, rows) = match (command, response) {
         (Command::Get(get), Response::Get(reply)) if reply.error.is_none() => {

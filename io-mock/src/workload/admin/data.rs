@@ -1,4 +1,5 @@
-//! The data of a run, and the checks that only those parts of it were changed that a call has named.
+//! The data of a run, and the checks that only those parts of it were changed that a call has
+//! named.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -46,7 +47,8 @@ impl Layout {
     }
 }
 
-/// Keys with a common prefix: a name and the number of the client that changes them. No client has the number 0.
+/// Keys with a common prefix: a name and the number of the client that changes them. No client has
+/// the number 0.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Table(pub(super) &'static str, pub(super) u32);
 
@@ -230,7 +232,8 @@ impl Data {
         found.filter(|value| !value.deleted)
     }
 
-    /// Notes that the rows of the clients in a range are about to be deleted, and returns their keys.
+    /// Notes that the rows of the clients in a range are about to be deleted, and returns their
+    /// keys.
     pub(super) fn give_up(&self, range: &KeyRange) -> Vec<Key> {
         let keys = (0..=CLIENTS_MAX).flat_map(|client| Table("row", client).keys());
         let keys: Vec<Key> = keys.filter(|key| range.contains(key)).collect();

@@ -33,7 +33,8 @@ pub(super) async fn destroy_keyspace(admin: &mut Admin) -> Result<()> {
     Ok(())
 }
 
-/// Has a client that lacks its keyspace delete a range in which the stores have the data of all keyspaces.
+/// Has a client that lacks its keyspace delete a range in which the stores have the data of all
+/// keyspaces.
 pub(super) async fn destroy_without_keyspace(admin: &mut Admin) -> Result<()> {
     let (gc, caller) = (admin.without_keyspace().await?.gc(), admin.caller());
     let range: KeyRange = match admin.rng.below(5) {

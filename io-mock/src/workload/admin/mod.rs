@@ -1,8 +1,10 @@
-//! The calls that the other workloads do not make: raw calls with TTLs, range deletions, splits, lock inspection,
-//! requests by `send`, and the calls to PD. Each result is compared with what the cluster holds.
+//! The calls that the other workloads do not make: raw calls with TTLs, range deletions, splits,
+//! lock inspection, requests by `send`, and the calls to PD. Each result is compared with what the
+//! cluster holds.
 //!
-//! Each client changes only its own keys, one call at a time. Most runs have two keyspaces with the same keys, of
-//! which one must stay untouched. Most clients have a small `stores.max_in_flight`, which no call may exceed.
+//! Each client changes only its own keys, one call at a time. Most runs have two keyspaces with the
+//! same keys, of which one must stay untouched. Most clients have a small `stores.max_in_flight`,
+//! which no call may exceed.
 //!
 //! | module | contents |
 //! |---|---|
@@ -33,7 +35,8 @@ use crate::sim::{SeededRun, Sim};
 
 /// How many tasks each client does once faults have ended.
 const TASKS_AFTER_FAULTS: u32 = 4;
-/// How often such a task may fail: some calls send their request once, to an address that may be outdated.
+/// How often such a task may fail: some calls send their request once, to an address that may be
+/// outdated.
 const ATTEMPTS_MAX: u32 = 4;
 const RETRY: Duration = Duration::from_secs(10);
 /// How long the client waits for a store to destroy a range.
@@ -44,7 +47,8 @@ pub(super) fn split_keys() -> Vec<Bytes> {
     Vec::new()
 }
 
-/// Creates the keyspaces that the seed draws, and makes time for a lost request of `unsafe_destroy_range`.
+/// Creates the keyspaces that the seed draws, and makes time for a lost request of
+/// `unsafe_destroy_range`.
 pub(super) fn configure(run: SeededRun) -> SeededRun {
     let run = run.configure(|config| config.call_deadline_after_faults += DESTROY_TIMEOUT);
     match Layout::of(run.config().seed) {

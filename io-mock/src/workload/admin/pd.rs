@@ -110,7 +110,8 @@ pub(super) async fn timestamps(admin: &mut Admin) -> Result<()> {
     Ok(())
 }
 
-/// Sets a barrier, and leaves or drops it after some time. Another client may have taken its name over by then.
+/// Sets a barrier, and leaves or drops it after some time. Another client may have taken its name
+/// over by then.
 pub(super) async fn barrier(admin: &mut Admin) -> Result<()> {
     let (client, caller, sim) = (
         admin.transactions().await?,
@@ -152,7 +153,8 @@ pub(super) async fn barrier(admin: &mut Admin) -> Result<()> {
         let expires = stored.map(|(_, _, expires)| expires as u64);
         (expires, (pd.tso_upper_bound(now_ms) >> 18) / 1_000)
     });
-    // With faults, a request that renews or removes it may fail, so only the first time to live is certain.
+    // With faults, a request that renews or removes it may fail, so only the first time to live is
+    // certain.
     let is_right = match (leaves, sim.is_fault_free()) {
         (true, true) => stored >= Some(ended_secs + ttl_secs),
         (true, false) => {

@@ -1,7 +1,7 @@
 //! Raw calls on a client's own keys, with and without TTLs.
 //!
-//! A request of an earlier call may be applied late, and values expire. A result is compared with the cluster unless
-//! one of these has changed the keys during the call.
+//! A request of an earlier call may be applied late, and values expire. A result is compared with
+//! the cluster unless one of these has changed the keys during the call.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -115,7 +115,8 @@ fn request(admin: &Admin, writes: &Writes) {
     }
 }
 
-/// A value that the key has never had, so that a late write can't pass for this one. It may be empty.
+/// A value that the key has never had, so that a late write can't pass for this one. It may be
+/// empty.
 fn new_value(admin: &mut Admin, key: &Key) -> Bytes {
     let empty = (admin.data.stored(KeyMode::Raw, key), Some(Value::default()));
     match admin.rng.below(3) == 0 && !admin.data.state().requested.contains(&empty) {

@@ -1,4 +1,5 @@
-//! Looks up and splits regions. They change at any time, so most checks are about the shape of a result.
+//! Looks up and splits regions. They change at any time, so most checks are about the shape of a
+//! result.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};

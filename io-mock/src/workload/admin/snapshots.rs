@@ -58,7 +58,8 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
     }
 }
 
-/// Reads a scan of a range that has `rows`, with random options. Returns what it gave, and what it should give.
+/// Reads a scan of a range that has `rows`, with random options. Returns what it gave, and what it
+/// should give.
 pub(super) async fn scan_rows(
     admin: &mut Admin,
     scan: Scan,

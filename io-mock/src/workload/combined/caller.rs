@@ -35,7 +35,8 @@ pub(super) struct Limits {
     pub(super) until: Option<Instant>,
     /// Of a `transact`: the timeout that its body sets, which also limits the commit.
     pub(super) commit_timeout: Option<Duration>,
-    /// Of a scan: how long dropped calls have waited for the same row. From one timeout on, the call gets no new one.
+    /// Of a scan: how long dropped calls have waited for the same row. From one timeout on, the
+    /// call gets no new one.
     pub(super) dropped_wait: Duration,
 }
 
@@ -66,7 +67,8 @@ impl Caller {
         self.run.sim.sleep(time).await;
     }
 
-    /// Awaits a future, or drops it: after a short time, as an application's own timeout does, or by a fault.
+    /// Awaits a future, or drops it: after a short time, as an application's own timeout does, or
+    /// by a fault.
     pub(super) async fn maybe_drop<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let sim = &self.run.sim;
         if self.below(100) >= self.run.mix.drops {
@@ -80,7 +82,8 @@ impl Caller {
         ended
     }
 
-    /// Awaits a call. It has to end by its deadline, must not time out before, and must not fail as a wrong call does.
+    /// Awaits a call. It has to end by its deadline, must not time out before, and must not fail as
+    /// a wrong call does.
     pub(super) async fn checked<T>(
         &self,
         method: Method,
@@ -271,7 +274,8 @@ impl Txn {
         }
     }
 
-    /// Awaits a call that may wait for other transactions for at most `wait`, if nothing goes wrong meanwhile.
+    /// Awaits a call that may wait for other transactions for at most `wait`, if nothing goes wrong
+    /// meanwhile.
     pub(super) async fn waits_at_most<T>(
         &self,
         name: &'static str,
@@ -291,7 +295,8 @@ impl Txn {
         output
     }
 
-    /// How long a lock call with this lock timeout may wait. It does not limit the wait for earlier calls.
+    /// How long a lock call with this lock timeout may wait. It does not limit the wait for earlier
+    /// calls.
     pub(super) fn lock_wait(&self, lock_timeout: Duration) -> Option<Duration> {
         (!self.may_queue.load(Ordering::Relaxed)).then_some(lock_timeout)
     }

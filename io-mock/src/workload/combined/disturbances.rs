@@ -1,7 +1,7 @@
 //! Late requests and leader changes before the faults of a run begin.
 //!
-//! Some mistakes need two such events within a few requests, while all else works. Among all faults that is too
-//! rare. Each disturbance happens only if the run has the fault of the same kind.
+//! Some mistakes need two such events within a few requests, while all else works. Among all faults
+//! that is too rare. Each disturbance happens only if the run has the fault of the same kind.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::{Failure, by_key};
 
 /// The longest delay of a request.
 pub(super) const DELAY_MAX: Duration = Duration::from_millis(400);
-/// The requests that may be late. A read is not: its leader could change after the simulator has noted it.
+/// The requests that may be late. A read is not: its leader could change after the simulator has
+/// noted it.
 const WRITES: [&str; 6] = [
     "PessimisticLock",
     "PessimisticRollback",
@@ -90,7 +91,8 @@ impl Disturbances {
         lock(&self.state).delayed
     }
 
-    /// The longest time that delays have cost a call, given the [sum](Self::delayed) at its beginning.
+    /// The longest time that delays have cost a call, given the [sum](Self::delayed) at its
+    /// beginning.
     pub(super) fn delayed_since(&self, before: Duration) -> Duration {
         // A request that the call waits for may have been late already.
         self.delayed() - before + before.min(DELAY_MAX)
@@ -109,7 +111,8 @@ impl Disturbances {
 
     async fn change_leaders(self: Arc<Self>, sim: Sim, hot: u64) {
         let rng = &mut sim.rng("leader changes");
-        // As long as some transactions take. Transactions change the leaders of their own keys, too.
+        // As long as some transactions take. Transactions change the leaders of their own keys,
+        // too.
         let typical = sim.config().latency.typical;
         let mean = time(rng, typical * 40, typical * 320).max(Duration::from_millis(10));
         loop {
@@ -125,7 +128,8 @@ impl Disturbances {
         }
     }
 
-    /// Moves the leader of a key, if the run has such disturbances now. Clients do not know the new one.
+    /// Moves the leader of a key, if the run has such disturbances now. Clients do not know the new
+    /// one.
     pub(super) fn move_leader(&self, sim: &Sim, key: &Key) {
         if self.moves_leaders && self.is_before_faults() {
             sim.log(|| format!("the leader of {key:?} moves"));
@@ -136,7 +140,8 @@ impl Disturbances {
         }
     }
 
-    /// Restarts the leader of a key, if the run has such disturbances now. It loses its pessimistic locks.
+    /// Restarts the leader of a key, if the run has such disturbances now. It loses its pessimistic
+    /// locks.
     pub(super) fn restart_leader(&self, sim: &Sim, key: &Key) {
         if self.restarts_leaders && self.is_before_faults() {
             sim.log(|| format!("the leader of {key:?} restarts"));

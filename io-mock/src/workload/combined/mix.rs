@@ -1,7 +1,7 @@
 //! The keys and values of the workload, and how often a run makes each call.
 //!
-//! Each run leaves some calls out and makes others often, so rare combinations are as likely as common ones
-//! (swarm testing).
+//! Each run leaves some calls out and makes others often, so rare combinations are as likely as
+//! common ones (swarm testing).
 
 use std::time::Duration;
 

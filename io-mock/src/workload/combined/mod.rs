@@ -1,9 +1,9 @@
-//! The calls of transactions in random combinations: several at once, dropped, with short timeouts, between
-//! savepoints and in statements, inside and outside of `transact`. Each result is checked against a model of its
-//! transaction, and each model against the ground truth.
+//! The calls of transactions in random combinations: several at once, dropped, with short timeouts,
+//! between savepoints and in statements, inside and outside of `transact`. Each result is checked
+//! against a model of its transaction, and each model against the ground truth.
 //!
-//! A run has two parts. In the first no request is lost, so it can also check how long calls wait, and that no
-//! lock is left. The second has the faults of the seed.
+//! A run has two parts. In the first no request is lost, so it can also check how long calls wait,
+//! and that no lock is left. The second has the faults of the seed.
 //!
 //! | module | contents |
 //! |---|---|
@@ -44,10 +44,11 @@ use crate::sim::Sim;
 
 /// The longest time that a lock request waits in TiKV.
 const WAIT_IN_TIKV: Duration = Duration::from_secs(1);
-/// The time in which an ended transaction removes its locks, besides that of its messages. Its last lock request
-/// may be late and wait in TiKV, and each rollback may be late, too.
+/// The time in which an ended transaction removes its locks, besides that of its messages. Its last
+/// lock request may be late and wait in TiKV, and each rollback may be late, too.
 const CLEANUP: Duration = Duration::from_secs(3);
-/// A commit or a flush that waits for a lock goes on after its timeout, for up to so many times [`CLEANUP`].
+/// A commit or a flush that waits for a lock goes on after its timeout, for up to so many times
+/// [`CLEANUP`].
 const CLEANUPS_MAX: u32 = 10;
 
 /// The shared state of the clients of a run.
@@ -125,7 +126,8 @@ pub async fn run(sim: Sim) -> CheckResult {
     overload::run(&sim).await
 }
 
-/// Checks that `skip_locked` skips nothing once no lock is left. Beside other clients it may skip any row.
+/// Checks that `skip_locked` skips nothing once no lock is left. Beside other clients it may skip
+/// any row.
 async fn skip_locked_finds_free_rows(
     sim: &Sim,
     auditor: &mut RecordedClient,
@@ -162,15 +164,16 @@ impl Run {
         self.mix.latency.typical * 60 + self.mix.latency.max * 8
     }
 
-    /// Whether clients have to remove all their locks now. They give up a late request after the lock TTL, since its
-    /// lock is expired by then and blocks no request.
+    /// Whether clients have to remove all their locks now. They give up a late request after the
+    /// lock TTL, since its lock is expired by then and blocks no request.
     fn must_remove_locks(&self) -> bool {
         let latest = DELAY_MAX + WAIT_IN_TIKV + self.mix.latency.max * 2;
         self.disturbances.is_calm() && self.mix.lock_ttl > latest
     }
 
-    /// Checks in the background that a pessimistic transaction that was rolled back removes its locks. At the end
-    /// of the first part would be too late: other transactions resolve a lock once it has expired.
+    /// Checks in the background that a pessimistic transaction that was rolled back removes its
+    /// locks. At the end of the first part would be too late: other transactions resolve a lock
+    /// once it has expired.
     fn expect_no_lock_of(self: &Arc<Self>, start_ts: Timestamp) {
         if !self.must_remove_locks() {
             return;
@@ -194,7 +197,8 @@ impl Run {
         });
     }
 
-    /// Checks that the clients remove all their locks by themselves, once their transactions have ended.
+    /// Checks that the clients remove all their locks by themselves, once their transactions have
+    /// ended.
     async fn all_locks_are_removed(&self) -> CheckResult {
         let mut left = None;
         for _ in 0..CLEANUPS_MAX {

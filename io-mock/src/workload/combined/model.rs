@@ -1,7 +1,7 @@
 //! The model of one transaction: what it has written, locked and seen. No I/O.
 //!
-//! A read of the transaction's own write is decided here. What it has seen of stored data is kept for
-//! [`verify`](super::verify), since the ground truth is complete only at the end of the run.
+//! A read of the transaction's own write is decided here. What it has seen of stored data is kept
+//! for [`verify`](super::verify), since the ground truth is complete only at the end of the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,8 +16,8 @@ use crate::check::{CheckResult, Violation};
 pub(super) struct Model {
     pub(super) start_ts: Timestamp,
     pub(super) mode: Mode,
-    /// Its writes after each change. A call that runs beside others may see any state between its beginning and
-    /// its end.
+    /// Its writes after each change. A call that runs beside others may see any state between its
+    /// beginning and its end.
     states: Vec<Writes>,
     /// Its observations of stored data.
     pub(super) reads: Vec<Read>,
@@ -77,8 +77,8 @@ pub(super) enum Version {
 pub(super) enum Outcome {
     /// It was not asked to commit, `transact` has begun another attempt, or the commit has failed.
     NotCommitted,
-    /// It is not committed, and `transact` has returned an error that the body drew from its reads: those under
-    /// locks, and this last one.
+    /// It is not committed, and `transact` has returned an error that the body drew from its reads:
+    /// those under locks, and this last one.
     Rejected(Option<Read>),
     /// The commit was dropped, or is undetermined.
     Unknown,
@@ -173,7 +173,8 @@ impl Model {
         self.states.push(self.states[to.0].clone());
     }
 
-    /// Notes a read that sees the transaction's own writes, by a call that began in the state `since`.
+    /// Notes a read that sees the transaction's own writes, by a call that began in the state
+    /// `since`.
     ///
     /// # Errors
     ///

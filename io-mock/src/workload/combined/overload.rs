@@ -1,5 +1,5 @@
-//! Commits that time out while writes hang, or that the limit of a store refuses. They may roll back only what they
-//! have sent, and their background work must end soon after the lock TTL.
+//! Commits that time out while writes hang, or that the limit of a store refuses. They may roll
+//! back only what they have sent, and their background work must end soon after the lock TTL.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;

@@ -96,7 +96,8 @@ impl Txn {
         reads
     }
 
-    /// Decides whether a scan goes on after a call. It must then lose no row, and have a new timeout.
+    /// Decides whether a scan goes on after a call. It must then lose no row, and have a new
+    /// timeout.
     async fn or_retry<T>(
         &self,
         cursor: &mut Cursor,
@@ -195,7 +196,8 @@ impl Txn {
         let saw = |cursor: &mut Cursor, call_began, rows, is_end| {
             for (key, seen) in self.reads_of(cursor, rows, is_end) {
                 if !seen.matches(None) {
-                    // Unlike a page of a scan, each row has the writes of the time when it is returned.
+                    // Unlike a page of a scan, each row has the writes of the time when it is
+                    // returned.
                     self.saw(call_began, NAME, &key, seen, self.for_update());
                     self.locked(&key);
                 } else if !self.is_pessimistic() {

@@ -1,5 +1,5 @@
-//! Statements with fair locking, as a database makes them: read rows, lock them, and begin again if one of them is
-//! newer than what was read.
+//! Statements with fair locking, as a database makes them: read rows, lock them, and begin again if
+//! one of them is newer than what was read.
 
 use std::sync::atomic::Ordering;
 

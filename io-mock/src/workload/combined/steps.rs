@@ -12,8 +12,8 @@ use super::mix::{self, Step};
 use super::model::{Read, Seen, Version};
 use crate::workload::calls::{call, start};
 
-/// The longest wait of a read if nothing goes wrong. A commit that waits for another lock blocks readers for
-/// some seconds, and the reader's backoff adds up to three.
+/// The longest wait of a read if nothing goes wrong. A commit that waits for another lock blocks
+/// readers for some seconds, and the reader's backoff adds up to three.
 pub(super) const READ_WAIT: Duration = Duration::from_secs(10);
 /// Long enough that a read which waits for the pause exceeds [`READ_WAIT`].
 const LONG_PAUSE: Duration = Duration::from_secs(24);
@@ -169,8 +169,8 @@ impl Txn {
         let start_ts = self.inner.start_timestamp().as_u64();
         match reads {
             Reads::PastLocks => Version::Older,
-            // It can miss an async commit: see "Isolation" in `docs/src/guarantees.md`. The other reads of the
-            // transaction have no such excuse.
+            // It can miss an async commit: see "Isolation" in `docs/src/guarantees.md`. The other
+            // reads of the transaction have no such excuse.
             Reads::Stale if self.caller.run.sim.was_read_stale_on_leader(start_ts) => {
                 Version::Older
             }
@@ -231,7 +231,8 @@ impl Txn {
         Ok(())
     }
 
-    /// Locks keys of a pessimistic transaction with options at random. Returns what the call reports of each key.
+    /// Locks keys of a pessimistic transaction with options at random. Returns what the call
+    /// reports of each key.
     pub(super) async fn lock_keys(
         &self,
         keys: &[Key],

@@ -1,4 +1,5 @@
-//! The clients of the workload, and how their transactions begin and end: by `transact`, or by calls of their own.
+//! The clients of the workload, and how their transactions begin and end: by `transact`, or by
+//! calls of their own.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -41,7 +42,8 @@ impl Worker {
         let (run, rng) = (self.run.clone(), self.rng.clone());
         let work = async |client: &mut RecordedClient| {
             let (driver, client) = client.connected().await;
-            // With a source, each stale read says whether the client takes the replica for the leader.
+            // With a source, each stale read says whether the client takes the replica for the
+            // leader.
             let client = client.with_request_source("combined");
             let id = driver.client_id();
             let caller = Caller {
@@ -314,7 +316,8 @@ impl Txn {
                 let keys = caller.draw(|rng, mix| vec![mix.key(rng), mix.key(rng)]);
                 let _ = self.read_for_update(keys).await;
             }
-            // After a temporary error, `transact` returns the body's error even if it can't check the locks.
+            // After a temporary error, `transact` returns the body's error even if it can't check
+            // the locks.
             let outage = lock(&self.outage).take();
             return Err(outage.map_or(Failed::Rejected(attempt, None), Failed::Call));
         }

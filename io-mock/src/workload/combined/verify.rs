@@ -7,8 +7,8 @@ use tikv_core::{Key, Mode, Timestamp};
 use super::model::{Model, Outcome, Read, Version};
 use crate::check::{CheckResult, GroundTruth, VersionKind};
 
-/// Checks the reads and the outcome of a transaction. `applied` has the key and the timestamp of each commit, in the
-/// order in which stores have applied them.
+/// Checks the reads and the outcome of a transaction. `applied` has the key and the timestamp of
+/// each commit, in the order in which stores have applied them.
 ///
 /// # Errors
 ///
@@ -87,8 +87,9 @@ impl Check<'_> {
         self.fail("inconsistent snapshot", what)
     }
 
-    /// An error of a body is a result, too, so its reads must have been true together at some moment. Timestamps do
-    /// not show that: after the rollback, an async commit may get one that is below a version which the body has read.
+    /// An error of a body is a result, too, so its reads must have been true together at some
+    /// moment. Timestamps do not show that: after the rollback, an async commit may get one that is
+    /// below a version which the body has read.
     fn locked_reads_agree(&self, last: Option<&Read>, applied: &[(Key, Timestamp)]) -> CheckResult {
         let reads = self.locked_reads().chain(last);
         let mut newest: BTreeMap<&Key, Timestamp> = reads
@@ -118,7 +119,8 @@ impl Check<'_> {
         self.fail("error from lost locks", what)
     }
 
-    /// An acknowledged commit has no record only if it has deleted what it had inserted, or has done nothing.
+    /// An acknowledged commit has no record only if it has deleted what it had inserted, or has
+    /// done nothing.
     fn nothing_to_commit(&self) -> CheckResult {
         let writes = self.model.writes();
         let written = writes.values.iter();

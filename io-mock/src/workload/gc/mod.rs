@@ -1,12 +1,12 @@
-//! Workers that collect garbage, beside writers that leave much of it, readers of old snapshots, and
-//! transactions that stay open for minutes.
+//! Workers that collect garbage, beside writers that leave much of it, readers of old snapshots,
+//! and transactions that stay open for minutes.
 //!
-//! TiKV does not refuse reads below the safe point here: what they miss is missing without an error, as in a
-//! real cluster. So a client that reads there, or commits after the traces of a conflict are gone, breaks the
-//! rules for transactions.
+//! TiKV does not refuse reads below the safe point here: what they miss is missing without an
+//! error, as in a real cluster. So a client that reads there, or commits after the traces of a
+//! conflict are gone, breaks the rules for transactions.
 //!
-//! Unless the run is pinned to `master`, the seed also draws late barriers, a TiDB that collects garbage too, and
-//! keyspaces. Recorded seeds are pinned, and keep their course that way.
+//! Unless the run is pinned to `master`, the seed also draws late barriers, a TiDB that collects
+//! garbage too, and keyspaces. Recorded seeds are pinned, and keep their course that way.
 
 mod keyspaces;
 mod late_barriers;
@@ -26,7 +26,8 @@ use crate::check::{CheckResult, Violation};
 use crate::sim::{CoveragePoint, Fault, Sim, SimConfig, SpawnedTask};
 
 const KEYS: u64 = 20;
-/// How much longer faults last than in other workloads, and how much rarer they are: a round takes minutes.
+/// How much longer faults last than in other workloads, and how much rarer they are: a round takes
+/// minutes.
 const SLOWER: u32 = 100;
 /// For how long workers keep old versions.
 const KEEP_SECS: RangeInclusive<u64> = 1..=200;
@@ -107,8 +108,8 @@ pub async fn run(sim: Sim) -> CheckResult {
     check.transactions()
 }
 
-/// Starts the faults, and the other users of the cluster that the seed draws. Their clients have numbers from
-/// `first` on.
+/// Starts the faults, and the other users of the cluster that the seed draws. Their clients have
+/// numbers from `first` on.
 fn start_neighbours(
     sim: &Sim,
     first: u32,
@@ -247,15 +248,16 @@ async fn change(client: &mut RecordedClient, txn: &RecordedTransaction) -> Resul
     }
 }
 
-/// The name of all barriers of a client, unless a late request for an earlier barrier could change a later one.
+/// The name of all barriers of a client, unless a late request for an earlier barrier could change
+/// a later one.
 fn reused_name(client: &RecordedClient) -> Option<String> {
     let faults = client.sim().config().faults.faults();
     let may_be_late = faults.contains(Fault::Delay) || faults.contains(Fault::Duplicate);
     (!may_be_late).then(|| format!("client {}", client.number()))
 }
 
-/// Sometimes tries to move the client's barrier to the present, and may give up. Unless that succeeds, the barrier
-/// must hold as before.
+/// Sometimes tries to move the client's barrier to the present, and may give up. Unless that
+/// succeeds, the barrier must hold as before.
 async fn is_moved(client: &mut RecordedClient) -> bool {
     let sim = client.sim().clone();
     let name = reused_name(client).filter(|_| !sim.is_pinned_to_master());

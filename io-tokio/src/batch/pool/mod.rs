@@ -1,7 +1,8 @@
 //! Connections to one store, and the requests on them.
 //!
-//! [`Mux`] assigns requests to connections; this file gives it a lock, a clock and tasks. Callers push
-//! and cancel, the tasks of the connections (see [`stream`]) take frames and deliver responses, and one task watches deadlines and idleness.
+//! [`Mux`] assigns requests to connections; this file gives it a lock, a clock and tasks. Callers
+//! push and cancel, the tasks of the connections (see [`stream`]) take frames and deliver
+//! responses, and one task watches deadlines and idleness.
 
 mod probe;
 mod stream;
@@ -25,14 +26,14 @@ use crate::runtime::deadlines::Deadlines;
 use crate::runtime::tasks::Tasks;
 use crate::runtime::writer::Writer;
 
-/// How often [`Pool::reconnect`] has an effect.
+/// The minimum time between two reconnects.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a cancelled request is counted as in flight if no limit depends on it. A store that hangs leaves an entry for
-/// each request of this period.
+/// The time for which a cancelled request counts as in flight if no limit depends on it. A store
+/// that hangs leaves an entry for each request of this period.
 const ABANDONED_TTL_WITHOUT_LIMIT: Duration = Duration::from_secs(20);
 
-/// Connections to one store that share a queue. They open with the first request and close when none has come for
-/// a while; the pool itself stays.
+/// Connections to one store that share a queue. They open with the first request and close when
+/// none has come for a while; the pool itself stays.
 #[derive(Debug)]
 pub(crate) struct Pool {
     id: u64,
@@ -54,7 +55,7 @@ struct PoolState {
     deadlines: Deadlines<Ticket>,
     /// One per connection.
     writers: Box<[Arc<Writer>]>,
-    /// When the maintenance task wakes by itself.
+    /// The next wake-up of the maintenance task.
     wake_at: Instant,
     /// The tasks of the open connections, which stop together. `None` while there are none.
     connections: Option<Tasks>,
@@ -140,7 +141,7 @@ impl Pool {
         self.id
     }
 
-    /// Where the connections go.
+    /// The address of the server.
     pub(crate) fn address(&self) -> &Arc<str> {
         &self.address
     }
@@ -245,7 +246,8 @@ impl Pool {
         self.lock().mux.silence(link)
     }
 
-    /// Replaces all connections, unless that has just been done: many requests find out at the same time.
+    /// Replaces all connections, unless that has just been done: many requests find out at the same
+    /// time.
     pub(crate) fn reconnect(self: &Arc<Self>) {
         let (now, mut ended) = (self.clock.now(), Vec::new());
         let old = {

@@ -1,5 +1,5 @@
-//! Finds a BatchCommands stream that is dead on a live connection. An HTTP/2 ping covers one hop only: a proxy responds
-//! to it even if it has lost its connection to the store.
+//! Finds a BatchCommands stream that is dead on a live connection. An HTTP/2 ping covers one hop
+//! only: a proxy responds to it even if it has lost its connection to the store.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -23,10 +23,11 @@ impl StreamProbe {
         is_due.then(RequestFrame::probe)
     }
 
-    /// Sends a probe whenever the stream has been silent for the keepalive interval. Returns if that gets no response.
+    /// Sends a probe whenever the stream has been silent for the keepalive interval. Returns if
+    /// that gets no response.
     ///
-    /// The probe may wait behind a slow upload or download. So it has the keepalive timeout, or until the last deadline
-    /// of the requests before it if that is later.
+    /// The probe may wait behind a slow upload or download. So it has the keepalive timeout, or
+    /// until the last deadline of the requests before it if that is later.
     pub(super) async fn watch(&self, pool: &Pool, link: Link, writer: &Writer) {
         plant!(SilentStreamKept => std::future::pending().await);
         let (config, clock) = (pool.dialer.config(), pool.clock);

@@ -1,5 +1,5 @@
-//! Finds a dead peer. hyper pings when a connection with open calls is quiet; any progress of the byte stream counts as
-//! the response, since the real one may wait behind megabytes on a slow link.
+//! Finds a dead peer. hyper pings when a connection with open calls is quiet; any progress of the
+//! byte stream counts as the response, since the real one may wait behind megabytes on a slow link.
 
 use std::io;
 use std::pin::Pin;
@@ -16,10 +16,11 @@ use crate::config::GrpcConfig;
 #[derive(Debug)]
 pub(super) struct Calls {
     created_at: Instant,
-    /// When a call last took data out of the connection's buffers, in nanoseconds since `created_at`.
+    /// The time at which a call last took data out of the connection's buffers, in nanoseconds
+    /// since `created_at`.
     consumed_at: AtomicU64,
     open: AtomicU64,
-    /// How often the last open call has ended.
+    /// The number of times that the last open call has ended.
     idle_periods: AtomicU64,
     is_draining: AtomicBool,
 }
@@ -60,8 +61,8 @@ impl Calls {
         }
     }
 
-    /// The connection accepts no more calls, as after `GOAWAY`. hyper may send no ping for the last one, so only their
-    /// deadlines and the user timeout limit the open calls.
+    /// The connection accepts no more calls, as after `GOAWAY`. hyper may send no ping for the last
+    /// one, so only their deadlines and the user timeout limit the open calls.
     pub(super) fn on_draining(&self) {
         self.is_draining.store(true, Ordering::SeqCst);
     }
@@ -116,7 +117,8 @@ impl Keepalive {
                 }
                 None => now + self.interval,
                 Some(_) if self.pinged_in == busy => return Poll::Ready(self.error()),
-                // The timeout counts from now, because this process may have been paused, and hyper with it.
+                // The timeout counts from now, because this process may have been paused, and hyper
+                // with it.
                 Some(_) => {
                     self.pinged_in = busy;
                     now + self.timeout
@@ -139,8 +141,8 @@ mod tests {
 
     use super::*;
 
-    /// Each character is a second: `+` begins a call, `-` ends one, `r` receives, `c` consumes, and in `z` the process
-    /// is paused. Returns the second at which the peer is considered dead.
+    /// Each character is a second: `+` begins a call, `-` ends one, `r` receives, `c` consumes, and
+    /// in `z` the process is paused. Returns the second at which the peer is considered dead.
     async fn dead_at(script: &str) -> Option<usize> {
         let calls = Calls::new();
         let mut keepalive = Keepalive::new(&GrpcConfig::default(), calls.clone());

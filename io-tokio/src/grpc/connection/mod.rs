@@ -1,7 +1,7 @@
 //! One HTTP/2 connection, and the gRPC calls on it.
 //!
-//! It never reconnects. When the last handle and the last call are gone, its tasks stop at once and drop the byte stream,
-//! so that nothing more is delivered.
+//! It never reconnects. When the last handle and the last call are gone, its tasks stop at once and
+//! drop the byte stream, so that nothing more is delivered.
 
 mod keepalive;
 mod transport;
@@ -36,12 +36,14 @@ use crate::net::status;
 use crate::net::status::NotSent;
 use crate::runtime::tasks::Tasks;
 
-/// The largest HTTP/2 frame that a server may send. With the default of 16 KiB, a page of a scan takes many system
-/// calls. A connection may keep a buffer of this size.
+/// The largest HTTP/2 frame that a server may send. With the default of 16 KiB, a page of a scan
+/// takes many system calls. A connection may keep a buffer of this size.
 const FRAME_BYTES_MAX: u32 = 1 << 20;
-/// The largest window of HTTP/2. The connection has it, so that a stream that is not read blocks only itself.
+/// The largest window of HTTP/2. The connection has it, so that a stream that is not read blocks
+/// only itself.
 const WINDOW_BYTES_MAX: u32 = 0x7FFF_FFFF;
-/// hyper only sends the pings. It would time out on one that waits behind a slow upload, so [`Keepalive`] decides.
+/// hyper only sends the pings. It would time out on one that waits behind a slow upload, so
+/// [`Keepalive`] decides.
 const PING_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const AGENT: &str = concat!("tikv-rust/", env!("CARGO_PKG_VERSION"));
 
@@ -66,8 +68,8 @@ impl Drop for ConnectionShared {
 }
 
 impl Connection {
-    /// Starts HTTP/2, and waits for the first frame of the server: a tunnel accepts a connection long before it has
-    /// reached the server.
+    /// Starts HTTP/2, and waits for the first frame of the server: a tunnel accepts a connection
+    /// long before it has reached the server.
     pub(crate) async fn handshake(
         stream: BoxStream,
         origin: Uri,

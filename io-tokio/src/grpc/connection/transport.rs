@@ -1,4 +1,5 @@
-//! The byte stream below HTTP/2. It reports the server's first frame, and fails when keepalive expires.
+//! The byte stream below HTTP/2. It reports the server's first frame, and fails when keepalive
+//! expires.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -58,7 +59,8 @@ impl Transport {
         cx: &mut Context<'_>,
         operation: impl FnOnce(Pin<&mut BoxStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        // The stream may be the application's. Its panic would poison the locks of h2, and wake no call.
+        // The stream may be the application's. Its panic would poison the locks of h2, and wake no
+        // call.
         let polled = catch_unwind(AssertUnwindSafe(|| {
             operation(Pin::new(&mut self.stream), cx)
         }));
@@ -89,7 +91,8 @@ impl Transport {
         }
     }
 
-    /// A write that succeeds at once only fills a buffer. One that was blocked shows that the peer receives.
+    /// A write that succeeds at once only fills a buffer. One that was blocked shows that the peer
+    /// receives.
     fn on_write<T>(&mut self, polled: Poll<T>) -> Poll<T> {
         if self.is_write_blocked && polled.is_ready() {
             self.keepalive.on_progress();

@@ -13,17 +13,20 @@ use std::path::{Path, PathBuf};
 #[cfg(not(feature = "tls"))]
 use super::connector::BoxStream;
 
-/// The TLS options: the trusted certificate authorities and the client certificate, all in PEM. (client-go: `Security`)
+/// The TLS options: the trusted certificate authorities and the client certificate, all in PEM.
+/// (client-go: `Security`)
 ///
-/// Files are read again for each new connection, so certificates can be renewed while the client runs.
+/// Files are read again for each new connection, so certificates can be renewed while the client
+/// runs.
 ///
-/// Certificates must be of X.509 version 3, and a server's needs its host as a subject alternative name. A key is RSA
-/// (2048 to 4096 bits), ECDSA (P-256 or P-384) or Ed25519, and not encrypted.
+/// Certificates must be of X.509 version 3, and a server's needs its host as a subject alternative
+/// name. A key is RSA (2048 to 4096 bits), ECDSA (P-256 or P-384) or Ed25519, and not encrypted.
 ///
 /// ```
 /// use tikv::{Config, Tls};
 ///
-/// let tls = Tls::ca_file("/etc/tikv/ca.pem").identity_files("/etc/tikv/client.pem", "/etc/tikv/client-key.pem");
+/// let tls = Tls::ca_file("/etc/tikv/ca.pem")
+///     .identity_files("/etc/tikv/client.pem", "/etc/tikv/client-key.pem");
 /// let config = Config::default().with_tls(tls);
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +97,8 @@ impl Pem {
             _ if labels.is_empty() => refused(
                 "has no -----BEGIN line of its own; keep the line breaks, and remove indentation and quotes",
             ),
-            // Otherwise no authority would be trusted, and the error would blame the server's certificate.
+            // Otherwise no authority would be trusted, and the error would blame the server's
+            // certificate.
             Role::Ca if !has_certificate => {
                 refused("has no certificate; pass the CA certificate in PEM format, not a key")
             }
@@ -121,7 +125,8 @@ impl Pem {
     }
 }
 
-/// Whether a supposed path is probably the contents of a file: PEM, its Base64 encoding, or its body alone.
+/// Whether a supposed path is probably the contents of a file: PEM, its Base64 encoding, or its
+/// body alone.
 fn is_contents(path: &Path) -> bool {
     let text = path.to_string_lossy();
     let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/= ".contains(c);

@@ -1,8 +1,9 @@
 //! Translates TiKV's error texts into errors that name the problem and the next step.
 //!
-//! TiKV has no codes for them, only texts in two forms. Key errors have the debug output of nested error types, such
-//! as `Error(Txn(Error(InvalidReqRange { .. })))`; raw commands and range deletions have a sentence. Both may contain
-//! keys and values as they are stored, so a known refusal repeats nothing but numbers, and an unknown one honours
+//! TiKV has no codes for them, only texts in two forms. Key errors have the debug output of nested
+//! error types, such as `Error(Txn(Error(InvalidReqRange { .. })))`; raw commands and range
+//! deletions have a sentence. Both may contain keys and values as they are stored, so a known
+//! refusal repeats nothing but numbers, and an unknown one honours
 //! [`redact_keys`](crate::redact_keys). The table test is the specification.
 
 use super::{ENTRY_TOO_LARGE, Error};
@@ -31,7 +32,8 @@ pub(crate) enum Refusal {
     /// A commit timestamp is not above the start timestamp.
     CommitBeforeStart,
     Committed,
-    /// The locks of a pessimistic transaction had expired, or were lost with the leader that kept them in memory.
+    /// The locks of a pessimistic transaction had expired, or were lost with the leader that kept
+    /// them in memory.
     LocksLost,
     /// A commit has found neither its lock nor its record.
     LockNotFound,
@@ -44,7 +46,8 @@ pub(crate) enum Refusal {
     Unknown,
 }
 
-/// The names of TiKV's error types (`storage::ErrorInner`, and those of `txn`, `mvcc` and `kv` within it).
+/// The names of TiKV's error types (`storage::ErrorInner`, and those of `txn`, `mvcc` and `kv`
+/// within it).
 const NAMES: &[(&str, Refusal)] = &[
     (API_VERSION, Refusal::KeyspaceMissing),
     ("InvalidKeyMode", Refusal::KeyMode),
@@ -194,7 +197,8 @@ pub(crate) fn rejection(text: &str) -> Error {
     Error::Aborted { message }
 }
 
-/// Checks the `error` field of a response that reports a refusal as a text, and success as an empty one.
+/// Checks the `error` field of a response that reports a refusal as a text, and success as an empty
+/// one.
 pub(crate) fn refused(text: &str) -> Result<(), Error> {
     match text.is_empty() {
         true => Ok(()),
@@ -273,7 +277,8 @@ fn recognize(text: &str) -> Option<(&'static str, Refusal)> {
     Some((name, refusal))
 }
 
-/// The names of the nested types with which debug output begins, outermost first, and the text after them.
+/// The names of the nested types with which debug output begins, outermost first, and the text
+/// after them.
 fn nest(mut text: &str) -> (Vec<&str>, &str) {
     let mut names = Vec::new();
     loop {

@@ -1,9 +1,9 @@
-//! Fair locking: how a [`Statement`] begins and ends, and what that means for the primary, its heartbeats and the
-//! locks that are no longer needed.
+//! Fair locking: how a [`Statement`] begins and ends, and what that means for the primary, its
+//! heartbeats and the locks that are no longer needed.
 //!
-//! Attempts end between two lock calls, in a turn of their own. So a statement that its caller drops is cancelled
-//! once the running call has ended. (client-go: `StartAggressiveLocking`, `RetryAggressiveLocking`,
-//! `DoneAggressiveLocking`, `CancelAggressiveLocking`)
+//! Attempts end between two lock calls, in a turn of their own. So a statement that its caller
+//! drops is cancelled once the running call has ended. (client-go: `StartAggressiveLocking`,
+//! `RetryAggressiveLocking`, `DoneAggressiveLocking`, `CancelAggressiveLocking`)
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -177,7 +177,8 @@ impl TxnLocks {
         self.remove(io, call_options, keys, up_to).await;
     }
 
-    /// Raises the `for_update_ts` to a new timestamp of PD, above every commit that the locks have met.
+    /// Raises the `for_update_ts` to a new timestamp of PD, above every commit that the locks have
+    /// met.
     async fn renew_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         loop {
             let now = self.cluster.oracle.timestamp(call).await?;
@@ -203,7 +204,8 @@ impl LocksState {
         self.primary.is_some() || of_statement.next().is_some()
     }
 
-    /// The options of a lock call during a statement: it finds the commits that the statement has not read.
+    /// The options of a lock call during a statement: it finds the commits that the statement has
+    /// not read.
     ///
     /// # Errors
     ///
@@ -232,7 +234,8 @@ impl LocksState {
         })
     }
 
-    /// The newest commit that a call for several keys has met in the running attempt, which has not read it.
+    /// The newest commit that a call for several keys has met in the running attempt, which has not
+    /// read it.
     pub(in crate::txn::pessimistic) fn conflict_of_attempt(&self) -> Option<Timestamp> {
         let statement = self.statement.as_ref()?;
         Some(statement.conflict_ts).filter(|ts| !ts.is_zero())
@@ -245,8 +248,8 @@ impl LocksState {
         }
     }
 
-    /// The running attempt's locks on these keys. For a call that does not belong to the statement, the
-    /// transaction keeps them.
+    /// The running attempt's locks on these keys. For a call that does not belong to the statement,
+    /// the transaction keeps them.
     pub(in crate::txn::pessimistic) fn locked_by_attempt(
         &mut self,
         keys: &[Key],
@@ -307,7 +310,8 @@ impl LocksState {
         }
     }
 
-    /// Notes a request with `only_if_exists`: locks of the previous attempt on its keys can't be taken over.
+    /// Notes a request with `only_if_exists`: locks of the previous attempt on its keys can't be
+    /// taken over.
     pub(in crate::txn::pessimistic) fn note_rewritten(&mut self, keys: &[Key]) {
         if let Some(statement) = &mut self.statement {
             keys.iter().for_each(|key| statement.note_rewritten(key));
@@ -331,8 +335,8 @@ impl LocksState {
         };
         let settled = statement.end(ending);
         let released = &settled.released;
-        // The next attempt may begin with another key. Until it does, the old primary is kept alive: the locks that
-        // can be taken over name it.
+        // The next attempt may begin with another key. Until it does, the old primary is kept
+        // alive: the locks that can be taken over name it.
         self.primary
             .take_if(|primary| released.contains(primary) || statement.was_locked(primary));
         self.heartbeats

@@ -1,4 +1,5 @@
-//! The lock state of a pessimistic transaction: its primary, `for_update_ts` and heartbeats. The locked keys are recorded in the flags of its buffer, and in the [`Statement`] that is running.
+//! The lock state of a pessimistic transaction: its primary, `for_update_ts` and heartbeats. The
+//! locked keys are recorded in the flags of its buffer, and in the [`Statement`] that is running.
 
 mod fair;
 
@@ -31,30 +32,33 @@ pub(crate) struct TxnLocks {
     pub(super) start_ts: Timestamp,
     /// The start time of the transaction, on the driver's clock.
     began: Instant,
-    /// Calls that lock or remove locks, and the commit, run one after the other: a rollback that is late
-    /// would remove the locks of the next call.
+    /// Calls that lock or remove locks, and the commit, run one after the other: a rollback that is
+    /// late would remove the locks of the next call.
     key_queues: Arc<KeyQueues>,
     pub(super) state: Mutex<LocksState>,
 }
 
 pub(super) struct LocksState {
-    /// The first key that was locked. All locks name it, but for those of an earlier attempt of the statement.
+    /// The first key that was locked. All locks name it, but for those of an earlier attempt of the
+    /// statement.
     primary: Option<Key>,
     /// An upper bound of the `for_update_ts` of all locks.
     for_update_ts: Timestamp,
-    /// Keys that were locked by `WakeUpModeForceLock`, and the `for_update_ts` of their locks. If such a lock is
-    /// lost, a late copy of its request could lock the key again, although others have written it meanwhile. The
-    /// commit checks for that.
+    /// Keys that were locked by `WakeUpModeForceLock`, and the `for_update_ts` of their locks. If
+    /// such a lock is lost, a late copy of its request could lock the key again, although others
+    /// have written it meanwhile. The commit checks for that.
     forced: BTreeMap<Key, Timestamp>,
     /// Whether such a request got no response. It may lock its key at any timestamp.
     pub(super) has_lost_forced_request: bool,
     /// The statement with fair locking that is running.
     statement: Option<Statement>,
-    /// The heartbeats of the primary, or of the previous attempt's primary until a new attempt has one.
+    /// The heartbeats of the primary, or of the previous attempt's primary until a new attempt has
+    /// one.
     heartbeats: Option<(Key, Heartbeats)>,
     /// Whether a commit or a rollback has taken over.
     has_ended: bool,
-    /// The queue in which the locks of late requests wait for the commit to end. Set by the first late request.
+    /// The queue in which the locks of late requests wait for the commit to end. Set by the first
+    /// late request.
     pub(super) after_commit: Option<Arc<KeyQueues>>,
 }
 
@@ -67,7 +71,8 @@ pub(crate) struct HandedOver {
     pub(crate) locked_at: BTreeMap<Key, Timestamp>,
     /// They keep the locks alive until the commit does.
     pub(crate) heartbeats: Option<Heartbeats>,
-    /// To be dropped when the commit has ended. Until then, the locks of late requests are not removed.
+    /// To be dropped when the commit has ended. Until then, the locks of late requests are not
+    /// removed.
     pub(crate) commit_guard: Option<Turn>,
 }
 
@@ -131,8 +136,8 @@ impl TxnLocks {
         }
     }
 
-    /// Ends the transaction. The returned future removes its locks, once the running call has ended. `None`:
-    /// there are none, or it has ended already.
+    /// Ends the transaction. The returned future removes its locks, once the running call has
+    /// ended. `None`: there are none, or it has ended already.
     pub(crate) fn roll_back(
         self: &Arc<Self>,
         call_options: Arc<CallOptions>,
@@ -174,8 +179,9 @@ impl TxnLocks {
         keys
     }
 
-    /// Clears the flag of keys that were presumed absent, and could not be locked. With it, a later write would be an
-    /// insertion. A value that was inserted already keeps it, and is checked by the commit.
+    /// Clears the flag of keys that were presumed absent, and could not be locked. With it, a later
+    /// write would be an insertion. A value that was inserted already keeps it, and is checked by
+    /// the commit.
     pub(super) fn presume_nothing(&self, keys: &[Key]) {
         let mut buffer = self.buffer.lock();
         for key in keys {
@@ -185,7 +191,8 @@ impl TxnLocks {
         }
     }
 
-    /// Removes the locks of these keys, which are sorted, up to this `for_update_ts`. After a failure, other transactions resolve the locks once they have expired.
+    /// Removes the locks of these keys, which are sorted, up to this `for_update_ts`. After a
+    /// failure, other transactions resolve the locks once they have expired.
     pub(super) async fn remove(
         &self,
         io: &Io<'_>,
@@ -219,8 +226,8 @@ impl TxnLocks {
         io.report_cleanup(self.start_ts, removed.and_then(|removed| Ok(removed?)));
     }
 
-    /// Removes the locks that a late request may have taken on these keys, unless the transaction has
-    /// locked them since and still needs them.
+    /// Removes the locks that a late request may have taken on these keys, unless the transaction
+    /// has locked them since and still needs them.
     pub(super) async fn remove_unwanted(
         &self,
         io: &Io<'_>,
@@ -264,18 +271,19 @@ impl TxnLocks {
         state.for_update_ts = state.for_update_ts.max(to);
     }
 
-    /// Called when locks may remain that name an abandoned primary. A client that finds such a lock removes all of this
-    /// transaction's locks in the region, up to that lock's `for_update_ts`. So later locks get a higher
-    /// `for_update_ts`, unless that could be above PD's next timestamp, where reads are refused.
+    /// Called when locks may remain that name an abandoned primary. A client that finds such a lock
+    /// removes all of this transaction's locks in the region, up to that lock's `for_update_ts`. So
+    /// later locks get a higher `for_update_ts`, unless that could be above PD's next timestamp,
+    /// where reads are refused.
     pub(super) fn protect_later_locks(&self, state: &mut LocksState) {
         if self.cluster.oracle.has_reached(state.for_update_ts) {
             state.for_update_ts = state.for_update_ts.next();
         }
     }
 
-    /// Raises the `for_update_ts` to a timestamp of PD, if it is one that a store has calculated and that is ahead of
-    /// PD. With such a one, requests would push later commits ahead of PD too, where a transaction that begins next
-    /// does not see them.
+    /// Raises the `for_update_ts` to a timestamp of PD, if it is one that a store has calculated
+    /// and that is ahead of PD. With such a one, requests would push later commits ahead of PD too,
+    /// where a transaction that begins next does not see them.
     pub(crate) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<()> {
         let oracle = &self.cluster.oracle;
         if !oracle.has_reached(self.for_update_ts()) {
@@ -284,8 +292,9 @@ impl TxnLocks {
         Ok(())
     }
 
-    /// Whether a failed call may have left a lock with a higher `for_update_ts`. TiKV responds to a request for such a key
-    /// with the old value and no conflict, so the commit has to check the timestamp of the lock.
+    /// Whether a failed call may have left a lock with a higher `for_update_ts`. TiKV responds to a
+    /// request for such a key with the old value and no conflict, so the commit has to check the
+    /// timestamp of the lock.
     pub(super) fn may_have_lock_above(&self, asked_at: Timestamp) -> bool {
         let state = self.state.lock();
         state.has_lost_forced_request || asked_at < state.for_update_ts
@@ -359,7 +368,8 @@ impl TxnLocks {
             max_life: call_options.config.txn.max_lock_ttl,
             margin: call_options.config.txn.lock_ttl / 2,
         };
-        // The TTL counts from when the request was sent, which may have waited for another lock since.
+        // The TTL counts from when the request was sent, which may have waited for another lock
+        // since.
         let due = sent_at + call_options.config.txn.lock_ttl / 2;
         let heartbeats = Heartbeats::start(io, call_options, self.cluster.clone(), lock, due);
         state.heartbeats = Some((key, heartbeats));

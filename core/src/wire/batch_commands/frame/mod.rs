@@ -280,8 +280,8 @@ impl Answer {
     }
 }
 
-/// Copies a response out of its frame, which the responses to other calls share: a value that is cached would keep them all
-/// in memory. Pages of scans are not copied, for speed.
+/// Copies a response out of its frame, which the responses to other calls share: a value that is
+/// cached would keep them all in memory. Pages of scans are not copied, for speed.
 fn detached(command: &Command, body: Bytes) -> Bytes {
     let is_page = matches!(command, Command::Scan(_) | Command::RawScan(_));
     match is_page || body.len() >= COPIED_BELOW {

@@ -16,7 +16,8 @@ pub(super) struct Connection {
     pub(super) has_received: bool,
     /// The highest id of a response in this generation.
     pub(super) highest_response_id: u64,
-    /// The last frame that left a response outstanding, or the first request after one that left none.
+    /// The last frame that left a response outstanding, or the first request after one that left
+    /// none.
     pub(super) silent_since: Option<Instant>,
     pub(super) sent: SlotList,
     /// The numbers of sent and of cancelled requests that do not count towards the limit.

@@ -231,8 +231,9 @@ impl<T> Mux<T> {
         true
     }
 
-    /// An attempt to connect failed. If no other connection is open, all queued requests fail, too: other
-    /// attempts to connect to the same address would fail in the same way, one after the other.
+    /// An attempt to connect failed. If no other connection is open, all queued requests fail, too:
+    /// other attempts to connect to the same address would fail in the same way, one after the
+    /// other.
     pub fn on_connect_failed(
         &mut self,
         now: Instant,
@@ -255,8 +256,8 @@ impl<T> Mux<T> {
         }
     }
 
-    /// The stream ended: by an error, by the server, or because of an invalid frame. Requests that were sent
-    /// on it fail with `error`; queued requests stay in the queue.
+    /// The stream ended: by an error, by the server, or because of an invalid frame. Requests that
+    /// were sent on it fail with `error`; queued requests stay in the queue.
     pub fn on_broken(
         &mut self,
         now: Instant,
@@ -444,7 +445,8 @@ impl<T> Mux<T> {
         }
     }
 
-    /// The driver has closed all connections in order to open new ones. Requests that were sent fail with `error`.
+    /// The driver has closed all connections in order to open new ones. Requests that were sent
+    /// fail with `error`.
     pub fn on_all_broken(&mut self, error: &TransportError, done: &mut Vec<Done<T>>) {
         for index in 0..self.connections.len() {
             self.fail_sent(index, &as_sent(error), done);

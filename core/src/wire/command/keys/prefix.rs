@@ -1,4 +1,5 @@
-//! Adds the prefix of a client's keyspace to the keys of its requests, and removes it from those of the responses.
+//! Adds the prefix of a client's keyspace to the keys of its requests, and removes it from those of
+//! the responses.
 
 use std::sync::Arc;
 
@@ -116,7 +117,8 @@ impl Visitor for Add {
     fn range(&mut self, start: &mut Bytes, end: &mut Bytes) {
         self.key(start);
         *end = match end.is_empty() || is_end_of_all(end) {
-            // TiKV wants both bounds to begin with the same byte. Those of the last keyspace would not.
+            // TiKV wants both bounds to begin with the same byte. Those of the last keyspace would
+            // not.
             true if self.end[0] != self.prefix[0] => self.write(self.prefix, &LAST),
             true => self.write(self.end, &[]),
             false => self.write(self.prefix, end),

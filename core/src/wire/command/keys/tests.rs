@@ -26,7 +26,8 @@ const NO_KEYS: [&str; 15] = [
     "short_value",
     "value",
     "values",
-    // Those of TiFlash's indexes, which are not divided like regions. client-go does not change them either.
+    // Those of TiFlash's indexes, which are not divided like regions. client-go does not change
+    // them either.
     "shard_infos.ranges.start",
     "shard_infos.ranges.end",
     "retry_shards.ranges.start",

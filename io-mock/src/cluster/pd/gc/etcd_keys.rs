@@ -2,8 +2,8 @@
 //! and the oldest running transactions of TiDB nodes.
 //!
 //! In PD the keys are the state. Here the state is in [`GcState`](super::GcState), and this file
-//! keeps both equal. A leader with GC states caches the transaction safe point, so it misses a write
-//! to the key until it advances a safe point or is elected again.
+//! keeps both equal. A leader with GC states caches the transaction safe point, so it misses a
+//! write to the key until it advances a safe point or is elected again.
 
 use std::collections::BTreeMap;
 use std::str;

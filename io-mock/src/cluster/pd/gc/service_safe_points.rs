@@ -124,7 +124,8 @@ impl GcState {
     }
 }
 
-/// The etcd key of a service. PD joins it like a file path, which resolves empty parts, `.` and `..`.
+/// The etcd key of a service. PD joins it like a file path, which resolves empty parts, `.` and
+/// `..`.
 fn key_of(service: &str) -> String {
     let mut parts = Vec::new();
     for part in SERVICES.split('/').chain(service.split('/')) {

@@ -59,9 +59,9 @@ impl Pd {
         self.tso.physical.max(now_ms) << LOGICAL_BITS | (LOGICAL_MAX - 1)
     }
 
-    /// The limit of a store's exact check of `max_ts`: a new timestamp of the default keyspace group.
-    /// While that is the only group, the rest of the millisecond is allowed too, so that tests can
-    /// make up timestamps.
+    /// The limit of a store's exact check of `max_ts`: a new timestamp of the default keyspace
+    /// group. While that is the only group, the rest of the millisecond is allowed too, so that
+    /// tests can make up timestamps.
     pub(in crate::cluster) fn exact_max_ts_limit(&self, now_ms: u64) -> u64 {
         if self.keyspace_groups.is_empty() {
             return self.tso_upper_bound(now_ms);

@@ -3,8 +3,9 @@
 //!
 //! A competing transaction writes the values that are there already, so workloads need not know of
 //! it; an application whose values have no meaning allows others
-//! ([`Sim::allow_competing_writes`](crate::sim::Sim::allow_competing_writes)). Its requests reach the leader
-//! at once and are not lost: the network between it and the stores is not what this tests.
+//! ([`Sim::allow_competing_writes`](crate::sim::Sim::allow_competing_writes)). Its requests reach
+//! the leader at once and are not lost: the network between it and the stores is not what this
+//! tests.
 //!
 //! Two faults show only here, since they need async commit: leaders whose `max_ts` is not
 //! synchronized, and writes that are acknowledged before they are applied.

@@ -1,9 +1,9 @@
 //! Leaders that step down in the middle of a request.
 //!
 //! A write that was proposed and not acknowledged when its leader steps down may be kept or lost,
-//! depending on which store is elected next. The client gets a stale command or a missing region, which
-//! says nothing about the write. If the store crashes, the client gets no response at all. A read
-//! that meets a new term is stale as well.
+//! depending on which store is elected next. The client gets a stale command or a missing region,
+//! which says nothing about the write. If the store crashes, the client gets no response at all. A
+//! read that meets a new term is stale as well.
 
 use tikv_core::driver::TransportError;
 use tikv_core::wire::Response;

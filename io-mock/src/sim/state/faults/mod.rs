@@ -6,7 +6,7 @@
 //! | [`store`] | stores that stop, are slow, overloaded or full, or crash during a write |
 //! | [`topology`] | stores that join, leave or move; peers and regions that move between stores |
 //! | [`region`] | splits, merges, leader changes, also at the very request that is served |
-//! | [`replica`] | leaders without a majority or in transfer, lagging peers, learners and witnesses |
+//! | [`replica`] | leaders without a majority or in transfer, lagging peers, learners, witnesses |
 //! | [`leader_step_down`] | leaders that step down in the middle of a request |
 //! | [`pd`] | PD's leader, members, timestamps, and what PD knows |
 //! | [`gc`] | garbage collection, flashback |

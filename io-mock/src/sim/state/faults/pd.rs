@@ -1,5 +1,6 @@
-//! Faults of PD: no leader or an unreachable one, no response, a rate limit, changed members, timestamps that jump
-//! or come from the microservice, and a leader that does not know the regions or their leaders yet.
+//! Faults of PD: no leader or an unreachable one, no response, a rate limit, changed members,
+//! timestamps that jump or come from the microservice, and a leader that does not know the regions
+//! or their leaders yet.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

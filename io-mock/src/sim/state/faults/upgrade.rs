@@ -1,7 +1,7 @@
 //! Versions of stores and PD members that a seed draws, and rolling upgrades while faults happen.
 //!
-//! They have a random stream of their own, so a seed draws the same cluster and the same faults with
-//! and without them. The oldest version among the stores never falls.
+//! They have a random stream of their own, so a seed draws the same cluster and the same faults
+//! with and without them. The oldest version among the stores never falls.
 
 use std::fmt;
 use std::time::Duration;

@@ -486,8 +486,8 @@ impl SimState {
         }
     }
 
-    /// Puts responses together. Once a second the store reports its health with them, unless it has always
-    /// been healthy, which changes nothing.
+    /// Puts responses together. Once a second the store reports its health with them, unless it has
+    /// always been healthy, which changes nothing.
     fn response_frame(&mut self, to: &Frame, answers: &[(u64, u32, Bytes)]) -> Bytes {
         let bytes = frame::build_response(answers);
         let (Some(open), Node::Store(store)) = (self.streams.stream(to.stream), to.node) else {
@@ -641,7 +641,8 @@ impl SimState {
                 continue;
             };
             let (client, address) = (open.client, open.address.clone());
-            // The checks get a decoded copy. The client decodes the response itself, as with a real driver.
+            // The checks get a decoded copy. The client decodes the response itself, as with a real
+            // driver.
             if let Ok(answer) = &result
                 && let Ok(response) = &answer.clone().decode(&taken.command, &address)
             {

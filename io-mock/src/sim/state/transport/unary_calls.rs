@@ -399,7 +399,8 @@ impl SimState {
 /// Whether a request was applied, as far as its client can know.
 pub(crate) fn was_applied(result: &Result<Response, TransportError>) -> bool {
     match result {
-        // With one-phase or async commit, its duplicate would commit what the client knows to be rejected.
+        // With one-phase or async commit, its duplicate would commit what the client knows to be
+        // rejected.
         Ok(Response::Prewrite(response)) if !response.errors.is_empty() => false,
         Ok(response) => request::region_error(response).is_none(),
         Err(_) => false,

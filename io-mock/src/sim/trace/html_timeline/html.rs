@@ -1,7 +1,7 @@
-//! Writes the page, or the drawing on it alone: time goes down, one row for each event, one lane for each client, PD member and
-//! store. Requests are lines and replies are dashed lines in the colour of their transaction. A
-//! lost message ends in a cross. The pointer shows the details of a line, and a click leaves only
-//! its transaction in colour.
+//! Writes the page, or the drawing on it alone: time goes down, one row for each event, one lane
+//! for each client, PD member and store. Requests are lines and replies are dashed lines in the
+//! colour of their transaction. A lost message ends in a cross. The pointer shows the details of a
+//! line, and a click leaves only its transaction in colour.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
