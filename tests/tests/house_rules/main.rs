@@ -1,100 +1,14 @@
 //! House rules that a compiler cannot see. Each says, when it is broken, where and what to do.
 
-use std::collections::BTreeSet;
+mod imports;
+mod layout;
+mod source;
+mod words;
+
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A source file of the workspace.
-struct Source {
-    /// From the root of the workspace, with slashes.
-    path: String,
-    text: String,
-}
-
-impl Source {
-    /// Whether it holds tests and nothing else.
-    fn is_test(&self) -> bool {
-        let in_src = self.path.split("/src/").nth(1);
-        match in_src {
-            Some(rest) => rest
-                .split('/')
-                .any(|part| part == "tests" || part == "tests.rs"),
-            None => true,
-        }
-    }
-
-    /// The numbered lines before the tests, which stand at the end of a file.
-    fn code(&self) -> impl Iterator<Item = (usize, &str)> {
-        let tests = self.text.find("\n#[cfg(test)]\nmod ").filter(|start| {
-            self.text[*start..]
-                .lines()
-                .nth(2)
-                .is_some_and(|l| l.ends_with('{'))
-        });
-        let code = &self.text[..tests.unwrap_or(self.text.len())];
-        code.lines()
-            .enumerate()
-            .map(|(number, line)| (number + 1, line))
-    }
-
-    /// The lines of code without comments and without what stands between quotes.
-    fn bare_code(&self) -> impl Iterator<Item = (usize, String)> {
-        self.code().map(|(number, line)| {
-            let line = line.split("//").next().unwrap_or_default();
-            let outside: String = line.split('"').step_by(2).collect();
-            (number, outside)
-        })
-    }
-}
-
-fn root() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-}
-
-/// Every file under these folders whose name ends so.
-fn files(folders: &[&str], endings: &[&str]) -> Vec<Source> {
-    let mut found = Vec::new();
-    let mut folders: Vec<PathBuf> = folders.iter().map(|folder| root().join(folder)).collect();
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
-            let path = entry.path();
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if path.is_dir() {
-                if name != "target" && name != ".git" && name != "corpus" && name != "artifacts" {
-                    folders.push(path);
-                }
-            } else if endings.iter().any(|ending| name.ends_with(ending))
-                && let Ok(text) = fs::read_to_string(&path)
-            {
-                let path = path.strip_prefix(root()).unwrap_or(&path);
-                let path = path.to_string_lossy().replace('\\', "/");
-                found.push(Source { path, text });
-            }
-        }
-    }
-    found.sort_by(|a, b| a.path.cmp(&b.path));
-    assert!(
-        !found.is_empty(),
-        "no file was found; has a folder been renamed?"
-    );
-    found
-}
-
-fn rust(folders: &[&str]) -> Vec<Source> {
-    files(folders, &[".rs"])
-}
-
-const CRATES: [&str; 6] = ["proto", "core", "io-mock", "io-tokio", "tests", "fuzz"];
-
-/// Fails with all that was found, not only the first.
-fn none(broken: Vec<String>, what_to_do: &str) {
-    assert!(
-        broken.is_empty(),
-        "\n{}\n\n{what_to_do}\n",
-        broken.join("\n")
-    );
-}
+use source::{CRATES, Source, files, none, root, rust};
 
 /// What a program could do or learn besides what it is told.
 const IMPURE: [(&str, &str); 19] = [
@@ -283,62 +197,6 @@ fn no_file_is_too_long() {
 }
 
 #[test]
-fn nothing_is_left_unfinished_or_belongs_elsewhere() {
-    let words = [
-        ("TODO", "finish it, or open an issue"),
-        ("FIXME", "fix it, or open an issue"),
-        ("XXX", "say what is meant"),
-        ("/home/", "a path of one machine"),
-        ("/root/", "a path of one machine"),
-        ("/Users/", "a path of one machine"),
-        ("blazing", "say how fast, and which benchmark shows it"),
-        ("obviously", "what is obvious need not be said"),
-        ("leverage", "use"),
-        ("utilize", "use"),
-        ("seamless", "say what happens at the seam"),
-        // A reader searches for the terms of the field.
-        ("whoever", "name the task, the client or the store"),
-        ("Whoever", "name the task, the client or the store"),
-        ("lest", "so that .. does not"),
-        ("stranger", "competing transaction"),
-        ("ailment", "fault"),
-        ("ponder", "think time"),
-        ("buried", "tombstone, removed"),
-        ("believes", "uses, trusts"),
-        ("errand", "task"),
-        ("doorway", "interface"),
-        ("parcel", "batch"),
-        ("mend", "repair"),
-        ("liar", "invalid response"),
-    ];
-    let endings = [".rs", ".md", ".toml", ".yml", ".proto", "justfile", "run"];
-    let mut broken = Vec::new();
-    for source in files(&["."], &endings) {
-        if source.path.ends_with("house_rules.rs") {
-            continue;
-        }
-        for (number, line) in source.text.lines().enumerate() {
-            let whole_word = |word: &str| {
-                line.match_indices(word).any(|(at, _)| {
-                    let letter = |c: char| c.is_alphanumeric() || c == '_';
-                    let before = line[..at].chars().next_back().is_some_and(letter);
-                    let rest = &line[at + word.len()..];
-                    let after = rest.strip_prefix('s').unwrap_or(rest);
-                    let after = after.chars().next().is_some_and(letter);
-                    !before && !after || word.starts_with('/')
-                })
-            };
-            for (word, instead) in words {
-                if whole_word(word) {
-                    broken.push(format!("{}:{}: {word}: {instead}", source.path, number + 1));
-                }
-            }
-        }
-    }
-    none(broken, "Exact words, nothing left over.");
-}
-
-#[test]
 fn no_test_file_is_left_out() {
     let mut broken = Vec::new();
     for package in ["io-mock", "io-tokio", "tests"] {
@@ -376,32 +234,4 @@ fn published_crates_say_what_they_are() {
         }
     }
     none(broken, "Complete the manifest.");
-}
-
-#[test]
-fn top_level_modules_import_no_circle() {
-    let first_word = |path: &str| path.split(['/', '.', ':', ';']).next().map(str::to_owned);
-    for folder in ["core/src", "io-tokio/src", "io-mock/src"] {
-        let mut imports = BTreeSet::new();
-        for source in rust(&[folder]).iter().filter(|source| !source.is_test()) {
-            let from = first_word(&source.path[folder.len() + 1..]);
-            let used = source
-                .code()
-                .filter_map(|(_, line)| line.strip_prefix("use crate::"));
-            imports.extend(used.filter_map(|path| from.clone().zip(first_word(path))));
-        }
-        imports.retain(|(from, to)| from != to);
-        // An import is in no circle if nothing leads to it, or nothing leads on from it.
-        for _ in 0..imports.len() {
-            let (importing, imported): (BTreeSet<_>, BTreeSet<_>) = imports.iter().cloned().unzip();
-            imports.retain(|(from, to)| imported.contains(from) && importing.contains(to));
-        }
-        let circles = imports
-            .iter()
-            .map(|(from, to)| format!("{folder}: {from} uses {to}"));
-        none(
-            circles.collect(),
-            "Move what both need into a module below them.",
-        );
-    }
 }
