@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
-use tikv::{KeyRange, RawClient, ReplicaRead, Result, TransactionClient, TransactionOptions};
-use tikv_mock::{Cluster, Simulation};
+use tikv::{Config, Connector, KeyRange, ReplicaRead, Result, TransactionOptions};
+use tikv_mock::Cluster;
+use tikv_mock::network::Network;
+use tikv_mock::server::GrpcCluster;
 
-/// In virtual time, because a round of GC takes 100 s. A keyspace has raw TTLs and transactions.
-#[test]
-fn from_tikv_client() {
-    let run = Simulation::seed(1).start_without_faults().keyspace("app");
-    run.run(async |sim| Ok(common_calls(sim.client().await?, sim.raw_client().await?).await?));
-}
-
-async fn common_calls(client: TransactionClient, raw: RawClient) -> Result<()> {
+/// In virtual time, because a round of GC takes 100 s.
+#[tokio::test(start_paused = true)]
+async fn from_tikv_client() -> Result<()> {
+    let network = Network::new();
+    let servers = GrpcCluster::builder().network(&network).start().await;
+    let servers = servers.expect("the network has free addresses");
+    let connector = Connector::new(move |to| network.connect(to.address(), None));
+    let config = Config::default().with_connector(connector);
+    let client = config.connect(servers.pd_endpoints()).await?;
+    let raw = Cluster::builder().raw_ttl().start().raw_client().await?;
     // ANCHOR: tikv_client
     let txn = client.begin_pessimistic().await?;
     txn.batch_put([("a", "1"), ("b", "2")]).await?; // batch_mutate

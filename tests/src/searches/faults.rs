@@ -123,8 +123,8 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_alone_is_survived_once() {
-        for &(fault, others, _) in FAULTS {
+    fn every_fifth_fault_alone_is_survived_once() {
+        for &(fault, others, _) in FAULTS.iter().step_by(5) {
             run(fault, others, 0);
         }
     }

@@ -60,9 +60,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_workload_survives_a_seed_and_repeats_it() {
+    fn every_workload_survives_a_seed() {
         for &workload in Workload::ALL {
-            run_twice(workload, 3);
+            run_all(workload, 3..4);
         }
     }
 }

@@ -9,17 +9,20 @@ use bytes::Bytes;
 use tikv_core::{ReplicaRead, Result, Snapshot, Timestamp, TransactionClient, codec};
 use tikv_mock::sim::{Fault, Faults, Sim, SimRng, Simulation};
 
-const SEEDS: u64 = 60;
 /// In several regions, if there are.
 const KEYS: [&str; 4] = ["a", "g", "n", "t"];
 
 #[test]
 fn all_reads_of_a_version_agree_whatever_fails_and_whoever_answers() {
+    all_reads_agree(15);
+}
+
+fn all_reads_agree(seeds: u64) {
     // Old versions are read again in the end.
     let faults = Faults::all().without(Fault::Gc);
     // Plain and stale ones.
     let reads = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
-    for seed in 0..SEEDS {
+    for seed in 0..seeds {
         let count = reads.clone();
         let split_keys = KEYS.map(|key| codec::encode(key.as_bytes()));
         let run = Simulation::seed(seed).start_without_faults().faults(faults);
@@ -49,7 +52,7 @@ fn all_reads_of_a_version_agree_whatever_fails_and_whoever_answers() {
         });
     }
     for reads in reads.iter().map(|reads| reads.load(Ordering::Relaxed)) {
-        assert!(reads > SEEDS as usize * 2, "{reads}");
+        assert!(reads > seeds as usize * 2, "{reads}");
     }
 }
 
@@ -158,4 +161,12 @@ fn with_options(snapshot: &Snapshot, rng: &mut SimRng, stale: bool) -> Snapshot 
         snapshot = snapshot.with_busy_threshold(Duration::from_millis(rng.range(5..=100)));
     }
     snapshot
+}
+
+mod slow {
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn all_reads_of_a_version_agree_with_many_seeds() {
+        super::all_reads_agree(60);
+    }
 }
