@@ -73,7 +73,12 @@ const PUBLISHED: [&str; 5] = ["core", "io-mock", "io-tokio", "io-tokio/cli", "pr
 
 /// All documents, by path from the root.
 fn documents() -> Vec<String> {
-    let others = ["README.md", "CHANGELOG.md", "docs/client-go-internals.md"];
+    let others = [
+        "README.md",
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        "docs/client-go-internals.md",
+    ];
     let readmes = PUBLISHED.map(|folder| format!("{folder}/README.md"));
     let pages = pages().into_iter();
     let pages = pages.map(|(name, _)| format!("docs/src/{name}"));
@@ -119,6 +124,41 @@ fn links_lead_somewhere() {
         }
     }
     assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn source_paths_exist() {
+    let (mut broken, mut checked) = (Vec::new(), 0);
+    for document in documents()
+        .into_iter()
+        .chain([".cargo/mutants.toml".to_owned()])
+    {
+        for word in read(&document).split(['`', '"']) {
+            let folders = [
+                "core/src/",
+                "io-tokio/src/",
+                "io-mock/src/",
+                "tests/src/",
+                "tests/tests/",
+            ];
+            if !folders.iter().any(|folder| word.starts_with(folder)) {
+                continue;
+            }
+            // `a/{b,c}.rs` stands for two paths.
+            let (folder, rest) = word.split_once('{').unwrap_or((word, "}"));
+            let (names, ending) = rest.split_once('}').unwrap();
+            for path in names
+                .split(',')
+                .map(|name| format!("{folder}{name}{ending}"))
+            {
+                checked += 1;
+                if !root().join(&path).exists() {
+                    broken.push(format!("{document}: {path}"));
+                }
+            }
+        }
+    }
+    assert!(checked > 0 && broken.is_empty(), "{broken:#?}");
 }
 
 #[test]
@@ -285,7 +325,10 @@ fn public_fields(source: &str, start: &str) -> Vec<String> {
 
 /// The names of all options, with their sections.
 fn options() -> Vec<String> {
-    let (core, tokio) = (read("core/src/base/config.rs"), read("io-tokio/src/config.rs"));
+    let (core, tokio) = (
+        read("core/src/base/config.rs"),
+        read("io-tokio/src/config.rs"),
+    );
     let mut rows = Vec::new();
     for (section, source, of) in [
         ("", &tokio, "Config"),
