@@ -194,37 +194,23 @@ pub enum Compression {
 
 impl Default for Config {
     fn default() -> Self {
-        let ProtocolConfig {
-            keyspace,
-            connect_timeout,
-            backoff_weight,
-            forwarding,
-            resource_control,
-            next_gen,
-            pd,
-            oracle,
-            regions,
-            stores,
-            requests,
-            txn,
-            ..
-        } = ProtocolConfig::default();
+        let protocol = ProtocolConfig::default();
         Config {
             tls: None,
-            keyspace,
-            connect_timeout,
-            backoff_weight,
-            forwarding,
-            resource_control,
-            next_gen,
+            keyspace: protocol.keyspace,
+            connect_timeout: protocol.connect_timeout,
+            backoff_weight: protocol.backoff_weight,
+            forwarding: protocol.forwarding,
+            resource_control: protocol.resource_control,
+            next_gen: protocol.next_gen,
             grpc: GrpcConfig::default(),
             connector: Connector::default(),
-            pd,
-            oracle,
-            regions,
-            stores,
-            requests,
-            txn,
+            pd: protocol.pd,
+            oracle: protocol.oracle,
+            regions: protocol.regions,
+            stores: protocol.stores,
+            requests: protocol.requests,
+            txn: protocol.txn,
             #[cfg(feature = "metrics")]
             metrics: MetricsConfig::default(),
         }
@@ -347,33 +333,17 @@ mod tests {
     #[test]
     fn the_defaults_are_valid_and_an_error_names_the_option() {
         assert_eq!(Config::default().validate(), Ok(()));
-        let refused = |change: fn(&mut Config)| {
+        let assert_refused = |name: &str, change: fn(&mut Config)| {
             let mut config = Config::default();
             change(&mut config);
-            config.validate().unwrap_err().to_string()
-        };
-        for (change, name) in [
-            (
-                (|config| config.grpc.connections = 0) as fn(&mut Config),
-                "grpc.connections",
-            ),
-            (
-                |config| config.grpc.window_bytes = 1,
-                "grpc.window_bytes is 1",
-            ),
-            (
-                |config| config.grpc.max_batch_size = 0,
-                "grpc.max_batch_size",
-            ),
-            (
-                |config| config.grpc.max_in_flight = Some(0),
-                "grpc.max_in_flight",
-            ),
-            (|config| config.pd.timeout = Duration::ZERO, "pd.timeout"),
-        ] {
-            let error = refused(change);
+            let error = config.validate().unwrap_err().to_string();
             assert!(error.contains(name), "{error}");
-        }
+        };
+        assert_refused("grpc.connections", |it| it.grpc.connections = 0);
+        assert_refused("grpc.window_bytes is 1", |it| it.grpc.window_bytes = 1);
+        assert_refused("grpc.max_batch_size", |it| it.grpc.max_batch_size = 0);
+        assert_refused("grpc.max_in_flight", |it| it.grpc.max_in_flight = Some(0));
+        assert_refused("pd.timeout", |it| it.pd.timeout = Duration::ZERO);
     }
 
     #[test]
@@ -393,28 +363,16 @@ mod tests {
         config.stores.max_in_flight = Some(NonZeroU32::MIN);
         config.requests.page_size = 5;
         config.txn.max_bytes = 6;
-        let ProtocolConfig {
-            keyspace,
-            connect_timeout,
-            backoff_weight,
-            forwarding,
-            resource_control,
-            next_gen,
-            pd,
-            oracle,
-            regions,
-            stores,
-            requests,
-            txn,
-            ..
-        } = config.clone().protocol();
-        assert!(!resource_control && next_gen);
-        assert!(forwarding && stores == config.stores);
-        assert_eq!(keyspace, config.keyspace);
-        assert_eq!(connect_timeout, config.connect_timeout);
-        assert_eq!(backoff_weight, config.backoff_weight);
-        assert_eq!((pd, oracle), (config.pd, config.oracle));
-        assert_eq!((regions, requests), (config.regions, config.requests));
-        assert_eq!(txn, config.txn);
+        let protocol = config.clone().protocol();
+        assert!(!protocol.resource_control && protocol.next_gen && protocol.forwarding);
+        assert_eq!(protocol.keyspace, config.keyspace);
+        assert_eq!(protocol.connect_timeout, config.connect_timeout);
+        assert_eq!(protocol.backoff_weight, config.backoff_weight);
+        assert_eq!(protocol.pd, config.pd);
+        assert_eq!(protocol.oracle, config.oracle);
+        assert_eq!(protocol.regions, config.regions);
+        assert_eq!(protocol.stores, config.stores);
+        assert_eq!(protocol.requests, config.requests);
+        assert_eq!(protocol.txn, config.txn);
     }
 }

@@ -65,9 +65,9 @@ pub mod config;
 
 mod grpc;
 
-mod batch;
-
 mod telemetry;
+
+mod batch;
 
 pub mod driver;
 

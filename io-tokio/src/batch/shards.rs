@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::pool::{Pool, PoolStats};
+use super::pool::Pool;
 use crate::config::GrpcConfig;
+use crate::telemetry::stats::IoStats;
 
 /// While one connection of a pool is stalled or broken, its requests use another.
 const CONNECTIONS_MIN: usize = 2;
@@ -46,8 +47,12 @@ impl Shards {
         self.0.iter().for_each(|pool| pool.close());
     }
 
-    pub(crate) fn stats(&self) -> impl Iterator<Item = PoolStats> {
-        self.0.iter().map(|pool| pool.stats())
+    pub(crate) fn add_stats(&self, stats: &mut IoStats) {
+        let mut is_connected = false;
+        for pool in &self.0 {
+            is_connected |= pool.add_stats(stats);
+        }
+        stats.stores += usize::from(is_connected);
     }
 }
 

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
-};
+use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +26,7 @@ use crate::grpc::tso::TsoStream;
 use crate::grpc::unary::{UnaryChannel, UnaryRequest};
 use crate::net::status;
 use crate::runtime::clock::Clock;
+use crate::runtime::sync::{lock, read, write};
 use crate::runtime::tasks::Tasks;
 use crate::runtime::timers::Timers;
 use crate::telemetry::log;
@@ -115,8 +114,7 @@ impl DriverInner {
     pub(super) fn send(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
         let is_batched = rpc.to.accepts_batches();
         let part = is_batched.then(|| frame::encode_part(rpc.context, rpc.command));
-        let part = part.flatten();
-        let Some(part) = part else {
+        let Some(part) = part.flatten() else {
             return self.call(rpc, reply);
         };
         let submission = Submission {
@@ -200,21 +198,17 @@ impl DriverInner {
         let (id, inner) = (self.next_id(), Arc::downgrade(self));
         // In the map before the task exists, so that its end can take it out. Not locked meanwhile:
         // a runtime that has ended drops the task here, which wakes the caller.
-        self.calls().insert(id, None);
+        lock(&self.calls).insert(id, None);
         let task = self.io.spawn(async move {
             call.await;
             if let Some(inner) = inner.upgrade() {
-                inner.calls().remove(&id);
+                lock(&inner.calls).remove(&id);
             }
         });
-        if let Some(call) = self.calls().get_mut(&id) {
+        if let Some(call) = lock(&self.calls).get_mut(&id) {
             *call = Some(task);
         }
         Started::Call { id }.into()
-    }
-
-    fn calls(&self) -> MutexGuard<'_, BTreeMap<u64, Option<AbortHandle>>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Gets a timestamp from the server at `to`, which forwards the request if it is for another
@@ -241,7 +235,7 @@ impl DriverInner {
         match started {
             Started::Sleep { number, until } => self.timers.cancel(until, number),
             Started::Call { id } => {
-                let task = self.calls().remove(&id).flatten();
+                let task = lock(&self.calls).remove(&id).flatten();
                 if let Some(task) = task {
                     task.abort();
                 }
@@ -252,12 +246,7 @@ impl DriverInner {
                 }
             }
             Started::Timestamp { stream, request } => {
-                let oracles = read(&self.oracles);
-                let oracle = oracles
-                    .values()
-                    .find(|oracle| oracle.id() == stream)
-                    .cloned();
-                drop(oracles);
+                let oracle = self.find_oracle(|oracle| oracle.id() == stream);
                 if let Some(oracle) = oracle {
                     oracle.cancel(request.into());
                 }
@@ -317,17 +306,20 @@ impl DriverInner {
         })
     }
 
+    /// There are one or two, and a search needs no key.
+    fn find_oracle(&self, is_wanted: impl Fn(&TsoStream) -> bool) -> Option<Arc<TsoStream>> {
+        let oracles = read(&self.oracles);
+        oracles.values().find(|oracle| is_wanted(oracle)).cloned()
+    }
+
     fn oracle(
         &self,
         request: &TsoRequest,
         to: &Arc<str>,
     ) -> Result<Arc<TsoStream>, TransportError> {
-        // There are one or two, and a search needs no key.
-        let known = read(&self.oracles);
-        if let Some(oracle) = known.values().find(|oracle| oracle.serves(request, to)) {
-            return Ok(oracle.clone());
+        if let Some(oracle) = self.find_oracle(|oracle| oracle.serves(request, to)) {
+            return Ok(oracle);
         }
-        drop(known);
         let channel = self.channel(to)?;
         let key = (
             to.clone(),
@@ -391,26 +383,19 @@ impl DriverInner {
             }
         }
         let close = Close(Arc::downgrade(self));
-        let (io, timers) = (self.io.clone(), self.timers.clone());
+        let timers = self.timers.clone();
+        let timers = self.io.stoppable(async move { timers.run().await });
         self.runtime.spawn(async move {
             let _close = close;
-            tokio::select! {
-                biased;
-                () = io.stopped() => {}
-                () = timers.run() => {}
-            }
+            timers.await;
         });
         #[cfg(feature = "metrics")]
         {
-            let (io, report) = (self.io.clone(), report(Arc::downgrade(self)));
-            let closed = Arc::downgrade(self);
+            let driver = Arc::downgrade(self);
+            let report = self.io.stoppable(report(driver.clone()));
             self.runtime.spawn(async move {
-                tokio::select! {
-                    biased;
-                    () = io.stopped() => {}
-                    () = report => {}
-                }
-                if let Some(closed) = closed.upgrade() {
+                report.await;
+                if let Some(closed) = driver.upgrade() {
                     let nothing = IoStats::default();
                     closed.metrics.record_driver(&nothing, &nothing);
                 }
@@ -419,14 +404,17 @@ impl DriverInner {
     }
 
     pub(super) fn stats(&self) -> IoStats {
-        let pools = read(&self.pools);
-        let oracles = read(&self.oracles);
-        IoStats::collect(
-            pools.values().map(|shards| shards.stats()),
-            oracles.values().map(|oracle| oracle.pending()),
-            self.background.len(),
-            self.io.len(),
-        )
+        let (pools, oracles) = (read(&self.pools), read(&self.oracles));
+        let mut stats = IoStats {
+            background: self.background.len(),
+            tasks: self.io.len(),
+            timestamps_pending: oracles.values().map(|oracle| oracle.pending()).sum(),
+            ..IoStats::default()
+        };
+        for shards in pools.values() {
+            shards.add_stats(&mut stats);
+        }
+        stats
     }
 }
 
@@ -444,14 +432,6 @@ async fn report(driver: Weak<DriverInner>) {
         driver.metrics.record_driver(&now, &before);
         before = now;
     }
-}
-
-fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    lock.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Encodes a request for a unary call.

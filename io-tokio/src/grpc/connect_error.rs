@@ -132,42 +132,21 @@ mod tests {
         let certificate = |error: CertificateError| tls(error.into());
         let refused = || tls(Error::AlertReceived(AlertDescription::CertificateRequired));
         let plain = tls(InvalidMessage::InvalidContentType.into());
+        let not_listening = ErrorKind::ConnectionRefused.into();
+        let wrong_name = certificate(CertificateError::NotValidForName);
+        let unknown_issuer = || certificate(CertificateError::UnknownIssuer);
+        let not_valid_yet = certificate(CertificateError::NotValidYet);
         for (error, stage, has_connected, expected) in [
-            (
-                ErrorKind::ConnectionRefused.into(),
-                Stream,
-                false,
-                Temporary,
-            ),
+            (not_listening, Stream, false, Temporary),
             (ErrorKind::UnexpectedEof.into(), Tls, false, Temporary),
             (ErrorKind::ConnectionReset.into(), Http2, false, Closed),
             (Http2.timed_out(Duration::ZERO), Http2, false, Temporary),
             (io::Error::other(NotHttp2), Http2, true, Permanent),
             (plain, Tls, true, Permanent),
-            (
-                certificate(CertificateError::NotValidForName),
-                Tls,
-                false,
-                Permanent,
-            ),
-            (
-                certificate(CertificateError::UnknownIssuer),
-                Tls,
-                false,
-                Permanent,
-            ),
-            (
-                certificate(CertificateError::UnknownIssuer),
-                Tls,
-                true,
-                Temporary,
-            ),
-            (
-                certificate(CertificateError::NotValidYet),
-                Tls,
-                false,
-                Temporary,
-            ),
+            (wrong_name, Tls, false, Permanent),
+            (unknown_issuer(), Tls, false, Permanent),
+            (unknown_issuer(), Tls, true, Temporary),
+            (not_valid_yet, Tls, false, Temporary),
             (refused(), Http2, false, Permanent),
             (refused(), Http2, true, Temporary),
         ] {

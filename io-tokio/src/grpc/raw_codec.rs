@@ -19,7 +19,6 @@ const COPIED_BELOW: usize = 64 * 1024;
 pub(crate) trait RawMessage: Send + Sync + 'static {
     /// The number of bytes that `put` writes.
     fn len(&self) -> usize;
-    /// Writes the message.
     fn put(self, buf: &mut EncodeBuf<'_>);
 }
 
@@ -47,14 +46,14 @@ impl<M: RawMessage> Codec for RawCodec<M> {
     type Encode = M;
     type Decode = Bytes;
     type Encoder = RawCodec<M>;
-    type Decoder = RawDecoder;
+    type Decoder = RawCodec<M>;
 
     fn encoder(&mut self) -> Self::Encoder {
         RawCodec::new()
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        RawDecoder
+        RawCodec::new()
     }
 }
 
@@ -73,10 +72,7 @@ impl<M: RawMessage> Encoder for RawCodec<M> {
     }
 }
 
-#[derive(Debug)]
-pub(crate) struct RawDecoder;
-
-impl Decoder for RawDecoder {
+impl<M> Decoder for RawCodec<M> {
     type Item = Bytes;
     type Error = Status;
 
@@ -105,15 +101,8 @@ mod tests {
         let messages = futures_util::stream::poll_fn(|_| {
             Poll::Ready(Some(Ok(first.take().expect("only one is polled"))))
         });
-        let body = pin!(EncodeBody::new_client(
-            RawCodec::<Bytes>::new(),
-            messages,
-            None,
-            None
-        ));
-        assert!(
-            body.poll_frame(&mut Context::from_waker(Waker::noop()))
-                .is_ready()
-        );
+        let body = EncodeBody::new_client(RawCodec::<Bytes>::new(), messages, None, None);
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(pin!(body).poll_frame(&mut cx).is_ready());
     }
 }

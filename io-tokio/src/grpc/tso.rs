@@ -4,13 +4,11 @@
 //! gives it a lock, a clock and a task. The task exists while a caller waits or the stream is in
 //! use: it owns the stream and watches the deadlines.
 
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_core::Stream;
 use http::uri::PathAndQuery;
 use prost::Message;
 use tikv_core::driver::{
@@ -26,8 +24,9 @@ use super::unary::UnaryChannel;
 use crate::net::status;
 use crate::runtime::clock::Clock;
 use crate::runtime::deadlines::Deadlines;
+use crate::runtime::sync::lock;
 use crate::runtime::tasks::{Tasks, catch_panic};
-use crate::runtime::writer::{Outgoing, StreamGuard, Writer};
+use crate::runtime::writer::{StreamGuard, Writer};
 
 /// The timestamp stream of one server.
 #[derive(Debug)]
@@ -123,28 +122,25 @@ impl TsoStream {
         request: &TsoRequest,
         reply: Responder,
     ) -> Option<TsoTicket> {
-        let (ticket, writer, notify, start) = {
-            let mut state = self.lock();
-            let slot = state.deadlines.next_slot();
-            let waiter = TimestampWaiter { reply, slot };
-            match state.batcher.push(request.deadline, waiter) {
-                Ok(ticket) => {
-                    state.deadlines.insert(request.deadline, ticket);
-                    let notify = request.deadline < state.wake_at;
-                    state.wake_at = state.wake_at.min(request.deadline);
-                    let start = !std::mem::replace(&mut state.streaming, true);
-                    // The first request of a batch wakes the writer for all of them.
-                    let wakes = state.batcher.queued() == 1 && state.batcher.is_ready();
-                    let writer = wakes.then(|| state.writer.clone());
-                    (ticket, writer, notify, start)
-                }
-                Err(TsoRejected(waiter, error)) => {
-                    drop(state);
-                    waiter.complete(Err(error));
-                    return None;
-                }
+        let mut state = lock(&self.state);
+        let slot = state.deadlines.next_slot();
+        let waiter = TimestampWaiter { reply, slot };
+        let ticket = match state.batcher.push(request.deadline, waiter) {
+            Ok(ticket) => ticket,
+            Err(TsoRejected(waiter, error)) => {
+                drop(state);
+                waiter.complete(Err(error));
+                return None;
             }
         };
+        state.deadlines.insert(request.deadline, ticket);
+        let notify = request.deadline < state.wake_at;
+        state.wake_at = state.wake_at.min(request.deadline);
+        let start = !std::mem::replace(&mut state.streaming, true);
+        // The first request of a batch wakes the writer for all of them.
+        let wakes = state.batcher.queued() == 1 && state.batcher.is_ready();
+        let writer = wakes.then(|| state.writer.clone());
+        drop(state);
         if start {
             self.tasks.spawn(self.clone().run());
         } else {
@@ -158,9 +154,8 @@ impl TsoStream {
         Some(ticket)
     }
 
-    /// Cancels a request.
     pub(crate) fn cancel(&self, ticket: TsoTicket) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let cancelled = state.batcher.cancel(ticket);
         if let Some(cancelled) = &cancelled {
             state.deadlines.remove(cancelled.slot);
@@ -177,7 +172,7 @@ impl TsoStream {
 
     /// The number of queued requests and of batches in flight.
     pub(crate) fn pending(&self) -> usize {
-        let state = self.lock();
+        let state = lock(&self.state);
         state.batcher.queued() + state.batcher.outstanding()
     }
 
@@ -186,11 +181,11 @@ impl TsoStream {
         loop {
             let (mut used, mut has_received) = (None, false);
             let life = StreamGuard::begin();
-            self.lock().writer = life.writer();
+            lock(&self.state).writer = life.writer();
             let error = tokio::select! {
                 biased;
                 ended = catch_panic(self.run_stream(&life, &mut used, &mut has_received)) => match ended {
-                    Ok(error) => error,
+                    Ok(Err(error)) => error,
                     Err(panic) => status::broken(self.channel.address(), panic),
                 },
                 end = self.watch() => match end {
@@ -205,7 +200,7 @@ impl TsoStream {
             let message = status::reason(&error);
             let waiting = {
                 let mut done = Vec::new();
-                let mut state = self.lock();
+                let mut state = lock(&self.state);
                 state.batcher.on_broken(&error, &mut done);
                 if !has_received {
                     // A stream without a response counts as a failed connection; the next request
@@ -225,59 +220,44 @@ impl TsoStream {
         }
     }
 
-    /// Sends and receives until the stream ends, and returns the cause.
+    /// Sends and receives until the stream ends. The error is the cause.
     async fn run_stream(
         self: &Arc<Self>,
         life: &StreamGuard,
         used: &mut Option<Connection>,
         has_received: &mut bool,
-    ) -> TransportError {
+    ) -> Result<Infallible, TransportError> {
         let address = self.channel.address();
-        let connection = match self.channel.connection().await {
-            Ok(connection) => &*used.insert(connection),
-            Err(error) => return error,
-        };
+        let connection = &*used.insert(self.channel.connection().await?);
         let path = match self.group {
             None => "/pdpb.PD/Tso",
             Some(_) => "/tsopb.TSO/Tso",
         };
         let dialer = self.channel.dialer();
-        let metadata = match dialer.metadata(connection, path, self.forward_to.as_deref()) {
-            Ok(metadata) => metadata,
-            Err(error) => return error,
-        };
+        let metadata = dialer.metadata(connection, path, self.forward_to.as_deref())?;
         let failed = |status: tonic::Status| {
             // The name in the address may belong to another server by now: the next stream resolves
             // it anew.
             self.channel.discard(connection);
             status::call_failed(address, &status)
         };
-        let batches = Batches {
-            oracle: self.clone(),
-            outgoing: life.outgoing(),
-            writer: life.writer(),
-        };
+        let (oracle, writer) = (self.clone(), life.writer());
+        let batches = life.outgoing(move || oracle.next_batch(&writer));
         let request = tonic::Request::from_parts(metadata, Default::default(), batches);
         let (path, codec) = (PathAndQuery::from_static(path), RawCodec::<Bytes>::new());
         // As on any stream, the headers may arrive only with the first response.
-        let mut responses = match connection.client().streaming(request, path, codec).await {
-            Ok(response) => response.into_inner(),
-            Err(status) => return failed(status),
-        };
-        loop {
-            match responses.message().await {
-                Ok(Some(bytes)) => {
-                    if let Err(error) = self.receive(bytes) {
-                        return error;
-                    }
-                    *has_received = true;
-                    // There is room for the next batch.
-                    life.writer().wake();
-                }
-                Ok(None) => return status::broken(address, "the server ended the stream".into()),
-                Err(status) => return failed(status),
-            }
+        let opened = connection.client().streaming(request, path, codec).await;
+        let mut responses = opened.map_err(failed)?.into_inner();
+        while let Some(bytes) = responses.message().await.map_err(failed)? {
+            self.receive(bytes)?;
+            *has_received = true;
+            // There is room for the next batch.
+            life.writer().wake();
         }
+        Err(status::broken(
+            address,
+            "the server ended the stream".into(),
+        ))
     }
 
     fn next_batch(&self, writer: &Writer) -> Option<Bytes> {
@@ -288,7 +268,7 @@ impl TsoStream {
             true => None,
             false => batcher.poll_batch(now, done),
         })?;
-        self.lock().last_used = now;
+        lock(&self.state).last_used = now;
         Some(encode_request(self.cluster_id, self.group, batch.count))
     }
 
@@ -326,7 +306,7 @@ impl TsoStream {
         loop {
             let now = self.clock.now();
             let wake_at = {
-                let mut state = self.lock();
+                let mut state = lock(&self.state);
                 if state.batcher.next_deadline().is_some_and(|at| at <= now) {
                     let address = self.channel.address().clone();
                     return Some(TransportError::Deadline {
@@ -342,19 +322,15 @@ impl TsoStream {
                 }
                 // A batch that begins later also times out later, so that its timeout need not
                 // wake this task: checking this often is enough.
-                let look_at = match state.batcher.next_deadline() {
+                let check_at = match state.batcher.next_deadline() {
                     Some(at) => at,
                     None if used => now + self.batch_timeout.min(self.idle_timeout),
                     None => idle_at,
                 };
-                state.wake_at = state.deadlines.first().min(look_at);
+                state.wake_at = state.deadlines.first().min(check_at);
                 state.wake_at
             };
-            tokio::select! {
-                biased;
-                () = self.earlier.notified() => {}
-                () = tokio::time::sleep_until(self.clock.to_tokio(wake_at)) => {}
-            }
+            self.clock.sleep_until(wake_at, &self.earlier).await;
             self.expire();
         }
     }
@@ -363,7 +339,7 @@ impl TsoStream {
         let now = self.clock.now();
         let mut late = Vec::new();
         {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             for ticket in state.deadlines.passed(now) {
                 let waiting = state.batcher.queued();
                 if let Some(waiter) = state.batcher.cancel(ticket) {
@@ -385,18 +361,13 @@ impl TsoStream {
     ) -> R {
         let mut done = Vec::new();
         let result = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             let result = change(&mut state.batcher, &mut done);
             state.retire(&done);
             result
         };
         deliver(done);
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, TsoState> {
-        // The batcher has no panic in it.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -446,24 +417,4 @@ fn encode_request(cluster_id: u64, group: Option<TsoGroup>, count: u32) -> Bytes
         .encode_to_vec(),
     };
     request.into()
-}
-
-/// The outgoing batches of a stream.
-struct Batches {
-    oracle: Arc<TsoStream>,
-    outgoing: Outgoing,
-    writer: Arc<Writer>,
-}
-
-impl Stream for Batches {
-    type Item = Bytes;
-
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let Batches {
-            oracle,
-            outgoing,
-            writer,
-        } = self.get_mut();
-        outgoing.poll_next(cx, || oracle.next_batch(writer))
-    }
 }

@@ -2,7 +2,7 @@
 //! TiFlash, a few to TiKV, and those with a streaming response. The timestamp stream opens on it,
 //! too.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use super::connection::Connection;
 use super::exchange::Exchange;
 use super::raw_codec::RawCodec;
 use crate::net::status;
+use crate::runtime::sync::lock;
 use crate::runtime::tasks::{Tasks, catch_panic};
 
 /// The least time between a failed attempt to connect and the next one.
@@ -86,7 +87,6 @@ impl UnaryChannel {
         }
     }
 
-    /// The address of the server.
     pub(crate) fn address(&self) -> &Arc<str> {
         &self.address
     }
@@ -97,7 +97,7 @@ impl UnaryChannel {
 
     /// Makes the next request open a new connection.
     pub(crate) fn reconnect(&self) {
-        self.lock().discard();
+        lock(&self.state).discard();
     }
 
     /// Sends a request; the encoded response, at the latest at the deadline.
@@ -120,7 +120,7 @@ impl UnaryChannel {
     ) -> Result<Bytes, TransportError> {
         let mut used_kept = false;
         let send = async |grpc, request: tonic::Request<Bytes>, path| {
-            let kept = self.lock().exchange.take();
+            let kept = lock(&self.state).exchange.take();
             used_kept = kept.is_some();
             Exchange::send_on(kept, grpc, path, request).await
         };
@@ -138,7 +138,7 @@ impl UnaryChannel {
             ended = self.send(request, deadline, open).await;
         }
         let ((exchange, response), connection) = ended?;
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if state.uses(&connection) {
             state.exchange = Some(exchange);
         }
@@ -208,7 +208,7 @@ impl UnaryChannel {
     /// The connection, made if there is none.
     pub(crate) async fn connection(self: &Arc<Self>) -> Result<Connection, TransportError> {
         let connecting = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             state.used_at = Some(Instant::now());
             match &state.connection {
                 Some(connection) if !connection.is_closed() => return Ok(connection.clone()),
@@ -231,7 +231,7 @@ impl UnaryChannel {
             let connected = this.dialer.connect(&this.address, &this.tasks).await;
             this.on_connected(&connected);
             let is_first =
-                connected.is_ok() && !std::mem::replace(&mut this.lock().is_watched, true);
+                connected.is_ok() && !std::mem::replace(&mut lock(&this.state).is_watched, true);
             // The caller may have given up.
             let _ = ended.send(connected);
             if is_first {
@@ -252,7 +252,7 @@ impl UnaryChannel {
     async fn close_when_idle(channel: Weak<Self>) {
         while let Some(this) = channel.upgrade() {
             let idle_at = {
-                let mut state = this.lock();
+                let mut state = lock(&this.state);
                 let idle_timeout = this.dialer.config().idle_timeout;
                 let idle_at = state.used_at.map(|used_at| used_at + idle_timeout);
                 match idle_at.filter(|at| *at > Instant::now()) {
@@ -270,7 +270,7 @@ impl UnaryChannel {
     }
 
     fn on_connected(&self, connected: &Result<Connection, TransportError>) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.connecting = None;
         match connected {
             Ok(connection) => state.connection = Some(connection.clone()),
@@ -288,14 +288,10 @@ impl UnaryChannel {
 
     /// Makes the next request use another connection. Open calls continue on this one.
     pub(crate) fn discard(&self, connection: &Connection) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if state.uses(connection) {
             state.discard();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, UnaryState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -335,7 +331,7 @@ mod tests {
         ));
         let deadline = Instant::now() + Duration::from_secs(60);
         channel.exchange(look_up(), deadline).await.unwrap();
-        assert!(channel.lock().exchange.is_some());
+        assert!(lock(&channel.state).exchange.is_some());
 
         // The server runs on this thread, so it can't respond during the first poll.
         let mut pending = Box::pin(channel.exchange(look_up(), deadline));
@@ -343,6 +339,6 @@ mod tests {
         channel.reconnect();
         channel.connection().await.unwrap();
         pending.await.unwrap();
-        assert!(channel.lock().exchange.is_none());
+        assert!(lock(&channel.state).exchange.is_none());
     }
 }

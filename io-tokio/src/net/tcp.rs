@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{io, vec};
@@ -18,6 +18,7 @@ use tower_service::Service;
 
 use super::address::Address;
 use super::status;
+use crate::runtime::sync::lock;
 
 /// Opens TCP connections. Clones share their name lookups.
 #[derive(Clone, Debug)]
@@ -88,16 +89,12 @@ impl Resolver {
         let (this, name) = (self.clone(), name.to_owned());
         let thread = tokio::task::spawn_blocking(move || {
             let found = (this.look_up)(&name);
-            this.pending().remove(&name);
+            lock(&this.pending).remove(&name);
             found
         });
         let found = thread.map(|found| found.unwrap_or_else(|error| Err(error.into())));
         let found = found.map(|found| found.map_err(|error| error.to_string().into()));
         found.boxed().shared()
-    }
-
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<String, NameLookup>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -111,7 +108,7 @@ impl Service<Name> for Resolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let mut pending = self.pending();
+        let mut pending = lock(&self.pending);
         let entry = pending.entry(name.as_str().to_owned());
         let lookup = entry.or_insert_with_key(|name| self.start(name)).clone();
         let failed = |message: Arc<str>| io::Error::other(&*message);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tikv_core::driver::Instant;
+use tokio::sync::Notify;
 
 /// Measures the time since its creation.
 #[derive(Clone, Copy, Debug)]
@@ -26,5 +27,14 @@ impl Clock {
         const FAR: Duration = Duration::from_secs(86_400 * 365 * 30);
         let since_start = Duration::from_nanos(instant.as_nanos()).min(FAR);
         self.start + since_start
+    }
+
+    /// Sleeps until `wake_at`, or until `earlier` is notified.
+    pub(crate) async fn sleep_until(self, wake_at: Instant, earlier: &Notify) {
+        tokio::select! {
+            biased;
+            () = earlier.notified() => {}
+            () = tokio::time::sleep_until(self.to_tokio(wake_at)) => {}
+        }
     }
 }

@@ -38,8 +38,8 @@ impl<K: Copy> Deadlines<K> {
     }
 
     pub(crate) fn remove(&mut self, slot: u32) {
-        if let Some(place) = self.slots.get_mut(slot as usize)
-            && place.take().is_some()
+        if let Some(entry) = self.slots.get_mut(slot as usize)
+            && entry.take().is_some()
         {
             self.free.push(slot);
         }

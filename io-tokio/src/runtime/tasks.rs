@@ -48,25 +48,28 @@ impl Tasks {
 
     /// Runs a future until it ends or the set is stopped.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        let task = self.stoppable(future);
+        self.running.spawn_on(task, &self.runtime).abort_handle()
+    }
+
+    /// Makes a future end when the set is stopped, without counting it as a task.
+    pub(crate) fn stoppable<F: Future<Output = ()>>(
+        &self,
+        future: F,
+    ) -> impl Future<Output = ()> + use<F> {
         let stop = self.stop.clone();
-        let task = async move {
+        async move {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
                 () = future => {}
             }
-        };
-        self.running.spawn_on(task, &self.runtime).abort_handle()
+        }
     }
 
     /// Stops every task at its next await. Later ones do not begin.
     pub(crate) fn stop(&self) {
         self.stop.cancel();
-    }
-
-    /// Waits until the set is stopped.
-    pub(crate) async fn stopped(&self) {
-        self.stop.cancelled().await;
     }
 
     /// Ends a stream that none of these tasks owns with `last`, when the set is stopped.

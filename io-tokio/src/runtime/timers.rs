@@ -1,12 +1,13 @@
 //! The sleeps of one driver, behind one task. A sleep that is cancelled leaves nothing behind.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use tikv_core::driver::{Instant, Reply, Responder};
 use tokio::sync::Notify;
 
 use super::clock::Clock;
+use super::sync::lock;
 
 /// The sleeps, ordered by their end.
 #[derive(Debug)]
@@ -42,7 +43,7 @@ impl Timers {
 
     /// Replies at `until`, or at once if the driver is closed. Returns the number of the sleep.
     pub(crate) fn start(&self, until: Instant, reply: Responder) -> u64 {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if state.closed {
             drop(state);
             reply.complete(Reply::Woke);
@@ -61,7 +62,7 @@ impl Timers {
     }
 
     pub(crate) fn cancel(&self, until: Instant, number: u64) {
-        let cancelled = self.lock().sleeps.remove(&(until, number));
+        let cancelled = lock(&self.state).sleeps.remove(&(until, number));
         // Not under the lock: it may wake a task.
         drop(cancelled);
     }
@@ -69,7 +70,7 @@ impl Timers {
     /// Ends every sleep now, and all later ones at once.
     pub(crate) fn close(&self) {
         let sleeps = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             state.closed = true;
             std::mem::take(&mut state.sleeps)
         };
@@ -82,29 +83,19 @@ impl Timers {
     pub(crate) async fn run(&self) {
         loop {
             let now = self.clock.now();
-            let (due, next) = {
-                let mut state = self.lock();
+            let (due, wake_at) = {
+                let mut state = lock(&self.state);
                 let later = state.sleeps.split_off(&(now, u64::MAX));
                 let due = std::mem::replace(&mut state.sleeps, later);
                 let next = state.sleeps.keys().next().map(|(until, _)| *until);
                 state.wake_at = next.unwrap_or(Instant::FAR_FUTURE);
-                (due, next)
+                (due, state.wake_at)
             };
             for reply in due.into_values() {
                 reply.complete(Reply::Woke);
             }
-            let next = self.clock.to_tokio(next.unwrap_or(Instant::FAR_FUTURE));
-            tokio::select! {
-                biased;
-                () = self.earlier.notified() => {}
-                () = tokio::time::sleep_until(next) => {}
-            }
+            self.clock.sleep_until(wake_at, &self.earlier).await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, TimersState> {
-        // Nothing under the lock can panic half way through a change.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -152,12 +143,10 @@ mod tests {
         };
         let mut sleeps: Vec<_> = (0..12).map(start).collect();
         while sleeps.pop().is_some() {
-            assert!(
-                sleeps
-                    .iter_mut()
-                    .all(|sleep| sleep.now_or_never().is_none())
-            );
-            assert_eq!(timers.lock().sleeps.len(), sleeps.len());
+            for sleep in &mut sleeps {
+                assert!(sleep.now_or_never().is_none());
+            }
+            assert_eq!(lock(&timers.state).sleeps.len(), sleeps.len());
         }
     }
 }

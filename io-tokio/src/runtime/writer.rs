@@ -7,9 +7,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::task::Poll;
 
 use futures_util::task::AtomicWaker;
+use futures_util::{Stream, stream};
 
 /// Wakes the sending half of a stream, from anywhere.
 #[derive(Debug, Default)]
@@ -33,43 +34,6 @@ impl Writer {
     }
 }
 
-/// The sending half of a stream.
-///
-/// After a wake-up it first yields once, so that all ready tasks run. Most of them are callers that
-/// have just received a response and send their next request now. These requests then go out in one
-/// message, which costs client and server less than many messages.
-#[derive(Debug)]
-pub(crate) struct Outgoing {
-    writer: Arc<Writer>,
-    /// Other tasks have run since the stream was woken.
-    yielded: bool,
-}
-
-impl Outgoing {
-    /// The next message, if there is one.
-    pub(crate) fn poll_next<M>(
-        &mut self,
-        cx: &mut Context<'_>,
-        next: impl FnOnce() -> Option<M>,
-    ) -> Poll<Option<M>> {
-        // The waker is registered before the checks, so that a change in between wakes this task.
-        self.writer.waker.register(cx.waker());
-        if self.writer.is_over() {
-            return Poll::Ready(None);
-        }
-        let was_woken = self.writer.woken.swap(false, Ordering::AcqRel);
-        self.yielded = was_woken && !self.yielded;
-        if self.yielded {
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        match next() {
-            Some(message) => Poll::Ready(Some(message)),
-            None => Poll::Pending,
-        }
-    }
-}
-
 /// Held by the owner of a stream. Its end is the end of the sending half.
 #[derive(Debug)]
 pub(crate) struct StreamGuard(Arc<Writer>);
@@ -83,11 +47,33 @@ impl StreamGuard {
         self.0.clone()
     }
 
-    pub(crate) fn outgoing(&self) -> Outgoing {
-        Outgoing {
-            writer: self.writer(),
-            yielded: false,
-        }
+    /// The sending half, which takes its messages from `next`.
+    ///
+    /// After a wake-up it first yields once, so that all ready tasks run. Most of them are callers
+    /// that have just received a response and send their next request now. These requests then go
+    /// out in one message, which costs client and server less than many messages.
+    pub(crate) fn outgoing<M, F>(&self, mut next: F) -> impl Stream<Item = M> + use<M, F>
+    where
+        F: FnMut() -> Option<M>,
+    {
+        let (writer, mut yielded) = (self.writer(), false);
+        stream::poll_fn(move |cx| {
+            // The waker is registered first, so that a change after a check wakes this task.
+            writer.waker.register(cx.waker());
+            if writer.is_over() {
+                return Poll::Ready(None);
+            }
+            let was_woken = writer.woken.swap(false, Ordering::AcqRel);
+            yielded = was_woken && !yielded;
+            if yielded {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            match next() {
+                Some(message) => Poll::Ready(Some(message)),
+                None => Poll::Pending,
+            }
+        })
     }
 }
 

@@ -44,13 +44,7 @@ impl tikv_core::driver::Span for CallSpan {
 /// Passes an event to the application's subscriber.
 #[cfg(feature = "tracing")]
 pub(crate) fn write(event: &Event, is_repeated: bool) {
-    use std::fmt::Display;
-
     use tracing::{debug, info, warn};
-
-    fn text(cause: &impl Display) -> &dyn Display {
-        cause
-    }
 
     match event {
         Event::SlowCall {
@@ -62,9 +56,7 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
             queued,
             cause,
         } => {
-            let cause = cause
-                .as_ref()
-                .map(|cause| tracing::field::display(text(cause)));
+            let cause = cause.as_ref().map(tracing::field::display);
             warn!(target: "tikv", call, region, store, ?elapsed, attempts, ?queued, cause, "slow call");
         }
         Event::Attempt {

@@ -148,28 +148,20 @@ impl Metrics {
         ];
         let key = self.key(&self.requests, labels, Some(&store));
         observe(&key, ended.time.as_secs_f64());
+        let count_error = |name, error| count(&self.key(name, [("type", error)], Some(&store)), 1);
         let Some(response) = ended.response else {
             if let Some(error) = ended.error {
-                count(
-                    &self.key(&self.rpc_errors, [("type", error)], Some(&store)),
-                    1,
-                );
+                count_error(&self.rpc_errors, error);
             }
             return;
         };
         let in_tikv = response.server.time.total;
         if !in_tikv.is_zero() {
-            let beyond = ended.time.saturating_sub(in_tikv);
-            observe(
-                &self.key(&self.network, [], Some(&store)),
-                beyond.as_secs_f64(),
-            );
+            let key = self.key(&self.network, [], Some(&store));
+            observe(&key, ended.time.saturating_sub(in_tikv).as_secs_f64());
         }
         if let Some(error) = response.region_error {
-            count(
-                &self.key(&self.region_errors, [("type", error)], Some(&store)),
-                1,
-            );
+            count_error(&self.region_errors, error);
         }
     }
 

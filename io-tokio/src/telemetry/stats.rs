@@ -2,8 +2,6 @@
 
 pub use tikv_core::stats::*;
 
-use crate::batch::pool::PoolStats;
-
 /// The current queue sizes and task counts of a [`TokioDriver`](crate::driver::TokioDriver), and
 /// its totals.
 ///
@@ -31,33 +29,4 @@ pub struct IoStats {
     pub requests: u64,
     /// Responses that were delivered to a caller.
     pub answers: u64,
-}
-
-impl IoStats {
-    pub(crate) fn collect(
-        stores: impl Iterator<Item = impl Iterator<Item = PoolStats>>,
-        timestamps: impl Iterator<Item = usize>,
-        background: usize,
-        tasks: usize,
-    ) -> Self {
-        let mut stats = IoStats {
-            timestamps_pending: timestamps.sum(),
-            background,
-            tasks,
-            ..IoStats::default()
-        };
-        for pools in stores {
-            let mut is_connected = false;
-            for pool in pools {
-                is_connected |= pool.is_connected;
-                stats.queued += pool.queued;
-                stats.in_flight += pool.in_flight;
-                stats.frames += pool.mux.frames;
-                stats.requests += pool.mux.sent;
-                stats.answers += pool.mux.completed;
-            }
-            stats.stores += usize::from(is_connected);
-        }
-        stats
-    }
 }

@@ -7,14 +7,14 @@
 mod probe;
 mod stream;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use tikv_core::batch_commands::frame::{Answer, RequestFrame, SplitFrame};
 use tikv_core::batch_commands::mux::{
-    Done, Entry, Link, Mux, MuxConfig, MuxStats, Rejected, Silence, Ticket,
+    Done, Entry, Link, Mux, MuxConfig, Rejected, Silence, Ticket,
 };
 use tikv_core::driver::{Endpoint, Instant, Payload, Received, Reply, Responder, TransportError};
 use tokio::sync::Notify;
@@ -23,8 +23,10 @@ use crate::grpc::connect::Dialer;
 use crate::net::status;
 use crate::runtime::clock::Clock;
 use crate::runtime::deadlines::Deadlines;
+use crate::runtime::sync::lock;
 use crate::runtime::tasks::Tasks;
 use crate::runtime::writer::Writer;
+use crate::telemetry::stats::IoStats;
 
 /// The minimum time between two reconnects.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -141,16 +143,11 @@ impl Pool {
         self.id
     }
 
-    /// The address of the server.
-    pub(crate) fn address(&self) -> &Arc<str> {
-        &self.address
-    }
-
     /// Queues a request. It ends at its deadline at the latest.
     pub(crate) fn push(self: &Arc<Self>, submission: Submission) -> Option<Ticket> {
         let now = self.clock.now();
         let (pushed, follow_ups) = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             let is_idle = !state.closed && state.connections.is_none();
             if is_idle {
                 state.connections = Some(self.tasks.child());
@@ -184,7 +181,6 @@ impl Pool {
         }
     }
 
-    /// Cancels a request.
     pub(crate) fn cancel(self: &Arc<Self>, ticket: Ticket) {
         self.cancel_if(ticket, |_| true);
     }
@@ -201,7 +197,7 @@ impl Pool {
     ) -> bool {
         let now = self.clock.now();
         let (cancelled, follow_ups) = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             if !condition(&state.mux) {
                 return false;
             }
@@ -233,7 +229,7 @@ impl Pool {
     /// The connection is open; `writer` is woken when it has a frame to send.
     /// Returns `false` if it is no longer wanted.
     pub(crate) fn on_connected(&self, link: Link, writer: Arc<Writer>) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let is_wanted = state.mux.on_connected(link);
         if is_wanted {
             state.writers[link.connection()] = writer;
@@ -243,7 +239,7 @@ impl Pool {
 
     /// Since when a connection has been silent with a request in flight.
     fn silence(&self, link: Link) -> Option<Silence> {
-        self.lock().mux.silence(link)
+        lock(&self.state).mux.silence(link)
     }
 
     /// Replaces all connections, unless that has just been done: many requests find out at the same
@@ -251,7 +247,7 @@ impl Pool {
     pub(crate) fn reconnect(self: &Arc<Self>) {
         let (now, mut ended) = (self.clock.now(), Vec::new());
         let old = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             if state.connections.is_none() || now < state.reconnect_from {
                 return;
             }
@@ -281,7 +277,7 @@ impl Pool {
     pub(crate) fn close(&self) {
         let mut ended = Vec::new();
         let connections = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             state.closed = true;
             state.mux.close(&mut ended);
             state.connections.take()
@@ -298,7 +294,7 @@ impl Pool {
         loop {
             let now = self.clock.now();
             let wake_at = {
-                let mut state = self.lock();
+                let mut state = lock(&self.state);
                 let idle_at = state
                     .mux
                     .idle_since()
@@ -313,15 +309,11 @@ impl Pool {
                     return;
                 }
                 // While requests are in flight one check per `idle_timeout` is enough.
-                let look_at = idle_at.unwrap_or(now + self.idle_timeout);
-                state.wake_at = state.next_deadline().min(look_at);
+                let check_at = idle_at.unwrap_or(now + self.idle_timeout);
+                state.wake_at = state.next_deadline().min(check_at);
                 state.wake_at
             };
-            tokio::select! {
-                biased;
-                () = self.earlier.notified() => {}
-                () = tokio::time::sleep_until(self.clock.to_tokio(wake_at)) => {}
-            }
+            self.clock.sleep_until(wake_at, &self.earlier).await;
             self.expire();
         }
     }
@@ -331,7 +323,7 @@ impl Pool {
         let now = self.clock.now();
         let mut late = Vec::new();
         let follow_ups = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             state.mux.tick(now);
             for ticket in state.deadlines.passed(now) {
                 if let Some(cancelled) = state.mux.cancel(now, ticket) {
@@ -352,15 +344,15 @@ impl Pool {
         }
     }
 
-    /// The current counters.
-    pub(crate) fn stats(&self) -> PoolStats {
-        let state = self.lock();
-        PoolStats {
-            is_connected: state.connections.is_some(),
-            mux: *state.mux.stats(),
-            queued: state.mux.queued(),
-            in_flight: state.mux.in_flight(),
-        }
+    /// Adds its counters to `stats`. Returns whether its connections are open or being opened.
+    pub(crate) fn add_stats(&self, stats: &mut IoStats) -> bool {
+        let state = lock(&self.state);
+        stats.queued += state.mux.queued();
+        stats.in_flight += state.mux.in_flight();
+        stats.frames += state.mux.stats().frames;
+        stats.requests += state.mux.stats().sent;
+        stats.answers += state.mux.stats().completed;
+        state.connections.is_some()
     }
 
     /// Changes the multiplexer and runs the follow-up work.
@@ -371,7 +363,7 @@ impl Pool {
     ) -> R {
         let now = self.clock.now();
         let (result, follow_ups) = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             let result = change(&mut state.mux, now, ended);
             for done in ended.iter() {
                 state.deadlines.remove(done.completion.slot);
@@ -391,7 +383,7 @@ impl Pool {
             self.tasks.spawn(self.clone().run_maintenance());
         }
         if !follow_ups.connect.is_empty() {
-            let connections = self.lock().connections.clone();
+            let connections = lock(&self.state).connections.clone();
             for link in follow_ups.connect {
                 if let Some(connections) = &connections {
                     connections.spawn(stream::run(self.clone(), link, connections.clone()));
@@ -402,11 +394,6 @@ impl Pool {
             self.earlier.notify_one();
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, PoolState> {
-        // The multiplexer has no panic in it.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl PoolState {
@@ -416,9 +403,8 @@ impl PoolState {
             follow_ups.connect.push(link);
         }
         while let Some(link) = self.mux.poll_wake() {
-            follow_ups
-                .wake
-                .push(self.writers[link.connection()].clone());
+            let writer = &self.writers[link.connection()];
+            follow_ups.wake.push(writer.clone());
         }
         let next = self.next_deadline();
         if next < self.wake_at {
@@ -450,13 +436,4 @@ fn complete_all(ended: &mut Ended) {
     for done in ended.drain(..) {
         done.completion.complete(done.result);
     }
-}
-
-/// The counters of a pool.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct PoolStats {
-    pub(crate) is_connected: bool,
-    pub(crate) mux: MuxStats,
-    pub(crate) queued: usize,
-    pub(crate) in_flight: usize,
 }

@@ -4,9 +4,7 @@
 //! no message is encoded or decoded here.
 
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_core::Stream;
@@ -23,16 +21,16 @@ use crate::grpc::connection::Connection;
 use crate::grpc::raw_codec::RawMessage;
 use crate::net::status;
 use crate::runtime::tasks::{Tasks, catch_panic};
-use crate::runtime::writer::{Outgoing, StreamGuard};
+use crate::runtime::writer::StreamGuard;
 
 const PATH: &str = "/tikvpb.Tikv/BatchCommands";
 
 /// Runs one connection until it breaks. Its tasks belong to `tasks`.
 pub(crate) async fn run(pool: Arc<Pool>, link: Link, tasks: Tasks) {
     let error = match catch_panic(run_stream(&pool, link, &tasks)).await {
-        Ok(Ok(reason)) => status::broken(pool.address(), reason),
+        Ok(Ok(reason)) => status::broken(&pool.address, reason),
         Ok(Err(error)) => return pool.on_connect_failed(link, &status::reason(&error)),
-        Err(panic) => status::broken(pool.address(), panic),
+        Err(panic) => status::broken(&pool.address, panic),
     };
     pool.on_broken(link, &error);
 }
@@ -43,7 +41,7 @@ async fn run_stream(
     link: Link,
     tasks: &Tasks,
 ) -> Result<Arc<str>, TransportError> {
-    let connection = pool.dialer.connect(pool.address(), tasks).await?;
+    let connection = pool.dialer.connect(&pool.address, tasks).await?;
     let metadata = pool
         .dialer
         .metadata(&connection, PATH, pool.forward_to.as_deref())?;
@@ -52,12 +50,15 @@ async fn run_stream(
     if !pool.on_connected(link, writer.clone()) {
         return Ok("the connection is not needed".into());
     }
-    let frames = Frames {
-        pool: pool.clone(),
-        link,
-        outgoing: life.outgoing(),
-        probe: probe.clone(),
-    };
+    let frames = life.outgoing({
+        let (pool, probe) = (pool.clone(), probe.clone());
+        move || {
+            Some(Frame {
+                frame: probe.take().or_else(|| pool.poll_frame(link))?,
+                sent_unix_ns: unix_ns(),
+            })
+        }
+    });
     let request = Request::from_parts(metadata, Default::default(), frames);
     Ok(tokio::select! {
         biased;
@@ -70,7 +71,7 @@ async fn receive(
     pool: &Arc<Pool>,
     link: Link,
     connection: Connection,
-    request: Request<Frames>,
+    request: Request<impl Stream<Item = Frame> + Send + 'static>,
 ) -> Result<Infallible, Arc<str>> {
     let compression = pool.dialer.config().compression;
     // The response headers arrive with the server's first frame. Requests do not wait
@@ -82,31 +83,6 @@ async fn receive(
         let bytes = responses.next().await?;
         frame.read(bytes).map_err(|error| error.to_string())?;
         pool.receive(link, &mut frame, &mut ended);
-    }
-}
-
-/// The outgoing frames of a connection.
-struct Frames {
-    pool: Arc<Pool>,
-    link: Link,
-    outgoing: Outgoing,
-    probe: Arc<StreamProbe>,
-}
-
-impl Stream for Frames {
-    type Item = Frame;
-
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Frame>> {
-        let this = self.get_mut();
-        this.outgoing.poll_next(cx, || {
-            let probe = this.probe.take();
-            let frame = probe.or_else(|| this.pool.poll_frame(this.link))?;
-            let sent_unix_ns = unix_ns();
-            Some(Frame {
-                frame,
-                sent_unix_ns,
-            })
-        })
     }
 }
 
