@@ -520,22 +520,19 @@ mod tests {
     #[test]
     fn the_defaults_are_valid_and_an_error_names_the_option() {
         assert_eq!(ProtocolConfig::default().validate(), Ok(()));
-        let refused = |change: fn(&mut ProtocolConfig)| {
+        let assert_refused = |name: &str, change: fn(&mut ProtocolConfig)| {
             let mut config = ProtocolConfig::default();
             change(&mut config);
-            config.validate().unwrap_err().to_string()
+            let error = config.validate().unwrap_err().to_string();
+            assert!(error.contains(name), "{error}");
         };
-        let error =
-            refused(|config| config.requests.write_execution_limit = config.requests.timeout);
-        assert!(error.contains("write_execution_limit"), "{error}");
-        let error = refused(|config| config.requests.raw_concurrency = 0);
-        assert!(error.contains("raw_concurrency"), "{error}");
-        let error = refused(|config| config.requests.max_queued_bytes = 0);
-        assert!(error.contains("max_queued_bytes"), "{error}");
-        let error = refused(|config| config.txn.max_background_tasks = 0);
-        assert!(error.contains("max_background_tasks"), "{error}");
-        let error = refused(|config| config.txn.max_stalled_tasks = 0);
-        assert!(error.contains("max_stalled_tasks"), "{error}");
+        assert_refused("write_execution_limit", |it| {
+            it.requests.write_execution_limit = it.requests.timeout;
+        });
+        assert_refused("raw_concurrency", |it| it.requests.raw_concurrency = 0);
+        assert_refused("max_queued_bytes", |it| it.requests.max_queued_bytes = 0);
+        assert_refused("max_background_tasks", |it| it.txn.max_background_tasks = 0);
+        assert_refused("max_stalled_tasks", |it| it.txn.max_stalled_tasks = 0);
         for change in [
             (|breaker| breaker.error_percent = 0) as fn(&mut CircuitBreaker),
             |breaker| breaker.error_percent = 101,

@@ -504,10 +504,7 @@ mod tests {
 
     #[test]
     fn every_range_syntax_names_the_same_keys_as_rust() {
-        let keys: Vec<Key> = ["", "a", "b", "b\0", "c"]
-            .into_iter()
-            .map(Key::from)
-            .collect();
+        let keys = ["", "a", "b", "b\0", "c"].map(Key::from);
         let b = || Key::from("b");
         let table: [(KeyRange, [bool; 5]); 8] = [
             (("a".."b").into(), [false, true, false, false, false]),

@@ -542,10 +542,10 @@ mod tests {
         let (queue, driver) = queue();
         let io = Io::new(&driver, "test");
         let request = request();
-        let mut answered = pin!(io.timestamp(&request));
+        let mut completed = pin!(io.timestamp(&request));
         let mut dropped = pin!(io.timestamp(&request));
         let mut of_another_kind = pin!(io.timestamp(&request));
-        assert!(answered.as_mut().now_or_never().is_none());
+        assert!(completed.as_mut().now_or_never().is_none());
         assert!(dropped.as_mut().now_or_never().is_none());
         assert!(of_another_kind.as_mut().now_or_never().is_none());
         let replies = [
@@ -560,7 +560,7 @@ mod tests {
                 None => drop(responder),
             }
         }
-        assert_eq!(answered.now_or_never(), Some(Ok(7.into())));
+        assert_eq!(completed.now_or_never(), Some(Ok(7.into())));
         for failed in [dropped, of_another_kind] {
             let error = failed.now_or_never().unwrap().unwrap_err();
             assert!(error.may_have_been_sent(), "{error}");
@@ -574,13 +574,10 @@ mod tests {
         let io = Io::new(&driver, "test");
         drop(io.sleep_until(Instant::ZERO, Why::Heartbeat));
         assert!(queue.started.lock().is_empty(), "never polled");
-        assert!(
-            io.sleep_until(Instant::ZERO, Why::Heartbeat)
-                .now_or_never()
-                .is_none()
-        );
+        let sleep = io.sleep_until(Instant::ZERO, Why::Heartbeat);
+        assert!(sleep.now_or_never().is_none());
         assert_eq!(*queue.cancelled.lock(), [Ticket(1, 0)]);
-        // The answer comes too late.
+        // The reply comes too late.
         let late = queue.started.lock().pop().unwrap();
         late.complete(Reply::Woke);
     }

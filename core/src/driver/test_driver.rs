@@ -2,13 +2,13 @@
 //! clock. Callers' deadlines pass when a test says so; heartbeats and store lists are never due.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use tikv_proto::{kvrpcpb, metapb, pdpb};
 
 use super::action::{Action, Reply};
-use crate::base::{Instant, Timestamp, TransportError, Why};
+use crate::base::{Instant, Mutex, Timestamp, TransportError, Why};
 use crate::driver::{Driver, Responder, Task, Ticket};
 use crate::wire::context::RequestContext;
 use crate::wire::{Command, Response};
@@ -18,12 +18,13 @@ type OnSpawn = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct TestDriver {
     state: Mutex<TestDriverState>,
+    respond: Mutex<ScriptedResponse>,
 }
 
+#[derive(Default)]
 struct TestDriverState {
     now: Instant,
     sleeps: Vec<(u64, Why)>,
-    respond: ScriptedResponse,
     tasks: Vec<Task>,
     /// Sleeps until the deadlines of callers.
     deadlines: Vec<(Instant, Responder)>,
@@ -40,27 +41,11 @@ struct TestDriverState {
 }
 
 impl TestDriver {
-    fn state(&self) -> MutexGuard<'_, TestDriverState> {
-        self.state.lock().unwrap()
-    }
-
     /// A driver whose servers respond by a function.
     pub(crate) fn new(respond: impl FnMut(&Command) -> Response + Send + 'static) -> Arc<Self> {
-        let state = TestDriverState {
-            now: Instant::ZERO,
-            sleeps: Vec::new(),
-            respond: Box::new(respond),
-            tasks: Vec::new(),
-            deadlines: Vec::new(),
-            unanswered: Vec::new(),
-            unimplemented: Vec::new(),
-            kept: Vec::new(),
-            on_spawn: None,
-            timestamps: 0,
-            context: None,
-        };
         Arc::new(TestDriver {
-            state: Mutex::new(state),
+            state: Mutex::default(),
+            respond: Mutex::new(Box::new(respond)),
         })
     }
 
@@ -84,7 +69,7 @@ impl TestDriver {
             }
             let mut tasks = self.take_tasks();
             tasks.retain_mut(|task| task.as_mut().poll(&mut cx).is_pending());
-            let mut state = self.state();
+            let mut state = self.state.lock();
             tasks.append(&mut state.tasks);
             state.tasks = tasks;
         }
@@ -92,28 +77,28 @@ impl TestDriver {
 
     /// The background tasks that have not ended.
     pub(crate) fn take_tasks(&self) -> Vec<Task> {
-        std::mem::take(&mut self.state().tasks)
+        std::mem::take(&mut self.state.lock().tasks)
     }
 
     /// Leaves requests of this name without a response from now on.
     pub(crate) fn leave_unanswered(&self, label: &'static str) {
-        self.state().unanswered.push(label);
+        self.state.lock().unanswered.push(label);
     }
 
     /// Rejects requests of this name like a server that does not implement them.
     pub(crate) fn leave_unimplemented(&self, label: &'static str) {
-        self.state().unimplemented.push(label);
+        self.state.lock().unimplemented.push(label);
     }
 
     /// Does something in the middle of the next call of `spawn`, as another thread would.
     pub(crate) fn on_spawn(&self, act: impl FnOnce() + Send + 'static) {
-        self.state().on_spawn = Some(Box::new(act));
+        self.state.lock().on_spawn = Some(Box::new(act));
     }
 
     /// Lets the deadlines pass that callers wait for.
     pub(crate) fn pass_deadlines(&self) {
         let passed = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let passed = std::mem::take(&mut state.deadlines);
             let last = passed.iter().map(|(until, _)| *until).max();
             state.now = state.now.max(last.unwrap_or(state.now));
@@ -126,19 +111,19 @@ impl TestDriver {
 
     /// The context of the last request.
     pub(crate) fn last_context(&self) -> Option<RequestContext> {
-        self.state().context.clone()
+        self.state.lock().context.clone()
     }
 
     /// The ends of all sleeps in milliseconds, and their reasons.
     pub(crate) fn sleeps(&self) -> Vec<(u64, Why)> {
-        self.state().sleeps.clone()
+        self.state.lock().sleeps.clone()
     }
 }
 
 impl Driver for TestDriver {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
         let result = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             match action {
                 Action::Send(rpc) if state.unanswered.contains(&rpc.command.label()) => {
                     state.kept.push(reply);
@@ -156,7 +141,7 @@ impl Driver for TestDriver {
                 }
                 Action::Send(rpc) => {
                     state.context = rpc.context.cloned();
-                    Reply::response(Ok((state.respond)(rpc.command)))
+                    Reply::response(Ok((self.respond.lock())(rpc.command)))
                 }
                 // Drops the responder.
                 Action::Open(_) | Action::ForwardedTimestamp { .. } => return Ticket::default(),
@@ -192,13 +177,13 @@ impl Driver for TestDriver {
     fn cancel(&self, _: Ticket) {}
 
     fn spawn(&self, task: Task) {
-        let act = self.state().on_spawn.take();
+        let act = self.state.lock().on_spawn.take();
         act.into_iter().for_each(|act| act());
-        self.state().tasks.push(task);
+        self.state.lock().tasks.push(task);
     }
 
     fn now(&self) -> Instant {
-        self.state().now
+        self.state.lock().now
     }
 
     fn seed(&self) -> u64 {
@@ -280,15 +265,14 @@ pub(crate) fn regions_found(
     let mut response = pdpb::QueryRegionResponse::default();
     for key in &request.keys {
         let (region, leader) = region(key);
-        response.key_id_map.push(region.id);
+        let id = region.id;
+        response.key_id_map.push(id);
         let found = pdpb::RegionResponse {
             region: Some(Box::new(region)),
             leader: Some(leader),
             ..Default::default()
         };
-        response
-            .regions_by_id
-            .insert(found.region.as_ref().map_or(0, |it| it.id), found);
+        response.regions_by_id.insert(id, found);
     }
     Response::QueryRegion(response)
 }

@@ -171,21 +171,13 @@ mod tests {
             assert_eq!(decode_comparable_varint(bytes), Err(DecodeError::Truncated));
         }
         assert_eq!(decode_int(&[1, 2]), Err(DecodeError::Truncated));
+        let bad_marker = |marker| Some(DecodeError::BadMarker(marker));
         let negative = [0x07, 0xFF];
-        assert_eq!(
-            decode_comparable_uvarint(&negative),
-            Err(DecodeError::BadMarker(7))
-        );
+        assert_eq!(decode_comparable_uvarint(&negative).err(), bad_marker(7));
         // Above the largest signed number, and below the smallest.
         let (above, below) = ([0xFF; 9], [0; 9]);
-        assert_eq!(
-            decode_comparable_varint(&above),
-            Err(DecodeError::BadMarker(0xFF))
-        );
-        assert_eq!(
-            decode_comparable_varint(&below),
-            Err(DecodeError::BadMarker(0))
-        );
+        assert_eq!(decode_comparable_varint(&above).err(), bad_marker(0xFF));
+        assert_eq!(decode_comparable_varint(&below).err(), bad_marker(0));
     }
 
     type Read<T> = fn(&[u8]) -> Result<(T, &[u8]), DecodeError>;

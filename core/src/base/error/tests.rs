@@ -1,5 +1,9 @@
 use super::*;
 
+fn conflict(key: &str) -> Error {
+    Error::WriteConflict(Box::new(WriteConflict::new(key.into(), 5.into(), 7.into())))
+}
+
 #[test]
 fn an_error_is_small() {
     assert!(size_of::<Error>() <= 64, "{}", size_of::<Error>());
@@ -7,26 +11,16 @@ fn an_error_is_small() {
 
 #[test]
 fn what_may_be_tried_again_is_never_undetermined() {
-    let conflict =
-        Error::WriteConflict(Box::new(WriteConflict::new("k".into(), 5.into(), 7.into())));
+    let conflict = conflict("k");
     assert!(conflict.is_retryable() && conflict.is_conflict() && !conflict.is_undetermined());
-    let lost = Error::Undetermined(Box::new(Undetermined::new(
-        5.into(),
-        9.into(),
-        conflict.clone(),
-    )));
+    let lost = Error::Undetermined(Box::new(Undetermined::new(5.into(), 9.into(), conflict)));
     assert!(lost.is_undetermined() && !lost.is_retryable() && !lost.is_conflict());
 }
 
 #[test]
 fn texts_name_key_cause_and_next_step() {
-    let conflict = Error::WriteConflict(Box::new(WriteConflict::new(
-        "k\n".into(),
-        5.into(),
-        7.into(),
-    )));
     assert_eq!(
-        conflict.to_string(),
+        conflict("k\n").to_string(),
         "write conflict on key k\\n: transaction 7 has locked it, and this one started at 5; \
          retry in a new transaction"
     );

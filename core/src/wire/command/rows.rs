@@ -268,8 +268,8 @@ mod tests {
         #[test]
         fn the_result_is_that_of_the_generated_code(pairs in vec(row(), 1..6), damage: Option<(Index, u8)>) {
             let mut bytes = ScanResponse { pairs, ..Default::default() }.encode_to_vec();
-            if let Some((place, byte)) = damage {
-                *place.get_mut(&mut bytes) = byte;
+            if let Some((index, byte)) = damage {
+                *index.get_mut(&mut bytes) = byte;
             }
             let bytes = Bytes::from(bytes);
             for command in [

@@ -233,17 +233,11 @@ impl<T> TsoBatcher<T> {
         grant: TsoGrant,
         done: &mut Vec<TsoDone<T>>,
     ) -> Result<(), TsoError> {
-        let batch = self.outstanding.front();
-        let first = match batch.map_or_else(
-            || Err(TsoError::Unasked { count: grant.count }),
-            |batch| batch.check(&grant),
-        ) {
-            Ok(first) => first,
-            Err(error) => {
-                self.on_invalid_response(error, done);
-                return Err(error);
-            }
+        let checked = match self.outstanding.front() {
+            Some(batch) => batch.check(&grant),
+            None => Err(TsoError::Unasked { count: grant.count }),
         };
+        let first = checked.inspect_err(|error| self.on_invalid_response(*error, done))?;
         let Some(batch) = self.outstanding.pop_front() else {
             return Ok(());
         };

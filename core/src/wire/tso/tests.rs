@@ -9,6 +9,25 @@ fn batcher(config: TsoConfig) -> TsoBatcher<u32> {
     TsoBatcher::new("pd".into(), config)
 }
 
+fn limited_batcher(batch_max: u32, outstanding_max: usize) -> TsoBatcher<u32> {
+    batcher(TsoConfig {
+        batch_max,
+        outstanding_max,
+        ..Default::default()
+    })
+}
+
+fn push(batcher: &mut TsoBatcher<u32>, completions: std::ops::Range<u32>) {
+    for completion in completions {
+        batcher.push(FAR, completion).unwrap();
+    }
+}
+
+/// Sends the next batch, and returns its size.
+fn poll_count(batcher: &mut TsoBatcher<u32>, done: &mut Vec<TsoDone<u32>>) -> Option<u32> {
+    batcher.poll_batch(NOW, done).map(|batch| batch.count)
+}
+
 fn grant(physical: i64, logical: i64, count: u32) -> TsoGrant {
     TsoGrant {
         physical,
@@ -48,26 +67,16 @@ fn a_batch_is_shared_out_in_the_order_asked() {
     let mut batcher = batcher(TsoConfig::default());
     let mut done = Vec::new();
     assert_eq!(batcher.poll_batch(NOW, &mut done), None);
-    for i in 0..3 {
-        assert!(batcher.push(FAR, i).is_ok());
-    }
-    assert_eq!(
-        batcher.poll_batch(NOW, &mut done),
-        Some(TsoBatch { count: 3 })
-    );
+    push(&mut batcher, 0..3);
+    assert_eq!(poll_count(&mut batcher, &mut done), Some(3));
     // One batch at a time: what comes now waits, and goes out as one.
-    for i in 3..5 {
-        batcher.push(FAR, i).unwrap();
-    }
+    push(&mut batcher, 3..5);
     assert!(!batcher.is_ready());
     assert_eq!(batcher.poll_batch(NOW, &mut done), None);
     batcher.on_reply(grant(9, 10, 3), &mut done).unwrap();
     assert_eq!(granted(&mut done), [(0, (9, 8)), (1, (9, 9)), (2, (9, 10))]);
     assert!(batcher.is_ready());
-    assert_eq!(
-        batcher.poll_batch(NOW, &mut done),
-        Some(TsoBatch { count: 2 })
-    );
+    assert_eq!(poll_count(&mut batcher, &mut done), Some(2));
     batcher.on_reply(grant(9, 12, 2), &mut done).unwrap();
     assert_eq!(granted(&mut done), [(3, (9, 11)), (4, (9, 12))]);
     assert_eq!(batcher.largest, Timestamp::new(9, 12));
@@ -75,29 +84,17 @@ fn a_batch_is_shared_out_in_the_order_asked() {
 
 #[test]
 fn batches_and_outstanding_ones_are_bounded() {
-    let mut batcher = batcher(TsoConfig {
-        batch_max: 2,
-        outstanding_max: 2,
-        ..Default::default()
-    });
+    let mut batcher = limited_batcher(2, 2);
     let mut done = Vec::new();
-    for i in 0..5 {
-        batcher.push(FAR, i).unwrap();
-    }
+    push(&mut batcher, 0..5);
     for _ in 0..2 {
-        assert_eq!(
-            batcher.poll_batch(NOW, &mut done),
-            Some(TsoBatch { count: 2 })
-        );
+        assert_eq!(poll_count(&mut batcher, &mut done), Some(2));
     }
     assert_eq!(batcher.poll_batch(NOW, &mut done), None);
     assert_eq!((batcher.queued(), batcher.outstanding()), (1, 2));
-    // Answers come in the order of the batches.
+    // Responses come in the order of the batches.
     batcher.on_reply(grant(1, 2, 2), &mut done).unwrap();
-    assert_eq!(
-        batcher.poll_batch(NOW, &mut done),
-        Some(TsoBatch { count: 1 })
-    );
+    assert_eq!(poll_count(&mut batcher, &mut done), Some(1));
     batcher.on_reply(grant(1, 4, 2), &mut done).unwrap();
     batcher.on_reply(grant(2, 0, 1), &mut done).unwrap();
     let expected = [
@@ -114,15 +111,13 @@ fn batches_and_outstanding_ones_are_bounded() {
 fn suffix_bits_are_not_counted_with() {
     let mut batcher = batcher(TsoConfig::default());
     let mut done = Vec::new();
-    for i in 0..3 {
-        batcher.push(FAR, i).unwrap();
-    }
+    push(&mut batcher, 0..3);
     batcher.poll_batch(NOW, &mut done).unwrap();
-    let answer = TsoGrant {
+    let response = TsoGrant {
         suffix_bits: 3,
         ..grant(9, 21, 3)
     };
-    batcher.on_reply(answer, &mut done).unwrap();
+    batcher.on_reply(response, &mut done).unwrap();
     assert_eq!(
         granted(&mut done),
         [(0, (9, 5)), (1, (9, 13)), (2, (9, 21))]
@@ -133,6 +128,10 @@ fn suffix_bits_are_not_counted_with() {
 fn an_answer_that_does_not_fit_ends_the_stream_but_not_the_queue() {
     let impossible = |physical, logical| TsoError::Impossible { physical, logical };
     let count = |granted| TsoError::Count { asked: 2, granted };
+    let with_suffix = |suffix_bits| TsoGrant {
+        suffix_bits,
+        ..grant(5, 31, 2)
+    };
     let table = [
         (grant(5, 5, 1), count(1)),
         (grant(5, 5, 3), count(3)),
@@ -144,45 +143,24 @@ fn an_answer_that_does_not_fit_ends_the_stream_but_not_the_queue() {
         (grant(1 << 46, 5, 2), impossible(1 << 46, 5)),
         (grant(5, 1 << 18, 2), impossible(5, 1 << 18)),
         (grant(i64::MAX, i64::MAX, 2), impossible(i64::MAX, i64::MAX)),
-        (
-            TsoGrant {
-                suffix_bits: 5,
-                ..grant(5, 31, 2)
-            },
-            impossible(5, 31),
-        ),
-        (
-            TsoGrant {
-                suffix_bits: u32::MAX,
-                ..grant(5, 31, 2)
-            },
-            impossible(5, 31),
-        ),
+        (with_suffix(5), impossible(5, 31)),
+        (with_suffix(u32::MAX), impossible(5, 31)),
     ];
-    for (answer, error) in table {
-        let mut batcher = batcher(TsoConfig {
-            batch_max: 2,
-            outstanding_max: 2,
-            ..Default::default()
-        });
+    for (response, error) in table {
+        let mut batcher = limited_batcher(2, 2);
         let mut done = Vec::new();
-        for i in 0..5 {
-            batcher.push(FAR, i).unwrap();
-        }
+        push(&mut batcher, 0..5);
         batcher.poll_batch(NOW, &mut done).unwrap();
         batcher.poll_batch(NOW, &mut done).unwrap();
-        assert_eq!(batcher.on_reply(answer, &mut done), Err(error));
+        assert_eq!(batcher.on_reply(response, &mut done), Err(error));
         let failure = TransportError::Decode {
             address: "pd".into(),
             message: error.to_string().into(),
         };
         let expected: Vec<_> = (0..4).map(|i| (i, failure.clone())).collect();
-        assert_eq!(failed(&mut done), expected, "{answer:?}");
+        assert_eq!(failed(&mut done), expected, "{response:?}");
         // Everything else goes on, with the next stream.
-        assert_eq!(
-            batcher.poll_batch(NOW, &mut done),
-            Some(TsoBatch { count: 1 })
-        );
+        assert_eq!(poll_count(&mut batcher, &mut done), Some(1));
         batcher.on_reply(grant(5, 5, 1), &mut done).unwrap();
         assert_eq!(granted(&mut done), [(4, (5, 5))]);
         let unasked = TsoError::Unasked { count: 1 };
@@ -200,23 +178,18 @@ fn an_oracle_that_goes_back_is_never_trusted_again() {
         (grant(7, 7, 2), Some((7, 6))),
         (grant(6, 100, 2), Some((6, 99))),
     ];
-    for (answer, first) in table {
-        let mut batcher = batcher(TsoConfig {
-            batch_max: 2,
-            ..Default::default()
-        });
+    for (response, first) in table {
+        let mut batcher = limited_batcher(2, 1);
         let mut done = Vec::new();
         batcher.push(FAR, 0).unwrap();
         batcher.poll_batch(NOW, &mut done).unwrap();
         batcher.on_reply(grant(7, 7, 1), &mut done).unwrap();
         done.clear();
-        for i in 0..3 {
-            batcher.push(FAR, i).unwrap();
-        }
+        push(&mut batcher, 0..3);
         batcher.poll_batch(NOW, &mut done).unwrap();
-        let result = batcher.on_reply(answer, &mut done);
+        let result = batcher.on_reply(response, &mut done);
         let Some((physical, logical)) = first else {
-            assert_eq!(result, Ok(()), "{answer:?}");
+            assert_eq!(result, Ok(()), "{response:?}");
             continue;
         };
         let error = TsoError::NotMonotonic {
@@ -247,7 +220,7 @@ fn overlapping_batches_need_not_be_in_order() {
         batcher.poll_batch(NOW, &mut done).unwrap();
     }
     batcher.on_reply(grant(5, 5, 1), &mut done).unwrap();
-    // This one began before the other was answered; the next one did not.
+    // This one began before the other had its response; the next one did not.
     batcher.push(FAR, 2).unwrap();
     batcher.poll_batch(NOW, &mut done).unwrap();
     batcher.on_reply(grant(5, 4, 1), &mut done).unwrap();
@@ -261,14 +234,9 @@ fn overlapping_batches_need_not_be_in_order() {
 
 #[test]
 fn a_broken_stream_fails_what_was_sent_on_it() {
-    let mut batcher = batcher(TsoConfig {
-        batch_max: 1,
-        ..Default::default()
-    });
+    let mut batcher = limited_batcher(1, 1);
     let mut done = Vec::new();
-    for i in 0..2 {
-        batcher.push(FAR, i).unwrap();
-    }
+    push(&mut batcher, 0..2);
     batcher.poll_batch(NOW, &mut done).unwrap();
     assert_eq!(batcher.next_deadline(), Some(NOW + Duration::from_secs(3)));
     batcher.on_broken(&broken(), &mut done);
@@ -295,10 +263,7 @@ fn a_cancelled_wish_costs_nobody_anything() {
     let tickets: Vec<_> = (0..5).map(|i| batcher.push(FAR, i).unwrap()).collect();
     assert_eq!(batcher.cancel(tickets[1]), Some(1));
     assert_eq!(batcher.cancel(tickets[1]), None);
-    assert_eq!(
-        batcher.poll_batch(NOW, &mut done),
-        Some(TsoBatch { count: 4 })
-    );
+    assert_eq!(poll_count(&mut batcher, &mut done), Some(4));
     let late = batcher.push(FAR, 5).unwrap();
     // Its timestamp is thrown away.
     assert_eq!(batcher.cancel(tickets[2]), Some(2));
@@ -320,10 +285,7 @@ fn an_expired_wish_is_not_sent() {
     let second = NOW + Duration::from_secs(1);
     batcher.push(NOW, 0).unwrap();
     batcher.push(second, 1).unwrap();
-    assert_eq!(
-        batcher.poll_batch(NOW, &mut done),
-        Some(TsoBatch { count: 1 })
-    );
+    assert_eq!(poll_count(&mut batcher, &mut done), Some(1));
     let expired = TransportError::Deadline {
         address: "pd".into(),
         sent: false,
@@ -364,8 +326,8 @@ enum Event {
     Cancel(prop::sample::Index),
     Advance(u64),
     Send,
-    /// The oracle answers; its clock moves on by so many milliseconds.
-    Answer(i64),
+    /// The oracle responds; its clock moves on by so many milliseconds.
+    Respond(i64),
     WrongCount(u32),
     Break,
     ConnectFailed,
@@ -379,7 +341,7 @@ fn event() -> impl Strategy<Value = Event> {
         10 => any::<prop::sample::Index>().prop_map(Event::Cancel),
         10 => (0u64..30).prop_map(Event::Advance),
         40 => Just(Event::Send),
-        30 => (0i64..3).prop_map(Event::Answer),
+        30 => (0i64..3).prop_map(Event::Respond),
         1 => (0u32..5).prop_map(Event::WrongCount),
         3 => Just(Event::Break),
         2 => Just(Event::ConnectFailed),
@@ -389,27 +351,23 @@ fn event() -> impl Strategy<Value = Event> {
 
 proptest! {
     /// Everyone gets one timestamp or one error; timestamps are distinct and increase in the
-    /// order they were asked for; none is left out.
+    /// order they were requested; none is left out.
     #[test]
     fn everyone_gets_one_timestamp_or_one_error(
         batch_max in 1u32..6,
         outstanding_max in 1usize..4,
         events in prop::collection::vec(event(), 0..300),
     ) {
-        let mut batcher = batcher(TsoConfig {
-            batch_max,
-            outstanding_max,
-            ..Default::default()
-        });
+        let mut batcher = limited_batcher(batch_max, outstanding_max);
         let mut now = NOW;
-        // An honest oracle, and what it was asked on the stream that stands.
+        // An honest oracle, and the batches that it has received on the current stream.
         let (mut physical, mut logical) = (1i64, 0i64);
-        let mut asked = VecDeque::new();
+        let mut in_flight = VecDeque::new();
         let mut tickets = Vec::new();
         let mut ended = Vec::new();
         let mut last = Timestamp::ZERO;
         // In the worst case every event adds a caller and every round serves only one.
-        let tail = std::iter::repeat_n([Event::Send, Event::Answer(0)], events.len()).flatten();
+        let tail = std::iter::repeat_n([Event::Send, Event::Respond(0)], events.len()).flatten();
         for event in events.into_iter().chain(tail) {
             let mut done = Vec::new();
             match event {
@@ -431,32 +389,32 @@ proptest! {
                 Event::Send => {
                     if let Some(batch) = batcher.poll_batch(now, &mut done) {
                         prop_assert!((1..=batch_max).contains(&batch.count));
-                        asked.push_back(batch.count);
+                        in_flight.push_back(batch.count);
                     }
-                    prop_assert!(asked.len() <= outstanding_max);
+                    prop_assert!(in_flight.len() <= outstanding_max);
                 }
-                Event::Answer(millis) => {
+                Event::Respond(millis) => {
                     if millis > 0 {
                         (physical, logical) = (physical + millis, 0);
                     }
-                    if let Some(count) = asked.pop_front() {
+                    if let Some(count) = in_flight.pop_front() {
                         logical += i64::from(count);
-                        let answer = grant(physical, logical, count);
-                        prop_assert_eq!(batcher.on_reply(answer, &mut done), Ok(()));
+                        let response = grant(physical, logical, count);
+                        prop_assert_eq!(batcher.on_reply(response, &mut done), Ok(()));
                     }
                 }
                 Event::WrongCount(count) => {
-                    if asked.front() != Some(&count) {
+                    if in_flight.front() != Some(&count) {
                         batcher
                             .on_reply(grant(physical + 1, 9, count), &mut done)
                             .unwrap_err();
                         prop_assert!(done.iter().all(|done| done.result.is_err()));
-                        asked.clear();
+                        in_flight.clear();
                     }
                 }
                 Event::Break => {
                     batcher.on_broken(&broken(), &mut done);
-                    asked.clear();
+                    in_flight.clear();
                 }
                 Event::ConnectFailed => {
                     batcher.on_connect_failed(&"refused".into(), &mut done);
@@ -464,10 +422,10 @@ proptest! {
                 }
                 Event::Close => {
                     batcher.close(&mut done);
-                    asked.clear();
+                    in_flight.clear();
                 }
             }
-            prop_assert_eq!(batcher.outstanding(), asked.len());
+            prop_assert_eq!(batcher.outstanding(), in_flight.len());
             for done in done {
                 let index = done.completion as usize;
                 prop_assert!(!std::mem::replace(&mut ended[index], true));

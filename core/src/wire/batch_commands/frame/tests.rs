@@ -79,19 +79,19 @@ quickcheck! {
     }
 
     fn a_frame_of_answers_is_the_encoded_message(
-        answers: Vec<(u64, bool, Vec<u8>)>, load: u64, feedback: Option<(u64, u64, i32)>,
+        responses: Vec<(u64, bool, Vec<u8>)>, load: u64, feedback: Option<(u64, u64, i32)>,
         sent: u64
     ) -> bool {
-        let answers: Vec<_> = answers
+        let responses: Vec<_> = responses
             .into_iter()
             .map(|(id, not_found, value)| (id, response(not_found, value.into())))
             .collect();
         let message = BatchCommandsResponse {
-            responses: answers
+            responses: responses
                 .iter()
                 .map(|(_, body)| Reply { cmd: Some(Cmd::Get(body.clone())) })
                 .collect(),
-            request_ids: answers.iter().map(|(id, _)| *id).collect(),
+            request_ids: responses.iter().map(|(id, _)| *id).collect(),
             transport_layer_load: load,
             health_feedback: feedback.map(|(store_id, feedback_seq_no, slow_score)| {
                 kvrpcpb::HealthFeedback { store_id, feedback_seq_no, slow_score }
@@ -99,7 +99,7 @@ quickcheck! {
             tikv_send_time_ns: sent,
         };
         let split = SplitFrame {
-            items: answers
+            items: responses
                 .iter()
                 .map(|(id, body)| item(*id, 1, body.encode_to_vec()))
                 .collect(),
@@ -129,13 +129,13 @@ quickcheck! {
             && split.client_send_time_ns == sent
     }
 
-    fn built_answers_come_apart(answers: Vec<(u64, u8, Vec<u8>)>) -> bool {
-        let answers: Vec<_> = answers
+    fn built_answers_come_apart(responses: Vec<(u64, u8, Vec<u8>)>) -> bool {
+        let responses: Vec<_> = responses
             .into_iter()
             .map(|(id, arm, body)| (id, u32::from(arm) + 1, Bytes::from(body)))
             .collect();
-        let split = split_response(build_response(&answers)).unwrap();
-        split.items.into_iter().map(|item| (item.id, item.arm, item.body)).eq(answers)
+        let split = split_response(build_response(&responses)).unwrap();
+        split.items.into_iter().map(|item| (item.id, item.arm, item.body)).eq(responses)
     }
 
     fn arbitrary_bytes_never_panic(bytes: Vec<u8>) -> bool {
@@ -145,7 +145,7 @@ quickcheck! {
     }
 }
 
-/// Whatever prost takes for a message is a frame of the same answers, unless its items can't
+/// Whatever prost takes for a message is a frame of the same responses, unless its items can't
 /// be paired or it has groups. (The other way round does not hold: bodies are not looked into.)
 fn agrees_with_prost(bytes: Bytes) -> bool {
     let split = split_response(bytes.clone());
@@ -159,11 +159,8 @@ fn agrees_with_prost(bytes: Bytes) -> bool {
         }
         Err(_) => false,
         Ok(split) => {
-            split
-                .items
-                .iter()
-                .map(|item| item.id)
-                .eq(message.request_ids)
+            let ids = split.items.iter().map(|item| item.id);
+            ids.eq(message.request_ids)
                 && split.items.len() == message.responses.len()
                 && split.transport_layer_load == message.transport_layer_load
                 && split.tikv_send_time_ns == message.tikv_send_time_ns
@@ -203,31 +200,27 @@ impl Field {
     }
 }
 
+/// An encoded field with a number that no frame has.
+fn unknown<S: Strategy>(
+    values: S,
+    encode: fn(u32, &S::Value, &mut Vec<u8>),
+) -> impl Strategy<Value = Vec<u8>> {
+    (6u32..90, values).prop_map(move |(field, value)| {
+        let mut buf = Vec::new();
+        encode(field, &value, &mut buf);
+        buf
+    })
+}
+
 fn field() -> impl Strategy<Value = Field> {
     let unknown = prop_oneof![
-        (6u32..90, any::<u64>()).prop_map(|(field, value)| {
-            let mut buf = Vec::new();
-            encode_key(field, WireType::Varint, &mut buf);
-            encode_varint(value, &mut buf);
-            buf
-        }),
-        (6u32..90, any::<u64>()).prop_map(|(field, value)| {
-            let mut buf = Vec::new();
-            encode_key(field, WireType::SixtyFourBit, &mut buf);
-            buf.put_u64(value);
-            buf
-        }),
-        (6u32..90, any::<u32>()).prop_map(|(field, value)| {
-            let mut buf = Vec::new();
-            encode_key(field, WireType::ThirtyTwoBit, &mut buf);
-            buf.put_u32(value);
-            buf
-        }),
-        (6u32..90, prop::collection::vec(any::<u8>(), 0..9)).prop_map(|(field, value)| {
-            let mut buf = Vec::new();
-            prost::encoding::bytes::encode(field, &value, &mut buf);
-            buf
-        }),
+        unknown(any::<u64>(), prost::encoding::uint64::encode),
+        unknown(any::<u64>(), prost::encoding::fixed64::encode),
+        unknown(any::<u32>(), prost::encoding::fixed32::encode),
+        unknown(
+            prop::collection::vec(any::<u8>(), 0..9),
+            prost::encoding::bytes::encode
+        ),
     ];
     prop_oneof![
         3 => (1u32..300, prop::collection::vec(any::<u8>(), 0..200))
@@ -343,6 +336,7 @@ fn slices_share_the_memory_of_their_frame() {
 #[test]
 fn what_is_no_frame_is_refused() {
     use FrameError::*;
+    let wrong_type = |field, wire_type| WireType { field, wire_type };
     let table: [(&[u8], FrameError); 18] = [
         // An item without an id, and the other way round.
         (&[0x0A, 0], Unpaired { items: 1, ids: 0 }),
@@ -376,27 +370,12 @@ fn what_is_no_frame_is_refused() {
         (&[0x02, 0], FieldNumber(0)),
         (&[0x80, 0x80, 0x80, 0x80, 0x10, 0], FieldNumber(1 << 29)),
         // A number where items are, and a group.
-        (
-            &[0x08, 1],
-            WireType {
-                field: 1,
-                wire_type: 0,
-            },
-        ),
-        (
-            &[0x33, 0x34],
-            WireType {
-                field: 6,
-                wire_type: 3,
-            },
-        ),
+        (&[0x08, 1], wrong_type(1, 0)),
+        (&[0x33, 0x34], wrong_type(6, 3)),
     ];
     for (bytes, error) in table {
-        assert_eq!(
-            split_response(Bytes::copy_from_slice(bytes)),
-            Err(error),
-            "{bytes:?}"
-        );
+        let split = split_response(Bytes::copy_from_slice(bytes));
+        assert_eq!(split, Err(error), "{bytes:?}");
     }
 }
 

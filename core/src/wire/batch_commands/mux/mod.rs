@@ -362,28 +362,27 @@ impl<T> Mux<T> {
             self.slow_score = feedback.valid_score();
         }
         for item in frame.items.drain(..) {
-            match self.retire(link.connection, item.id) {
-                None => self.stats.outdated += 1,
-                Some(retired) => {
-                    let highest = &mut self.connections[link.connection].highest_response_id;
-                    *highest = item.id.max(*highest);
-                    let Some((completion, sent_at)) = retired else {
-                        self.stats.discarded += 1;
-                        continue;
-                    };
-                    self.stats.completed += 1;
-                    let result = match item.arm {
-                        0 => Err(self.empty_response_error()),
-                        arm => Ok(Answer {
-                            arm,
-                            body: item.body,
-                            sent_at,
-                            slow_score: self.slow_score.take(),
-                        }),
-                    };
-                    done.push(Done { completion, result });
-                }
-            }
+            let Some(retired) = self.retire(link.connection, item.id) else {
+                self.stats.outdated += 1;
+                continue;
+            };
+            let highest = &mut self.connections[link.connection].highest_response_id;
+            *highest = item.id.max(*highest);
+            let Some((completion, sent_at)) = retired else {
+                self.stats.discarded += 1;
+                continue;
+            };
+            self.stats.completed += 1;
+            let result = match item.arm {
+                0 => Err(self.empty_response_error()),
+                arm => Ok(Answer {
+                    arm,
+                    body: item.body,
+                    sent_at,
+                    slow_score: self.slow_score.take(),
+                }),
+            };
+            done.push(Done { completion, result });
         }
         self.connections[link.connection].on_received(now);
     }
@@ -625,18 +624,13 @@ impl<T> Mux<T> {
                 connection.unlimited -= usize::from(!is_limited);
                 Some((completion, at))
             }
-            request => {
-                let is_unlimited = matches!(
-                    request,
-                    QueuedRequest::Abandoned {
-                        is_limited: false,
-                        ..
-                    }
-                );
-                connection.unlimited_abandoned -= usize::from(is_unlimited);
+            QueuedRequest::Abandoned { is_limited, .. } => {
+                connection.unlimited_abandoned -= usize::from(!is_limited);
                 self.requests.unlink(&mut connection.abandoned, index);
                 None
             }
+            // Ruled out above.
+            QueuedRequest::Queued { .. } => None,
         };
         self.requests.free(index);
         Some(completion)

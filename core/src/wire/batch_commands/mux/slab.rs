@@ -84,31 +84,23 @@ impl<V> Slab<V> {
     }
 
     pub(super) fn insert(&mut self, value: V) -> SlotId {
+        if self.free == NIL {
+            // Far below `NIL`: the caller bounds how much it holds.
+            self.free = self.slots.len() as u32;
+            self.slots.push(SlabSlot {
+                generation: 0,
+                prev: NIL,
+                next: NIL,
+                value: None,
+            });
+        }
         let index = self.free;
-        match self.slots.get_mut(index as usize) {
-            Some(slot) => {
-                self.free = slot.next;
-                slot.next = NIL;
-                slot.value = Some(value);
-                SlotId {
-                    index,
-                    generation: slot.generation,
-                }
-            }
-            None => {
-                // Far below `NIL`: the caller bounds how much it holds.
-                let index = self.slots.len() as u32;
-                self.slots.push(SlabSlot {
-                    generation: 0,
-                    prev: NIL,
-                    next: NIL,
-                    value: Some(value),
-                });
-                SlotId {
-                    index,
-                    generation: 0,
-                }
-            }
+        let slot = &mut self.slots[index as usize];
+        self.free = std::mem::replace(&mut slot.next, NIL);
+        slot.value = Some(value);
+        SlotId {
+            index,
+            generation: slot.generation,
         }
     }
 

@@ -70,10 +70,9 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         Command::RawBatchGet(request) => keys(&mut request.keys, v),
         Command::RawPut(request) => v.key(&mut request.key),
         Command::RawBatchPut(request) => {
-            request
-                .pairs
-                .iter_mut()
-                .for_each(|pair| v.key(&mut pair.key));
+            for pair in &mut request.pairs {
+                v.key(&mut pair.key);
+            }
         }
         Command::RawDelete(request) => v.key(&mut request.key),
         Command::RawBatchDelete(request) => keys(&mut request.keys, v),

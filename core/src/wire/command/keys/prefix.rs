@@ -138,20 +138,14 @@ impl Visitor for Add {
 
     fn task(&mut self, meta: &mut mpp::TaskMeta) {
         meta.api_version = kvrpcpb::ApiVersion::V2.into();
-        let id = self
-            .codec
-            .keyspace()
-            .map(mpp::task_meta::Keyspace::KeyspaceId);
-        meta.keyspace = id;
+        let id = self.codec.keyspace();
+        meta.keyspace = id.map(mpp::task_meta::Keyspace::KeyspaceId);
     }
 
     fn compaction(&mut self, request: &mut kvrpcpb::CompactRequest) {
         request.api_version = kvrpcpb::ApiVersion::V2.into();
-        let id = self
-            .codec
-            .keyspace()
-            .map(kvrpcpb::compact_request::Keyspace::KeyspaceId);
-        request.keyspace = id;
+        let id = self.codec.keyspace();
+        request.keyspace = id.map(kvrpcpb::compact_request::Keyspace::KeyspaceId);
     }
 }
 

@@ -109,11 +109,11 @@ fn every_field_of_bytes_is_a_key_or_known_to_be_none() {
         // Begins with the prefix both as a key and as a bound of a region.
         let stored = codec::encode(&[PREFIX, b"k"].concat());
         let filled_response = filled(&response, &stored, 8).encode_to_vec();
-        let mut answer = command.decode_response(filled_response.into()).unwrap();
-        answer
+        let mut decoded = command.decode_response(filled_response.into()).unwrap();
+        decoded
             .remove_prefixes(in_keyspace(), &"tikv".into())
             .unwrap();
-        let seen = DynamicMessage::decode(response, answer.encode()).unwrap();
+        let seen = DynamicMessage::decode(response, decoded.encode()).unwrap();
         let wrong = wrong_fields(&seen, name, |bytes| bytes.starts_with(PREFIX));
         assert_eq!(wrong, [""; 0], "with a prefix");
     }
@@ -223,17 +223,14 @@ fn encode_v2_key_ranges() {
     };
     let [none, a, c, e] = ["", "a", "c", "e"].map(Bytes::from);
     let [first, stored_a, stored_c, stored_e] = ["", "a", "c", "e"].map(stored);
+    let joined = [
+        (&stored_a, &stored_c),
+        (&stored_c, &stored_e),
+        (&stored_e, &end()),
+    ];
     assert_eq!(
         sent(scans(&[(&a, &none), (&c, &e), (&e, &none)], false)),
-        scans(
-            &[
-                (&stored_a, &stored_c),
-                (&stored_c, &stored_e),
-                (&stored_e, &end())
-            ],
-            false
-        )
-        .into()
+        scans(&joined, false).into()
     );
     assert_eq!(
         sent(scans(&[(&e, &none), (&c, &none)], true)),

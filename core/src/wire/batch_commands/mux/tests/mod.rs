@@ -55,7 +55,6 @@ fn connect_failed(message: &str) -> TransportError {
     }
 }
 
-/// A multiplexer with one connection, which is up once something is pushed.
 fn mux(config: MuxConfig) -> Mux<u32> {
     Mux::new("a".into(), config)
 }
@@ -65,6 +64,18 @@ fn one_connection() -> MuxConfig {
         connections: 1,
         ..Default::default()
     }
+}
+
+fn limited_mux(in_flight_max: usize) -> Mux<u32> {
+    mux(MuxConfig {
+        in_flight_max,
+        ..one_connection()
+    })
+}
+
+fn push(mux: &mut Mux<u32>, tags: std::ops::Range<u32>) -> Vec<Ticket> {
+    let tickets = tags.map(|tag| mux.push(NOW, entry(tag, 0)).unwrap());
+    tickets.collect()
 }
 
 /// Opens every connection that the multiplexer wants to have open.
@@ -94,13 +105,13 @@ fn tags(mux: &mut Mux<u32>, now: Instant, link: Link) -> Vec<u32> {
     items.into_iter().map(|(_, tag)| tag).collect()
 }
 
-/// The server answers these ids, each with its id as the body.
-fn answer(mux: &mut Mux<u32>, now: Instant, link: Link, ids: &[u64]) -> Vec<(u32, u64)> {
-    let answers: Vec<_> = ids
+/// The server responds to these ids, each with its id as the body.
+fn respond(mux: &mut Mux<u32>, now: Instant, link: Link, ids: &[u64]) -> Vec<(u32, u64)> {
+    let responses: Vec<_> = ids
         .iter()
         .map(|id| (*id, 1, Bytes::from(id.to_string())))
         .collect();
-    let mut frame = split_response(build_response(&answers)).unwrap();
+    let mut frame = split_response(build_response(&responses)).unwrap();
     let mut done = Vec::new();
     mux.handle_frame(now, link, &mut frame, &mut done);
     done.into_iter()
@@ -168,10 +179,6 @@ fn priority_queue_take_all_leaves_no_references() {
 #[test]
 fn batch_commands_builder() {
     let mut mux = mux(one_connection());
-    let push = |mux: &mut Mux<u32>, tags: std::ops::Range<u32>| -> Vec<Ticket> {
-        tags.map(|tag| mux.push(NOW, entry(tag, 0)).unwrap())
-            .collect()
-    };
     push(&mut mux, 0..10);
     let link = connect(&mut mux, NOW)[0];
     let expected: Vec<_> = (1..=10).zip(0..10).collect();
@@ -187,7 +194,7 @@ fn batch_commands_builder() {
     assert_eq!(frame(&mut mux, NOW, link), [(21, 21), (22, 23)]);
     // All that wait fail with the same error, in order; ids go on.
     push(&mut mux, 25..30);
-    answer(&mut mux, NOW, link, &[]);
+    respond(&mut mux, NOW, link, &[]);
     let mut done = Vec::new();
     mux.on_broken(NOW, link, &broken(true), &mut done);
     assert_eq!(done.len(), 22, "nothing unsent is among them");
@@ -210,27 +217,24 @@ fn batch_commands_builder() {
 // client-go: TestLimitConcurrency
 #[test]
 fn limit_concurrency() {
-    let mut mux = mux(MuxConfig {
-        in_flight_max: 1,
-        ..one_connection()
-    });
+    let mut mux = limited_mux(1);
     mux.push(NOW, entry(1, 0)).unwrap();
     mux.push(NOW, entry(2, 0)).unwrap();
     mux.push(NOW, entry(3, PRIORITY_HIGH - 1)).unwrap();
     let link = connect(&mut mux, NOW)[0];
     assert_eq!(frame(&mut mux, NOW, link), [(1, 3)]);
     assert_eq!(tags(&mut mux, NOW, link), [0; 0]);
-    assert_eq!(mux.poll_wake(), None, "no answer yet");
+    assert_eq!(mux.poll_wake(), None, "no response yet");
     // High priority is neither held back nor counted.
     mux.push(NOW, entry(4, PRIORITY_HIGH)).unwrap();
     mux.push(NOW, entry(5, 16)).unwrap();
     assert_eq!(mux.poll_wake(), Some(link));
     assert_eq!(frame(&mut mux, NOW, link), [(2, 5), (3, 4)]);
     assert_eq!(tags(&mut mux, NOW, link), [0; 0]);
-    assert_eq!(answer(&mut mux, NOW, link, &[2]), [(5, 2)]);
+    assert_eq!(respond(&mut mux, NOW, link, &[2]), [(5, 2)]);
     assert_eq!(mux.poll_wake(), None, "one is still in flight");
-    assert_eq!(answer(&mut mux, NOW, link, &[1]), [(3, 1)]);
-    // A freed place is used at once, without another request having to come.
+    assert_eq!(respond(&mut mux, NOW, link, &[1]), [(3, 1)]);
+    // A freed slot is used at once, without another request having to come.
     assert_eq!(mux.poll_wake(), Some(link));
     assert_eq!(frame(&mut mux, NOW, link), [(4, 1)]);
 }
@@ -238,28 +242,25 @@ fn limit_concurrency() {
 // client-go: TestPrioritySentLimit
 #[test]
 fn priority_sent_limit() {
-    let mut mux = mux(MuxConfig {
-        in_flight_max: 2,
-        ..one_connection()
-    });
-    // Ten callers of each priority; each asks again as soon as it is answered. A round of the
-    // server answers what is in flight.
-    let mut asked_at = [0u64; 20];
+    let mut mux = limited_mux(2);
+    // Ten callers of each priority; each sends again as soon as it has its response. A round of the
+    // server responds to what is in flight.
+    let mut sent_at = [0u64; 20];
     let mut latencies = [(0u64, 0u64); 2];
     let priority = |caller: u32| if caller < 10 { 16 } else { 8 };
     for caller in 0..20 {
         mux.push(NOW, entry(caller, priority(caller))).unwrap();
     }
     let link = connect(&mut mux, NOW)[0];
-    let mut flying = Vec::new();
+    let mut in_flight = Vec::new();
     for round in 1..1000 {
-        flying.extend(frame(&mut mux, NOW, link).into_iter().map(|(id, _)| id));
-        for (caller, _) in answer(&mut mux, NOW, link, &std::mem::take(&mut flying)) {
+        in_flight.extend(frame(&mut mux, NOW, link).into_iter().map(|(id, _)| id));
+        for (caller, _) in respond(&mut mux, NOW, link, &std::mem::take(&mut in_flight)) {
             let class = usize::from(caller >= 10);
-            latencies[class].0 += round - asked_at[caller as usize] + 1;
+            latencies[class].0 += round - sent_at[caller as usize] + 1;
             latencies[class].1 += 1;
             mux.push(NOW, entry(caller, priority(caller))).unwrap();
-            asked_at[caller as usize] = round;
+            sent_at[caller as usize] = round;
         }
     }
     let [high, medium] = latencies.map(|(sum, count)| sum as f64 / count as f64);
@@ -274,16 +275,14 @@ fn recv_error_in_multiple_recv_loops() {
     let first = connect(&mut mux, NOW);
     assert_eq!(first.len(), 4);
     // One request in flight on each.
-    let mut links = Vec::new();
     for tag in 0..4 {
         if tag > 0 {
             mux.push(NOW, entry(tag, 0)).unwrap();
         }
         assert_eq!(tags(&mut mux, NOW, first[tag as usize]), [tag]);
-        links.push(first[tag as usize]);
     }
     for link in &first {
-        answer(&mut mux, NOW, *link, &[]);
+        respond(&mut mux, NOW, *link, &[]);
     }
     // All break one after another, each of them twice: each fails its own, once.
     for (tag, link) in first.iter().enumerate() {
@@ -307,10 +306,14 @@ fn recv_error_in_multiple_recv_loops() {
     }
     assert_eq!(tags(&mut mux, NOW, first[0]), [0; 0], "that life is over");
     assert_eq!(frame(&mut mux, NOW, second[3]), [(5, 9)]);
-    assert_eq!(answer(&mut mux, NOW, first[3], &[5]), []);
-    assert_eq!(answer(&mut mux, NOW, second[2], &[5]), [], "not sent there");
+    assert_eq!(respond(&mut mux, NOW, first[3], &[5]), []);
+    assert_eq!(
+        respond(&mut mux, NOW, second[2], &[5]),
+        [],
+        "not sent there"
+    );
     assert_eq!(mux.stats().outdated, 2);
-    assert_eq!(answer(&mut mux, NOW, second[3], &[5]), [(9, 5)]);
+    assert_eq!(respond(&mut mux, NOW, second[3], &[5]), [(9, 5)]);
 }
 
 // client-go: TestBatchClientRecoverAfterServerRestart, TestFastFailRequest,
@@ -323,7 +326,7 @@ fn batch_client_recover_after_server_restart() {
     mux.push(now, entry(0, 0)).unwrap();
     let link = connect(&mut mux, now)[0];
     assert_eq!(tags(&mut mux, now, link), [0]);
-    assert_eq!(answer(&mut mux, now, link, &[1]), [(0, 1)]);
+    assert_eq!(respond(&mut mux, now, link, &[1]), [(0, 1)]);
     mux.on_broken(now, link, &broken(true), &mut done);
 
     // The server is gone. The first attempt is made at once, later ones ever more rarely; those
@@ -342,8 +345,7 @@ fn batch_client_recover_after_server_restart() {
         mux.on_connect_failed(now, link, &"refused".into(), &mut done);
         assert_eq!(done.len(), 2);
         done.clear();
-        let rejected = mux.push(now, entry(3, 0)).unwrap_err();
-        let Rejected(entry, error) = rejected;
+        let Rejected(entry, error) = mux.push(now, entry(3, 0)).unwrap_err();
         assert_eq!((entry.completion, error), (3, connect_failed("refused")));
         let start = now;
         while mux.push(now, entry_at(4, now)).is_err() {
@@ -369,7 +371,7 @@ fn batch_client_recover_after_server_restart() {
     mux.push(now, entry(5, 0)).unwrap();
     let link = connect(&mut mux, now)[0];
     assert_eq!(frame(&mut mux, now, link), [(2, 5)]);
-    assert_eq!(answer(&mut mux, now, link, &[2]), [(5, 2)]);
+    assert_eq!(respond(&mut mux, now, link, &[2]), [(5, 2)]);
     mux.on_broken(now, link, &broken(true), &mut done);
     mux.push(now, entry(6, 0)).unwrap();
     assert!(mux.poll_connect(now).is_some(), "it has proved itself");
@@ -422,9 +424,7 @@ fn a_failed_attempt_harms_nobody_while_another_connection_is_up() {
 #[test]
 fn batch_client_receive_health_feedback() {
     let mut mux = mux(one_connection());
-    for tag in 1..=2 {
-        mux.push(NOW, entry(tag, 0)).unwrap();
-    }
+    push(&mut mux, 1..3);
     let link = connect(&mut mux, NOW)[0];
     tags(&mut mux, NOW, link);
     let mut frame = SplitFrame::default();
@@ -440,8 +440,8 @@ fn batch_client_receive_health_feedback() {
     frame.health_feedback = Some(feedback);
     let mut done = Vec::new();
     mux.handle_frame(NOW, link, &mut frame, &mut done);
-    let answers = done.iter().map(|done| done.result.as_ref().unwrap());
-    let scores: Vec<_> = answers.map(|answer| answer.slow_score).collect();
+    let responses = done.iter().map(|done| done.result.as_ref().unwrap());
+    let scores: Vec<_> = responses.map(|response| response.slow_score).collect();
     assert_eq!(scores, [NonZeroU8::new(80), None]);
 }
 
@@ -463,8 +463,8 @@ fn a_slow_score_beside_answers_to_cancelled_requests_goes_with_the_next_answer()
         frame.health_feedback = feedback;
         mux.handle_frame(NOW, link, &mut frame, &mut done);
     }
-    let answer = done[0].result.as_ref().unwrap();
-    assert_eq!(answer.slow_score, NonZeroU8::new(100));
+    let response = done[0].result.as_ref().unwrap();
+    assert_eq!(response.slow_score, NonZeroU8::new(100));
 }
 
 // client-go: TestInspectPendingBatchRequests
@@ -478,7 +478,7 @@ fn inspect_pending_batch_requests() {
     mux.push(NOW, entry(0, 0)).unwrap();
     let links = connect(&mut mux, NOW);
     // Waiting times at the end: 450 and 300 s on one, 360, 240 and 30 s on the other. The fourth
-    // is answered, which proves that the server has seen what was sent there before.
+    // gets its response, which proves that the server has seen what was sent there before.
     let sent = [(0, 0), (90, 1), (150, 0), (151, 0), (210, 1), (420, 1)];
     for (id, (at, link)) in (1..).zip(sent) {
         if id > 1 {
@@ -486,7 +486,7 @@ fn inspect_pending_batch_requests() {
         }
         assert_eq!(frame(&mut mux, seconds(at), links[link])[0].0, id);
     }
-    answer(&mut mux, seconds(450), links[0], &[4]);
+    respond(&mut mux, seconds(450), links[0], &[4]);
     let expected = Pending {
         oldest: Some((1, Duration::from_secs(450))),
         slow: 5,
@@ -500,10 +500,7 @@ fn inspect_pending_batch_requests() {
 
 #[test]
 fn a_cancelled_request_that_was_sent_keeps_its_place() {
-    let mut mux = mux(MuxConfig {
-        in_flight_max: 3,
-        ..one_connection()
-    });
+    let mut mux = limited_mux(3);
     let mut done = Vec::new();
     let tickets = [1, 2, 3, 4].map(|tag| mux.push(NOW, entry(tag, 0)).unwrap());
     let link = connect(&mut mux, NOW)[0];
@@ -524,8 +521,8 @@ fn a_cancelled_request_that_was_sent_keeps_its_place() {
     assert_eq!(mux.next_deadline(), Some(after(90_005)));
     assert_eq!(mux.poll_wake(), Some(link));
     assert_eq!(frame(&mut mux, after(90_000), link), [(4, 4)]);
-    // A late answer is thrown away and frees the place; an even later one is not known.
-    assert_eq!(answer(&mut mux, after(90_001), link, &[1, 2]), []);
+    // A late response is discarded and frees the slot; an even later one is not known.
+    assert_eq!(respond(&mut mux, after(90_001), link, &[1, 2]), []);
     assert_eq!((mux.stats().discarded, mux.stats().outdated), (1, 1));
     // A break ends the wait for the others.
     for ticket in &tickets[2..] {
@@ -538,10 +535,7 @@ fn a_cancelled_request_that_was_sent_keeps_its_place() {
 
 #[test]
 fn cancelled_requests_of_high_priority_take_no_place() {
-    let mut mux = mux(MuxConfig {
-        in_flight_max: 3,
-        ..one_connection()
-    });
+    let mut mux = limited_mux(3);
     let urgent = [1, 2, 3].map(|tag| mux.push(NOW, entry(tag, PRIORITY_HIGH)).unwrap());
     let link = connect(&mut mux, NOW)[0];
     assert_eq!(tags(&mut mux, NOW, link), [1, 2, 3]);
@@ -556,10 +550,7 @@ fn cancelled_requests_of_high_priority_take_no_place() {
 
 #[test]
 fn cancelled_requests_leave_a_place_to_others() {
-    let mut mux = mux(MuxConfig {
-        in_flight_max: 2,
-        ..one_connection()
-    });
+    let mut mux = limited_mux(2);
     let tickets = [1, 2, 3, 4].map(|tag| mux.push(NOW, entry(tag, 0)).unwrap());
     let link = connect(&mut mux, NOW)[0];
     assert_eq!(tags(&mut mux, NOW, link), [1, 2]);
@@ -569,7 +560,7 @@ fn cancelled_requests_leave_a_place_to_others() {
     }
     assert_eq!(mux.poll_wake(), Some(link));
     assert_eq!(tags(&mut mux, after(1), link), [3]);
-    assert_eq!(answer(&mut mux, after(2), link, &[3]), [(3, 3)]);
+    assert_eq!(respond(&mut mux, after(2), link, &[3]), [(3, 3)]);
     assert_eq!(tags(&mut mux, after(2), link), [4]);
 }
 
@@ -587,24 +578,16 @@ fn frames_are_bounded() {
     // A single one may be larger than everything.
     mux.push(NOW, sized(1, 500)).unwrap();
     let link = connect(&mut mux, NOW)[0];
-    assert_eq!(
-        mux.poll_frame(NOW, link, &mut Vec::new()).unwrap().ids(),
-        1..2
-    );
+    let next_ids = |mux: &mut Mux<u32>| mux.poll_frame(NOW, link, &mut Vec::new()).unwrap().ids();
+    assert_eq!(next_ids(&mut mux), 1..2);
     for (tag, len) in [(2, 40), (3, 20), (4, 40)] {
         mux.push(NOW, sized(tag, len)).unwrap();
     }
-    assert_eq!(
-        mux.poll_frame(NOW, link, &mut Vec::new()).unwrap().ids(),
-        2..4
-    );
+    assert_eq!(next_ids(&mut mux), 2..4);
     for tag in [5, 6] {
         mux.push(NOW, sized(tag, 1)).unwrap();
     }
-    assert_eq!(
-        mux.poll_frame(NOW, link, &mut Vec::new()).unwrap().ids(),
-        4..7
-    );
+    assert_eq!(next_ids(&mut mux), 4..7);
 }
 
 #[test]
@@ -616,7 +599,7 @@ fn writers_take_turns_and_sleep_when_there_is_too_little() {
     });
     mux.push(NOW, entry(0, 0)).unwrap();
     let links = connect(&mut mux, NOW);
-    assert_eq!(mux.poll_wake(), None, "they are awake and will ask");
+    assert_eq!(mux.poll_wake(), None, "they are awake and will poll");
     assert_eq!(tags(&mut mux, NOW, links[0]), [0]);
     for link in &links {
         assert_eq!(tags(&mut mux, NOW, *link), [0; 0]);
@@ -630,7 +613,7 @@ fn writers_take_turns_and_sleep_when_there_is_too_little() {
     assert_eq!(mux.poll_wake(), Some(links[2]));
     assert_eq!(mux.poll_wake(), None);
     assert_eq!(tags(&mut mux, NOW, links[1]), [1, 2]);
-    // The one woken for the third breaks before it asks; the next one in turn takes over.
+    // The one woken for the third breaks before it polls; the next one in turn takes over.
     mux.on_broken(NOW, links[2], &broken(true), &mut Vec::new());
     assert_eq!(mux.poll_wake(), Some(links[0]));
     assert_eq!(tags(&mut mux, NOW, links[0]), [3]);
@@ -656,30 +639,30 @@ fn close_ends_every_stage() {
     mux.close(&mut done);
     mux.on_broken(NOW, link, &broken(true), &mut done);
     assert_eq!(mux.poll_frame(NOW, link, &mut done), None);
-    assert_eq!(answer(&mut mux, NOW, link, &[1, 2]), []);
+    assert_eq!(respond(&mut mux, NOW, link, &[1, 2]), []);
     assert_eq!(mux.cancel(NOW, queued), None);
     assert_eq!((mux.poll_connect(NOW), mux.poll_wake()), (None, None));
     assert_eq!(mux.next_deadline(), None);
     assert_eq!(done, []);
-    let rejected = mux.push(NOW, entry(4, 0)).unwrap_err();
-    assert!(matches!(
-        rejected,
-        Rejected(_, TransportError::Closed { sent: false })
-    ));
+    let Rejected(_, error) = mux.push(NOW, entry(4, 0)).unwrap_err();
+    assert_eq!(error, TransportError::Closed { sent: false });
 }
 
 // client-go: TestBatchResponse
 #[test]
 fn an_answer_without_a_command_fails_its_request_only() {
     let mut mux = mux(one_connection());
-    for tag in [1, 2] {
-        mux.push(NOW, entry(tag, 0)).unwrap();
-    }
+    push(&mut mux, 1..3);
     let link = connect(&mut mux, NOW)[0];
     tags(&mut mux, NOW, link);
-    let answers = build_response(&[(1, 0, Bytes::new()), (2, 1, Bytes::new())]);
+    let responses = build_response(&[(1, 0, Bytes::new()), (2, 1, Bytes::new())]);
     let mut done = Vec::new();
-    mux.handle_frame(NOW, link, &mut split_response(answers).unwrap(), &mut done);
+    mux.handle_frame(
+        NOW,
+        link,
+        &mut split_response(responses).unwrap(),
+        &mut done,
+    );
     assert!(matches!(done[0].result, Err(TransportError::Decode { .. })));
     assert!(done[1].result.is_ok());
 }
@@ -693,7 +676,7 @@ fn a_store_is_idle_when_nothing_is_asked_of_it() {
     let link = connect(&mut mux, after(2))[0];
     tags(&mut mux, after(2), link);
     assert_eq!(mux.idle_since(), None);
-    answer(&mut mux, after(3), link, &[1]);
+    respond(&mut mux, after(3), link, &[1]);
     assert_eq!(mux.idle_since(), Some(after(3)));
 }
 
@@ -705,16 +688,14 @@ fn the_steady_path_keeps_its_memory() {
     let mut id = 1;
     let mut capacity = 0;
     for round in 0..2000 {
-        for tag in 1..16 {
-            mux.push(NOW, entry(tag, 0)).unwrap();
-        }
+        push(&mut mux, 1..16);
         let ids: Vec<_> = frame(&mut mux, NOW, link)
             .iter()
             .map(|(id, _)| *id)
             .collect();
         assert_eq!(ids[0], id);
         id += ids.len() as u64;
-        answer(&mut mux, NOW, link, &ids);
+        respond(&mut mux, NOW, link, &ids);
         if round == 100 {
             capacity = mux.by_id.capacity();
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use proptest::sample::Index;
 
 use super::*;
 
@@ -14,20 +15,19 @@ enum Event {
         len: usize,
         ttl: u64,
     },
-    Cancel(prop::sample::Index),
+    Cancel(Index),
     Advance(u64),
-    Connected(prop::sample::Index),
-    ConnectFailed(prop::sample::Index),
-    Write(prop::sample::Index),
-    /// The server answers some of what it got, in any order, some of it twice or on the wrong
+    Connected(Index),
+    ConnectFailed(Index),
+    Write(Index),
+    /// The server responds to some of what it got, in any order, some of it twice or on the wrong
     /// connection.
-    Answer(prop::sample::Index, Vec<prop::sample::Index>),
-    Break(prop::sample::Index),
+    Respond(Index, Vec<Index>),
+    Break(Index),
     Close,
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    use prop::sample::Index;
     let priority = prop_oneof![4 => Just(0), 2 => 0u32..9, 1 => 9u32..20];
     let ttl = prop_oneof![4 => Just(1_000_000u64), 1 => 0u64..300];
     prop_oneof![
@@ -40,13 +40,13 @@ fn event() -> impl Strategy<Value = Event> {
         5 => any::<Index>().prop_map(Event::ConnectFailed),
         60 => any::<Index>().prop_map(Event::Write),
         40 => (any::<Index>(), prop::collection::vec(any::<Index>(), 0..8))
-            .prop_map(|(link, ids)| Event::Answer(link, ids)),
+            .prop_map(|(link, ids)| Event::Respond(link, ids)),
         5 => any::<Index>().prop_map(Event::Break),
         1 => Just(Event::Close),
     ]
 }
 
-/// How a request stands, as an observer sees it.
+/// The stage of a request, as an observer sees it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Stage {
     Queued,
@@ -75,13 +75,13 @@ struct World {
     known: Vec<Known>,
     connecting: Vec<Link>,
     up: Vec<Link>,
-    /// Writers that will ask for a frame; the others wait to be named.
+    /// Writers that will poll for a frame; the others wait to be woken.
     awake: Vec<Link>,
-    /// What the server got and has not answered: tag by id and connection.
+    /// The requests without a response at the server: tag by id and connection.
     server: BTreeMap<(usize, u64), u32>,
     /// All it ever got.
     history: Vec<(Link, u64)>,
-    answers: u64,
+    responses: u64,
     closed: bool,
     /// Everything that can be seen, to compare two runs.
     log: Vec<String>,
@@ -99,7 +99,7 @@ impl World {
             awake: Vec::new(),
             server: BTreeMap::new(),
             history: Vec::new(),
-            answers: 0,
+            responses: 0,
             closed: false,
             log: Vec::new(),
         }
@@ -108,64 +108,42 @@ impl World {
     fn run(&mut self, event: &Event) {
         match event {
             Event::Push { priority, len, ttl } => self.push(*priority, *len, *ttl),
-            Event::Cancel(index) => {
-                if !self.known.is_empty() {
-                    self.cancel(index.index(self.known.len()));
-                }
-            }
+            // These need something to act on.
+            Event::Cancel(_) if self.known.is_empty() => {}
+            Event::Connected(_) | Event::ConnectFailed(_) if self.connecting.is_empty() => {}
+            Event::Write(_) if self.awake.is_empty() => {}
+            Event::Respond(..) | Event::Break(_) if self.up.is_empty() => {}
+            Event::Cancel(index) => self.cancel(index.index(self.known.len())),
             Event::Advance(millis) => {
                 self.now = self.now + Duration::from_millis(*millis);
                 self.tick();
             }
             Event::Connected(index) => {
-                if !self.connecting.is_empty() {
-                    let link = self.connecting.remove(index.index(self.connecting.len()));
-                    self.mux.on_connected(link);
-                    self.up.push(link);
-                    self.awake.push(link);
-                }
+                let link = self.connecting.remove(index.index(self.connecting.len()));
+                self.on_connected(link);
             }
             Event::ConnectFailed(index) => {
-                if !self.connecting.is_empty() {
-                    let link = self.connecting.remove(index.index(self.connecting.len()));
-                    let mut done = Vec::new();
-                    let message = Arc::from("refused");
-                    self.mux
-                        .on_connect_failed(self.now, link, &message, &mut done);
-                    let ended = self.end(done, |stage, _| stage == Stage::Queued);
-                    let expected = if self.up.is_empty() {
-                        self.queued().len()
-                    } else {
-                        0
-                    };
-                    assert_eq!(ended.len(), expected);
-                    self.apply(ended);
-                }
+                let link = self.connecting.remove(index.index(self.connecting.len()));
+                let mut done = Vec::new();
+                self.mux
+                    .on_connect_failed(self.now, link, &"refused".into(), &mut done);
+                let ended = self.end(done, |stage, _| stage == Stage::Queued);
+                let expected = match self.up.is_empty() {
+                    true => self.queued().len(),
+                    false => 0,
+                };
+                assert_eq!(ended.len(), expected);
+                self.apply(ended);
             }
-            Event::Write(index) => {
-                if !self.awake.is_empty() {
-                    let link = self.awake[index.index(self.awake.len())];
-                    self.write(link);
+            Event::Write(index) => self.write(*index.get(&self.awake)),
+            Event::Respond(link, ids) => {
+                let mut picked = Vec::new();
+                if !self.history.is_empty() {
+                    picked.extend(ids.iter().map(|index| index.get(&self.history).1));
                 }
+                self.respond(*link.get(&self.up), &picked);
             }
-            Event::Answer(link, ids) => {
-                if !self.up.is_empty() {
-                    let link = self.up[link.index(self.up.len())];
-                    let mut answered = Vec::new();
-                    if !self.history.is_empty() {
-                        let pick =
-                            |i: &prop::sample::Index| self.history[i.index(self.history.len())].1;
-                        answered.extend(ids.iter().map(pick));
-                    }
-                    self.answer(link, &answered);
-                }
-            }
-            Event::Break(index) => {
-                if !self.up.is_empty() {
-                    let link = self.up[index.index(self.up.len())];
-                    self.break_(link);
-                }
-            }
+            Event::Break(index) => self.break_(*index.get(&self.up)),
             Event::Close => {
                 let mut done = Vec::new();
                 self.mux.close(&mut done);
@@ -177,11 +155,8 @@ impl World {
                 self.connecting.clear();
                 self.up.clear();
                 self.awake.clear();
-                let open = self
-                    .known
-                    .iter()
-                    .filter(|k| k.stage == Stage::Queued || matches!(k.stage, Stage::Sent(..)));
-                assert_eq!(open.count(), 0);
+                let open = self.count(|k| matches!(k.stage, Stage::Queued | Stage::Sent(..)));
+                assert_eq!(open, 0);
                 for known in &mut self.known {
                     known.stage = Stage::Ended;
                 }
@@ -189,6 +164,21 @@ impl World {
         }
         self.drain();
         self.check();
+    }
+
+    fn on_connected(&mut self, link: Link) {
+        self.mux.on_connected(link);
+        self.up.push(link);
+        self.awake.push(link);
+    }
+
+    fn count(&self, is_counted: impl Fn(&Known) -> bool) -> usize {
+        self.known.iter().filter(|known| is_counted(known)).count()
+    }
+
+    /// The number of requests in a stage that count against the in-flight limit.
+    fn count_limited(&self, is_stage: impl Fn(Stage) -> bool) -> usize {
+        self.count(|known| known.priority < PRIORITY_HIGH && is_stage(known.stage))
     }
 
     fn push(&mut self, priority: u32, len: usize, ttl: u64) {
@@ -262,19 +252,11 @@ impl World {
         queued
     }
 
-    /// How many more requests the connection may send: cancelled ones leave one place.
+    /// How many more requests the connection may send: cancelled ones leave one slot.
     fn available(&self, link: Link) -> usize {
         let max = self.config.in_flight_max;
-        let limited = || {
-            self.known
-                .iter()
-                .filter(|known| known.priority < PRIORITY_HIGH)
-        };
-        let is_sent = |known: &&Known| matches!(known.stage, Stage::Sent(l, _) if l == link);
-        let is_abandoned =
-            |known: &&Known| matches!(known.stage, Stage::Abandoned(l, _, _) if l == link);
-        let sent = limited().filter(is_sent).count();
-        let abandoned = limited().filter(is_abandoned).count();
+        let sent = self.count_limited(|it| matches!(it, Stage::Sent(l, _) if l == link));
+        let abandoned = self.count_limited(|it| matches!(it, Stage::Abandoned(l, ..) if l == link));
         max.saturating_sub(sent + abandoned.min(max - 1))
     }
 
@@ -329,19 +311,14 @@ impl World {
         }
     }
 
-    fn answer(&mut self, link: Link, ids: &[u64]) {
-        self.answers += ids.len() as u64;
-        let tag = |id: &u64| {
-            self.server
-                .get(&(link.connection(), *id))
-                .copied()
-                .unwrap_or(0)
-        };
-        let answers: Vec<_> = ids
+    fn respond(&mut self, link: Link, ids: &[u64]) {
+        self.responses += ids.len() as u64;
+        let tag = |id: &u64| *self.server.get(&(link.connection(), *id)).unwrap_or(&0);
+        let responses: Vec<_> = ids
             .iter()
             .map(|id| (*id, 1, Bytes::copy_from_slice(&tag(id).to_be_bytes())))
             .collect();
-        let mut frame = split_response(build_response(&answers)).unwrap();
+        let mut frame = split_response(build_response(&responses)).unwrap();
         let mut done = Vec::new();
         self.mux.handle_frame(self.now, link, &mut frame, &mut done);
         assert!(frame.items.is_empty());
@@ -372,8 +349,7 @@ impl World {
         let mut done = Vec::new();
         self.mux
             .on_broken(self.now, link, &broken(false), &mut done);
-        let expected = |known: &Known| matches!(known.stage, Stage::Sent(l, _) if l == link);
-        let count = self.known.iter().filter(|known| expected(known)).count();
+        let count = self.count(|known| matches!(known.stage, Stage::Sent(l, _) if l == link));
         let ended = self.end(done, |stage, error| {
             matches!(stage, Stage::Sent(l, _) if l == link) && error.may_have_been_sent()
         });
@@ -412,7 +388,7 @@ impl World {
         }
     }
 
-    /// What the contract asks of a driver after each call.
+    /// Polls as a driver must after each call.
     fn drain(&mut self) {
         while let Some(link) = self.mux.poll_connect(self.now) {
             self.connecting.push(link);
@@ -424,29 +400,22 @@ impl World {
     }
 
     fn check(&self) {
-        let in_flight: usize = self
-            .known
-            .iter()
-            .filter(|known| matches!(known.stage, Stage::Sent(..) | Stage::Abandoned(..)))
-            .count();
+        let in_flight = self.count(|k| matches!(k.stage, Stage::Sent(..) | Stage::Abandoned(..)));
         assert_eq!(self.mux.in_flight(), in_flight);
         assert_eq!(self.mux.queued(), self.queued().len());
         let stats = self.mux.stats();
         assert_eq!(
             stats.completed + stats.discarded + stats.outdated,
-            self.answers
+            self.responses
         );
         let retired = stats.completed + stats.discarded + stats.failed + stats.abandoned;
         assert_eq!(stats.sent, retired + in_flight as u64);
         for link in &self.up {
-            let normal = self.known.iter().filter(|known| {
-                known.priority < PRIORITY_HIGH
-                    && matches!(known.stage, Stage::Sent(l, _) if l == *link)
-            });
-            assert!(normal.count() <= self.config.in_flight_max);
+            let sent = self.count_limited(|it| matches!(it, Stage::Sent(l, _) if l == *link));
+            assert!(sent <= self.config.in_flight_max);
         }
         if self.awake.is_empty() && !self.up.is_empty() && !self.queued().is_empty() {
-            // Nobody will ask, so nobody may.
+            // No writer will poll, so none may have room.
             let stuck = self.up.iter().all(|l| self.available(*l) == 0);
             assert!(stuck, "a writer should have been woken");
         }
@@ -463,15 +432,13 @@ impl World {
                 return;
             }
             if let Some(link) = self.connecting.pop() {
-                self.mux.on_connected(link);
-                self.up.push(link);
-                self.awake.push(link);
+                self.on_connected(link);
             } else if let Some(link) = self.awake.last().copied() {
                 self.write(link);
             } else if let Some((connection, id)) = self.server.keys().next().copied() {
                 let link = self.up.iter().find(|l| l.connection() == connection);
                 if let Some(link) = link.copied() {
-                    self.answer(link, &[id]);
+                    self.respond(link, &[id]);
                 }
                 self.server.remove(&(connection, id));
             } else {
@@ -504,11 +471,11 @@ fn config() -> impl Strategy<Value = MuxConfig> {
 }
 
 proptest! {
-    // Each case is some hundred events; `PROPTEST_CASES` asks for more.
+    // Each case is some hundred events; `PROPTEST_CASES` sets more cases.
     #![proptest_config(cases(64))]
 
-    /// Whatever happens in whatever order: every request ends once, with its own answer or with an
-    /// error that tells the truth about whether it was sent; frames are those of the model; a
+    /// Whatever happens in whatever order: every request ends once, with its own response or with
+    /// an error that tells the truth about whether it was sent; frames are those of the model; a
     /// writer that has something to send is awake; and once the faults stop, all comes to rest.
     #[test]
     fn behaves_like_the_model(
@@ -528,8 +495,8 @@ proptest! {
 }
 
 fn cases(default: u32) -> ProptestConfig {
-    let asked = std::env::var("PROPTEST_CASES").is_ok();
+    let is_set = std::env::var("PROPTEST_CASES").is_ok();
     let config = ProptestConfig::default();
-    let cases = if asked { config.cases } else { default };
+    let cases = if is_set { config.cases } else { default };
     ProptestConfig { cases, ..config }
 }
