@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tikv_proto::kvrpcpb;
+use tikv_proto::kvrpcpb::{self, BatchRollbackResponse, CommitResponse};
 
 use super::flushed::FlushedLocks;
 use crate::backoff::budget;
@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::dispatch::{KeyWork, Kind, Policy, SendOptions, fan_out, key_of, to_bytes};
 use crate::driver::Io;
 use crate::task::Turn;
-use crate::txn::key_error::KeyFailure;
+use crate::txn::key_error::check_key_error;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::unattended;
 
@@ -77,7 +77,7 @@ impl RemainingLocks {
                         let primary = self.primary.clone();
                         commit_request(to_bytes(keys), primary, self.start_ts, commit_ts)
                     },
-                    on_response: |_, reply: kvrpcpb::CommitResponse| ended(reply.error),
+                    on_response: |_, reply: CommitResponse| check_key_error(reply.error),
                 };
                 let mut call = call(budget::COMMIT_SECONDARIES_MS);
                 fan_out(cluster, &mut call, &work, all, policy).await
@@ -96,7 +96,7 @@ impl RemainingLocks {
                         keys: to_bytes(keys),
                         ..Default::default()
                     },
-                    on_response: |_, reply: kvrpcpb::BatchRollbackResponse| ended(reply.error),
+                    on_response: |_, reply: BatchRollbackResponse| check_key_error(reply.error),
                 };
                 let mut call = call(budget::CLEANUP_MS);
                 fan_out(cluster, &mut call, &work, all, policy).await
@@ -124,8 +124,4 @@ pub(super) fn commit_request(
         primary_key: primary.into_bytes(),
         ..Default::default()
     }
-}
-
-fn ended(error: Option<Box<kvrpcpb::KeyError>>) -> Result<()> {
-    error.map_or(Ok(()), |error| Err(KeyFailure::from(*error).into_error()))
 }

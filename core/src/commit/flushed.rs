@@ -14,9 +14,10 @@ use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{Kind, RegionPart, SendOptions, run_parts, send_to};
 use crate::driver::Io;
 use crate::routing::CachedRegion;
+use crate::txn::key_error::check_key_error;
 use crate::txn::lock::broadcast::broadcast;
 use crate::txn::lock::verdict::TxnOutcome;
-use crate::txn::resolver::{resolve_request, resolved};
+use crate::txn::resolver::resolve_request;
 
 /// The delay between resolving the last lock and the broadcast that lets stores drop the
 /// transaction's status. Until then, followers may still have its locks (client-go:
@@ -93,7 +94,7 @@ impl FlushedLocks {
             let request = |_: &CachedRegion| resolve_request(self.start_ts, ending, Vec::new());
             let sent = send_to(cluster, &mut call, LookupKey::At(&at), &options, request);
             let (region, reply) = sent.await?;
-            resolved(reply)?;
+            check_key_error(reply.error)?;
             io.advance();
             part.advance(&region, usize::MAX);
         }

@@ -8,12 +8,12 @@
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use crate::base::{ConflictReason, Error, Key, Mutex, Result, Timestamp, WriteConflict};
 use crate::task::{KeyQueues, Turn};
+use crate::txn::unattended::copy_key;
 
 /// The latches of one client.
 pub(crate) struct Latches {
@@ -28,7 +28,7 @@ pub(crate) struct Latches {
 pub(crate) struct Latched {
     latches: Arc<Latches>,
     start_ts: Timestamp,
-    key_queues: Vec<Turn>,
+    turns: Vec<Turn>,
 }
 
 /// The timestamps of the transaction that wrote a key.
@@ -67,17 +67,18 @@ impl Latches {
             keys.clear();
         }
         self.check(&keys, start_ts)?;
-        let mut key_queues = Vec::with_capacity(keys.len());
+        let mut turns = Vec::with_capacity(keys.len());
         for key in &keys {
-            let turn = self.key_queues.enter(copied(key));
+            // A copy does not keep the transaction's buffer alive.
+            let turn = self.key_queues.enter(copy_key(key));
             turn.wait().await;
             self.check(std::slice::from_ref(key), start_ts)?;
-            key_queues.push(turn);
+            turns.push(turn);
         }
         Ok(Latched {
             latches: self.clone(),
             start_ts,
-            key_queues,
+            turns,
         })
     }
 
@@ -103,11 +104,11 @@ impl Latched {
     /// Releases the latches after a commit. Transactions that began before it fail.
     pub(crate) fn release_committed(self, commit_ts: Timestamp) {
         let mut newest = self.latches.newest.lock();
-        if newest.len() + self.key_queues.len() > self.latches.newest_max {
+        if newest.len() + self.turns.len() > self.latches.newest_max {
             // TiKV detects the conflicts with the evicted commits.
             newest.clear();
         }
-        for turn in &self.key_queues {
+        for turn in &self.turns {
             let version = Version {
                 start_ts: self.start_ts,
                 commit_ts,
@@ -115,11 +116,6 @@ impl Latched {
             newest.insert(turn.key().clone(), version);
         }
     }
-}
-
-/// Copies a key, so that it does not keep the buffer of its transaction alive.
-fn copied(key: &Key) -> Key {
-    Bytes::copy_from_slice(key).into()
 }
 
 #[cfg(test)]

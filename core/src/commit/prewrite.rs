@@ -15,28 +15,6 @@ use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::ttl::millis;
 
-/// The decision after the response to one prewrite.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum PrewriteVerdict {
-    /// The keys are locked.
-    Locked,
-    /// Others hold locks: resolve them, then send again.
-    Resolve(Vec<TxnLock>),
-    /// The transaction fails.
-    Fail(Error),
-}
-
-impl PrewriteVerdict {
-    /// Converts the verdict to the outcome of its batch.
-    pub(crate) fn into_outcome(self) -> Result<BatchOutcome<Vec<TxnLock>>> {
-        match self {
-            PrewriteVerdict::Locked => Ok(BatchOutcome::Done),
-            PrewriteVerdict::Resolve(locks) => Ok(BatchOutcome::Blocked(locks)),
-            PrewriteVerdict::Fail(error) => Err(error),
-        }
-    }
-}
-
 /// The locks of other transactions that count as conflicts. The rest are resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockConflicts {
@@ -54,7 +32,7 @@ pub(crate) fn judge(
     errors: Vec<kvrpcpb::KeyError>,
     start_ts: Timestamp,
     conflicts: LockConflicts,
-) -> PrewriteVerdict {
+) -> Result<BatchOutcome<Vec<TxnLock>>> {
     let is_conflict = |lock: &&TxnLock| match conflicts {
         LockConflicts::None => false,
         // Waiting for a newer transaction would only end in a write conflict.
@@ -66,21 +44,17 @@ pub(crate) fn judge(
         match KeyFailure::from(error) {
             KeyFailure::Locked(met) => {
                 if let Some(lock) = met.iter().find(is_conflict) {
-                    return PrewriteVerdict::Fail(lock_conflict(lock, start_ts));
+                    return Err(lock_conflict(lock, start_ts));
                 }
                 locks.extend(met);
             }
-            failure => {
-                if let Err(error) = fail(failure) {
-                    return PrewriteVerdict::Fail(error);
-                }
-            }
+            failure => fail(failure)?,
         }
     }
-    match locks.is_empty() {
-        true => PrewriteVerdict::Locked,
-        false => PrewriteVerdict::Resolve(locks),
-    }
+    Ok(match locks.is_empty() {
+        true => BatchOutcome::Done,
+        false => BatchOutcome::Blocked(locks),
+    })
 }
 
 /// Fails a prewrite with an error other than a lock.
@@ -163,20 +137,16 @@ pub(crate) fn request(
 ) -> kvrpcpb::PrewriteRequest {
     let mutation = |item: &usize| mutations.items()[*item].clone();
     let check = |item: &usize| mutations.check(*item).into();
+    let constraint = |(item, index): (&usize, u32)| {
+        Some(ForUpdateTsConstraint {
+            index,
+            expected_for_update_ts: mutations.locked_at(*item)?.as_u64(),
+        })
+    };
     kvrpcpb::PrewriteRequest {
         pessimistic_actions: items.iter().map(check).collect(),
         for_update_ts: params.for_update_ts.as_u64(),
-        for_update_ts_constraints: items
-            .iter()
-            .zip(0..)
-            .filter_map(|(item, index)| {
-                let expected_for_update_ts = mutations.locked_at(*item)?.as_u64();
-                Some(ForUpdateTsConstraint {
-                    index,
-                    expected_for_update_ts,
-                })
-            })
-            .collect(),
+        for_update_ts_constraints: items.iter().zip(0..).filter_map(constraint).collect(),
         mutations: items.iter().map(mutation).collect(),
         primary_lock: mutations.primary_key().into_bytes(),
         start_version: params.start_ts.as_u64(),
@@ -197,7 +167,7 @@ pub(crate) fn request(
 
 #[cfg(test)]
 mod tests {
-    use super::{PrewriteVerdict::*, *};
+    use super::{BatchOutcome::*, *};
     use crate::base::AssertionFailed;
     use crate::txn::buffer::MemBuffer;
     use tikv_proto::kvrpcpb::{KeyError, LockInfo};
@@ -251,16 +221,14 @@ mod tests {
     fn the_first_final_error_decides_and_older_locks_are_resolved() {
         let start_ts = Timestamp::from(10);
         let judge = |errors| super::judge(errors, start_ts, LockConflicts::Newer);
-        assert_eq!(judge(vec![]), Locked);
-        let Resolve(locks) = judge(vec![locked("a", 8), locked("b", 9)]) else {
+        assert!(matches!(judge(vec![]), Ok(Done)));
+        let Ok(Blocked(locks)) = judge(vec![locked("a", 8), locked("b", 9)]) else {
             panic!("not resolved");
         };
         assert_eq!(locks.len(), 2);
-        assert_eq!(
-            judge(vec![locked("a", 8), exists("b")]),
-            Fail(Error::KeyExists { key: "b".into() })
-        );
-        let Fail(Error::WriteConflict(conflict)) =
+        let failed = judge(vec![locked("a", 8), exists("b")]).err();
+        assert_eq!(failed, Some(Error::KeyExists { key: "b".into() }));
+        let Err(Error::WriteConflict(conflict)) =
             judge(vec![locked("a", 8), locked("b", 11), exists("c")])
         else {
             panic!("no conflict");
@@ -271,14 +239,14 @@ mod tests {
         );
         // A pessimistic transaction has waited for its own locks, and waits for these too.
         let waits = super::judge(vec![locked("b", 11)], start_ts, LockConflicts::None);
-        assert!(matches!(waits, Resolve(_)));
+        assert!(matches!(waits, Ok(Blocked(_))));
         let fails = super::judge(vec![locked("b", 9)], start_ts, LockConflicts::All);
-        assert!(matches!(fails, Fail(Error::WriteConflict(_))));
+        assert!(matches!(fails, Err(Error::WriteConflict(_))));
     }
 
     #[test]
     fn each_refusal_names_its_key() {
-        let Fail(conflict) = judge(vec![locked("k", 9)], 5.into(), LockConflicts::Newer) else {
+        let Err(conflict) = judge(vec![locked("k", 9)], 5.into(), LockConflicts::Newer) else {
             panic!("a newer lock is a conflict")
         };
         assert!(

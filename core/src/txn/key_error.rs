@@ -8,7 +8,8 @@ use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 use super::lock::TxnLock;
 use crate::base::error::refusal::{Refusal, locks_lost, rejection, summary};
 use crate::base::{
-    AssertionFailed, ConflictReason, Deadlock, Error, Key, Timestamp, WaitFor, WriteConflict, codec,
+    AssertionFailed, ConflictReason, Deadlock, Error, Key, Result, Timestamp, WaitFor,
+    WriteConflict, codec,
 };
 
 /// One key's failure.
@@ -86,6 +87,11 @@ impl KeyFailure {
             KeyFailure::TxnNotFound => Error::protocol("the lock's transaction was not found"),
         }
     }
+}
+
+/// Fails with the key error of a response, if it has one.
+pub(crate) fn check_key_error(error: Option<Box<kvrpcpb::KeyError>>) -> Result<()> {
+    error.map_or(Ok(()), |error| Err(KeyFailure::from(*error).into_error()))
 }
 
 /// Whether a commit has found neither its lock nor its record. Released servers say so only in the

@@ -55,7 +55,7 @@ impl LockScanner {
         boxed(async move {
             let scope = self.handle.begin("scan_locks")?;
             let mut call = scope.call(budget::READ_MS);
-            let oracle = &self.handle.cluster.oracle;
+            let (cluster, oracle) = (&self.handle.cluster, &self.handle.cluster.oracle);
             let before = match self.started_before {
                 Some(before) if oracle.has_reached(before) => before,
                 before => {
@@ -66,14 +66,8 @@ impl LockScanner {
             };
             let max_version = before.as_u64().saturating_sub(1);
             let rest = &self.cursor.rest;
-            let (region, mut locks) = read_locks(
-                &self.handle.cluster,
-                &mut call,
-                rest,
-                max_version,
-                PAGE_SIZE,
-            )
-            .await?;
+            let (region, mut locks) =
+                read_locks(cluster, &mut call, rest, max_version, PAGE_SIZE).await?;
             // TiKV counts each transaction that shares a lock.
             let count = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
             let is_full = count.sum::<usize>() >= PAGE_SIZE as usize;
@@ -85,9 +79,7 @@ impl LockScanner {
             {
                 // The page may lack some holders of the last shared lock.
                 let all = KeyRange::new(key.clone(), Some(key.next()));
-                let (_, all) =
-                    read_locks(&self.handle.cluster, &mut call, &all, max_version, NO_LIMIT)
-                        .await?;
+                let (_, all) = read_locks(cluster, &mut call, &all, max_version, NO_LIMIT).await?;
                 locks.extend(all);
             }
             remove_repeated(&mut locks);
@@ -116,21 +108,17 @@ impl LockScanner {
         let scope = self.handle.begin_step("resolve_locks")?;
         let mut call = scope.call(budget::GC_RESOLVE_MS);
         let mut locks = Vec::from(std::mem::take(&mut self.found));
-        match rolls_back_open {
+        let caller = if rolls_back_open {
             // They count as expired.
-            true => locks.iter_mut().for_each(|lock| lock.ttl_ms = 0),
-            false => locks = self.resolver.without_open(&mut call, locks).await?,
-        }
-        let caller = match rolls_back_open {
-            true => LockCaller::RollBackOpen,
-            false => LockCaller::Inspector,
+            locks.iter_mut().for_each(|lock| lock.ttl_ms = 0);
+            LockCaller::RollBackOpen
+        } else {
+            locks = self.resolver.without_open(&mut call, locks).await?;
+            LockCaller::Inspector
         };
-        let mut cleared = Vec::new();
+        let (resolver, mut cleared) = (&self.resolver, Vec::new());
         while !locks.is_empty() && cleared.is_empty() {
-            let pending = locks.clone();
-            let waiting = self
-                .resolver
-                .wait_for_locks(&mut call, caller, pending, &mut cleared);
+            let waiting = resolver.wait_for_locks(&mut call, caller, locks.clone(), &mut cleared);
             waiting.await?;
         }
         Ok(locks.len() as u64)

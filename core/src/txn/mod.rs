@@ -16,10 +16,6 @@
 //! | `send` | requests that the application has built |
 //! | `timestamps` | the start timestamps of transactions, snapshots and GC rounds |
 //! | `unattended` | limits for work without a caller |
-//! | `timestamps` | start timestamps, new or of a given age |
-//! | `lock_scan` | listing and resolving the locks of a range |
-//! | `send` | arbitrary requests, with their checks and lock handling |
-//! | `gc` | GC rounds and barriers |
 
 pub mod buffer;
 pub(crate) mod gc;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, Instant, Mutex, MutexGuard, Result, Timestamp, Why, boxed};
+use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::Io;
@@ -51,10 +51,6 @@ impl CachedSafePoint {
 }
 
 impl SafePoint {
-    fn known(&self) -> MutexGuard<'_, CachedSafePoint> {
-        self.known.lock()
-    }
-
     /// Checks, after a read, that everything visible to `version` was still there. Returns the time
     /// until which the result is valid for further reads.
     ///
@@ -76,7 +72,7 @@ impl SafePoint {
         if now < fresh_until && version.as_u64() >= self.last.load(Ordering::Relaxed) {
             return Ok(fresh_until);
         }
-        let mut known = *self.known();
+        let mut known = *self.known.lock();
         if !known.is_fresh(now, FRESH) {
             // If the last request to PD failed, use an older value instead of waiting for PD again.
             let deadline = match known.failed && known.is_fresh(now, FRESH_WITHOUT_PD) {
@@ -84,11 +80,11 @@ impl SafePoint {
                 false => call.deadline(),
             };
             let loaded = boxed(self.load(call.io(), cluster, deadline)).await;
-            known = *self.known();
+            known = *self.known.lock();
             if loaded.is_err() && !known.is_fresh(call.now(), FRESH_WITHOUT_PD) {
                 // Another caller may have sent the request long ago.
                 boxed(self.load_with_retries(call, cluster)).await?;
-                known = *self.known();
+                known = *self.known.lock();
             }
         }
         match is_too_old(version, known.safe_point) {
@@ -132,7 +128,7 @@ impl SafePoint {
                 let at = io.now();
                 let mut call = Call::new(&io, &cluster.call_options, budget::UNLIMITED);
                 let loaded = cluster.pd.gc_state_once(&mut call).await;
-                let mut known = this.known();
+                let mut known = this.known.lock();
                 known.failed = loaded.is_err();
                 known.safe_point = loaded?.txn_safe_point.max(known.safe_point);
                 known.at = Some(at);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::lock::ttl::millis;
 use crate::base::{Error, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::TimestampSource;
@@ -18,8 +19,7 @@ pub(crate) async fn new_timestamp(
 
 /// The timestamp of `age` ago.
 pub(crate) fn before(now: Timestamp, age: Duration) -> Result<Timestamp> {
-    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-    match now.physical_ms().checked_sub(age_ms) {
+    match now.physical_ms().checked_sub(millis(age)) {
         None | Some(0) => Err(Error::invalid_argument(format!(
             "{age:?} ago is before the first timestamp"
         ))),

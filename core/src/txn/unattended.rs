@@ -93,11 +93,9 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error
         let silence = quietest
             .as_ref()
             .map(|store| now.since(store.health().last_unattended_response()));
-        let (idle, has_caller) = (
-            now.since(state.advanced_at),
-            state.caller.strong_count() > 0,
-        );
-        let goes_on = match judge(idle, silence, has_caller, progress_timeout) {
+        let idle = now.since(state.advanced_at);
+        let has_caller = state.caller.strong_count() > 0;
+        let may_continue = match judge(idle, silence, has_caller, progress_timeout) {
             StallVerdict::Running => {
                 stall = None;
                 true
@@ -108,14 +106,11 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error
             }
             StallVerdict::Expired => false,
         };
-        if !goes_on {
+        if !may_continue {
             cluster.background.on_stopped();
             let last = quietest.map(|store| store.timeout_error());
-            return Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(
-                Why::Response,
-                0,
-                last,
-            )));
+            let exceeded = DeadlineExceeded::new(Why::Response, 0, last);
+            return Error::DeadlineExceeded(Box::new(exceeded));
         }
         next = Instant::min(now + STALL, state.advanced_at + progress_timeout);
     }

@@ -47,8 +47,7 @@ use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::SnapshotReader;
-use crate::txn::unattended;
-use crate::txn::unattended::Abandoned;
+use crate::txn::unattended::{self, Abandoned};
 use crate::wire::support::has_shared_lock;
 
 /// The input of a commit.

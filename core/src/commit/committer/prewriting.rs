@@ -11,7 +11,7 @@ use crate::commit::lock_wait::WaitingCommit;
 use crate::commit::mode::{Achieved, AllowedModes, PrewriteProgress};
 use crate::commit::mutation::Mutations;
 use crate::commit::phase::CommitEvent;
-use crate::commit::prewrite::{LockConflicts, PrewriteParams, PrewriteVerdict};
+use crate::commit::prewrite::{LockConflicts, PrewriteParams};
 use crate::commit::{point, prewrite};
 use crate::dispatch::{
     Batch, BatchOutcome, BatchWork, CommitGuard, Kind, Policy, SendOptions, fan_out,
@@ -183,12 +183,8 @@ impl BatchWork for Prewrite<'_> {
     }
 
     fn options(&self, batch: &mut Batch<Blocked>) -> SendOptions {
-        let commits = || {
-            (
-                self.committer.point.clone() as _,
-                point::prewrites(&batch.items),
-            )
-        };
+        let point = &self.committer.point;
+        let commits = || (point.clone() as _, point::prewrites(&batch.items));
         SendOptions {
             is_retry: self.is_resend || batch.is_retry,
             commits: self.modes.by_prewrites().then(commits),
@@ -213,7 +209,7 @@ impl BatchWork for Prewrite<'_> {
             false => LockConflicts::None,
         };
         let verdict = prewrite::judge(response.errors, self.params.start_ts, conflicts);
-        if verdict == PrewriteVerdict::Locked {
+        if matches!(verdict, Ok(BatchOutcome::Done)) {
             self.committer.lock_waits.lock().has_locks = true;
             let (one_phase, least) = (response.one_pc_commit_ts, response.min_commit_ts);
             let mut progress = self.progress.lock();
@@ -231,16 +227,16 @@ impl BatchWork for Prewrite<'_> {
             self.committer.point.on_failure(&parts, false);
         }
         match verdict {
-            PrewriteVerdict::Fail(error @ Error::AssertionFailed(_)) if !is_optimistic => {
+            Err(error @ Error::AssertionFailed(_)) if !is_optimistic => {
                 self.failed_assertion.lock().get_or_insert(error);
                 Ok(BatchOutcome::Done)
             }
-            PrewriteVerdict::Fail(Error::AssertionFailed(failed))
+            Err(Error::AssertionFailed(failed))
                 if input.mutations.is_deleted_insert(&failed.key) =>
             {
                 Err(Error::KeyExists { key: failed.key })
             }
-            verdict => verdict.into_outcome(),
+            verdict => verdict,
         }
     }
 

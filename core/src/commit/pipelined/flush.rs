@@ -128,7 +128,7 @@ impl BatchWork for Flush<'_> {
         _: &mut Batch<Vec<TxnLock>>,
         response: kvrpcpb::FlushResponse,
     ) -> Result<BatchOutcome<Vec<TxnLock>>> {
-        judge(response.errors, self.start_ts, LockConflicts::Newer).into_outcome()
+        judge(response.errors, self.start_ts, LockConflicts::Newer)
     }
 
     /// The rollback leaves no record on keys without a lock, so it must not overtake a request.

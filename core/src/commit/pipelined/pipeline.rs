@@ -27,12 +27,11 @@ use crate::routing::CachedRegion;
 use crate::task::{KeyQueues, Turn, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::buffer::MemBuffer;
-use crate::txn::key_error::KeyFailure;
+use crate::txn::key_error::check_key_error;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock};
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::LockResolver;
-use crate::txn::unattended;
-use crate::txn::unattended::Abandoned;
+use crate::txn::unattended::{self, Abandoned};
 
 /// The flushed writes of one transaction.
 pub(crate) struct Pipeline {
@@ -289,17 +288,16 @@ impl Pipeline {
             (progress.flushing.clone(), range)
         };
         let mut found = vec![None; keys.len()];
-        if let Some(flushing) = flushing {
-            for (key, found) in keys.iter().zip(&mut found) {
+        let mut unknown = Vec::new();
+        for (key, found) in keys.iter().zip(&mut found) {
+            if let Some(flushing) = &flushing {
                 *found = flushing.get(key)?;
             }
+            if found.is_none() && range.as_ref().is_some_and(|range| range.contains(key)) {
+                unknown.push(key.clone());
+            }
         }
-        let may_be_flushed = |key: &Key| range.as_ref().is_some_and(|range| range.contains(key));
-        let unknown = keys.iter().zip(&found).filter(|(_, found)| found.is_none());
-        let unknown = unknown
-            .map(|(key, _)| key)
-            .filter(|key| may_be_flushed(key));
-        let mut unknown: Vec<Key> = unknown.cloned().collect();
+        drop(flushing);
         if unknown.is_empty() {
             return Ok(found);
         }
@@ -360,14 +358,10 @@ impl Pipeline {
                 ..Default::default()
             },
             on_response: |_, reply: kvrpcpb::BufferBatchGetResponse| {
-                if let Some(error) = reply.error {
-                    return Err(KeyFailure::from(*error).into_error());
-                }
+                check_key_error(reply.error)?;
                 let mut found = found.lock();
                 for pair in reply.pairs {
-                    if let Some(error) = pair.error {
-                        return Err(KeyFailure::from(*error).into_error());
-                    }
+                    check_key_error(pair.error)?;
                     found.push((Key::from(pair.key), pair.value));
                 }
                 Ok(())

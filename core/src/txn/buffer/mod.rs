@@ -156,13 +156,11 @@ impl MemBuffer {
 
     fn overlay_of(&self, record: Option<RecordIndex>) -> Overlay {
         plant!(BlindToOwnWrites => Overlay::Unknown);
-        match record {
-            Some(at) => self
-                .log
-                .written(at)
-                .map_or(Overlay::Deleted, Overlay::Value),
-            None => Overlay::Unknown,
-        }
+        let Some(at) = record else {
+            return Overlay::Unknown;
+        };
+        let value = self.log.written(at);
+        value.map_or(Overlay::Deleted, Overlay::Value)
     }
 
     /// The newest value of `key`, `None` if the buffer has neither value nor deletion for it. A
@@ -309,6 +307,7 @@ impl fmt::Debug for MemBuffer {
 /// a row.
 ///
 /// Atomic, so that readers may share the buffer; a lost update costs a lookup and nothing else.
+#[derive(Default)]
 struct LastEntry {
     id: AtomicU32,
     hits: AtomicU64,
@@ -333,15 +332,5 @@ impl LastEntry {
     fn count(counter: &AtomicU64) {
         let count = counter.load(Ordering::Relaxed);
         counter.store(count.wrapping_add(1), Ordering::Relaxed);
-    }
-}
-
-impl Default for LastEntry {
-    fn default() -> Self {
-        LastEntry {
-            id: AtomicU32::new(EntryId::MAX),
-            hits: AtomicU64::new(0),
-            misses: AtomicU64::new(0),
-        }
     }
 }

@@ -57,12 +57,9 @@ impl MemBuffer {
         if stage == StageHandle::NONE {
             return Ok(());
         }
-        let start = match self.stages.pop() {
-            Some(start) if stage.0 == self.stages.len() + 1 => start,
-            popped => {
-                self.stages.extend(popped);
-                return Err(not_innermost("release", stage, self.stages.len()));
-            }
+        let depth = self.stages.len();
+        let Some(start) = self.stages.pop_if(|_| stage.0 == depth) else {
+            return Err(not_innermost("release", stage, depth));
         };
         self.write_seq += 1;
         if self.stages.is_empty() {
@@ -125,11 +122,7 @@ impl MemBuffer {
                 "the checkpoint is gone: the buffer was reverted beyond it, or flushed since",
             ));
         }
-        if self
-            .stages
-            .last()
-            .is_some_and(|start| checkpoint.position < *start)
-        {
+        if Some(&checkpoint.position) < self.stages.last() {
             return Err(Error::invalid_argument(
                 "the checkpoint was taken before a stage that is open",
             ));
@@ -236,11 +229,8 @@ impl MemBuffer {
                 }
             }
         }
-        while self
-            .checkpoints
-            .pop_if(|newest| newest.position > position)
-            .is_some()
-        {}
+        let is_undone = |newest: &mut Checkpoint| newest.position > position;
+        while self.checkpoints.pop_if(is_undone).is_some() {}
     }
 }
 

@@ -227,19 +227,16 @@ impl MemBuffer {
         }
         if let Some(value_len) = value_len {
             let size = key.len() + value_len;
+            let too_large = |limit| Error::EntryTooLarge {
+                key: key.into(),
+                size,
+                limit,
+            };
             if size > self.entry_limit {
-                return Err(Error::EntryTooLarge {
-                    key: key.into(),
-                    size,
-                    limit: self.entry_limit,
-                });
+                return Err(too_large(self.entry_limit));
             }
             if value_len > VALUE_SIZE_MAX {
-                return Err(Error::EntryTooLarge {
-                    key: key.into(),
-                    size,
-                    limit: VALUE_SIZE_MAX,
-                });
+                return Err(too_large(VALUE_SIZE_MAX));
             }
         }
         // Numbers of entries and records are 32 bits wide, and the last ones mean "none".

@@ -146,11 +146,10 @@ impl Collector {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<()> {
-        let barriers = &self.barriers;
-        let turn = barriers.key_queues.enter(name.into());
+        let turn = self.barriers.key_queues.enter(name.into());
         turn.wait().await;
         self.store_barrier(name, at, ttl).await?;
-        if barriers.take_guard(name) {
+        if self.barriers.take_guard(name) {
             // If it fails, the guard expires.
             let _ = self.delete_barrier(&guard_name(name, at)).await;
         }
@@ -159,11 +158,10 @@ impl Collector {
 
     /// Sets a barrier again as this client last set it with success, if it has.
     pub(crate) async fn restore_barrier(&self, name: &str) -> Result<()> {
-        let barriers = &self.barriers;
-        let turn = barriers.key_queues.enter(name.into());
+        let turn = self.barriers.key_queues.enter(name.into());
         turn.wait().await;
         // Only now: a request before this one may have replaced it.
-        let Some(Renewal { at, ttl, .. }) = barriers.renewals.lock().get(name).cloned() else {
+        let Some(Renewal { at, ttl, .. }) = self.barriers.renewals.lock().get(name).cloned() else {
             return Ok(());
         };
         self.store_barrier(name, at, ttl).await
@@ -185,14 +183,13 @@ impl Collector {
         renewals: &AbortHandle,
         is_left: bool,
     ) -> Result<()> {
-        let barriers = &self.barriers;
-        let turn = barriers.key_queues.enter(name.into());
+        let turn = self.barriers.key_queues.enter(name.into());
         turn.wait().await;
         if renewals.is_aborted() {
             return Ok(());
         }
         renewals.abort();
-        let ended = barriers.renewals.lock().remove(name);
+        let ended = self.barriers.renewals.lock().remove(name);
         if is_left {
             return Ok(());
         }
@@ -205,14 +202,9 @@ impl Collector {
 
     pub(crate) async fn delete_barrier(&self, name: &str) -> Result<()> {
         // The client may be closed by now.
-        let scope = self
-            .handle
-            .scope(Io::new(&self.handle.driver, "delete_gc_barrier"));
+        let handle = &self.handle;
+        let scope = handle.scope(Io::new(&handle.driver, "delete_gc_barrier"));
         let mut call = scope.call(budget::TSO_MS);
-        self.handle
-            .cluster
-            .pd
-            .delete_gc_barrier(&mut call, name)
-            .await
+        handle.cluster.pd.delete_gc_barrier(&mut call, name).await
     }
 }

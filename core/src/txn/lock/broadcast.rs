@@ -40,12 +40,10 @@ pub(crate) fn broadcast(
             return;
         }
         let stores = cluster.stores.table.tikv_stores();
-        join_all(
-            stores
-                .iter()
-                .map(|store| send_status(&io, &cluster, store, &command)),
-        )
-        .await;
+        let sends = stores
+            .iter()
+            .map(|it| send_status(&io, &cluster, it, &command));
+        join_all(sends).await;
     });
 }
 

@@ -33,14 +33,6 @@ pub(crate) enum LockHolderStatus {
 }
 
 impl LockHolderStatus {
-    /// Whether it can never change.
-    pub(crate) fn is_final(&self) -> bool {
-        matches!(
-            self,
-            LockHolderStatus::Committed(_) | LockHolderStatus::RolledBack
-        )
-    }
-
     /// Interprets the action, TTL and commit version in the response of the primary's store.
     pub(crate) fn from_reply(reply: CheckTxnStatusResponse) -> Result<LockHolderStatus> {
         let action = Action::try_from(reply.action).map_err(|_| {
@@ -92,7 +84,7 @@ impl StatusCache {
     ///
     /// A different outcome is cached, which violates the protocol.
     pub(crate) fn put(&mut self, txn: Timestamp, status: &LockHolderStatus) -> Result<()> {
-        if !status.is_final() {
+        if let LockHolderStatus::Alive { .. } | LockHolderStatus::Unknown = status {
             return Ok(());
         }
         if let Some(known) = self.ended.get(&txn) {

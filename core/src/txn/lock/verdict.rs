@@ -16,16 +16,12 @@ const LITE_THRESHOLD: u64 = 512;
 pub(crate) enum LockCaller {
     /// A read of the version `ts`.
     Reader {
-        /// The version.
         ts: Timestamp,
         /// Whether only the locks that were met are worth cleaning up.
         lite: bool,
     },
     /// A write of the transaction that began at `start_ts`.
-    Writer {
-        /// The start timestamp.
-        start_ts: Timestamp,
-    },
+    Writer { start_ts: Timestamp },
     /// A scan of locks, or a status check of one. It leaves open transactions alone.
     Inspector,
     /// A scan of locks that ends transactions before their locks expire.
@@ -180,14 +176,12 @@ fn cleanup(lock: &TxnLock, ending: TxnOutcome, caller: LockCaller) -> LockCleanu
 }
 
 fn action(ending: TxnOutcome, caller: LockCaller) -> LockAction {
-    match (caller, ending) {
-        (LockCaller::Writer { .. } | LockCaller::Inspector | LockCaller::RollBackOpen, _) => {
-            LockAction::Cleared
-        }
-        (LockCaller::Reader { ts, .. }, TxnOutcome::Committed(commit_ts)) => {
-            read_action(ts, commit_ts)
-        }
-        (LockCaller::Reader { .. }, TxnOutcome::RolledBack) => LockAction::Ignore,
+    let LockCaller::Reader { ts, .. } = caller else {
+        return LockAction::Cleared;
+    };
+    match ending {
+        TxnOutcome::Committed(commit_ts) => read_action(ts, commit_ts),
+        TxnOutcome::RolledBack => LockAction::Ignore,
     }
 }
 

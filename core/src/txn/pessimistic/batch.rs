@@ -7,14 +7,13 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::call::LockCall;
-use super::request::{LockParams, request};
+use super::request::request;
 use super::response::{Blocker, LockResponseVerdict, judge};
 use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::dispatch::{Batch, BatchOutcome, BatchWork, Kind, SendOptions};
 use crate::driver::Io;
 use crate::txn::lock::TxnLock;
-use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
 
 /// TiKV normally waits before it reports a blocker. If responses repeatedly arrive sooner than
@@ -49,12 +48,6 @@ pub(super) struct LockAttempts {
     cleared: Vec<TxnLock>,
 }
 
-impl LockAttempts {
-    fn for_update_ts(&self) -> Timestamp {
-        self.for_update_ts.load(Ordering::Relaxed).into()
-    }
-}
-
 impl BatchWork for Locking<'_> {
     type Request = kvrpcpb::PessimisticLockRequest;
     type Blocker = Blocker;
@@ -70,7 +63,6 @@ impl BatchWork for Locking<'_> {
 
     fn request(&self, batch: &Batch<LockAttempts>) -> kvrpcpb::PessimisticLockRequest {
         let (call, now) = (self.call, self.io.now());
-        let ttl = call.locks.age(now) + call.call_options.config.txn.lock_ttl;
         // The first request has to find out whether there is anything that the statement has not
         // read.
         let read_ts = call.options.read_ts;
@@ -78,33 +70,9 @@ impl BatchWork for Locking<'_> {
         let for_update_ts = call.options.for_update_ts.or(read_ts);
         let for_update_ts = for_update_ts.unwrap_or_else(|| call.locks.for_update_ts());
         *call.sent.lock() = (for_update_ts, now);
-        batch
-            .state
-            .for_update_ts
-            .store(for_update_ts.as_u64(), Ordering::Relaxed);
-        let params = LockParams {
-            start_ts: call.locks.start_ts,
-            primary: call.primary.as_bytes().clone(),
-            for_update_ts,
-            lock_ttl_ms: millis(ttl),
-            wait_timeout: call.wait.on_the_wire(now),
-            is_first_lock: call.is_only_lock,
-            is_forced: call.is_forced(),
-        };
-        let keys = batch.items.iter().map(|item| &call.keys[*item]);
-        let mut request = request(
-            keys.map(|key| key.as_bytes().clone()),
-            params,
-            &call.options,
-        );
-        let buffer = call.locks.buffer.lock();
-        for mutation in &mut request.mutations {
-            if buffer.presumes_not_exists(&mutation.key) {
-                mutation.set_assertion(kvrpcpb::Assertion::NotExist);
-            }
-        }
-        drop(buffer);
-        request
+        let last = &batch.state.for_update_ts;
+        last.store(for_update_ts.as_u64(), Ordering::Relaxed);
+        request(call, &batch.items, for_update_ts, now)
     }
 
     fn options(&self, batch: &mut Batch<LockAttempts>) -> SendOptions {
@@ -128,19 +96,17 @@ impl BatchWork for Locking<'_> {
         call.note_lost_request(batch.is_retry);
         match judge(response, batch.items.len(), &call.options) {
             LockResponseVerdict::Locked(locked) => {
+                let sent_ts = Timestamp::from(batch.state.for_update_ts.load(Ordering::Relaxed));
+                let keys = batch.items.iter().map(|item| &call.keys[*item]);
                 match &locked[..] {
                     [locked] if call.is_forced() => call.note_forced(locked)?,
-                    _ if call.locks.may_have_lock_above(batch.state.for_update_ts()) => {
+                    _ if call.locks.may_have_lock_above(sent_ts) => {
                         call.may_have_missed_commit.store(true, Ordering::Release);
-                        let items = batch.items.iter().zip(&locked);
-                        for (item, _) in items.filter(|(_, found)| call.locks_key(found)) {
-                            call.locks
-                                .note_forced(&call.keys[*item], batch.state.for_update_ts());
+                        for (key, _) in keys.zip(&locked).filter(|(_, it)| call.locks_key(it)) {
+                            call.locks.note_forced(key, sent_ts);
                         }
                     }
-                    _ => call
-                        .locks
-                        .remove_forced(batch.items.iter().map(|item| &call.keys[*item])),
+                    _ => call.locks.remove_forced(keys),
                 }
                 let (mut found, newest) = (call.found.lock(), *call.newest.lock());
                 for (item, mut locked) in batch.items.iter().zip(locked) {
@@ -170,10 +136,7 @@ impl BatchWork for Locking<'_> {
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let waited = self.wait(call, attempts, blocker).await;
-            if waited.is_err() {
-                self.call.cancel();
-            }
-            waited
+            waited.inspect_err(|_| self.call.cancel())
         })
     }
 }

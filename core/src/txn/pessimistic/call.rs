@@ -112,12 +112,8 @@ impl LockCall {
         }
         // The caller may have been cancelled, and request the same keys again. Or it does not know
         // of conflicts, and a statement requests them later.
-        let met = found
-            .iter()
-            .flatten()
-            .filter_map(LockedValue::conflict)
-            .max();
-        let met = met.unwrap_or_default().max(*self.newest.lock());
+        let met = found.iter().flatten().map(|found| found.conflict_ts);
+        let met = met.fold(*self.newest.lock(), Timestamp::max);
         self.locks.state.lock().note_conflict(met);
         let mut buffer = self.locks.buffer.lock();
         for (key, found) in self.keys.iter().zip(found.iter()) {
@@ -136,9 +132,8 @@ impl LockCall {
         let kept =
             kept.filter(|(_, found)| found.as_ref().is_some_and(|found| self.locks_key(found)));
         self.locks.state.lock().keep(kept.map(|(key, _)| key));
-        let is_locked =
-            |found: &Option<LockedValue>| found.as_ref().is_some_and(|found| found.exists);
-        if self.is_first && self.options.only_if_exists && !found.iter().any(is_locked) {
+        let any_exists = || found.iter().flatten().any(|found| found.exists);
+        if self.is_first && self.options.only_if_exists && !any_exists() {
             self.locks.unset_primary();
         }
         Ok(())
@@ -214,7 +209,10 @@ impl LockCall {
         }
     }
 
-    /// Whether it locks by `WakeUpModeForceLock` (client-go: only with `StartAggressiveLocking`).
+    /// Whether it also locks a key that was written after `for_update_ts` (`WakeUpModeForceLock`).
+    /// Without that, a request that has waited for a lock fails with a write conflict, and the next
+    /// one may be too late again. Not for shared locks: after a wait, TiKV would lock the key
+    /// exclusively. (client-go: only with `StartAggressiveLocking`)
     pub(super) fn is_forced(&self) -> bool {
         self.keys.len() == 1
             && self.options.for_update_ts.is_none()

@@ -1,67 +1,56 @@
 //! The request that locks keys.
 
-use bytes::Bytes;
 use tikv_proto::kvrpcpb::{self, PessimisticLockWakeUpMode};
 
-use super::plan::LockOptions;
-use crate::base::Timestamp;
+use super::call::LockCall;
+use crate::base::{Instant, Timestamp};
+use crate::txn::lock::ttl::millis;
 
-/// The fields of a lock request besides the keys.
-#[derive(Clone, Debug)]
-pub(super) struct LockParams {
-    pub(super) start_ts: Timestamp,
-    pub(super) primary: Bytes,
-    pub(super) for_update_ts: Timestamp,
-    /// Counted from the start timestamp, so it grows with each request.
-    pub(super) lock_ttl_ms: u64,
-    pub(super) wait_timeout: i64,
-    /// Whether the transaction has no lock yet, and requests no other: then it can't be part of a
-    /// deadlock.
-    pub(super) is_first_lock: bool,
-    /// Whether the request also locks a key that was written after `for_update_ts`
-    /// (`WakeUpModeForceLock`). Without it, a request that has waited for a lock fails with a write
-    /// conflict, and the next one may be too late again. For a single key, and not for shared
-    /// locks: after a wait, TiKV would lock the key exclusively.
-    pub(super) is_forced: bool,
-}
-
-/// The request for `keys`. It always checks whether they exist, which costs TiKV nothing and serves
-/// a later insert.
+/// The request for the keys at these indexes. It always checks whether they exist, which costs TiKV
+/// nothing and serves a later insert.
 pub(super) fn request(
-    keys: impl Iterator<Item = Bytes>,
-    params: LockParams,
-    options: &LockOptions,
+    call: &LockCall,
+    items: &[usize],
+    for_update_ts: Timestamp,
+    now: Instant,
 ) -> kvrpcpb::PessimisticLockRequest {
-    let assertion = match options.must_not_exist {
-        true => kvrpcpb::Assertion::NotExist,
-        false => kvrpcpb::Assertion::None,
-    };
+    let options = &call.options;
+    // Counted from the start timestamp, so it grows with each request.
+    let ttl = call.locks.age(now) + call.call_options.config.txn.lock_ttl;
     let op = match options.shared {
         true => kvrpcpb::Op::SharedPessimisticLock,
         false => kvrpcpb::Op::PessimisticLock,
     };
-    let mutation = |key| kvrpcpb::Mutation {
-        op: op.into(),
-        key,
-        assertion: assertion.into(),
-        ..Default::default()
+    let buffer = call.locks.buffer.lock();
+    let mutation = |item: &usize| {
+        let key = call.keys[*item].as_bytes().clone();
+        let assertion = match buffer.presumes_not_exists(&key) || options.must_not_exist {
+            true => kvrpcpb::Assertion::NotExist,
+            false => kvrpcpb::Assertion::None,
+        };
+        kvrpcpb::Mutation {
+            op: op.into(),
+            key,
+            assertion: assertion.into(),
+            ..Default::default()
+        }
     };
     kvrpcpb::PessimisticLockRequest {
-        mutations: keys.map(mutation).collect(),
-        primary_lock: params.primary,
-        start_version: params.start_ts.as_u64(),
-        lock_ttl: params.lock_ttl_ms,
-        for_update_ts: params.for_update_ts.as_u64(),
-        is_first_lock: params.is_first_lock,
-        wait_timeout: params.wait_timeout,
+        mutations: items.iter().map(mutation).collect(),
+        primary_lock: call.primary.as_bytes().clone(),
+        start_version: call.locks.start_ts.as_u64(),
+        lock_ttl: millis(ttl),
+        for_update_ts: for_update_ts.as_u64(),
+        is_first_lock: call.is_only_lock,
+        wait_timeout: call.wait.on_the_wire(now),
         return_values: options.return_values,
         check_existence: !options.return_values,
         lock_only_if_exists: options.only_if_exists,
-        wake_up_mode: match params.is_forced {
+        wake_up_mode: match call.is_forced() {
             true => PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
             false => PessimisticLockWakeUpMode::WakeUpModeNormal.into(),
         },
-        min_commit_ts: params.for_update_ts.next().as_u64(),
+        min_commit_ts: for_update_ts.next().as_u64(),
         ..Default::default()
     }
 }

@@ -87,14 +87,9 @@ impl LockCall {
         if items.is_empty() {
             return;
         }
-        let keys = items
-            .iter()
-            .map(|item| unattended::copy_key(&self.keys[*item]));
-        let (keys, locks, call_options) = (
-            keys.collect(),
-            self.locks.clone(),
-            self.call_options.clone(),
-        );
+        let copy = |item: usize| unattended::copy_key(&self.keys[item]);
+        let keys = items.iter().copied().map(copy).collect();
+        let (locks, call_options) = (self.locks.clone(), self.call_options.clone());
         let running = locks.cluster.background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {
             let (_running, _turn) = (running, turn);
@@ -113,12 +108,8 @@ impl LockCall {
         let running = locks.cluster.background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {
             let _running = running;
-            let prefix = locks
-                .cluster
-                .regions
-                .codec()
-                .prefix()
-                .map_or(0, |it| it.len());
+            let codec = locks.cluster.regions.codec();
+            let prefix = codec.prefix().map_or(0, |it| it.len());
             while let Some(keys) = late.next().await {
                 let keys = keys.iter().map(|key| Key::from(key.slice(prefix..)));
                 locks

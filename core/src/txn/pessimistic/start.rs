@@ -119,10 +119,10 @@ impl TxnLocks {
     }
 
     fn plan(&self, keys: &[Key], options: &LockOptions) -> Result<Plan> {
-        let of_attempt = {
-            let mut state = self.state.lock();
-            state.locked_by_attempt(keys, options.is_permanent)
-        };
+        let of_attempt = self
+            .state
+            .lock()
+            .locked_by_attempt(keys, options.is_permanent);
         let buffer = self.buffer.lock();
         let flags = |key: &Key| match of_attempt.get(key) {
             Some(held) => held.flags(),

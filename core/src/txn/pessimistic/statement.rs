@@ -161,12 +161,12 @@ impl Statement {
             true => !options.must_not_exist,
             false => !options.only_if_exists,
         };
-        let will_do = held.primary == *primary
+        let is_usable = held.primary == *primary
             && !held.is_rewritten
             && !expired(held.sent_at)
             && (is_value_known || !options.return_values)
             && is_wanted;
-        if !will_do {
+        if !is_usable {
             return None;
         }
         let mut held = self.previous.remove(key)?;

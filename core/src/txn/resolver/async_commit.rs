@@ -13,7 +13,7 @@ use crate::call::Call;
 use crate::dispatch::to_bytes;
 use crate::driver::Io;
 use crate::task::until;
-use crate::txn::key_error::KeyFailure;
+use crate::txn::key_error::check_key_error;
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
 use crate::txn::lock::{TxnLock, locked};
@@ -46,7 +46,7 @@ impl LockResolver {
         // always time out.
         let mut timeout = Duration::from_millis(SHARED_MS);
         loop {
-            if let Some(status) = self.ended().get(lock.txn) {
+            if let Some(status) = self.ended.lock().get(lock.txn) {
                 return Ok(status.clone());
             }
             let (resolver, mut primary) = (self.clone(), TxnLock::clone(primary));
@@ -111,17 +111,15 @@ impl LockResolver {
         if ending == TxnOutcome::RolledBack {
             // A secondary also has no record after GC has collected it. Then the primary is no
             // longer locked.
-            match self
-                .primary_record(&mut call, &primary.key, primary.txn)
-                .await?
-            {
+            let record = self.primary_record(&mut call, &primary.key, primary.txn);
+            match record.await? {
                 PrimaryRecord::Committed(commit_ts) => ending = TxnOutcome::Committed(commit_ts),
                 PrimaryRecord::NotCommitted => {}
                 PrimaryRecord::Missing => return Ok(Some(LockHolderStatus::Unknown)),
             }
         }
         let status = ending.status();
-        self.ended().put(primary.txn, &status)?;
+        self.ended.lock().put(primary.txn, &status)?;
         let mut cleanups = Cleanups::default();
         for key in keys.into_iter().chain([primary.key.clone()]) {
             cleanups.add_key(primary.txn, ending, key);
@@ -146,9 +144,7 @@ impl LockResolver {
             ..Default::default()
         };
         let on_response = |key_count, reply: kvrpcpb::CheckSecondaryLocksResponse| {
-            if let Some(error) = reply.error {
-                return Err(KeyFailure::from(*error).into_error());
-            }
+            check_key_error(reply.error)?;
             let locks = reply.locks.into_iter().map(TxnLock::from).collect();
             let mut secondaries = secondaries.lock();
             if let Some(known) = &mut *secondaries

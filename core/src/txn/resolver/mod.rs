@@ -23,10 +23,10 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
-use tikv_proto::kvrpcpb;
+use tikv_proto::kvrpcpb::{self, ResolveLockResponse};
 
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Key, Mutex, MutexGuard, Result, Timestamp, Why, boxed};
+use crate::base::{BackoffKind, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
@@ -36,14 +36,14 @@ use crate::driver::Io;
 use crate::routing::CachedRegion;
 use crate::task::{Flights, Loads};
 use crate::telemetry::metrics::Measure;
-use crate::txn::key_error::KeyFailure;
+use crate::txn::key_error::{KeyFailure, check_key_error};
 use crate::txn::lock::status::{LockHolderStatus, StatusCache};
+use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::{
     LockAction, LockCaller, LockCleanup, LowResolution, TxnOutcome, judge,
 };
 use crate::txn::lock::{LockKind, TxnLock, locked};
-use crate::txn::unattended;
-use crate::txn::unattended::copy_key;
+use crate::txn::unattended::{self, copy_key};
 use crate::wire::{RegionResponse, TikvRequest};
 
 use self::waits::ResolvingCalls;
@@ -173,11 +173,8 @@ impl Cleanups {
     }
 
     fn add_key(&mut self, txn: Timestamp, ending: TxnOutcome, key: Key) {
-        self.keys
-            .entry(txn)
-            .or_insert_with(|| (ending, Vec::new()))
-            .1
-            .push(key);
+        let (_, keys) = self.keys.entry(txn).or_insert((ending, Vec::new()));
+        keys.push(key);
     }
 }
 
@@ -187,7 +184,7 @@ impl LockResolver {
         LockResolver {
             regions: Loads::new(config, config.txn.max_stalled_tasks),
             cluster,
-            ended: Mutex::new(StatusCache::default()),
+            ended: Mutex::default(),
             in_flight: Mutex::default(),
             secondaries: Arc::default(),
             waits: Arc::default(),
@@ -205,10 +202,6 @@ impl LockResolver {
     /// waits.
     pub(crate) fn waits(&self) -> Vec<(Timestamp, TxnLock)> {
         self.waits.all()
-    }
-
-    fn ended(&self) -> MutexGuard<'_, StatusCache> {
-        self.ended.lock()
     }
 
     /// Resolves the locks that `caller` met.
@@ -301,10 +294,8 @@ impl LockResolver {
             let mut call = call.in_background();
             // Best effort: the next request that meets these locks does it again.
             let work = boxed(resolver.clean_up(&mut call, cleanups));
-            if unattended::limit(&io, &resolver.cluster, work)
-                .await
-                .is_err()
-            {
+            let ended = unattended::limit(&io, &resolver.cluster, work).await;
+            if ended.is_err() {
                 // Its requests may still be queued at the store, so the claim keeps other readers
                 // from repeating them.
                 let until = io.began() + unattended::progress_timeout(&call_options.config);
@@ -368,8 +359,7 @@ impl LockResolver {
         let (cleanup, mut lock_action) = judged;
         if let LockAction::Wait(ms) = &mut lock_action {
             // The lock's age was judged by a timestamp that lags behind PD's clock.
-            let lag_ms = self.cluster.oracle.lag(call.now()).as_millis();
-            *ms = ms.saturating_sub(u64::try_from(lag_ms).unwrap_or(u64::MAX));
+            *ms = ms.saturating_sub(millis(self.cluster.oracle.lag(call.now())));
         }
         match cleanup {
             LockCleanup::Nothing | LockCleanup::CheckSecondaries => {}
@@ -444,7 +434,7 @@ impl LockResolver {
             let mut call = call.split();
             work.push(boxed(async move {
                 let request = |keys: Vec<&Key>| resolve_request(txn, ending, to_bytes(keys));
-                let on_response = |_, reply| resolved(reply);
+                let on_response = |_, reply: ResolveLockResponse| check_key_error(reply.error);
                 self.for_each_region(&mut call, &keys, request, on_response)
                     .await
             }));
@@ -459,14 +449,11 @@ impl LockResolver {
                     .await
             }));
         }
+        let regions = &self.cluster.regions;
         // One request per transaction and region is enough.
         let mut done = BTreeSet::new();
         for (txn, ending, key) in cleanups.regions {
-            let region = self
-                .cluster
-                .regions
-                .locate(call, LookupKey::At(&key))
-                .await?;
+            let region = regions.locate(call, LookupKey::At(&key)).await?;
             if done.insert((txn, region.ver_id())) {
                 let call = call.split();
                 work.push(boxed(async move {
@@ -477,8 +464,7 @@ impl LockResolver {
         }
         let mut newest: BTreeMap<_, TxnLock> = BTreeMap::new();
         for lock in cleanups.pessimistic {
-            let key = LookupKey::At(&lock.key);
-            let region = self.cluster.regions.locate(call, key).await?;
+            let region = regions.locate(call, LookupKey::At(&lock.key)).await?;
             let newest = newest
                 .entry((lock.txn, region.ver_id()))
                 .or_insert_with(|| lock.clone());
@@ -524,7 +510,7 @@ impl LockResolver {
                 is_async,
                 ..resolve_request(txn, ending, Vec::new())
             };
-            resolved(resolver.send(&mut call, &key, request).await?)
+            check_key_error(resolver.send(&mut call, &key, request).await?.error)
         };
         let key = (txn, region, is_async);
         let ended = self.regions.join(call.io(), "resolve_region", key, work);
@@ -572,12 +558,5 @@ pub(crate) fn resolve_request(
         commit_version: ending.commit_version(),
         keys,
         ..Default::default()
-    }
-}
-
-pub(crate) fn resolved(reply: kvrpcpb::ResolveLockResponse) -> Result<()> {
-    match reply.error {
-        Some(error) => Err(KeyFailure::from(*error).into_error()),
-        None => Ok(()),
     }
 }

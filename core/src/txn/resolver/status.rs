@@ -12,7 +12,7 @@ use crate::base::{Error, Key, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::dispatch::concurrency;
 use crate::routing::CachedRegion;
-use crate::txn::key_error::KeyFailure;
+use crate::txn::key_error::{KeyFailure, check_key_error};
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::{LockCaller, LockCleanup, LowResolution, TxnOutcome, judge};
 use crate::txn::lock::{LockKind, TxnLock};
@@ -39,13 +39,10 @@ impl LockResolver {
         let check = |lock| -> BoxFuture<'_, _> {
             let (mut part, lock): (Call<'_>, &TxnLock) = (call.split(), lock);
             boxed(async move {
-                let is_known = self.ended().get(lock.txn).is_some();
+                let is_known = self.ended.lock().get(lock.txn).is_some();
                 let status = self.status_of(&mut part, lock, caller, false).await;
-                (
-                    part,
-                    lock,
-                    status.map(|status| CheckedStatus { status, is_known }),
-                )
+                let checked = status.map(|status| CheckedStatus { status, is_known });
+                (part, lock, checked)
             })
         };
         let checks: Vec<BoxFuture<'_, _>> = distinct.map(check).collect();
@@ -125,7 +122,7 @@ impl LockResolver {
         }
         let mut rollback_if_not_exist = false;
         loop {
-            if let Some(status) = self.ended().get(lock.txn) {
+            if let Some(status) = self.ended.lock().get(lock.txn) {
                 return Ok(status.clone());
             }
             let now = self.cluster.oracle.low_resolution(call).await?;
@@ -183,7 +180,7 @@ impl LockResolver {
 
     /// Caches `status` if it is final, and returns it.
     fn cache(&self, txn: Timestamp, status: LockHolderStatus) -> Result<LockHolderStatus> {
-        self.ended().put(txn, &status)?;
+        self.ended.lock().put(txn, &status)?;
         Ok(status)
     }
 
@@ -244,9 +241,7 @@ impl LockResolver {
             ..Default::default()
         };
         let reply = self.send(call, key, request).await?;
-        if let Some(error) = reply.error {
-            return Err(KeyFailure::from(*error).into_error());
-        }
+        check_key_error(reply.error)?;
         Ok(match reply.commit_ts {
             0 if reply.locks.is_empty() => Some(TxnOutcome::RolledBack),
             0 => None,

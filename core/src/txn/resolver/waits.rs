@@ -14,11 +14,9 @@ pub(super) struct ResolvingCalls(Mutex<ResolvingTable>);
 struct ResolvingTable {
     /// Numbers the calls.
     next: u64,
-    waits: BTreeMap<u64, ResolvingCall>,
+    /// The timestamp of each call's transaction or snapshot, and the locks that it waits for.
+    waits: BTreeMap<u64, (Timestamp, Vec<TxnLock>)>,
 }
-
-/// A transaction or snapshot, by its timestamp, and the locks that it waits for.
-type ResolvingCall = (Timestamp, Vec<TxnLock>);
 
 /// Keeps a call listed until this is dropped.
 struct Listed {
@@ -46,13 +44,11 @@ impl ResolvingCalls {
     /// Each lock, with the timestamp of its waiter.
     pub(super) fn all(&self) -> Vec<(Timestamp, TxnLock)> {
         let table = self.0.lock();
-        let waits = table.waits.values();
-        let each = |(waiting, locks): &ResolvingCall| {
-            let waiting = *waiting;
-            let locks = locks.clone().into_iter();
-            locks.map(move |lock| (waiting, lock))
-        };
-        waits.flat_map(each).collect()
+        let mut all = Vec::new();
+        for (waiting, locks) in table.waits.values() {
+            all.extend(locks.iter().map(|lock| (*waiting, lock.clone())));
+        }
+        all
     }
 }
 

@@ -222,12 +222,8 @@ impl Sender {
         let scope = self.handle.begin_step(self.label)?;
         let mut call = scope.call(budget::LOCATE_MS);
         self.check_store(&call).await?;
-        let regions = self
-            .handle
-            .cluster
-            .regions
-            .cover(&mut call, &ranges)
-            .await?;
+        let cluster = &self.handle.cluster;
+        let regions = cluster.regions.cover(&mut call, &ranges).await?;
         Ok(RegionPart::cut(ranges, &regions))
     }
 
@@ -261,9 +257,7 @@ impl Sender {
         options.is_batched =
             matches!(&self.command, Command::Coprocessor(request) if !request.tasks.is_empty());
         call.keep_details();
-        self.services
-            .check_reached(call, newest_of(&self.command))
-            .await?;
+        self.check_reached(call).await?;
         loop {
             let result = match to {
                 To::RegionOf(key) => {
@@ -309,15 +303,16 @@ impl Sender {
         boxed(require(&self.handle.cluster, &mut call, need, probe)).await
     }
 
+    async fn check_reached(&self, call: &mut Call<'_>) -> Result<()> {
+        let newest = newest_of(&self.command);
+        self.services.check_reached(call, newest).await
+    }
+
     async fn check_safe_point(&self, call: &Call<'_>) -> Result<()> {
-        match version_of(&self.command) {
-            Some(version) => self
-                .services
-                .check_safe_point(call, version)
-                .await
-                .map(drop),
-            None => Ok(()),
+        if let Some(version) = version_of(&self.command) {
+            self.services.check_safe_point(call, version).await?;
         }
+        Ok(())
     }
 
     /// Handles a lock that blocked a coprocessor request, before the retry.
@@ -336,12 +331,9 @@ impl Sender {
             add_new(&mut options.resolved_locks, resolved.ignore)
                 | add_new(&mut options.committed_locks, resolved.access)
         };
-        let (caller, locks) = (
-            LockCaller::Reader { ts, lite: false },
-            TxnLock::expand(lock),
-        );
+        let caller = LockCaller::Reader { ts, lite: false };
         self.services
-            .resolve_locks_or_back_off(call, caller, locks, record)
+            .resolve_locks_or_back_off(call, caller, TxnLock::expand(lock), record)
             .await
     }
 
@@ -362,22 +354,14 @@ impl Sender {
         version: RegionVerId,
         start: &Key,
     ) -> Result<Arc<CachedRegion>> {
-        let found = self
-            .handle
-            .cluster
-            .regions
-            .locate(call, LookupKey::At(start))
-            .await?;
-        match found.ver_id() == version {
-            true => Ok(found),
-            false => {
-                let store = found.peers()[found.leader_index()].store.id();
-                Err(RegionError::EpochNotMatch {
-                    current: Vec::new(),
-                }
-                .to_error(version.id, store))
-            }
+        let regions = &self.handle.cluster.regions;
+        let found = regions.locate(call, LookupKey::At(start)).await?;
+        if found.ver_id() == version {
+            return Ok(found);
         }
+        let store = found.peers()[found.leader_index()].store.id();
+        let current = Vec::new();
+        Err(RegionError::EpochNotMatch { current }.to_error(version.id, store))
     }
 
     /// Checks a request to a store whose address is resolved. Requests to regions get the cluster's
@@ -393,9 +377,7 @@ impl Sender {
 
     /// Sends the request to a store, once.
     async fn send_to_store(&self, call: &mut Call<'_>, id: u64) -> Result<Reply<Response>> {
-        self.services
-            .check_reached(call, newest_of(&self.command))
-            .await?;
+        self.check_reached(call).await?;
         call.keep_details();
         let stores = &self.handle.cluster.stores;
         let to = stores.endpoint(call, id).await?;
@@ -430,10 +412,7 @@ impl Sender {
         sender.handle.check_open()?;
         let io = Io::owned(sender.handle.driver.clone(), sender.label);
         let mut call = Call::new(&io, &sender.handle.call_options, budget::READ_MS);
-        sender
-            .services
-            .check_reached(&mut call, newest_of(&sender.command))
-            .await?;
+        sender.check_reached(&mut call).await?;
         let to = sender.handle.cluster.stores.endpoint(&call, id).await?;
         sender.preflight(&call, id, &to).await?;
         let timeout = call.config().requests.range_timeout;
@@ -446,12 +425,8 @@ impl Sender {
         let responses = stream::try_unfold(
             (sender, io, responses),
             move |(sender, io, mut responses)| async move {
-                let next = until(
-                    &io,
-                    Some(io.now() + timeout),
-                    Why::Response,
-                    responses.next(),
-                );
+                let deadline = Some(io.now() + timeout);
+                let next = until(&io, deadline, Why::Response, responses.next());
                 let next = next.await?.transpose();
                 let next = next.map_err(|error| error.at(Some(id)))?;
                 let call = Call::new(&io, &sender.handle.call_options, budget::READ_MS)

@@ -24,9 +24,7 @@ use tikv_proto::kvrpcpb;
 pub(crate) use self::services::ReadServices;
 use self::values::ValueCache;
 pub(crate) use self::values::{ReadValue, ValueRequest};
-use crate::base::{
-    BackoffKind, Error, Instant, Key, KvPair, Mutex, MutexGuard, Result, Timestamp, boxed,
-};
+use crate::base::{BackoffKind, Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{
@@ -116,12 +114,12 @@ impl SnapshotReader {
 
     /// Makes reads ignore the locks of this transaction.
     pub(crate) fn ignore_locks_of(&self, txn: Timestamp) {
-        self.known().ignore.insert(txn);
+        self.known.lock().ignore.insert(txn);
     }
 
     /// Frees the cached values.
     pub(crate) fn free_cache(&self) {
-        let _values = std::mem::take(&mut *self.cache());
+        let _values = std::mem::take(&mut *self.cache.lock());
     }
 
     pub(crate) fn version(&self) -> Timestamp {
@@ -133,14 +131,6 @@ impl SnapshotReader {
         self.version == Timestamp::MAX
     }
 
-    fn known(&self) -> MutexGuard<'_, KnownLocks> {
-        self.known.lock()
-    }
-
-    fn cache(&self) -> MutexGuard<'_, ValueCache> {
-        self.cache.lock()
-    }
-
     /// Gives access to the known locks that apply to this read.
     fn with_known<T>(
         &self,
@@ -149,7 +139,7 @@ impl SnapshotReader {
     ) -> T {
         match self.is_latest() {
             true => act(&mut met.latest),
-            false => act(&mut self.known()),
+            false => act(&mut self.known.lock()),
         }
     }
 
@@ -224,7 +214,7 @@ impl SnapshotReader {
     ) -> Result<Option<ReadValue>> {
         self.check(call)?;
         if self.uses_cache(call)
-            && let Some(found) = self.cache().find(key, wanted)
+            && let Some(found) = self.cache.lock().find(key, wanted)
         {
             return Ok(found);
         }
@@ -238,15 +228,8 @@ impl SnapshotReader {
                 ..Default::default()
             };
             let options = self.options(&mut met, Kind::Get, 1);
-            let sent = send_to(
-                &self.shared.cluster,
-                call,
-                LookupKey::At(key),
-                &options,
-                request,
-            )
-            .await;
-            let (_, reply) = sent?;
+            let cluster = &self.shared.cluster;
+            let (_, reply) = send_to(cluster, call, LookupKey::At(key), &options, request).await?;
             let Some(error) = reply.error else {
                 self.check_safe_point(call, call.ended_at()).await?;
                 let found = match reply.not_found {
@@ -254,11 +237,11 @@ impl SnapshotReader {
                     false => Some(wanted.check(reply.value, reply.commit_ts)?),
                 };
                 if self.fills_cache(call) {
-                    self.cache().insert(key, found.as_ref());
+                    self.cache.lock().insert(key, found.as_ref());
                 }
                 return Ok(found);
             };
-            let locks = locks_of(KeyFailure::from(*error))?;
+            let locks = locks_of(*error)?;
             boxed(self.resolve_locks_or_back_off(call, &mut met, locks, true)).await?;
         }
     }
@@ -313,7 +296,7 @@ impl SnapshotReader {
         let mut found = vec![None; keys.len()];
         let mut missing: Vec<usize> = (0..keys.len()).collect();
         if self.uses_cache(call)
-            && let cache = self.cache()
+            && let cache = self.cache.lock()
             && !cache.is_empty()
         {
             missing.retain(|item| {
@@ -343,7 +326,7 @@ impl SnapshotReader {
         self.check_safe_point(call, call.now()).await?;
         let found = work.found.into_inner();
         if self.fills_cache(call) {
-            let mut cache = self.cache();
+            let mut cache = self.cache.lock();
             let rows = missing
                 .iter()
                 .map(|item| (&keys[*item], found[*item].as_ref()));
@@ -391,7 +374,7 @@ impl SnapshotReader {
                             omits_end = true;
                             continue;
                         }
-                        let locks = locks_of(KeyFailure::from(*error))?;
+                        let locks = locks_of(*error)?;
                         self.resolve_locks_or_back_off(call, &mut met, locks, false)
                             .await?;
                         continue;
@@ -459,10 +442,8 @@ impl SnapshotReader {
         let has_time = now.since(call.io().began()) < FRESH_COMMIT;
         let (may_wait, cause) = (has_time && locks.iter().any(is_fresh), locked(&locks));
         let (ts, lite) = (self.version, false);
-        let resolved = self
-            .shared
-            .resolver
-            .resolve(call, LockCaller::Reader { ts, lite }, locks);
+        let caller = LockCaller::Reader { ts, lite };
+        let resolved = self.shared.resolver.resolve(call, caller, locks);
         let learned = self.record(met, resolved.await?);
         if may_wait && !learned {
             let (cap, kind) = (Some(FRESH_COMMIT / 5), BackoffKind::TxnLockFast);
@@ -498,7 +479,7 @@ fn rows_of(mut pairs: Vec<kvrpcpb::KvPair>) -> Result<(Page, Vec<LockedRow>)> {
     let mut locked = Vec::new();
     for pair in &mut pairs {
         if let Some(error) = pair.error.take() {
-            let locks = locks_of(KeyFailure::from(*error))?;
+            let locks = locks_of(*error)?;
             if let Some(lock) = locks.first().filter(|_| pair.key.is_empty()) {
                 pair.key = lock.key.as_bytes().clone();
             }
@@ -557,7 +538,7 @@ impl BatchWork for BatchGet<'_> {
     ) -> Result<BatchOutcome<Vec<TxnLock>>> {
         if let Some(error) = response.error {
             // The pairs of this response are invalid, so all keys are retried.
-            return Ok(BatchOutcome::Blocked(locks_of(KeyFailure::from(*error))?));
+            return Ok(BatchOutcome::Blocked(locks_of(*error)?));
         }
         let (mut found, mut locks) = (self.found.lock(), Vec::new());
         let mut next = 0;
@@ -568,7 +549,7 @@ impl BatchWork for BatchGet<'_> {
                     found[item] = Some(self.wanted.check(pair.value, pair.commit_ts)?);
                     next = item + 1;
                 }
-                Some(error) => locks.extend(locks_of(KeyFailure::from(*error))?),
+                Some(error) => locks.extend(locks_of(*error)?),
             }
         }
         if is_complete(&locks) {
@@ -603,9 +584,9 @@ fn is_complete(locks: &[TxnLock]) -> bool {
     locks.is_empty()
 }
 
-/// Returns the locks of a failure, or any other failure as an error.
-fn locks_of(failure: KeyFailure) -> Result<Vec<TxnLock>> {
-    match failure {
+/// Returns the locks in a key error. Fails with any other key error.
+fn locks_of(error: kvrpcpb::KeyError) -> Result<Vec<TxnLock>> {
+    match KeyFailure::from(error) {
         KeyFailure::Locked(locks) => Ok(locks),
         other => Err(other.into_error()),
     }

@@ -106,11 +106,8 @@ impl ValueCache {
             let len = found.map(|found| found.value.len());
             key.len() + len.filter(|len| *len < COPIED_BELOW).unwrap_or(0)
         };
-        self.copied.reserve(
-            rows.map(copied)
-                .sum::<usize>()
-                .min(CACHE_BYTES_MAX - self.bytes),
-        );
+        let bytes: usize = rows.map(copied).sum();
+        self.copied.reserve(bytes.min(CACHE_BYTES_MAX - self.bytes));
         self.entries
             .reserve(keys, |entry| hash(&self.copied[entry.key.clone()]));
     }

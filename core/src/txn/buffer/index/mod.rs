@@ -198,14 +198,8 @@ impl Index {
             return LeafPosition::END;
         };
         match leaf.slots.search(table, key) {
-            Ok(at) | Err(at) if at < leaf.slots.len() => LeafPosition {
-                leaf: node,
-                at: at as u32,
-            },
-            _ => LeafPosition {
-                leaf: leaf.next,
-                at: 0,
-            },
+            Ok(at) | Err(at) if at < leaf.slots.len() => LeafPosition::new(node, at),
+            _ => LeafPosition::new(leaf.next, 0),
         }
     }
 }
@@ -239,10 +233,7 @@ impl Iterator for Range<'_> {
         let id = leaf.slots.ids[self.front.at as usize];
         self.front.at += 1;
         if self.front.at as usize == leaf.slots.len() {
-            self.front = LeafPosition {
-                leaf: leaf.next,
-                at: 0,
-            };
+            self.front = LeafPosition::new(leaf.next, 0);
         }
         Some(id)
     }
@@ -258,10 +249,8 @@ impl DoubleEndedIterator for Range<'_> {
                 Some(leaf) => leaf.prev,
                 None => self.index.last_leaf,
             };
-            self.back = LeafPosition {
-                leaf: node,
-                at: self.index.leaves.get(node as usize)?.slots.len() as u32,
-            };
+            let len = self.index.leaves.get(node as usize)?.slots.len();
+            self.back = LeafPosition::new(node, len);
         }
         self.back.at -= 1;
         let leaf = self.index.leaves.get(self.back.leaf as usize)?;
@@ -277,10 +266,12 @@ struct LeafPosition {
 }
 
 impl LeafPosition {
-    const END: LeafPosition = LeafPosition {
-        leaf: NO_NODE,
-        at: 0,
-    };
+    const END: LeafPosition = LeafPosition::new(NO_NODE, 0);
+
+    const fn new(leaf: NodeId, at: usize) -> Self {
+        let at = at as u32;
+        LeafPosition { leaf, at }
+    }
 }
 
 #[derive(Debug)]
@@ -441,11 +432,8 @@ impl Slots {
 
     fn share(&mut self, table: &EntryTable, shared: usize) {
         self.shared = shared as u16;
-        for (head, id) in self
-            .heads
-            .iter_mut()
-            .zip(&self.ids[..usize::from(self.len)])
-        {
+        let ids = &self.ids[..self.len()];
+        for (head, id) in self.heads.iter_mut().zip(ids) {
             *head = head_of(&table.key(*id)[shared..]);
         }
     }

@@ -38,6 +38,7 @@ pub(crate) struct TxnLocks {
     pub(super) state: Mutex<LocksState>,
 }
 
+#[derive(Default)]
 pub(super) struct LocksState {
     /// The first key that was locked. All locks name it, but for those of an earlier attempt of the
     /// statement.
@@ -93,14 +94,8 @@ impl TxnLocks {
             began,
             key_queues: Arc::default(),
             state: Mutex::new(LocksState {
-                primary: None,
                 for_update_ts: start_ts,
-                forced: BTreeMap::new(),
-                has_lost_forced_request: false,
-                statement: None,
-                heartbeats: None,
-                has_ended: false,
-                after_commit: None,
+                ..LocksState::default()
             }),
         }
     }
@@ -295,9 +290,9 @@ impl TxnLocks {
     /// Whether a failed call may have left a lock with a higher `for_update_ts`. TiKV responds to a
     /// request for such a key with the old value and no conflict, so the commit has to check the
     /// timestamp of the lock.
-    pub(super) fn may_have_lock_above(&self, asked_at: Timestamp) -> bool {
+    pub(super) fn may_have_lock_above(&self, sent_ts: Timestamp) -> bool {
         let state = self.state.lock();
-        state.has_lost_forced_request || asked_at < state.for_update_ts
+        state.has_lost_forced_request || sent_ts < state.for_update_ts
     }
 
     /// The commit has to find the lock of this key with this `for_update_ts`.
