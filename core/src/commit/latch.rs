@@ -198,7 +198,7 @@ mod tests {
                 .release_committed((at * 2 + 1).into());
         }
         assert!(latches.try_acquire(1, &["c"]).is_some_and(|c| c.is_err()));
-        // TiKV knows.
+        // Conflicts with evicted commits are left to TiKV.
         latches.hold(1, &["a", "b"]);
         assert!(latches.newest.lock().len() <= 2);
         assert_eq!(latches.key_queues.first_busy(|_| true), None);
@@ -217,7 +217,7 @@ mod tests {
                 let mut own = vec!["a", "b", "c", "d", "e", "f", "g", "h"];
                 own.retain(|_| random.below(4) == 0);
                 let start_ts = now();
-                // Conflicts are as good as anything.
+                // A conflict is a valid outcome.
                 let Ok(latched) = latches.acquire(start_ts, keys(&own)).await else {
                     continue;
                 };

@@ -234,8 +234,8 @@ mod tests {
             let found = achieved(modes, responses);
             assert_eq!(found, Ok(expected), "{modes:?} {responses:?}");
         }
-        let unasked = achieved(only(true), &[(true, 7, 7, false)]);
-        assert!(matches!(unasked, Err(Error::Protocol { .. })));
+        let unrequested = achieved(only(true), &[(true, 7, 7, false)]);
+        assert!(matches!(unrequested, Err(Error::Protocol { .. })));
     }
 
     #[test]

@@ -190,33 +190,27 @@ const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {
+    use super::StallVerdict::{Expired, Running, Stalled};
     use super::*;
 
     #[test]
     fn work_is_judged_by_its_progress_and_by_that_of_its_stores() {
         for (idle, silence, expected) in [
-            (0, None, StallVerdict::Running),
-            (1, Some(60), StallVerdict::Running),
-            (2, Some(1), StallVerdict::Running),
-            (19, Some(0), StallVerdict::Running),
-            (2, Some(2), StallVerdict::Stalled),
-            (19, None, StallVerdict::Running),
-            (19, Some(60), StallVerdict::Stalled),
-            (20, Some(0), StallVerdict::Expired),
-            (20, None, StallVerdict::Expired),
+            (0, None, Running),
+            (1, Some(60), Running),
+            (2, Some(1), Running),
+            (19, Some(0), Running),
+            (2, Some(2), Stalled),
+            (19, None, Running),
+            (19, Some(60), Stalled),
+            (20, Some(0), Expired),
+            (20, None, Expired),
         ] {
             let secs = Duration::from_secs;
             let verdict = judge(secs(idle), silence.map(secs), false, secs(20));
             assert_eq!(verdict, expected, "{idle} {silence:?}");
             let awaited = judge(secs(idle), silence.map(secs), true, secs(20));
-            assert_eq!(
-                awaited,
-                if idle < 20 {
-                    StallVerdict::Running
-                } else {
-                    StallVerdict::Expired
-                }
-            );
+            assert_eq!(awaited, if idle < 20 { Running } else { Expired });
         }
     }
 }

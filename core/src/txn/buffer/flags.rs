@@ -282,73 +282,47 @@ const NAMES: [(KeyFlags, &str); 14] = [
 ];
 
 #[cfg(test)]
-pub(super) const ALL_OPS: [FlagOp; 22] = [
-    FlagOp::SetPresumeKeyNotExists,
-    FlagOp::DelPresumeKeyNotExists,
-    FlagOp::SetKeyLocked,
-    FlagOp::DelKeyLocked,
-    FlagOp::SetNeedLocked,
-    FlagOp::DelNeedLocked,
-    FlagOp::SetKeyLockedValueExists,
-    FlagOp::SetKeyLockedValueNotExists,
-    FlagOp::DelNeedCheckExists,
-    FlagOp::SetPrewriteOnly,
-    FlagOp::SetIgnoredIn2PC,
-    FlagOp::SetReadable,
-    FlagOp::SetNewlyInserted,
-    FlagOp::SetAssertExist,
-    FlagOp::SetAssertNotExist,
-    FlagOp::SetAssertUnknown,
-    FlagOp::SetAssertNone,
-    FlagOp::SetNeedConstraintCheckInPrewrite,
-    FlagOp::DelNeedConstraintCheckInPrewrite,
-    FlagOp::SetPreviousPresumeKeyNotExists,
-    FlagOp::SetKeyLockedInShareMode,
-    FlagOp::SetKeyLockedInExclusiveMode,
-];
-
-#[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::FlagOp::*;
     use super::*;
     use quickcheck::quickcheck;
 
-    /// Each operation on no flags and on all flags, as bits.
+    /// Each operation, with the bits that it sets and those that it clears.
+    const EFFECTS: [(FlagOp, u16, u16); 22] = [
+        (SetPresumeKeyNotExists, 0b1_0001, 0),
+        (DelPresumeKeyNotExists, 0, 0b1_0001),
+        (SetKeyLocked, 1 << 1, 0),
+        (DelKeyLocked, 0, 1 << 1),
+        (SetNeedLocked, 1 << 2, 0),
+        (DelNeedLocked, 0, 1 << 2),
+        (SetKeyLockedValueExists, 1 << 3, 1 << 11),
+        (SetKeyLockedValueNotExists, 0, 1 << 3 | 1 << 11),
+        (DelNeedCheckExists, 0, 1 << 4),
+        (SetPrewriteOnly, 1 << 5, 0),
+        (SetIgnoredIn2PC, 1 << 6, 0),
+        (SetReadable, 1 << 7, 0),
+        (SetNewlyInserted, 1 << 8, 0),
+        (SetAssertExist, 1 << 9, 1 << 10),
+        (SetAssertNotExist, 1 << 10, 1 << 9),
+        (SetAssertUnknown, 1 << 9 | 1 << 10, 0),
+        (SetAssertNone, 0, 1 << 9 | 1 << 10),
+        (SetNeedConstraintCheckInPrewrite, 1 << 11, 0),
+        (DelNeedConstraintCheckInPrewrite, 0, 1 << 11),
+        (SetPreviousPresumeKeyNotExists, 1 << 12, 0),
+        (SetKeyLockedInShareMode, 1 << 13, 0),
+        (SetKeyLockedInExclusiveMode, 0, 1 << 13),
+    ];
+
+    pub(crate) fn all_ops() -> Vec<FlagOp> {
+        EFFECTS.iter().map(|(op, ..)| *op).collect()
+    }
+
     #[test]
     fn every_operation_sets_and_clears_exactly_its_bits() {
-        let table: [(FlagOp, u16, u16); 22] = [
-            (SetPresumeKeyNotExists, 0b1_0001, 0),
-            (DelPresumeKeyNotExists, 0, 0b1_0001),
-            (SetKeyLocked, 1 << 1, 0),
-            (DelKeyLocked, 0, 1 << 1),
-            (SetNeedLocked, 1 << 2, 0),
-            (DelNeedLocked, 0, 1 << 2),
-            (SetKeyLockedValueExists, 1 << 3, 1 << 11),
-            (SetKeyLockedValueNotExists, 0, 1 << 3 | 1 << 11),
-            (DelNeedCheckExists, 0, 1 << 4),
-            (SetPrewriteOnly, 1 << 5, 0),
-            (SetIgnoredIn2PC, 1 << 6, 0),
-            (SetReadable, 1 << 7, 0),
-            (SetNewlyInserted, 1 << 8, 0),
-            (SetAssertExist, 1 << 9, 1 << 10),
-            (SetAssertNotExist, 1 << 10, 1 << 9),
-            (SetAssertUnknown, 1 << 9 | 1 << 10, 0),
-            (SetAssertNone, 0, 1 << 9 | 1 << 10),
-            (SetNeedConstraintCheckInPrewrite, 1 << 11, 0),
-            (DelNeedConstraintCheckInPrewrite, 0, 1 << 11),
-            (SetPreviousPresumeKeyNotExists, 1 << 12, 0),
-            (SetKeyLockedInShareMode, 1 << 13, 0),
-            (SetKeyLockedInExclusiveMode, 0, 1 << 13),
-        ];
-        assert_eq!(table.map(|(op, ..)| op), ALL_OPS);
-        for (op, set, cleared) in table {
+        for (op, set, cleared) in EFFECTS {
             assert_eq!(KeyFlags::EMPTY.apply(&[op]).bits(), set, "{op:?} on none");
             let all = KeyFlags::from_bits(u16::MAX);
-            assert_eq!(
-                all.apply(&[op]).bits(),
-                0x3FFF & !cleared,
-                "{op:?} on every flag"
-            );
+            assert_eq!(all.apply(&[op]).bits(), 0x3FFF & !cleared, "{op:?} on all");
         }
     }
 
@@ -360,70 +334,36 @@ mod tests {
 
     #[test]
     fn derived_reads() {
-        let table: [(&[FlagOp], bool, Assertion, bool, bool); 9] = [
-            (&[], false, Assertion::None, false, false),
-            (&[SetAssertExist], false, Assertion::Exists, false, false),
-            (
-                &[SetAssertNotExist],
-                false,
-                Assertion::NotExists,
-                false,
-                false,
-            ),
-            (&[SetAssertUnknown], false, Assertion::Unknown, false, false),
-            (
-                &[SetAssertUnknown, SetAssertNone],
-                false,
-                Assertion::None,
-                false,
-                false,
-            ),
-            (
-                &[SetPresumeKeyNotExists],
-                true,
-                Assertion::None,
-                false,
-                false,
-            ),
-            // What a finished statement presumed is not taken back.
-            (
-                &[
-                    SetPresumeKeyNotExists,
-                    SetPreviousPresumeKeyNotExists,
-                    DelPresumeKeyNotExists,
-                ],
-                true,
-                Assertion::None,
-                false,
-                false,
-            ),
-            (
-                &[SetKeyLockedInShareMode],
-                false,
-                Assertion::None,
-                false,
-                false,
-            ),
-            (
-                &[SetKeyLocked, SetKeyLockedInShareMode],
-                false,
-                Assertion::None,
-                true,
-                true,
-            ),
-        ];
-        for (ops, presumes, assertion, locked, shared) in table {
+        // The reads are: presumed absent, locked, locked in share mode.
+        let check = |ops: &[FlagOp], assertion, reads: [bool; 3]| {
             let flags = KeyFlags::EMPTY.apply(ops);
-            assert_eq!(flags.presumes_not_exists(), presumes, "{ops:?}");
             assert_eq!(flags.assertion(), assertion, "{ops:?}");
+            let is_asserted = assertion != Assertion::None;
+            assert_eq!(flags.has_assertion(), is_asserted, "{ops:?}");
+            let (locked, shared) = (flags.is_locked(), flags.is_locked_in_share_mode());
             assert_eq!(
-                flags.has_assertion(),
-                assertion != Assertion::None,
+                [flags.presumes_not_exists(), locked, shared],
+                reads,
                 "{ops:?}"
             );
-            assert_eq!(flags.is_locked(), locked, "{ops:?}");
-            assert_eq!(flags.is_locked_in_share_mode(), shared, "{ops:?}");
-        }
+        };
+        let (none, nothing, presumed) = (Assertion::None, [false; 3], [true, false, false]);
+        check(&[], none, nothing);
+        check(&[SetAssertExist], Assertion::Exists, nothing);
+        check(&[SetAssertNotExist], Assertion::NotExists, nothing);
+        check(&[SetAssertUnknown], Assertion::Unknown, nothing);
+        check(&[SetAssertUnknown, SetAssertNone], none, nothing);
+        check(&[SetPresumeKeyNotExists], none, presumed);
+        // The presumption of a finished statement stays.
+        let ops = [
+            SetPresumeKeyNotExists,
+            SetPreviousPresumeKeyNotExists,
+            DelPresumeKeyNotExists,
+        ];
+        check(&ops, none, presumed);
+        check(&[SetKeyLockedInShareMode], none, nothing);
+        let ops = [SetKeyLocked, SetKeyLockedInShareMode];
+        check(&ops, none, [false, true, true]);
     }
 
     #[test]
@@ -435,7 +375,7 @@ mod tests {
 
     quickcheck! {
         fn operations_are_idempotent_and_ordered(bits: u16, choice: Vec<usize>) -> bool {
-            let ops: Vec<FlagOp> = choice.iter().map(|at| ALL_OPS[at % ALL_OPS.len()]).collect();
+            let ops: Vec<FlagOp> = choice.iter().map(|at| EFFECTS[at % EFFECTS.len()].0).collect();
             let flags = KeyFlags::from_bits(bits);
             let twice: Vec<FlagOp> = ops.iter().flat_map(|op| [*op, *op]).collect();
             let one_by_one = ops.iter().fold(flags, |flags, op| flags.apply(&[*op]));

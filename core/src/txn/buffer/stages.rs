@@ -122,7 +122,8 @@ impl MemBuffer {
                 "the checkpoint is gone: the buffer was reverted beyond it, or flushed since",
             ));
         }
-        if Some(&checkpoint.position) < self.stages.last() {
+        let stage_start = self.stages.last().copied().unwrap_or(0);
+        if checkpoint.position < stage_start {
             return Err(Error::invalid_argument(
                 "the checkpoint was taken before a stage that is open",
             ));

@@ -90,6 +90,7 @@ impl From<kvrpcpb::LockInfo> for TxnLock {
         }
     }
 }
+
 /// The first of some locks, as the cause of a wait.
 pub(crate) fn locked(locks: &[TxnLock]) -> Error {
     match locks.first() {

@@ -108,31 +108,27 @@ impl StatusCache {
 
 #[cfg(test)]
 mod tests {
+    use super::LockHolderStatus::{Alive, Committed, RolledBack, Unknown};
     use super::*;
     use tikv_proto::kvrpcpb::LockInfo;
 
     #[test]
     fn every_answer_has_one_meaning() {
         use Action::*;
-        let alive = |pushed| LockHolderStatus::Alive {
+        let alive = |pushed| Alive {
             ttl_ms: 9,
             pushed,
             primary: None,
         };
         for (action, ttl, commit, expected) in [
-            (NoAction, 0, 7, LockHolderStatus::Committed(7.into())),
-            (NoAction, 0, 0, LockHolderStatus::RolledBack),
+            (NoAction, 0, 7, Committed(7.into())),
+            (NoAction, 0, 0, RolledBack),
             (NoAction, 9, 0, alive(false)),
             (MinCommitTsPushed, 9, 0, alive(true)),
-            (TtlExpireRollback, 0, 0, LockHolderStatus::RolledBack),
-            (LockNotExistRollback, 0, 0, LockHolderStatus::RolledBack),
-            (LockNotExistDoNothing, 0, 0, LockHolderStatus::Unknown),
-            (
-                TtlExpirePessimisticRollback,
-                0,
-                0,
-                LockHolderStatus::Unknown,
-            ),
+            (TtlExpireRollback, 0, 0, RolledBack),
+            (LockNotExistRollback, 0, 0, RolledBack),
+            (LockNotExistDoNothing, 0, 0, Unknown),
+            (TtlExpirePessimisticRollback, 0, 0, Unknown),
         ] {
             let reply = CheckTxnStatusResponse {
                 action: action.into(),
@@ -166,21 +162,17 @@ mod tests {
             })),
             ..Default::default()
         };
-        let Ok(LockHolderStatus::Alive {
-            primary: Some(primary),
-            ..
-        }) = LockHolderStatus::from_reply(reply)
-        else {
-            panic!("no primary");
+        let Ok(Alive { primary, .. }) = LockHolderStatus::from_reply(reply) else {
+            panic!("not alive");
         };
-        assert_eq!(primary.txn, Timestamp::from(5));
+        assert_eq!(primary.unwrap().txn, Timestamp::from(5));
     }
 
     #[test]
     fn the_cache_keeps_ends_only_and_forgets_the_oldest() {
         let mut cache = StatusCache::default();
-        let committed = |ts: u64| LockHolderStatus::Committed(ts.into());
-        assert_eq!(cache.put(1.into(), &LockHolderStatus::Unknown), Ok(()));
+        let committed = |ts: u64| Committed(ts.into());
+        assert_eq!(cache.put(1.into(), &Unknown), Ok(()));
         assert_eq!(cache.get(1.into()), None);
         for n in 0..=CACHE_SIZE as u64 {
             assert_eq!(cache.put(n.into(), &committed(n + 1)), Ok(()));
@@ -194,12 +186,9 @@ mod tests {
     #[test]
     fn a_transaction_does_not_end_twice() {
         let mut cache = StatusCache::default();
-        let ended = LockHolderStatus::Committed(9.into());
+        let ended = Committed(9.into());
         assert_eq!(cache.put(1.into(), &ended), Ok(()));
-        for other in [
-            LockHolderStatus::RolledBack,
-            LockHolderStatus::Committed(8.into()),
-        ] {
+        for other in [RolledBack, Committed(8.into())] {
             let refused = cache.put(1.into(), &other);
             assert!(matches!(refused, Err(Error::Protocol { .. })), "{other:?}");
         }

@@ -197,20 +197,17 @@ fn read_action(ts: Timestamp, commit_ts: Timestamp) -> LockAction {
 
 #[cfg(test)]
 mod tests {
+    use tikv_proto::kvrpcpb::LockInfo;
+
     use super::*;
 
     fn lock(kind: LockKind, txn_size: u64) -> TxnLock {
         TxnLock {
-            key: "k".into(),
-            primary: "p".into(),
             txn: Timestamp::new(1000, 0),
             ttl_ms: 50,
             txn_size,
             kind,
-            use_async_commit: false,
-            for_update_ts: None,
-            min_commit_ts: Timestamp::ZERO,
-            secondaries: vec![],
+            ..LockInfo::default().into()
         }
     }
 
@@ -230,6 +227,7 @@ mod tests {
     fn the_table_of_locks() {
         use LockAction::{Access, Cleared, Ignore, Wait};
         use LockCleanup::{CheckSecondaries, Key, Nothing, PessimisticRollback, Region};
+        use LockHolderStatus::{RolledBack, Unknown};
         let small = lock(LockKind::Prewrite, 1);
         let big = lock(LockKind::Prewrite, LITE_THRESHOLD);
         let pessimistic = lock(LockKind::Pessimistic, 0);
@@ -241,147 +239,61 @@ mod tests {
         let at = |physical| Timestamp::new(physical, 0);
         let committed = |physical| LockHolderStatus::Committed(at(physical));
         let ended = |physical| TxnOutcome::Committed(at(physical));
-        let reader = LockCaller::Reader {
-            ts: at(1100),
-            lite: false,
-        };
-        let lite = LockCaller::Reader {
-            ts: at(1100),
-            lite: true,
-        };
-        let writer = LockCaller::Writer { start_ts: at(1100) };
-        let rolled_back = LockHolderStatus::RolledBack;
+        let ts = at(1100);
+        let [reader, lite] = [false, true].map(|lite| LockCaller::Reader { ts, lite });
+        let (writer, gc) = (
+            LockCaller::Writer { start_ts: ts },
+            LockCaller::RollBackOpen,
+        );
+        let (live, pushed) = (alive(50, false, false), alive(50, true, false));
+        let live_async = alive(50, false, true);
         for (lock, status, caller, now, expected) in [
-            // Alive: a reader passes only a lock that can't commit below its version.
+            // A reader bypasses only a lock that can't commit below its version.
+            (&small, &live, reader, 1040, (Nothing, Wait(10))),
+            (&small, &pushed, reader, 1040, (Nothing, Ignore)),
+            (&small, &pushed, writer, 1040, (Nothing, Wait(10))),
+            (&small, &live, writer, 2000, (Nothing, Wait(0))),
+            // The secondaries of an expired async commit decide its outcome.
             (
                 &small,
-                alive(50, false, false),
-                reader,
-                1040,
-                (Nothing, Wait(10)),
-            ),
-            (
-                &small,
-                alive(50, true, false),
-                reader,
-                1040,
-                (Nothing, Ignore),
-            ),
-            (
-                &small,
-                alive(50, true, false),
-                writer,
-                1040,
-                (Nothing, Wait(10)),
-            ),
-            (
-                &small,
-                alive(50, false, false),
-                writer,
-                2000,
-                (Nothing, Wait(0)),
-            ),
-            // Alive, but an async commit that expired: only its secondaries know.
-            (
-                &small,
-                alive(50, false, true),
+                &live_async,
                 reader,
                 1050,
                 (CheckSecondaries, Cleared),
             ),
-            (
-                &small,
-                alive(50, false, true),
-                reader,
-                1049,
-                (Nothing, Wait(1)),
-            ),
-            (
-                &without_ttl,
-                alive(50, false, true),
-                writer,
-                1000,
-                (Nothing, Wait(50)),
-            ),
-            (
-                &small,
-                alive(50, false, true),
-                LockCaller::RollBackOpen,
-                1000,
-                (CheckSecondaries, Cleared),
-            ),
-            // Committed: below the version it is read, above it ignored.
-            (
-                &small,
-                committed(1100),
-                reader,
-                0,
-                (Key(ended(1100)), Access),
-            ),
-            (
-                &small,
-                committed(1101),
-                reader,
-                0,
-                (Key(ended(1101)), Ignore),
-            ),
-            (
-                &small,
-                committed(1100),
-                writer,
-                0,
-                (Key(ended(1100)), Cleared),
-            ),
-            (
-                &big,
-                committed(1100),
-                reader,
-                0,
-                (Region(ended(1100)), Access),
-            ),
-            (&big, committed(1100), lite, 0, (Key(ended(1100)), Access)),
-            // Rolled back.
-            (
-                &small,
-                rolled_back.clone(),
-                reader,
-                0,
-                (Key(TxnOutcome::RolledBack), Ignore),
-            ),
-            (
-                &big,
-                rolled_back.clone(),
-                writer,
-                0,
-                (Region(TxnOutcome::RolledBack), Cleared),
-            ),
-            // Pessimistic locks are only ever taken away.
-            (
-                &pessimistic,
-                rolled_back,
-                writer,
-                0,
-                (PessimisticRollback, Cleared),
-            ),
-            (
-                &pessimistic,
-                LockHolderStatus::Unknown,
-                writer,
-                0,
-                (PessimisticRollback, Cleared),
-            ),
+            (&small, &live_async, reader, 1049, (Nothing, Wait(1))),
+            (&without_ttl, &live_async, writer, 1000, (Nothing, Wait(50))),
+            (&small, &live_async, gc, 1000, (CheckSecondaries, Cleared)),
         ] {
-            let got = judge(lock, &status, caller, LowResolution(now), false);
+            let got = judge(lock, status, caller, LowResolution(now), false);
             assert_eq!(got, expected, "{lock:?} {status:?} {caller:?} at {now}");
         }
-        let checked = judge(
-            &small,
-            &alive(50, false, true),
-            writer,
-            LowResolution(1050),
-            true,
-        );
+        let checked = judge(&small, &live_async, writer, LowResolution(1050), true);
         assert_eq!(checked, (Nothing, Wait(0)));
+
+        let undone = TxnOutcome::RolledBack;
+        for (lock, status, caller, cleanup, action) in [
+            // A commit up to the version is read, a later one is ignored.
+            (&small, committed(1100), reader, Key(ended(1100)), Access),
+            (&small, committed(1101), reader, Key(ended(1101)), Ignore),
+            (&small, committed(1100), writer, Key(ended(1100)), Cleared),
+            (&big, committed(1100), reader, Region(ended(1100)), Access),
+            (&big, committed(1100), lite, Key(ended(1100)), Access),
+            (&small, RolledBack, reader, Key(undone), Ignore),
+            (&big, RolledBack, writer, Region(undone), Cleared),
+            // Pessimistic locks are only ever removed.
+            (
+                &pessimistic,
+                RolledBack,
+                writer,
+                PessimisticRollback,
+                Cleared,
+            ),
+            (&pessimistic, Unknown, writer, PessimisticRollback, Cleared),
+        ] {
+            let got = judge(lock, &status, caller, LowResolution(0), false);
+            assert_eq!(got, (cleanup, action), "{lock:?} {status:?} {caller:?}");
+        }
     }
 
     #[test]
@@ -393,10 +305,7 @@ mod tests {
 
     #[test]
     fn a_scan_resolves_the_locks_of_large_transactions_by_key() {
-        let lock = TxnLock::from(tikv_proto::kvrpcpb::LockInfo {
-            txn_size: LITE_THRESHOLD,
-            ..Default::default()
-        });
+        let lock = lock(LockKind::Prewrite, LITE_THRESHOLD);
         let ending = TxnOutcome::RolledBack;
         for caller in [LockCaller::Inspector, LockCaller::RollBackOpen] {
             assert_eq!(cleanup(&lock, ending, caller), LockCleanup::Key(ending));

@@ -120,26 +120,20 @@ mod tests {
             _ => KeyFlags::EMPTY,
         };
         let keys = ["row", "new", "locked", "new"].map(Key::from);
-        let found = |options: LockOptions| {
-            let plan = plan(&keys, flags, &options)?;
-            let ask = plan.to_lock.into_iter().map(|key| key.to_string());
-            let known = plan.known.into_iter();
-            let known = known.map(|(key, locked)| (key.to_string(), locked.exists));
-            Ok((ask.collect::<Vec<_>>(), known.collect::<Vec<_>>()))
-        };
-        let named = |keys: &[(&str, bool)]| -> Vec<_> {
-            keys.iter()
-                .map(|(key, is)| ((*key).to_owned(), *is))
-                .collect()
-        };
         let plain = LockOptions::default();
-        let known = named(&[("locked", false), ("row", true)]);
-        assert_eq!(found(plain), Ok((vec!["new".to_owned()], known)));
+        let Plan { to_lock, known } = plan(&keys, flags, &plain).unwrap();
+        assert_eq!(to_lock, ["new".into()].into());
+        let known: Vec<_> = known
+            .into_iter()
+            .map(|(key, it)| (key, it.exists))
+            .collect();
+        assert_eq!(known, [("locked".into(), false), ("row".into(), true)]);
         let insert = LockOptions {
             must_not_exist: true,
             ..plain
         };
-        assert_eq!(found(insert), Err(Error::KeyExists { key: "row".into() }));
+        let planned = plan(&keys, flags, &insert);
+        assert_eq!(planned, Err(Error::KeyExists { key: "row".into() }));
     }
 
     #[test]
@@ -156,9 +150,9 @@ mod tests {
             };
             let flags = held.union(KeyFlags::LOCKED);
             let planned = plan(&["k".into()], |_| flags, &options);
-            let has_nothing_to_ask = planned.as_ref().is_ok_and(|plan| plan.to_lock.is_empty());
+            let needs_no_request = planned.as_ref().is_ok_and(|plan| plan.to_lock.is_empty());
             assert_eq!(
-                (planned.is_err(), has_nothing_to_ask),
+                (planned.is_err(), needs_no_request),
                 (is_refused, !is_refused)
             );
         }

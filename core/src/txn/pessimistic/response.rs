@@ -134,6 +134,7 @@ fn forced(
 mod tests {
     use kvrpcpb::{KeyError, LockInfo, PessimisticLockResponse, write_conflict::Reason};
 
+    use super::LockResponseVerdict::{Blocked, Fail, Locked};
     use super::*;
 
     fn judged(errors: Vec<KeyError>, options: &LockOptions) -> LockResponseVerdict {
@@ -184,20 +185,14 @@ mod tests {
         let newer = || vec![conflict(Reason::PessimisticRetry)];
         let retried = judged(newer(), &any);
         assert!(
-            matches!(
-                retried,
-                LockResponseVerdict::Blocked(Blocker::NewerVersion(_))
-            ),
+            matches!(retried, Blocked(Blocker::NewerVersion(_))),
             "{retried:?}"
         );
         for ended in [
             judged(newer(), &at),
             judged(vec![conflict(Reason::SelfRolledBack)], &any),
         ] {
-            assert!(
-                matches!(ended, LockResponseVerdict::Fail(Error::WriteConflict(_))),
-                "{ended:?}"
-            );
+            assert!(matches!(ended, Fail(Error::WriteConflict(_))), "{ended:?}");
         }
     }
 
@@ -211,19 +206,14 @@ mod tests {
             (vec![locked_for(300)], 1),
             (vec![locked_for(5), locked_for(0)], 1),
         ] {
-            let LockResponseVerdict::Blocked(Blocker::Locks { held, to_resolve }) =
-                judged(errors, &options)
-            else {
+            let Blocked(Blocker::Locks { held, to_resolve }) = judged(errors, &options) else {
                 panic!("not blocked");
             };
             assert!(matches!(held, Error::Locked(lock) if lock.held_by == 7.into()));
             assert_eq!(to_resolve.len(), expected);
         }
         let failed = judged(vec![locked_for(0), exists()], &options);
-        assert_eq!(
-            failed,
-            LockResponseVerdict::Fail(Error::KeyExists { key: "k".into() })
-        );
+        assert_eq!(failed, Fail(Error::KeyExists { key: "k".into() }));
     }
 
     #[test]
@@ -245,11 +235,11 @@ mod tests {
         };
         assert_eq!(
             judge(response(&[], &[false, true]), 2, &plain),
-            LockResponseVerdict::Locked(vec![found(None, true), found(None, false)])
+            Locked(vec![found(None, true), found(None, false)])
         );
         assert_eq!(
             judge(response(&["v", ""], &[false, true]), 2, &values),
-            LockResponseVerdict::Locked(vec![found(Some("v"), true), found(None, false)])
+            Locked(vec![found(Some("v"), true), found(None, false)])
         );
         for (response, options) in [
             (response(&[], &[false]), &plain),
@@ -257,10 +247,7 @@ mod tests {
             (response(&["v"], &[false, true]), &values),
         ] {
             let judged = judge(response, 2, options);
-            assert!(
-                matches!(judged, LockResponseVerdict::Fail(Error::Protocol { .. })),
-                "{judged:?}"
-            );
+            assert!(matches!(judged, Fail(Error::Protocol { .. })), "{judged:?}");
         }
     }
 }

@@ -76,8 +76,8 @@ mod tests {
             (Duration::MAX, None, 0, (u64::MAX / 1_000_000) as i64),
         ] {
             let wait = LockWait::new(at(0), timeout, deadline.map(at));
-            let asked = wait.on_the_wire(at(now));
-            assert_eq!(asked, expected, "{timeout:?} {deadline:?} at {now}");
+            let sent = wait.on_the_wire(at(now));
+            assert_eq!(sent, expected, "{timeout:?} {deadline:?} at {now}");
             assert_eq!(wait.is_over(at(now)), expected == -1);
         }
     }

@@ -239,35 +239,29 @@ impl Secondaries {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::txn::lock::LockKind;
 
     fn lock(key: &str, min_commit_ts: u64, use_async_commit: bool) -> TxnLock {
         TxnLock {
             key: key.into(),
-            primary: "p".into(),
             txn: 5.into(),
-            ttl_ms: 1,
-            txn_size: 1,
-            kind: LockKind::Prewrite,
             use_async_commit,
-            for_update_ts: None,
             min_commit_ts: min_commit_ts.into(),
-            secondaries: vec![],
+            ..kvrpcpb::LockInfo::default().into()
         }
+    }
+
+    /// Adds a response about transaction 5.
+    fn add(to: &mut Secondaries, keys: usize, locks: &[TxnLock], commit_ts: u64) -> Result<bool> {
+        to.add(5.into(), keys, locks.to_vec(), commit_ts.into())
     }
 
     #[test]
     fn all_locks_there_commit_at_the_highest_minimum() {
-        let mut said = Secondaries::new(7.into());
+        let mut state = Secondaries::new(7.into());
         let locks = vec![lock("a", 6, true), lock("b", 9, true)];
-        assert_eq!(said.add(5.into(), 2, locks, Timestamp::ZERO), Ok(true));
-        assert_eq!(
-            said.end(),
-            (
-                TxnOutcome::Committed(9.into()),
-                vec!["a".into(), "b".into()]
-            )
-        );
+        assert_eq!(add(&mut state, 2, &locks, 0), Ok(true));
+        let keys = vec!["a".into(), "b".into()];
+        assert_eq!(state.end(), (TxnOutcome::Committed(9.into()), keys));
     }
 
     #[test]
@@ -276,37 +270,31 @@ mod tests {
             (8, TxnOutcome::Committed(8.into())),
             (0, TxnOutcome::RolledBack),
         ] {
-            let mut said = Secondaries::new(7.into());
+            let mut state = Secondaries::new(7.into());
             assert_eq!(
-                said.add(5.into(), 2, vec![lock("a", 99, true)], commit_ts.into()),
+                add(&mut state, 2, &[lock("a", 99, true)], commit_ts),
                 Ok(true)
             );
-            assert_eq!(
-                said.add(5.into(), 1, vec![lock("b", 99, true)], 0.into()),
-                Ok(true)
-            );
-            assert_eq!(said.add(5.into(), 1, vec![], 0.into()), Ok(true));
-            assert_eq!(said.end(), (ending, vec!["b".into()]));
+            assert_eq!(add(&mut state, 1, &[lock("b", 99, true)], 0), Ok(true));
+            assert_eq!(add(&mut state, 1, &[], 0), Ok(true));
+            assert_eq!(state.end(), (ending, vec!["b".into()]));
         }
-        let mut said = Secondaries::new(7.into());
-        assert!(said.add(5.into(), 1, vec![], 6.into()).is_err());
+        let mut state = Secondaries::new(7.into());
+        assert!(add(&mut state, 1, &[], 6).is_err());
 
         // A commit record counts more than a missing one, but two must agree.
-        assert_eq!(said.add(5.into(), 1, vec![], 0.into()), Ok(true));
-        assert_eq!(said.add(5.into(), 1, vec![], 8.into()), Ok(true));
-        assert!(said.add(5.into(), 1, vec![], 77.into()).is_err());
-        assert_eq!(said.end().0, TxnOutcome::Committed(8.into()));
+        assert_eq!(add(&mut state, 1, &[], 0), Ok(true));
+        assert_eq!(add(&mut state, 1, &[], 8), Ok(true));
+        assert!(add(&mut state, 1, &[], 77).is_err());
+        assert_eq!(state.end().0, TxnOutcome::Committed(8.into()));
     }
 
     #[test]
     fn a_plain_lock_among_them_leaves_it_to_the_primary() {
-        let mut said = Secondaries::new(7.into());
-        assert_eq!(
-            said.add(5.into(), 1, vec![lock("a", 0, false)], 0.into()),
-            Ok(false)
-        );
+        let mut state = Secondaries::new(7.into());
+        assert_eq!(add(&mut state, 1, &[lock("a", 0, false)], 0), Ok(false));
         let mut other = lock("a", 0, true);
         other.txn = 6.into();
-        assert!(said.add(5.into(), 1, vec![other], 0.into()).is_err());
+        assert!(add(&mut state, 1, &[other], 0).is_err());
     }
 }

@@ -83,37 +83,27 @@ mod tests {
         let cancel = || Command::from(tikv_proto::mpp::CancelTaskRequest::default());
         let old = Command::CoprocessorStream(coprocessor::Request::default());
         for (command, to, as_stream, problem) in [
-            (get(), key(), false, None),
-            (get(), key(), true, None),
-            (get(), store(), false, None),
-            (
-                get(),
-                Destination::Missing,
-                false,
-                Some("has no destination"),
-            ),
-            (get(), over(), true, Some("has no ranges")),
-            (plan(), over(), true, None),
-            (plan(), over(), false, Some("one response per region")),
-            (
-                paged.clone(),
-                over(),
-                true,
-                Some("can't have `paging_size`"),
-            ),
-            (paged, key(), false, None),
-            (mpp(), store(), true, None),
-            (mpp(), store(), false, Some("has many responses")),
-            (mpp(), key(), true, Some("can only go to a store")),
-            (cancel(), store(), false, None),
-            (cancel(), key(), false, Some("can only go to a store")),
-            (old, store(), true, Some("is not supported")),
+            (get(), key(), false, ""),
+            (get(), key(), true, ""),
+            (get(), store(), false, ""),
+            (get(), Destination::Missing, false, "has no destination"),
+            (get(), over(), true, "has no ranges"),
+            (plan(), over(), true, ""),
+            (plan(), over(), false, "one response per region"),
+            (paged.clone(), over(), true, "can't have `paging_size`"),
+            (paged, key(), false, ""),
+            (mpp(), store(), true, ""),
+            (mpp(), store(), false, "has many responses"),
+            (mpp(), key(), true, "can only go to a store"),
+            (cancel(), store(), false, ""),
+            (cancel(), key(), false, "can only go to a store"),
+            (old, store(), true, "is not supported"),
         ] {
             let refused = check(&command, &to, as_stream).err();
             let refused = refused.map(|error| error.to_string()).unwrap_or_default();
             let what = format!("{} {to:?} {as_stream}: {refused:?}", command.label());
-            assert_eq!(refused.is_empty(), problem.is_none(), "{what}");
-            assert!(refused.contains(problem.unwrap_or_default()), "{what}");
+            assert_eq!(refused.is_empty(), problem.is_empty(), "{what}");
+            assert!(refused.contains(problem), "{what}");
         }
     }
 }

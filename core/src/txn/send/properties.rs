@@ -92,27 +92,23 @@ mod tests {
     #[test]
     fn a_raw_write_is_sent_once_if_it_is_atomic() {
         for for_cas in [false, true] {
-            let commands: [Command; 4] = [
-                kvrpcpb::RawPutRequest {
+            let commands = [
+                Command::RawPut(kvrpcpb::RawPutRequest {
                     for_cas,
                     ..Default::default()
-                }
-                .into(),
-                kvrpcpb::RawBatchPutRequest {
+                }),
+                Command::RawBatchPut(kvrpcpb::RawBatchPutRequest {
                     for_cas,
                     ..Default::default()
-                }
-                .into(),
-                kvrpcpb::RawDeleteRequest {
+                }),
+                Command::RawDelete(kvrpcpb::RawDeleteRequest {
                     for_cas,
                     ..Default::default()
-                }
-                .into(),
-                kvrpcpb::RawBatchDeleteRequest {
+                }),
+                Command::RawBatchDelete(kvrpcpb::RawBatchDeleteRequest {
                     for_cas,
                     ..Default::default()
-                }
-                .into(),
+                }),
             ];
             for command in &commands {
                 let is_once = kind_of(command) == Kind::WriteOnce;

@@ -4,20 +4,28 @@ use quickcheck::quickcheck;
 
 use super::*;
 
-/// Checks the index against a map: finds, ranges from both ends, the shape of its nodes.
-fn check(keys: impl IntoIterator<Item = Vec<u8>>) {
+/// An index of these keys, with a map of the same entries.
+fn build(
+    keys: impl IntoIterator<Item = Vec<u8>>,
+) -> (EntryTable, Index, BTreeMap<Vec<u8>, EntryId>) {
     let (mut table, mut index, mut map) =
         (EntryTable::default(), Index::default(), BTreeMap::new());
     for key in keys {
         match index.locate(&table, &key) {
             Ok(id) => assert_eq!(map.get(&key), Some(&id)),
-            Err(place) => {
+            Err(position) => {
                 let id = table.push(&key);
-                index.insert(&table, place, id);
+                index.insert(&table, position, id);
                 assert_eq!(map.insert(key, id), None);
             }
         }
     }
+    (table, index, map)
+}
+
+/// Checks the index against a map: finds, ranges from both ends, the shape of its nodes.
+fn check(keys: impl IntoIterator<Item = Vec<u8>>) {
+    let (table, index, map) = build(keys);
     for (key, id) in &map {
         assert_eq!(index.find(&table, key), Some(*id), "{key:?}");
         let mut longer = key.clone();
@@ -52,7 +60,7 @@ fn check(keys: impl IntoIterator<Item = Vec<u8>>) {
     }
 }
 
-/// Visits `0..count` in an order without order.
+/// Visits `0..count` in a scrambled order.
 fn shuffled(count: u32) -> impl Iterator<Item = u32> {
     (0..count).map(move |i| (u64::from(i) * 7919 % u64::from(count)) as u32)
 }
@@ -83,12 +91,7 @@ fn keys_that_differ_late_or_in_length_only() {
 
 #[test]
 fn keys_in_order_fill_the_nodes() {
-    let (mut table, mut index) = (EntryTable::default(), Index::default());
-    for i in 0..64_u32 * 1000 {
-        let place = index.locate(&table, &i.to_be_bytes()).unwrap_err();
-        let id = table.push(&i.to_be_bytes());
-        index.insert(&table, place, id);
-    }
+    let (_, index, _) = build((0..64_u32 * 1000).map(|i| i.to_be_bytes().to_vec()));
     assert_eq!(index.leaves.len(), 1000);
     assert_eq!(index.inners.len(), 1000_usize.div_ceil(65) + 1);
 }
@@ -96,12 +99,7 @@ fn keys_in_order_fill_the_nodes() {
 #[test]
 fn descending_keys_after_a_full_leaf_share_leaves() {
     let keys = || (0..64_u32).chain((64..6400).rev()).map(u32::to_be_bytes);
-    let (mut table, mut index) = (EntryTable::default(), Index::default());
-    for key in keys() {
-        let place = index.locate(&table, &key).unwrap_err();
-        let id = table.push(&key);
-        index.insert(&table, place, id);
-    }
+    let (_, index, _) = build(keys().map(Vec::from));
     assert!(index.leaves.len() <= 201, "{}", index.leaves.len());
     check(keys().map(Vec::from));
 }

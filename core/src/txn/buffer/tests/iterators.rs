@@ -12,21 +12,7 @@ fn iterator() {
         (4000, 4000),
         (9999, 10_000),
     ] {
-        let expected: Vec<[u8; 4]> = (from..to).map(n).collect();
-        let range = n(from)..n(to);
-        assert!(
-            buffer
-                .iter(range.clone())
-                .map(|e| e.key())
-                .eq(expected.iter())
-        );
-        assert!(
-            buffer
-                .iter(range)
-                .rev()
-                .map(|e| e.key())
-                .eq(expected.iter().rev())
-        );
+        check_keys(buffer.iter(n(from)..n(to)), from..to);
         assert_eq!(buffer.iter(n(from)..).count(), 10_000 - from as usize);
         assert_eq!(buffer.iter(..n(to)).rev().count(), to as usize);
     }
@@ -38,9 +24,8 @@ fn new_iterator() {
     assert!(buffer.iter(..).next().is_none());
     assert!(buffer.iter(..).next_back().is_none());
     for i in [0, 2] {
-        buffer
-            .put(ten_digits(i).as_bytes(), ten_digits(i).as_bytes())
-            .unwrap();
+        let key = ten_digits(i).into_bytes();
+        buffer.put(&key, &key).unwrap();
     }
     let found = |from: u32| {
         keys(buffer.iter(ten_digits(from)..))
@@ -98,11 +83,7 @@ fn iter_no_result() {
         (vec![9], vec![0]),
     ] {
         let range = from..to;
-        assert!(buffer.iter(range.clone()).next().is_none(), "{range:?}");
-        assert!(
-            buffer.iter(range.clone()).next_back().is_none(),
-            "{range:?}"
-        );
+        check_keys(buffer.iter(range.clone()), 0..0);
         let mut cursor = buffer.cursor(range, Direction::Reverse);
         assert_eq!(buffer.page(&mut cursor, 9).unwrap(), []);
     }
@@ -117,13 +98,7 @@ fn iter_seek_no_result_and_iterate_node_capacity() {
             buffer.put(&n(2 * i), &n(i)).unwrap();
         }
         for i in 0..count - 1 {
-            assert!(buffer.iter(n(2 * i + 1)..n(2 * i + 2)).next().is_none());
-            assert!(
-                buffer
-                    .iter(n(2 * i + 1)..n(2 * i + 2))
-                    .next_back()
-                    .is_none()
-            );
+            check_keys(buffer.iter(n(2 * i + 1)..n(2 * i + 2)), 0..0);
         }
         let middle = n(count);
         let below = (count as usize).div_ceil(2);
@@ -153,9 +128,7 @@ fn keys_that_are_prefixes_of_others() {
     for key in sorted.iter().rev() {
         buffer.put(key, key).unwrap();
     }
-    assert_eq!(keys(buffer.iter(..)), sorted);
-    let backwards: Vec<&[u8]> = sorted.iter().rev().map(Vec::as_slice).collect();
-    assert_eq!(keys(buffer.iter(..).rev()), backwards);
+    check_both_ways(buffer.iter(..).map(|entry| entry.key().to_vec()), &sorted);
     for key in &sorted {
         assert_eq!(buffer.get(key).unwrap().unwrap(), key);
     }

@@ -5,24 +5,19 @@ use super::*;
 #[test]
 fn get_set() {
     let buffer = filled(10_000);
-    check_pairs(&buffer, (0..10_000).map(|i| (i, i)));
+    check_pairs(&buffer, 10_000, |i| i);
     assert_eq!(buffer.get(&n(10_000)).unwrap(), None);
 }
 
 #[test]
 fn kv_get_set() {
     let mut buffer = MemBuffer::new();
-    for i in [0, 2] {
-        buffer
-            .put(ten_digits(i).as_bytes(), ten_digits(i).as_bytes())
-            .unwrap();
+    let keys = [0, 2].map(|i| ten_digits(i).into_bytes());
+    for key in &keys {
+        buffer.put(key, key).unwrap();
     }
-    for i in [0, 2] {
-        let key = ten_digits(i);
-        assert_eq!(
-            buffer.get_ref(key.as_bytes()).unwrap(),
-            Some(key.as_bytes())
-        );
+    for key in &keys {
+        assert_eq!(buffer.get_ref(key).unwrap(), Some(&key[..]));
     }
 }
 
@@ -39,7 +34,7 @@ fn key_value_oversize() {
     assert_eq!(buffer.delete(&too_long), Err(refused.clone()));
     assert_eq!(buffer.update_flags(&too_long, &[]), Err(refused));
     assert_eq!((buffer.len(), buffer.size()), (1, 65_535 + 65_536));
-    assert_eq!(buffer.get(&too_long).unwrap(), None, "asking is no error");
+    assert_eq!(buffer.get(&too_long).unwrap(), None, "a read is no error");
 }
 
 #[test]
@@ -59,7 +54,7 @@ fn buffer_limit() {
     buffer.delete(&[0; 499]).unwrap();
     assert_eq!(buffer.size(), 999);
 
-    // What makes the buffer too large is stored all the same, unless it was only tried.
+    // A write that makes the buffer too large is stored anyway, except by the `try_` methods.
     let too_large = Err(Error::TransactionTooLarge {
         size: 1499,
         limit: 1000,
@@ -69,9 +64,7 @@ fn buffer_limit() {
     let stage = buffer.staging();
     assert_eq!(buffer.delete(&[0; 500]), too_large);
     assert_eq!((buffer.len(), buffer.size()), (3, 1499));
-    buffer
-        .update_flags(b"flags", &[FlagOp::SetKeyLocked])
-        .unwrap();
+    buffer.update_flags(b"flags", &[SetKeyLocked]).unwrap();
     buffer.cleanup(stage).unwrap();
     assert_eq!((buffer.len(), buffer.size()), (3, 999 + 5));
 
@@ -132,13 +125,11 @@ fn an_empty_value_is_no_deletion() {
     assert_eq!(merged, [KvPair::new("a", "")]);
 }
 
-/// The states of an entry, and what each read says of it.
+/// The states of an entry, and the result of each read.
 #[test]
 fn states_of_an_entry() {
     let mut buffer = MemBuffer::new();
-    buffer
-        .update_flags(b"flags", &[FlagOp::SetAssertNone])
-        .unwrap();
+    buffer.update_flags(b"flags", &[SetAssertNone]).unwrap();
     buffer.delete(b"deleted").unwrap();
     buffer.put(b"", b"value of the empty key").unwrap();
     let stage = buffer.staging();
@@ -167,17 +158,11 @@ fn states_of_an_entry() {
         [&b""[..], b"deleted", b"flags"]
     );
     let batch = buffer.batch_get(table.map(|(key, ..)| key)).unwrap();
-    assert!(
-        batch
-            .iter()
-            .map(Option::as_deref)
-            .eq(table.map(|(_, value, _)| value))
-    );
+    let batch: Vec<_> = batch.iter().map(Option::as_deref).collect();
+    assert_eq!(batch, table.map(|(_, value, _)| value));
 
     // Flags written again are counted once.
-    buffer
-        .update_flags(b"flags", &[FlagOp::SetAssertNone])
-        .unwrap();
+    buffer.update_flags(b"flags", &[SetAssertNone]).unwrap();
     assert_eq!((buffer.len(), buffer.size()), (3, value.len() + 12));
 }
 
@@ -189,10 +174,7 @@ fn overwrite() {
         buffer.put(&n(i), &n(i * 10)).unwrap();
     }
     assert_eq!((buffer.len(), buffer.size()), (10_000, size));
-    check_pairs(
-        &buffer,
-        (0..10_000).map(|i| (i, if i % 3 == 0 { i * 10 } else { i })),
-    );
+    check_pairs(&buffer, 10_000, |i| if i % 3 == 0 { i * 10 } else { i });
 }
 
 #[test]
@@ -212,15 +194,10 @@ fn update_inplace() {
 #[test]
 fn value_larger_than_a_block() {
     let mut buffer = MemBuffer::new();
-    for (key, len) in [1, 4096, 3000, 1 << 20, 5, 80 << 20]
-        .into_iter()
-        .enumerate()
-    {
-        buffer.put(&[key as u8], &vec![key as u8 + 1; len]).unwrap();
-        assert_eq!(
-            buffer.get_ref(&[key as u8]).unwrap(),
-            Some(&vec![key as u8 + 1; len][..])
-        );
+    for (key, len) in (0..).zip([1, 4096, 3000, 1 << 20, 5, 80 << 20]) {
+        let value = vec![key + 1; len];
+        buffer.put(&[key], &value).unwrap();
+        assert_eq!(buffer.get_ref(&[key]).unwrap(), Some(&value[..]));
     }
     let size = (128 << 20) - 19 + 1;
     assert_eq!(
@@ -237,16 +214,14 @@ fn value_larger_than_a_block() {
 fn flag() {
     let mut buffer = MemBuffer::new();
     buffer
-        .put_with_flags(&[0], &[0], &[FlagOp::SetPresumeKeyNotExists])
+        .put_with_flags(&[0], &[0], &[SetPresumeKeyNotExists])
         .unwrap();
-    buffer
-        .put_with_flags(&[1], &[1], &[FlagOp::SetKeyLocked])
-        .unwrap();
+    buffer.put_with_flags(&[1], &[1], &[SetKeyLocked]).unwrap();
     let seen: Vec<_> = buffer
         .iter(..)
         .map(|entry| (entry.key()[0], entry.flags()))
         .collect();
-    let presumed = KeyFlags::EMPTY.apply(&[FlagOp::SetPresumeKeyNotExists]);
+    let presumed = KeyFlags::EMPTY.apply(&[SetPresumeKeyNotExists]);
     assert_eq!(seen, [(0, presumed), (1, KeyFlags::LOCKED)]);
     assert!(buffer.presumes_not_exists(&[0]) && !buffer.presumes_not_exists(&[1]));
     assert!(
@@ -258,24 +233,22 @@ fn flag() {
 #[test]
 fn flag_only_key() {
     let mut buffer = MemBuffer::new();
-    buffer.update_flags(&[0], &[FlagOp::SetAssertNone]).unwrap();
+    buffer.update_flags(&[0], &[SetAssertNone]).unwrap();
     assert_eq!(buffer.flags(&[0]), Some(KeyFlags::EMPTY));
     assert_eq!(buffer.get(&[0]).unwrap(), None);
 }
 
 #[test]
 fn unset_temporary_flag() {
-    let constraint = [FlagOp::SetNeedConstraintCheckInPrewrite];
+    let constraint = [SetNeedConstraintCheckInPrewrite];
     let needs = |buffer: &MemBuffer| {
-        buffer
-            .flags(&[1])
-            .unwrap()
-            .contains(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE)
+        let flags = buffer.flags(&[1]).unwrap();
+        flags.contains(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE)
     };
     let mut buffer = MemBuffer::new();
     buffer.put_with_flags(&[1], &[2], &constraint).unwrap();
     assert!(needs(&buffer));
-    buffer.update_flags(&[1], &[FlagOp::SetKeyLocked]).unwrap();
+    buffer.update_flags(&[1], &[SetKeyLocked]).unwrap();
     assert!(needs(&buffer), "only a value clears it");
     buffer.put(&[1], &[2]).unwrap();
     assert!(!needs(&buffer));
@@ -310,23 +283,18 @@ fn insert_presumes_absence_unless_the_buffer_knows() {
 #[test]
 fn mem_buffer_cache() {
     type Call = fn(&mut MemBuffer);
+    fn read(buffer: &MemBuffer, key: u8) {
+        assert_eq!(buffer.get(&[key]).unwrap().unwrap(), [key].as_slice());
+    }
     let calls: [(bool, Call); 10] = [
         (false, |b| b.put(&[1], &[0]).unwrap()),
         (true, |b| b.put(&[1], &[1]).unwrap()),
         (false, |b| b.put(&[2], &[2]).unwrap()),
-        (true, |b| {
-            assert_eq!(b.get(&[2]).unwrap().unwrap(), [2].as_slice())
-        }),
-        (false, |b| {
-            assert_eq!(b.get(&[1]).unwrap().unwrap(), [1].as_slice())
-        }),
-        (true, |b| {
-            assert_eq!(b.get(&[1]).unwrap().unwrap(), [1].as_slice())
-        }),
-        (false, |b| {
-            assert_eq!(b.get(&[2]).unwrap().unwrap(), [2].as_slice())
-        }),
-        // What is not found is not remembered.
+        (true, |b| read(b, 2)),
+        (false, |b| read(b, 1)),
+        (true, |b| read(b, 1)),
+        (false, |b| read(b, 2)),
+        // A key that is not found is not cached.
         (false, |b| assert_eq!(b.get(&[3]).unwrap(), None)),
         (true, |b| b.put(&[2], &[2, 2]).unwrap()),
         (true, |b| assert!(b.flags(&[2]).is_some())),
@@ -335,11 +303,8 @@ fn mem_buffer_cache() {
     let (mut hits, mut misses) = (0, 0);
     for (hit, call) in calls {
         call(&mut buffer);
-        (hits, misses) = if hit {
-            (hits + 1, misses)
-        } else {
-            (hits, misses + 1)
-        };
+        hits += u64::from(hit);
+        misses += u64::from(!hit);
         assert_eq!(buffer.cache_hits_and_misses(), (hits, misses));
     }
 }
@@ -384,9 +349,7 @@ fn reset() {
 #[test]
 fn discard_values() {
     let mut buffer = MemBuffer::new();
-    buffer
-        .put_with_flags(&[1], &[2], &[FlagOp::SetKeyLocked])
-        .unwrap();
+    buffer.put_with_flags(&[1], &[2], &[SetKeyLocked]).unwrap();
     let handle = buffer.entry(&[1]).unwrap().handle().with_user_data(0x8007);
     assert_eq!(handle.user_data(), 0x8007);
     assert_eq!(buffer.value_by_handle(handle).unwrap(), [2].as_slice());

@@ -12,6 +12,7 @@ mod snapshots;
 mod stages;
 mod unions;
 
+use super::FlagOp::*;
 use super::*;
 
 /// `i` as a key of four bytes.
@@ -36,21 +37,43 @@ fn filled(count: u32) -> MemBuffer {
     buffer
 }
 
-/// Checks that the buffer holds exactly these pairs, by gets and by iterators both ways.
-fn check_pairs(buffer: &MemBuffer, expected: impl Iterator<Item = (u32, u32)>) {
-    let expected: Vec<([u8; 4], [u8; 4])> = expected.map(|(k, v)| (n(k), n(v))).collect();
-    for (key, value) in &expected {
-        assert_eq!(buffer.get(key).unwrap().unwrap(), value.as_slice());
-    }
-    let pairs = |entry: Entry<'_>| {
-        let key: [u8; 4] = entry.key().try_into().unwrap();
-        let value: [u8; 4] = entry.value().unwrap().try_into().unwrap();
-        (key, value)
-    };
-    assert_eq!(buffer.iter(..).map(pairs).collect::<Vec<_>>(), expected);
-    let mut backwards: Vec<_> = buffer.iter(..).rev().map(pairs).collect();
+type Pair = (Vec<u8>, Vec<u8>);
+
+fn pair(entry: Entry<'_>) -> Pair {
+    (entry.key().to_vec(), entry.value().unwrap().to_vec())
+}
+
+fn pairs(page: Vec<Buffered>) -> impl Iterator<Item = Pair> {
+    page.into_iter()
+        .map(|got| (got.key.to_vec(), got.value.to_vec()))
+}
+
+/// Checks that an iterator yields exactly these items, from either end.
+#[track_caller]
+fn check_both_ways<T: PartialEq + fmt::Debug>(
+    iter: impl DoubleEndedIterator<Item = T> + Clone,
+    expected: &[T],
+) {
+    assert_eq!(iter.clone().collect::<Vec<_>>(), expected);
+    let mut backwards: Vec<T> = iter.rev().collect();
     backwards.reverse();
     assert_eq!(backwards, expected);
+}
+
+/// Checks that the buffer holds exactly the keys below `count`, each with its `value`.
+fn check_pairs(buffer: &MemBuffer, count: u32, value: impl Fn(u32) -> u32) {
+    let expected = |i| (n(i).to_vec(), n(value(i)).to_vec());
+    let expected: Vec<Pair> = (0..count).map(expected).collect();
+    for (key, value) in &expected {
+        assert_eq!(buffer.get(key).unwrap().unwrap(), value);
+    }
+    check_both_ways(buffer.iter(..).map(pair), &expected);
+}
+
+/// Checks that an iterator yields exactly these keys, from either end.
+fn check_keys(iter: Iter<'_>, expected: impl Iterator<Item = u32>) {
+    let expected: Vec<_> = expected.map(|i| n(i).to_vec()).collect();
+    check_both_ways(iter.map(|entry| entry.key().to_vec()), &expected);
 }
 
 fn keys<'a>(iter: impl Iterator<Item = Entry<'a>>) -> Vec<&'a [u8]> {

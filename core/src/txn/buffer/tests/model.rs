@@ -7,9 +7,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::KeyRange;
-use crate::txn::buffer::flags::ALL_OPS;
+use crate::txn::buffer::flags::tests::all_ops;
 
-/// What the buffer should know of one key. Values are newest last, by number of record.
+/// The expected state of one key. Values are newest last, by number of record.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Cell {
     present: bool,
@@ -67,9 +67,7 @@ impl Model {
         let cell = self.cells.entry(key.to_vec()).or_default();
         cell.present = true;
         if value.is_some() {
-            cell.flags = cell
-                .flags
-                .apply(&[FlagOp::DelNeedConstraintCheckInPrewrite]);
+            cell.flags = cell.flags.apply(&[DelNeedConstraintCheckInPrewrite]);
         }
         cell.flags = cell.flags.apply(ops);
         self.dirty |= cell.flags.persistent() != KeyFlags::EMPTY;
@@ -145,7 +143,7 @@ fn some_op() -> impl Strategy<Value = Op> {
         1 => (1u8..4).prop_map(|byte| vec![byte; 1000]),
         1 => (1u8..4).prop_map(|byte| vec![byte; 5000]),
     ];
-    let ops = || vec(prop::sample::select(ALL_OPS.to_vec()), 0..3);
+    let ops = || vec(prop::sample::select(all_ops()), 0..3);
     prop_oneof![
         12 => (some_key(), value, ops()).prop_map(|(k, v, o)| Op::Set(k, v, o)),
         4 => (some_key(), ops()).prop_map(|(k, o)| Op::Delete(k, o)),
@@ -243,18 +241,13 @@ fn apply(buffer: &mut MemBuffer, model: &mut Model, op: &Op) {
     }
 }
 
-type Pair = (Vec<u8>, Vec<u8>);
-
 /// All pages of a cursor.
 fn drain(buffer: &MemBuffer, mut cursor: Cursor, size: usize) -> Vec<Pair> {
     let mut all = Vec::new();
     while !cursor.is_finished() {
         let page = buffer.page(&mut cursor, size).unwrap();
         assert!(page.len() == size || cursor.is_finished());
-        all.extend(
-            page.into_iter()
-                .map(|got| (got.key.to_vec(), got.value.to_vec())),
-        );
+        all.extend(pairs(page));
     }
     all
 }
@@ -270,28 +263,19 @@ fn check_scan(buffer: &MemBuffer, model: &Model, from: &[u8], to: Option<&[u8]>,
         .iter()
         .map(|(key, cell)| ((*key).clone(), cell.flags, !cell.values.is_empty()))
         .collect();
-    assert_eq!(with_flags.clone().map(got).collect::<Vec<_>>(), expected);
-    let reversed: Vec<_> = expected.into_iter().rev().collect();
-    assert_eq!(
-        with_flags.clone().rev().map(got).collect::<Vec<_>>(),
-        reversed
-    );
+    check_both_ways(with_flags.map(got), &expected);
 
     let expected: Vec<Pair> = within
         .iter()
         .filter_map(|(key, cell)| Some(((*key).clone(), cell.values.last()?.1.clone())))
         .collect();
-    let got = |entry: Entry<'_>| (entry.key().to_vec(), entry.value().unwrap().to_vec());
-    assert_eq!(
-        buffer.iter(range.clone()).map(got).collect::<Vec<_>>(),
-        expected
-    );
+    check_both_ways(buffer.iter(range.clone()).map(pair), &expected);
     // From both ends towards the middle.
     let mut both = buffer.iter(range.clone());
     let (mut front, mut back) = (Vec::new(), Vec::new());
     while let Some(entry) = both.next() {
-        front.push(got(entry));
-        back.extend(both.next_back().map(got));
+        front.push(pair(entry));
+        back.extend(both.next_back().map(pair));
     }
     front.extend(back.into_iter().rev());
     assert_eq!(front, expected);
@@ -315,19 +299,11 @@ fn check_scan(buffer: &MemBuffer, model: &Model, from: &[u8], to: Option<&[u8]>,
             .filter(|(key, _)| range.contains(key))
             .map(|(key, values)| (key.clone(), values.last().unwrap().1.clone()))
             .collect();
-        let pages = drain(
-            buffer,
-            buffer.cursor_at(snapshot, range.clone(), direction),
-            size,
-        );
-        assert_eq!(pages, order(seen.clone()));
+        let cursor = buffer.cursor_at(snapshot, range.clone(), direction);
+        assert_eq!(drain(buffer, cursor, size), order(seen.clone()));
         let pair = |(key, value): (&[u8], &[u8])| (key.to_vec(), value.to_vec());
         let iter = buffer.iter_at(snapshot, range.clone()).unwrap();
-        let iterated: Vec<Pair> = match direction {
-            Direction::Forward => iter.map(pair).collect(),
-            Direction::Reverse => iter.rev().map(pair).collect(),
-        };
-        assert_eq!(iterated, order(seen));
+        check_both_ways(iter.map(pair), &seen);
     }
 }
 
@@ -363,12 +339,9 @@ fn check(buffer: &MemBuffer, model: &Model) {
     for (depth, stage) in model.stages.iter().enumerate() {
         let mut written: Vec<(u32, &[u8])> = Vec::new();
         for (key, cell) in &model.cells {
-            let newest = cell.values.last().map(|(number, _)| *number);
-            written.extend(
-                newest
-                    .filter(|at| *at >= stage.end)
-                    .map(|at| (at, key.as_slice())),
-            );
+            if let Some((at, _)) = cell.values.last().filter(|(at, _)| *at >= stage.end) {
+                written.push((*at, key));
+            }
         }
         written.sort_by(|a, b| b.cmp(a));
         let stage = StageHandle::at_depth(depth + 1);
@@ -407,7 +380,7 @@ proptest! {
         check_scan(&buffer, &model, &[], None, 3);
     }
 
-    /// What a stage does and keeps is what happens without it.
+    /// The writes of a released stage have the same effect as those without a stage.
     #[test]
     fn a_released_stage_leaves_no_trace_in_what_is_read(
         before in vec(some_op(), 0..40), staged in vec(some_op(), 0..40),

@@ -3,21 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::base::Random;
 
-/// A generator of numbers for what needs many of them.
-fn random() -> impl FnMut(u64) -> u64 {
-    let mut state = 42_u64;
-    move |below| {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) % below
-    }
-}
-
-fn random_bytes(random: &mut impl FnMut(u64) -> u64, len_max: u64) -> Vec<u8> {
-    let len = random(len_max) + 1;
-    (0..len).map(|_| random(256) as u8).collect()
+fn random_bytes(random: &Random, len_max: u64) -> Vec<u8> {
+    let len = random.below(len_max) + 1;
+    (0..len).map(|_| random.below(256) as u8).collect()
 }
 
 type Golden = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -28,40 +18,29 @@ fn check_consistent(buffer: &MemBuffer, golden: &Golden) {
         buffer.size(),
         golden.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>()
     );
-    let pair = |entry: Entry<'_>| (entry.key().to_vec(), entry.value().unwrap().to_vec());
-    assert!(buffer.iter(..).map(pair).eq(golden.clone()));
-    assert!(
-        buffer
-            .iter(..)
-            .rev()
-            .map(pair)
-            .eq(golden.clone().into_iter().rev())
-    );
+    check_both_ways(buffer.iter(..).map(pair), &Vec::from_iter(golden.clone()));
     let mut before = None;
     for (key, value) in golden {
         assert_eq!(buffer.get_ref(key).unwrap(), Some(value.as_slice()));
         assert_eq!(buffer.iter(key.as_slice()..).next().unwrap().key(), key);
-        let previous = buffer
-            .iter(..key.as_slice())
-            .next_back()
-            .map(|entry| entry.key());
-        assert_eq!(previous, before);
+        let previous = buffer.iter(..key.as_slice()).next_back();
+        assert_eq!(previous.map(|entry| entry.key()), before);
         before = Some(key);
     }
 }
 
 #[test]
 fn random_keys() {
-    let mut random = random();
+    let random = Random::new(42);
     let (mut buffer, mut golden) = (MemBuffer::new(), Golden::new());
     for _ in 0..50_000 {
-        let key = random_bytes(&mut random, 19);
+        let key = random_bytes(&random, 19);
         buffer.put(&key, &key).unwrap();
         golden.insert(key.clone(), key);
     }
     check_consistent(&buffer, &golden);
     for value in golden.values_mut() {
-        let newer = random_bytes(&mut random, 19);
+        let newer = random_bytes(&random, 19);
         let key = std::mem::replace(value, newer);
         buffer.put(&key, value).unwrap();
     }
@@ -71,25 +50,25 @@ fn random_keys() {
 /// A hundred stages inside one another, of which three in ten are undone.
 #[test]
 fn random_derive() {
-    let mut random = random();
+    let random = Random::new(42);
     let (mut buffer, mut golden) = (MemBuffer::new(), Golden::new());
     let mut saved = Vec::new();
     for depth in 0..100 {
         saved.push((buffer.staging(), golden.clone()));
-        let kind = random(3);
-        for i in 0..128 + random(128) {
+        let kind = random.below(3);
+        for i in 0..128 + random.below(128) {
             let key = match kind {
-                0 => random_bytes(&mut random, 19),
+                0 => random_bytes(&random, 19),
                 1 => (i + depth).to_be_bytes().to_vec(),
                 _ => i.to_be_bytes().to_vec(),
             };
-            let value = random_bytes(&mut random, 255);
+            let value = random_bytes(&random, 255);
             buffer.put(&key, &value).unwrap();
             golden.insert(key, value);
         }
     }
     while let Some((stage, before)) = saved.pop() {
-        if random(10) < 3 {
+        if random.below(10) < 3 {
             buffer.cleanup(stage).unwrap();
             golden = before;
         } else {
@@ -104,10 +83,10 @@ fn random_derive() {
 /// Many stages of one key each, half of them undone.
 #[test]
 fn random_ab() {
-    let mut random = random();
+    let random = Random::new(42);
     let (mut buffer, mut golden) = (MemBuffer::new(), Golden::new());
     for i in 0..20_000 {
-        let key = random_bytes(&mut random, 19);
+        let key = random_bytes(&random, 19);
         let stage = buffer.staging();
         buffer.put(&key, &key).unwrap();
         if i % 2 == 0 {

@@ -2,9 +2,7 @@
 
 use super::*;
 
-type Pair = (Vec<u8>, Vec<u8>);
-
-/// All pages of a cursor, each fetched after `between` has had its turn.
+/// All pages of a cursor, with a call of `between` after each.
 fn drain(
     buffer: &mut MemBuffer,
     cursor: &mut Cursor,
@@ -13,11 +11,7 @@ fn drain(
 ) -> Vec<Pair> {
     let mut all = Vec::new();
     while !cursor.is_finished() {
-        let page = buffer.page(cursor, size).unwrap();
-        all.extend(
-            page.into_iter()
-                .map(|got| (got.key.to_vec(), got.value.to_vec())),
-        );
+        all.extend(pairs(buffer.page(cursor, size).unwrap()));
         between(buffer);
     }
     assert_eq!(buffer.page(cursor, size).unwrap(), [], "an end stays one");
@@ -50,10 +44,8 @@ fn snapshot_get_iter() {
         buffer.put(&[0], &[i]).unwrap();
         buffer.put(&[1], &[i]).unwrap();
         buffer.delete(&[2]).unwrap();
-        let pairs: Vec<_> = buffer.iter_at(&before, ..).unwrap().collect();
-        assert_eq!(pairs, [(&[0][..], &[50][..]), (&[1], &[50])]);
-        let pairs: Vec<_> = buffer.iter_at(&before, ..).unwrap().rev().collect();
-        assert_eq!(pairs, [(&[1][..], &[50][..]), (&[0], &[50])]);
+        let expected = [(&[0][..], &[50][..]), (&[1], &[50])];
+        check_both_ways(buffer.iter_at(&before, ..).unwrap(), &expected);
         assert_eq!(buffer.get_at(&before, &[2]).unwrap(), None);
     }
     buffer.release(stage).unwrap();
@@ -62,7 +54,7 @@ fn snapshot_get_iter() {
     buffer.reset();
     assert!(!buffer.is_valid(&before));
     buffer
-        .update_flags(&[255], &[FlagOp::SetPresumeKeyNotExists])
+        .update_flags(&[255], &[SetPresumeKeyNotExists])
         .unwrap();
     for i in 1..50 {
         buffer.put(&[2 * i], &[2 * i]).unwrap();
@@ -76,14 +68,8 @@ fn snapshot_get_iter() {
         assert_eq!(buffer.get_at(&snapshot, &[key]).unwrap().as_deref(), value);
     }
     let even: Vec<[u8; 1]> = (1..50).map(|i| [2 * i]).collect();
-    assert!(
-        buffer
-            .iter_at(&snapshot, ..)
-            .unwrap()
-            .eq(even.iter().map(|k| (&k[..], &k[..])))
-    );
-    let backwards = even.iter().rev().map(|k| (&k[..], &k[..]));
-    assert!(buffer.iter_at(&snapshot, ..).unwrap().rev().eq(backwards));
+    let expected: Vec<_> = even.iter().map(|key| (&key[..], &key[..])).collect();
+    check_both_ways(buffer.iter_at(&snapshot, ..).unwrap(), &expected);
     buffer.release(stage).unwrap();
 }
 
@@ -118,7 +104,7 @@ fn what_ends_a_snapshot() {
     for (what, survives, act) in table {
         let mut buffer = MemBuffer::new();
         buffer.put(b"a", b"1").unwrap();
-        let stage = buffer.staging();
+        let _open = buffer.staging();
         let snapshot = buffer.snapshot();
         act(&mut buffer);
         assert_eq!(buffer.is_valid(&snapshot), survives, "{what}");
@@ -126,7 +112,6 @@ fn what_ends_a_snapshot() {
             let value = buffer.get_at(&snapshot, b"a").unwrap();
             assert_eq!(value.as_deref(), Some(&b"1"[..]), "{what}");
         }
-        let _ = stage;
     }
 }
 

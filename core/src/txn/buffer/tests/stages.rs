@@ -1,6 +1,5 @@
-//! Stages, checkpoints, history, and what flags make of them.
+//! Stages, checkpoints, history, and their effect on flags.
 
-use super::FlagOp::*;
 use super::*;
 
 #[test]
@@ -11,10 +10,10 @@ fn discard() {
     let stage = fill(&mut buffer, 0..10_000, 1);
     buffer.cleanup(stage).unwrap();
     assert_eq!((buffer.len(), buffer.size()), (10_000, size));
-    check_pairs(&buffer, (0..10_000).map(|i| (i, i)));
+    check_pairs(&buffer, 10_000, |i| i);
     buffer.cleanup(base).unwrap();
     assert_eq!((buffer.len(), buffer.size()), (0, 0));
-    check_pairs(&buffer, std::iter::empty());
+    check_pairs(&buffer, 0, |i| i);
     assert!(buffer.iter(vec![0xFF]..).next().is_none());
 }
 
@@ -25,7 +24,7 @@ fn flush_overwrite() {
     let stage = fill(&mut buffer, 0..10_000, 1);
     buffer.release(stage).unwrap();
     assert_eq!((buffer.len(), buffer.size()), (10_000, size));
-    check_pairs(&buffer, (0..10_000).map(|i| (i, i + 1)));
+    check_pairs(&buffer, 10_000, |i| i + 1);
 }
 
 #[test]
@@ -35,10 +34,7 @@ fn complex_update() {
     let stage = fill(&mut buffer, 3000..9000, 1);
     buffer.release(stage).unwrap();
     assert_eq!(buffer.len(), 9000);
-    check_pairs(
-        &buffer,
-        (0..9000).map(|i| (i, if i < 3000 { i } else { i + 1 })),
-    );
+    check_pairs(&buffer, 9000, |i| if i < 3000 { i } else { i + 1 });
 }
 
 #[test]
@@ -54,10 +50,7 @@ fn nested_sandbox() {
     buffer.cleanup(h2).unwrap();
     buffer.release(h1).unwrap();
     buffer.release(h0).unwrap();
-    check_pairs(
-        &buffer,
-        (0..200).map(|i| (i, if i < 100 { i + 1 } else { i })),
-    );
+    check_pairs(&buffer, 200, |i| if i < 100 { i + 1 } else { i });
 }
 
 #[test]
@@ -240,20 +233,7 @@ fn flags() {
     }
     assert_eq!((buffer.len(), buffer.size()), (5000, 20_000));
     assert!(buffer.iter(..).next().is_none());
-    let even: Vec<[u8; 4]> = (0..10_000).step_by(2).map(n).collect();
-    assert!(
-        buffer
-            .iter_with_flags(..)
-            .map(|entry| entry.key())
-            .eq(&even)
-    );
-    assert!(
-        buffer
-            .iter_with_flags(..)
-            .rev()
-            .map(|entry| entry.key())
-            .eq(even.iter().rev())
-    );
+    check_keys(buffer.iter_with_flags(..), (0..10_000).step_by(2));
     assert!(buffer.iter_with_flags(..).all(|entry| !entry.has_value()));
 
     for i in 0..10_000 {
@@ -291,7 +271,7 @@ fn cleanup_keep_persistent_flag() {
     }
 }
 
-/// What is left of one key after a few calls.
+/// The state of one key after a few calls.
 #[test]
 fn traces() {
     type Trace = fn(&mut MemBuffer) -> Result<()>;

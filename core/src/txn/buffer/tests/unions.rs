@@ -11,7 +11,7 @@ use crate::base::{KeyRange, KvPair};
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A transaction: what it wrote over what was there.
+/// A transaction's writes, and the rows of its snapshot.
 #[derive(Default)]
 struct Store {
     buffer: MemBuffer,
@@ -46,7 +46,6 @@ impl Store {
         rows
     }
 
-    /// What a scan shows.
     fn scan(&self, range: impl Into<KeyRange>, direction: Direction) -> Vec<KvPair> {
         let range = range.into();
         let mut cursor = self.buffer.cursor(range.clone(), direction);
@@ -107,21 +106,21 @@ fn union_store_iter_reverse() {
     store.check("1".."3", Direction::Reverse, &["2"]);
 }
 
-/// A batch keeps the order asked, answers duplicates alike, and asks once.
+/// A batch keeps the order of its keys, and reads a repeated key once.
 #[test]
 fn buffer_batch_getter() {
     let mut buffer = MemBuffer::new();
     buffer.put(b"a", b"1").unwrap();
     buffer.delete(b"b").unwrap();
     let keys: Vec<Key> = ["c", "a", "b", "d", "c", "b"].map(Key::from).to_vec();
-    let (verdicts, ask) = overlay_batch(&keys, buffer.batch_get(&keys).unwrap());
+    let (verdicts, to_read) = overlay_batch(&keys, buffer.batch_get(&keys).unwrap());
     use Overlay::{Deleted, Unknown, Value};
     let value = Value(b"1".as_slice().into());
     assert_eq!(
         verdicts,
         [Unknown, value, Deleted, Unknown, Unknown, Deleted]
     );
-    assert_eq!(ask, [Key::from("c"), Key::from("d")]);
+    assert_eq!(to_read, [Key::from("c"), Key::from("d")]);
 }
 
 #[test]
@@ -141,16 +140,8 @@ fn every_line_of_the_rule() {
         (Some((a, false)), Some(b), ShowBuffered, ShowRow),
     ];
     for (buffered, row, forward, reverse) in table {
-        assert_eq!(
-            judge(buffered, row, Direction::Forward),
-            forward,
-            "{buffered:?} {row:?}"
-        );
-        assert_eq!(
-            judge(buffered, row, Direction::Reverse),
-            reverse,
-            "{buffered:?} {row:?}"
-        );
+        let found = [Direction::Forward, Direction::Reverse].map(|to| judge(buffered, row, to));
+        assert_eq!(found, [forward, reverse], "{buffered:?} {row:?}");
     }
 }
 
