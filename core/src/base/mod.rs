@@ -28,7 +28,7 @@ pub(crate) mod wait_reason;
 
 pub(crate) use boxed::boxed;
 pub(crate) use committed::{CommitMode, Committed};
-pub(crate) use config::{CircuitBreaker, Priority, ProtocolConfig, RequestConfig, TxnConfig};
+pub(crate) use config::{CircuitBreaker, Priority, ProtocolConfig, TxnConfig};
 pub(crate) use error::{
     Advertiser, AssertionFailed, ConflictReason, DeadlineExceeded, Deadlock, Error, Feature,
     Locked, RegionRefusal, Result, TransportError, Unavailable, Undetermined, Unsupported, WaitFor,

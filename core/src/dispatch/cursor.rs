@@ -89,46 +89,21 @@ mod tests {
 
     #[test]
     fn a_scan_moves_on_by_key_in_a_full_page_and_by_region_in_a_short_one() {
-        let range = || KeyRange::from("b".."y");
-        let region = |from: &str, to: Option<&str>| KeyRange::new(from, to.map(Key::from));
+        let (low, high) = (KeyRange::from("a".."m"), KeyRange::from("m"..));
         for (reverse, region, last, full, rest) in [
-            (
-                false,
-                region("a", Some("m")),
-                Some("k"),
-                true,
-                Some(KeyRange::from("k\0".."y")),
-            ),
-            (
-                false,
-                region("a", Some("m")),
-                Some("k"),
-                false,
-                Some(KeyRange::from("m".."y")),
-            ),
-            (false, region("a", Some("y")), None, false, None),
-            (false, region("m", None), None, false, None),
-            (
-                true,
-                region("m", None),
-                Some("n"),
-                true,
-                Some(KeyRange::from("b".."n")),
-            ),
-            (
-                true,
-                region("m", None),
-                None,
-                false,
-                Some(KeyRange::from("b".."m")),
-            ),
-            (true, region("a", Some("m")), None, false, None),
+            (false, &low, Some("k"), true, Some("k\0".."y")),
+            (false, &low, Some("k"), false, Some("m".."y")),
+            (false, &KeyRange::from("a".."y"), None, false, None),
+            (false, &high, None, false, None),
+            (true, &high, Some("n"), true, Some("b".."n")),
+            (true, &high, None, false, Some("b".."m")),
+            (true, &low, None, false, None),
         ] {
-            let mut cursor = ScanCursor::new(range(), reverse, false);
-            let part = cursor.part(&region);
+            let mut cursor = ScanCursor::new(KeyRange::from("b".."y"), reverse, false);
+            let part = cursor.part(region);
             cursor.advance(&part, last.map(Key::from), full);
             let what = format!("{reverse} {region:?} {last:?} {full}");
-            match rest {
+            match rest.map(KeyRange::from) {
                 Some(rest) => assert_eq!((cursor.done, cursor.rest), (false, rest), "{what}"),
                 None => assert!(cursor.done, "{what}"),
             }
@@ -142,10 +117,7 @@ mod tests {
 
     #[test]
     fn an_empty_range_is_in_no_region() {
-        assert!(
-            ScanCursor::new(KeyRange::from("b".."b"), false, false)
-                .lookup_key()
-                .is_none()
-        );
+        let cursor = ScanCursor::new(KeyRange::from("b".."b"), false, false);
+        assert!(cursor.lookup_key().is_none());
     }
 }

@@ -40,8 +40,7 @@ pub(crate) trait BatchWork: Sync {
     fn weight(&self, item: usize) -> usize;
 
     /// Whether the item needs no request, given its region.
-    fn is_done(&self, item: usize, region: &CachedRegion) -> bool {
-        let (_, _) = (item, region);
+    fn is_done(&self, _item: usize, _region: &CachedRegion) -> bool {
         false
     }
 
@@ -51,15 +50,9 @@ pub(crate) trait BatchWork: Sync {
 
     /// Called when a request that locks these items has ended or was dropped, if it may have left
     /// the process.
-    fn on_locks_sent(&self, items: &[usize]) {
-        let _ = items;
-    }
+    fn on_locks_sent(&self, _items: &[usize]) {}
 
-    /// Handles the response to a batch.
-    ///
-    /// # Errors
-    ///
-    /// Any error fails the batch.
+    /// Handles the response to a batch. Any error fails the batch.
     fn on_response(
         &self,
         batch: &mut Batch<Self::State>,
@@ -68,8 +61,7 @@ pub(crate) trait BatchWork: Sync {
 
     /// Called at the failure that ends the work while other batches are in flight. Returns how long
     /// to wait for them; by default they are dropped.
-    fn on_failure(&self, error: &Error) -> Option<Duration> {
-        let _ = error;
+    fn on_failure(&self, _error: &Error) -> Option<Duration> {
         None
     }
 
@@ -258,7 +250,7 @@ impl<W: BatchWork> FanOut<'_, W> {
             batch.is_retry |= sent.sends > 1 || sent.may_be_applied;
             batch.may_be_applied |= sent.may_be_applied;
             match sent.outcome? {
-                SendOutcome::Answer(response) => match self.work.on_response(batch, response)? {
+                SendOutcome::Response(response) => match self.work.on_response(batch, response)? {
                     BatchOutcome::Done => {
                         call.io().advance();
                         return Ok(Vec::new());
@@ -317,13 +309,11 @@ impl<W: BatchWork> Drop for Sending<'_, '_, W> {
 /// Moves the batch that holds an item to the front. Returns whether there is one.
 fn to_front<S>(queue: &mut BatchQueue<'_, S>, item: usize) -> bool {
     let holds = |(_, batch): &(_, Batch<S>)| batch.items.binary_search(&item).is_ok();
-    match queue.iter().position(holds) {
-        Some(index) => {
-            queue.swap(0, index);
-            true
-        }
-        None => false,
-    }
+    let Some(index) = queue.iter().position(holds) else {
+        return false;
+    };
+    queue.swap(0, index);
+    true
 }
 
 /// Work whose requests are never blocked by locks.
@@ -516,10 +506,8 @@ mod tests {
         assert_eq!((requests.len(), &*requests[0]), (3, "c1"));
         assert!(ended.is_ok());
         let (requests, ended) = delete(&keys, policy, "c1", region_lost);
-        assert_eq!(
-            (requests.len(), &requests[..2]),
-            (4, &["c1".into(), "c1".into()][..])
-        );
+        assert_eq!(requests.len(), 4);
+        assert_eq!(requests[..2], ["c1", "c1"]);
         assert!(ended.is_ok());
         let (requests, ended) = delete(&keys, policy, "c1", failed);
         assert_eq!(requests, ["c1"]);

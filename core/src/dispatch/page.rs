@@ -84,12 +84,10 @@ impl Page {
 
     /// The approximate size of the rows in bytes.
     pub(crate) fn size(&self) -> usize {
+        let row_size = |(key, value): (&[u8], &[u8])| key.len() + value.len();
         match &self.0 {
             Rows::Encoded(rows) => rows.message().len(),
-            Rows::Owned(_) => self
-                .iter()
-                .map(|(key, value)| key.len() + value.len())
-                .sum(),
+            Rows::Owned(_) => self.iter().map(row_size).sum(),
         }
     }
 
@@ -225,12 +223,6 @@ impl fmt::Debug for Page {
 mod tests {
     use super::*;
 
-    fn admitted(reverse: bool, keys: &[&'static str]) -> bool {
-        let part = KeyRange::from("b".."y");
-        let rows: Vec<_> = keys.iter().map(|key| KvPair::new(*key, "")).collect();
-        Page::owned(rows).check(&part, reverse, 3).is_ok()
-    }
-
     #[test]
     fn rows_lie_in_the_part_and_follow_each_other() {
         for (reverse, keys, fits) in [
@@ -245,7 +237,9 @@ mod tests {
             (false, &["c", "y"], false),
             (false, &["b", "c", "d", "e"], false),
         ] {
-            assert_eq!(admitted(reverse, keys), fits, "{reverse} {keys:?}");
+            let page = Page::owned(keys.iter().map(|key| KvPair::new(*key, "")).collect());
+            let checked = page.check(&KeyRange::from("b".."y"), reverse, 3);
+            assert_eq!(checked.is_ok(), fits, "{reverse} {keys:?}");
         }
     }
 }

@@ -152,10 +152,8 @@ async fn presplit_all<K>(
     key: fn(&K) -> &[u8],
     weight: fn(&K) -> usize,
 ) -> Result<()> {
-    let (keys, config) = (
-        items.iter().map(key).collect::<Vec<_>>(),
-        &call.config().txn,
-    );
+    let keys: Vec<&[u8]> = items.iter().map(key).collect();
+    let config = &call.config().txn;
     let mut split_keys = Vec::new();
     for (_, indexes) in cluster.regions.group(call, &keys).await? {
         if indexes.len() < config.presplit_keys {
@@ -240,9 +238,8 @@ impl BatchWork for SplitWork<'_> {
         let parts = response.regions.iter().map(|region| region.id);
         let new = parts.filter(|id| *id != batch.region.id());
         self.new.lock().extend(new);
-        batch
-            .region
-            .invalidate(InvalidReason::EpochNotMatch, self.io.now());
+        let now = self.io.now();
+        batch.region.invalidate(InvalidReason::EpochNotMatch, now);
         Ok(BatchOutcome::Done)
     }
 

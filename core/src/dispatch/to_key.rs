@@ -69,8 +69,7 @@ where
                 may_be_applied,
             };
             match sent.outcome.map_err(failed)? {
-                SendOutcome::Answer(response) => return Ok((region, response)),
-
+                SendOutcome::Response(response) => return Ok((region, response)),
                 SendOutcome::Relocate(relocate) => relocate.back_off(call).await.map_err(failed)?,
             }
         }

@@ -12,9 +12,7 @@ use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 use tikv_proto::errorpb;
 
-use crate::base::{
-    BackoffKind, Error, Instant, RequestConfig, Result, Timestamp, TransportError, Why, boxed,
-};
+use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, TransportError, Why, boxed};
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
 use crate::driver::Rpc;
@@ -40,23 +38,6 @@ pub(crate) enum Kind {
 impl Kind {
     fn is_read(self) -> bool {
         matches!(self, Kind::Get | Kind::Scan)
-    }
-
-    /// The timeout of one attempt.
-    fn timeout(self, config: &RequestConfig) -> Duration {
-        match self {
-            Kind::Scan => config.range_timeout,
-            Kind::Get | Kind::Write | Kind::WriteOnce => config.timeout,
-        }
-    }
-
-    /// The server's time limit, if below the timeout: a write that is executed after its caller has
-    /// given up could overwrite a later one.
-    fn execution_limit(self, config: &RequestConfig) -> Duration {
-        match self {
-            Kind::Get | Kind::Scan => Duration::MAX,
-            Kind::Write | Kind::WriteOnce => config.write_execution_limit,
-        }
     }
 }
 
@@ -143,7 +124,7 @@ pub(crate) struct Sent<R> {
 #[derive(Debug)]
 pub(crate) enum SendOutcome<R> {
     /// A response without a region error.
-    Answer(R),
+    Response(R),
     /// The region must be located again: it moved, split, merged, or can't be reached.
     Relocate(Relocate),
 }
@@ -152,7 +133,9 @@ impl SendOutcome<Response> {
     /// The same outcome, with the type of the response to `C`.
     fn of<C: TikvRequest>(self) -> Result<SendOutcome<C::Response>> {
         match self {
-            SendOutcome::Answer(response) => response_to::<C>(response).map(SendOutcome::Answer),
+            SendOutcome::Response(response) => {
+                response_to::<C>(response).map(SendOutcome::Response)
+            }
             SendOutcome::Relocate(relocate) => Ok(SendOutcome::Relocate(relocate)),
         }
     }
@@ -304,13 +287,13 @@ impl<'a> Attempts<'a> {
                 if self.has_sent() {
                     call.end_attempt_timeout();
                 }
-                if let Some(pause) = self.selector.longest_deferred() {
-                    call.back_off(pause.kind, pause.cause).await?;
+                if let Some(backoff) = self.selector.longest_deferred() {
+                    call.back_off(backoff.kind, backoff.cause).await?;
                 }
                 return Ok(SendOutcome::Relocate(self.out_of_replicas()));
             };
-            if let Some(pause) = &target.backoff {
-                call.back_off(pause.kind, pause.cause.clone()).await?;
+            if let Some(backoff) = &target.backoff {
+                call.back_off(backoff.kind, backoff.cause.clone()).await?;
                 now = call.now();
             }
             if let Some(checks) = self.cluster.preflight(call, command) {
@@ -319,13 +302,21 @@ impl<'a> Attempts<'a> {
             }
             let failure = match self.attempt(call, &target, command, now).await? {
                 Ok(mut response) => match self.accept(call, &target, command, &mut response) {
-                    Ok(()) => return Ok(SendOutcome::Answer(response)),
+                    Ok(()) => return Ok(SendOutcome::Response(response)),
                     Err(failure) => failure,
                 },
                 Err(error) => AttemptFailure::Transport(error),
             };
-            if let Some(relocate) = boxed(self.on_failure(call, target, failure)).await? {
-                return Ok(SendOutcome::Relocate(relocate));
+            match failure {
+                AttemptFailure::Region(error) => {
+                    let handled = boxed(self.on_region_error(call, &target, *error));
+                    if let Some(relocate) = handled.await? {
+                        return Ok(SendOutcome::Relocate(relocate));
+                    }
+                }
+                AttemptFailure::Transport(error) => {
+                    boxed(self.on_transport_error(call, &target, error)).await?;
+                }
             }
         }
     }
@@ -434,24 +425,11 @@ impl<'a> Attempts<'a> {
 
     /// The timeout of the next attempt.
     fn timeout(&self, call: &Call<'_>) -> Duration {
-        let kind = self.options.kind;
-        let own = call.attempt_timeout().filter(|_| kind.is_read());
-        own.unwrap_or_else(|| kind.timeout(&call.config().requests))
-    }
-
-    /// Handles a failed attempt. `None`: the request is to be sent again.
-    async fn on_failure(
-        &mut self,
-        call: &mut Call<'_>,
-        target: SelectedReplica<'_>,
-        failure: AttemptFailure,
-    ) -> Result<Option<Relocate>> {
-        match failure {
-            AttemptFailure::Region(error) => self.on_region_error(call, &target, *error).await,
-            AttemptFailure::Transport(error) => {
-                self.on_transport_error(call, &target, error).await?;
-                Ok(None)
-            }
+        let config = &call.config().requests;
+        match self.options.kind {
+            Kind::Get => call.attempt_timeout().unwrap_or(config.timeout),
+            Kind::Scan => call.attempt_timeout().unwrap_or(config.range_timeout),
+            Kind::Write | Kind::WriteOnce => config.timeout,
         }
     }
 
@@ -464,9 +442,13 @@ impl<'a> Attempts<'a> {
     ) -> RequestContext {
         let request_source = self.source_of_read(call, target);
         let options = self.options;
-        let limit = options.kind.execution_limit(&call.config().requests);
+        // A write that is executed after its caller has given up could overwrite a later one.
+        let limit = match options.kind.is_read() {
+            true => time,
+            false => time.min(call.config().requests.write_execution_limit),
+        };
         // To TiKV, zero means no limit.
-        let limit = limit.min(time).max(Duration::from_millis(1));
+        let limit = limit.max(Duration::from_millis(1));
         // The leader may have changed during a backoff since the replica was selected.
         let region = self.selector.region();
         let is_leader = region.peers()[region.leader_index()].peer.id == target.peer.id;
@@ -514,6 +496,7 @@ impl<'a> Attempts<'a> {
         label_of_read(source, first, (self.sends > 1).then_some(current))
     }
 
+    /// Returns `None` if the request is to be sent again.
     async fn on_region_error(
         &mut self,
         call: &mut Call<'_>,
@@ -567,8 +550,7 @@ impl<'a> Attempts<'a> {
             // detect an unresponsive store.
             RetryDecision::Probe => {
                 let probe = self.cluster.stores.probe(call.io(), target.contacted());
-                let found = call.wait(Why::StoreProbe, probe).await;
-                let found = match found {
+                let found = match call.wait(Why::StoreProbe, probe).await {
                     Ok(found) => found,
                     Err(Error::Closed) => return Err(Error::Closed),
                     Err(_) => return Err(call.deadline_exceeded(Why::Response, Some(error))),

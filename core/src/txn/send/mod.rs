@@ -267,7 +267,7 @@ impl Sender {
                     let sent = send(cluster, call, region, request(region), &options).await;
                     let may_be_applied = sent.may_be_applied;
                     let message = sent.outcome.and_then(|outcome| match outcome {
-                        SendOutcome::Answer(message) => Ok(message),
+                        SendOutcome::Response(message) => Ok(message),
                         SendOutcome::Relocate(relocate) => Err(relocate.into_cause()),
                     });
                     let result = message.map(|message| (region.clone(), message));
