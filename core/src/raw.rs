@@ -81,18 +81,6 @@ pub struct Checksum {
     pub bytes: u64,
 }
 
-impl Checksum {
-    /// Converts the response of one region.
-    pub(crate) fn of(response: kvrpcpb::RawChecksumResponse) -> Result<Self> {
-        refused(&response.error)?;
-        Ok(Checksum {
-            crc64_xor: response.checksum,
-            keys: response.total_kvs,
-            bytes: response.total_bytes,
-        })
-    }
-}
-
 #[expect(clippy::suspicious_op_assign_impl, reason = "TiKV combines them so")]
 impl AddAssign for Checksum {
     fn add_assign(&mut self, other: Self) {
@@ -219,10 +207,11 @@ impl Raw<'_> {
     }
 
     fn write_failed(&self, failed: Failed) -> Error {
-        match self.options.atomic && failed.may_be_applied {
-            true => undetermined(failed.error),
-            false => failed.error,
+        if !(self.options.atomic && failed.may_be_applied) {
+            return failed.error;
         }
+        let unknown = Undetermined::new(Timestamp::ZERO, Timestamp::ZERO, failed.error);
+        Error::Undetermined(Box::new(unknown))
     }
 
     /// Returns the time to live of a key, or `None` if it does not exist.
@@ -279,14 +268,11 @@ impl Raw<'_> {
         let previous_value = previous.clone().map(Value::into_bytes).unwrap_or_default();
         let new_len = new.as_ref().map_or(0, |new| new.len());
         let _queued = self.admit(key.len() + previous_value.len() + new_len)?;
+        // Development builds that predate `delete` write the value instead: send the current one.
+        let value = new.as_ref().map_or(&previous_value, Value::as_bytes);
         let request = |_: &CachedRegion| kvrpcpb::RawCasRequest {
             key: key.as_bytes().clone(),
-            // Development builds that predate `delete` write the value instead, so send the current
-            // one.
-            value: new
-                .as_ref()
-                .map_or(&previous_value, Value::as_bytes)
-                .clone(),
+            value: value.clone(),
             previous_not_exist: previous.is_none(),
             previous_value: previous_value.clone(),
             delete: new.is_none(),
@@ -495,12 +481,6 @@ pub(crate) fn whole_seconds(ttl: Duration) -> Result<u64> {
     }
     let begun = u64::from(ttl.subsec_nanos() > 0);
     Ok(ttl.as_secs().saturating_add(begun))
-}
-
-/// The error of a raw operation that may or may not have been applied.
-fn undetermined(cause: Error) -> Error {
-    let nothing = Timestamp::ZERO;
-    Error::Undetermined(Box::new(Undetermined::new(nothing, nothing, cause)))
 }
 
 /// A value to be written.

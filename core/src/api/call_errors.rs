@@ -1,17 +1,14 @@
 //! The errors of a transaction's calls that decide what `transact` does after its closure has
 //! failed.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use crate::base::{Error, Result};
 
 /// A record of the errors that the calls of a transaction have returned, including its scans.
-#[derive(Clone, Default)]
-pub(crate) struct CallErrors(Arc<RecordedErrors>);
-
 #[derive(Default)]
-struct RecordedErrors {
+pub(crate) struct CallErrors {
     retryable: OnceLock<Error>,
     has_failed_temporarily: AtomicBool,
 }
@@ -20,22 +17,21 @@ impl CallErrors {
     pub(super) fn note<T>(&self, result: Result<T>) -> Result<T> {
         let error = result.as_ref().err();
         if let Some(error) = error.filter(|error| error.is_retryable()) {
-            let _ = self.0.retryable.set(error.clone());
+            let _ = self.retryable.set(error.clone());
         }
         let is_temporary = error.is_some_and(Error::is_temporary);
-        self.0
-            .has_failed_temporarily
+        self.has_failed_temporarily
             .store(is_temporary, Ordering::Relaxed);
         result
     }
 
     /// The first retryable error, if any.
     pub(super) fn retryable(&self) -> Option<Error> {
-        self.0.retryable.get().cloned()
+        self.retryable.get().cloned()
     }
 
     /// Whether the last call failed with a temporary error.
     pub(super) fn has_failed_temporarily(&self) -> bool {
-        self.0.has_failed_temporarily.load(Ordering::Relaxed)
+        self.has_failed_temporarily.load(Ordering::Relaxed)
     }
 }

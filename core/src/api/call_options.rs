@@ -118,18 +118,12 @@ macro_rules! call_options {
 mod tests {
     use tikv_proto::kvrpcpb::{self, CommandPri};
 
-    use crate::Priority;
-    use crate::ProtocolConfig;
-    use crate::RequestSource;
-    use crate::Result;
-    use crate::Timestamp;
-    use crate::TraceContext;
-    use crate::Transaction;
-    use crate::api::TransactionClient;
     use crate::api::tests::connect;
+    use crate::api::{Transaction, TransactionClient};
     use crate::driver::test_driver::{TestDriver, one_region};
     use crate::interceptor::{Interceptor, RequestInfo};
     use crate::wire::{Command, Response};
+    use crate::{Priority, ProtocolConfig, RequestSource, Result, Timestamp, TraceContext};
 
     #[test]
     fn each_handle_sends_its_options_along() {
@@ -149,10 +143,8 @@ mod tests {
             assert_eq!(read.priority(), CommandPri::Low);
             assert_eq!(read.request_source, "leader_external_ddl");
             assert_eq!(read.resource_group_tag, "digest");
-            assert_eq!(
-                (&read.trace_id[..], read.trace_control_flags),
-                (&b"id"[..], 8)
-            );
+            assert_eq!(read.trace_id, "id");
+            assert_eq!(read.trace_control_flags, 8);
 
             txn.set_request_source(RequestSource::internal("gc"));
             txn.set_priority(Priority::High);
@@ -251,9 +243,8 @@ mod tests {
             (kvrpcpb::GetRequest::default(), "leader_external_ddl"),
         ] {
             let request = client.send(message).to_key("k").request_source("ddl");
-            driver
-                .block_on(request.resource_tag("digest").into_future())
-                .unwrap();
+            let request = request.resource_tag("digest");
+            driver.block_on(request.into_future()).unwrap();
             let sent = driver.last_context().unwrap().to_message();
             assert_eq!(sent.request_source, expected);
             assert_eq!(sent.resource_group_tag, "digest");

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use futures_util::future::BoxFuture;
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use tikv_proto::{kvrpcpb, metapb};
 
 use super::endpoints::one_of;
@@ -86,10 +85,8 @@ fn in_keyspace(
     let mut call_options = call_options.clone();
     if codec.mode() == KeyMode::Raw {
         // Raw calls check the caller's keys.
-        let limit = &mut Arc::make_mut(&mut call_options.config)
-            .requests
-            .max_key_bytes;
-        *limit = codec.key_len_max(*limit);
+        let requests = &mut Arc::make_mut(&mut call_options.config).requests;
+        requests.max_key_bytes = codec.key_len_max(requests.max_key_bytes);
     }
     call_options.set_context(|context| {
         context.api_version = kvrpcpb::ApiVersion::V2.into();
@@ -161,19 +158,15 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
 
 /// Waits until PD returns timestamps and every store that sends heartbeats to PD responds.
 pub(super) fn ready(handle: &ClientHandle, timeout: Duration) -> BoxFuture<'_, Result<()>> {
-    boxed(async move {
-        let io = Io::new(&handle.driver, "ready");
-        probe_until_ready(&io, &handle.cluster, io.now() + timeout).await
-    })
+    boxed(probe_until_ready(handle, timeout))
 }
 
-async fn probe_until_ready(io: &Io<'_>, cluster: &Arc<Cluster>, deadline: Instant) -> Result<()> {
-    let mut call =
-        Call::new(io, &cluster.call_options, budget::UNLIMITED).with_deadline(Some(deadline));
+async fn probe_until_ready(handle: &ClientHandle, timeout: Duration) -> Result<()> {
+    let (io, cluster) = (&Io::new(&handle.driver, "ready"), &handle.cluster);
+    let deadline = Some(io.now() + timeout);
+    let mut call = Call::new(io, &cluster.call_options, budget::UNLIMITED).with_deadline(deadline);
     loop {
-        if cluster.background.is_closed() {
-            return Err(Error::Closed);
-        }
+        handle.check_open()?;
         cluster.oracle.timestamp(&mut call).await?;
         let listed = cluster.stores.list(&mut call).await?;
         let stores: Vec<_> = with_heartbeat(&listed)

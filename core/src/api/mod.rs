@@ -9,7 +9,7 @@
 //! | a read option (replicas, isolation) | `read/options.rs` |
 //! | a transaction option (mode, commit protocol, hooks) | `transaction/options.rs` |
 //! | a call option of every type (priority, resource group) | `call_options.rs` |
-//! | an admin call (regions, locks, timestamps, PD) | `admin/`, on a `dispatch::Handle` |
+//! | an admin call (regions, locks, timestamps, PD) | `admin/`, on a `ClientHandle` |
 //! | a get or a scan | `read/` |
 //! | a call of a transaction | `transaction/` |
 //! | the retry loop of transactions | `transact/`, `call_errors.rs` |

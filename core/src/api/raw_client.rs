@@ -17,6 +17,7 @@ use super::runtime::Runtime;
 use super::send::{Replies, Request};
 use super::{Closed, Endpoints};
 use crate::backoff::budget;
+use crate::base::error::refusal::refused;
 use crate::base::{Error, Key, KeyMode, KeyRange, ProtocolConfig, Result, Value, boxed};
 use crate::call::{Call, CallOptions};
 use crate::dispatch::ClientHandle;
@@ -263,15 +264,12 @@ impl RawClient {
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<()> {
-        let pairs = pairs
-            .into_iter()
-            .map(|(key, value)| Pair {
-                key: key.into(),
-                value: value.into(),
-                ttl_secs: 0,
-            })
-            .collect();
-        self.put_pairs(pairs).await
+        let pair = |(key, value): (K, V)| Pair {
+            key: key.into(),
+            value: value.into(),
+            ttl_secs: 0,
+        };
+        self.put_pairs(pairs.into_iter().map(pair).collect()).await
     }
 
     /// Writes many values that each expire after their own TTL (client-go: `BatchPutWithTTL`). Each
@@ -524,22 +522,19 @@ impl RawClient {
             options: self.options,
         };
         let call_options = self.handle.call_options.clone();
-        Scan::new(
-            self.handle.driver.clone(),
-            source,
-            range.into(),
-            call_options,
-        )
+        Scan::new(self.driver(), source, range.into(), call_options)
     }
 
     /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
-        Regions::new(self.handle.clone())
+        let handle = self.handle.clone();
+        Regions { handle }
     }
 
     /// Returns the API of PD, which manages the cluster.
     pub fn pd(&self) -> Pd {
-        Pd::new(self.handle.clone())
+        let handle = self.handle.clone();
+        Pd { handle }
     }
 
     /// Prepares an arbitrary request to TiKV, such as a
@@ -701,12 +696,16 @@ impl RawClient {
                 algorithm: kvrpcpb::ChecksumAlgorithm::Crc64Xor.into(),
                 ..Default::default()
             };
-            let mut replies = self
-                .with_one_deadline()
-                .over("raw_checksum", request, range);
+            let client = self.with_one_deadline();
+            let mut replies = client.over("raw_checksum", request, range);
             let mut sum = Checksum::default();
             while let Some(reply) = replies.try_next().await? {
-                sum += Checksum::of(reply.message)?;
+                refused(&reply.message.error)?;
+                sum += Checksum {
+                    crc64_xor: reply.message.checksum,
+                    keys: reply.message.total_kvs,
+                    bytes: reply.message.total_bytes,
+                };
             }
             Ok(sum)
         })

@@ -70,9 +70,9 @@ impl Runtime {
         };
         self.driver.spawn(Box::pin(async move {
             match AssertUnwindSafe(task).catch_unwind().await {
-                Ok(result) => end.set(JoinSlot::Ended(result)),
+                Ok(result) => end.set(JoinSlot::Ended(Ok(result))),
                 Err(payload) => {
-                    end.set(JoinSlot::Panicked(Error::panicked(&*payload)));
+                    end.set(JoinSlot::Ended(Err(Error::panicked(&*payload))));
                     resume_unwind(payload);
                 }
             }
@@ -104,8 +104,7 @@ impl fmt::Debug for Runtime {
 enum JoinSlot<T> {
     /// Holds the waker of the task that awaits the result.
     Running(Option<Waker>),
-    Ended(T),
-    Panicked(Error),
+    Ended(Result<T>),
     /// The task was stopped, or its result has been taken.
     Gone,
 }
@@ -164,8 +163,7 @@ impl<T> Future for JoinHandle<T> {
             return Poll::Pending;
         }
         match std::mem::replace(&mut *slot, JoinSlot::Gone) {
-            JoinSlot::Ended(result) => Poll::Ready(Ok(result)),
-            JoinSlot::Panicked(error) => Poll::Ready(Err(error)),
+            JoinSlot::Ended(result) => Poll::Ready(result),
             JoinSlot::Running(_) | JoinSlot::Gone => Poll::Ready(Err(Error::Closed)),
         }
     }

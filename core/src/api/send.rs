@@ -1,6 +1,6 @@
 //! The builder of arbitrary requests to TiKV or TiFlash. `txn::send` sends them.
 
-use std::future::{IntoFuture, poll_fn};
+use std::future::IntoFuture;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -131,10 +131,8 @@ impl<M: TikvRequest> Request<M> {
     /// # }
     /// ```
     pub fn to_region(self, region: &Region) -> Self {
-        self.to(Destination::Region(
-            region.ver_id(),
-            region.range.start().clone(),
-        ))
+        let start = region.range.start().clone();
+        self.to(Destination::Region(region.ver_id(), start))
     }
 
     /// Sends the request to a store, regardless of regions. It is sent once, with the timeout
@@ -279,9 +277,7 @@ impl<T> Replies<T> {
     ///
     /// Loses no response.
     pub async fn try_next(&mut self) -> Result<Option<Reply<T>>> {
-        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx))
-            .await
-            .transpose()
+        self.next().await.transpose()
     }
 }
 

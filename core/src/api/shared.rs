@@ -7,15 +7,11 @@ use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
 use crate::task::KeyQueues;
 use crate::txn::gc::barriers::Barriers;
-use crate::txn::resolver::LockResolver;
-use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
 
 /// The services and local queues of one client and its clones.
 pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
-    pub(super) resolver: Arc<LockResolver>,
-    pub(super) safe_point: Arc<SafePoint>,
     pub(super) read_services: Arc<ReadServices>,
     pub(super) key_queues: Arc<KeyQueues>,
     /// The local latches of optimistic commits, if enabled.
@@ -26,11 +22,8 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         let latches = cluster.call_options.config.txn.local_latches;
-        let read_services = Arc::new(ReadServices::new(cluster.clone()));
         Shared {
-            resolver: read_services.resolver.clone(),
-            safe_point: read_services.safe_point.clone(),
-            read_services,
+            read_services: Arc::new(ReadServices::new(cluster.clone())),
             key_queues: Arc::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),

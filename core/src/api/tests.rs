@@ -28,16 +28,9 @@ fn futures_are_send(
     snapshot: &Snapshot,
     mut scan: Scan,
 ) {
-    send(TransactionClient::connect_on(
-        driver.clone(),
-        "pd",
-        ProtocolConfig::default(),
-    ));
-    send(RawClient::connect_on(
-        driver,
-        "pd",
-        ProtocolConfig::default(),
-    ));
+    let config = ProtocolConfig::default;
+    send(TransactionClient::connect_on(driver, "pd", config()));
+    send(RawClient::connect_on(client.driver(), "pd", config()));
     send(client.begin());
     send(client.snapshot());
     send(client.current_timestamp());
@@ -57,11 +50,8 @@ fn futures_are_send(
     send(replies.try_next());
     send(regions.split_at(["a"]).into_future());
     send(regions.is_scattering(1));
-    send(
-        regions
-            .for_each("a".."b", |part| raw.delete_range(part))
-            .into_future(),
-    );
+    let task = regions.for_each("a".."b", |part| raw.delete_range(part));
+    send(task.into_future());
     send(client.ready(Duration::ZERO));
     send(client.clone().close(Duration::ZERO));
     send(snapshot.get("k"));

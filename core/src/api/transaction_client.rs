@@ -18,7 +18,7 @@ use super::shared::Shared;
 use super::transaction::{Mode, Transaction, TransactionOptions};
 use super::{Closed, Endpoints};
 use crate::backoff::budget;
-use crate::base::{Feature, Instant, KeyMode, ProtocolConfig, Result, Timestamp, boxed};
+use crate::base::{Feature, KeyMode, ProtocolConfig, Result, Timestamp, boxed};
 use crate::call::CallOptions;
 use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
@@ -50,7 +50,7 @@ use crate::wire::TikvRequest;
 #[derive(Clone)]
 pub struct TransactionClient {
     pub(super) handle: ClientHandle,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
 }
 
 impl TransactionClient {
@@ -107,18 +107,6 @@ impl TransactionClient {
     /// Returns the driver. Clients that connect on it share the connections of this one.
     pub fn driver(&self) -> Arc<dyn Driver> {
         self.handle.driver.clone()
-    }
-
-    pub(super) fn io(&self, label: &'static str) -> Io<'_> {
-        Io::new(&self.handle.driver, label)
-    }
-
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        self.handle.call_options.deadline(self.handle.driver.now())
-    }
-
-    pub(super) fn shared(&self) -> &Arc<Shared> {
-        &self.shared
     }
 
     /// Begins an optimistic transaction.
@@ -197,20 +185,12 @@ impl TransactionClient {
         // A lock with a timestamp in the future can crash TiKV.
         let only_reads = options.mode == Mode::Optimistic && start_ts == Timestamp::MAX;
         if !only_reads && !oracle.has_reached(start_ts) {
-            let scope = self.handle.scope(self.io("begin"));
+            let scope = self.handle.scope(Io::new(&self.handle.driver, "begin"));
             let mut call = scope.call(budget::TSO_MS);
             boxed(oracle.check_reached(&mut call, start_ts)).await?;
         }
-        let mut call_options = self.handle.call_options.clone();
-        options.set_context(&mut call_options);
-        let (driver, shared) = (self.handle.driver.clone(), self.shared.clone());
-        Ok(Transaction::new(
-            driver,
-            shared,
-            start_ts,
-            call_options,
-            options,
-        ))
+        let shared = self.shared.clone();
+        Ok(Transaction::new(&self.handle, shared, start_ts, options))
     }
 
     /// Checks that all stores support pipelined transactions, and returns the start timestamp.
@@ -218,10 +198,8 @@ impl TransactionClient {
         boxed(async move {
             let (scope, cluster) = (self.handle.begin("begin")?, &self.handle.cluster);
             let mut call = scope.call(budget::TSO_MS);
-            cluster
-                .stores
-                .require(&call, Feature::PipelinedTransactions)
-                .await?;
+            let feature = Feature::PipelinedTransactions;
+            cluster.stores.require(&call, feature).await?;
             match given {
                 Some(start_ts) => Ok(start_ts),
                 None => cluster.oracle.timestamp(&mut call).await,
@@ -260,12 +238,11 @@ impl TransactionClient {
     /// # }
     /// ```
     pub fn snapshot_at(&self, version: Timestamp) -> Snapshot {
-        let reads = Arc::new(self.shared.reads(version));
-        Snapshot::new(
-            self.handle.driver.clone(),
-            reads,
-            self.handle.call_options.clone(),
-        )
+        Snapshot {
+            driver: self.driver(),
+            reads: Arc::new(self.shared.reads(version)),
+            call_options: self.handle.call_options.clone(),
+        }
     }
 
     /// Returns a snapshot of the data as it was `age` ago, for stale reads: any replica that has
@@ -323,26 +300,26 @@ impl TransactionClient {
 
     /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
-        Regions::new(self.handle())
-    }
-
-    pub(super) fn handle(&self) -> ClientHandle {
-        self.handle.clone()
+        let handle = self.handle.clone();
+        Regions { handle }
     }
 
     /// Returns the timestamp oracle, for low-resolution, safe and external timestamps.
     pub fn oracle(&self) -> Oracle {
-        Oracle::new(self.handle())
+        let handle = self.handle.clone();
+        Oracle { handle }
     }
 
     /// Returns the API of PD, which manages the cluster.
     pub fn pd(&self) -> Pd {
-        Pd::new(self.handle())
+        let handle = self.handle.clone();
+        Pd { handle }
     }
 
     /// Returns the API that scans and resolves the locks in the cluster.
     pub fn locks(&self) -> Locks {
-        Locks::new(self.handle(), self.shared.read_services.clone())
+        let (handle, services) = (self.handle.clone(), self.shared.read_services.clone());
+        Locks { handle, services }
     }
 
     /// Prepares an arbitrary request to TiKV or TiFlash, such as a coprocessor request. See
@@ -361,7 +338,8 @@ impl TransactionClient {
     /// # }
     /// ```
     pub fn send<M: TikvRequest>(&self, message: M) -> Request<M> {
-        Request::new(self.handle(), self.shared.read_services.clone(), message)
+        let services = self.shared.read_services.clone();
+        Request::new(self.handle.clone(), services, message)
     }
 
     /// Waits until PD returns timestamps and every TiKV store that sends heartbeats to PD responds.
@@ -397,11 +375,7 @@ impl TransactionClient {
     pub async fn close(self, grace: Duration) -> Closed {
         close(&self.handle, grace).await
     }
-}
 
-call_options!(clone TransactionClient);
-
-impl TransactionClient {
     /// Returns the timestamp of `age` ago by PD's clock. Uses an estimate if that is certainly in
     /// the past.
     fn timestamp_of_past(&self, age: Duration) -> BoxFuture<'_, Result<Timestamp>> {
@@ -421,6 +395,8 @@ impl TransactionClient {
         })
     }
 }
+
+call_options!(clone TransactionClient);
 
 impl fmt::Debug for TransactionClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -11,12 +11,11 @@ use tikv_proto::kvrpcpb;
 use crate::backoff::budget;
 use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
 use crate::dispatch::ClientHandle;
-use crate::txn::lock::LockKind;
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::LockCaller;
+use crate::txn::lock::{LockKind, TxnLock};
 use crate::txn::lock_scan::LockScanner;
 use crate::txn::snapshot::ReadServices;
-use crate::txn::{lock, resolver};
 
 /// Lists and resolves locks, from
 /// [`TransactionClient::locks`](crate::api::TransactionClient::locks). For database builders, and
@@ -41,13 +40,13 @@ use crate::txn::{lock, resolver};
 /// ```
 #[derive(Clone)]
 pub struct Locks {
-    handle: ClientHandle,
-    services: Arc<ReadServices>,
+    pub(crate) handle: ClientHandle,
+    pub(crate) services: Arc<ReadServices>,
 }
 
 /// A lock of a transaction on a key, as it was when it was read (client-go: `txnlock.Lock`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lock(lock::TxnLock);
+pub struct Lock(TxnLock);
 
 /// The status of the transaction that holds a lock (client-go: `txnlock.TxnStatus`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -127,19 +126,11 @@ impl From<kvrpcpb::LockInfo> for Lock {
 }
 
 impl Locks {
-    pub(crate) fn new(handle: ClientHandle, services: Arc<ReadServices>) -> Self {
-        Locks { handle, services }
-    }
-
     /// Scans the locks on a range of keys. See [`LockScan`].
     pub fn scan(&self, range: impl Into<KeyRange>) -> LockScan {
-        LockScan {
-            scanner: LockScanner::new(
-                self.handle.clone(),
-                self.services.resolver.clone(),
-                range.into(),
-            ),
-        }
+        let resolver = self.services.resolver.clone();
+        let scanner = LockScanner::new(self.handle.clone(), resolver, range.into());
+        LockScan { scanner }
     }
 
     /// Resolves the locks on a range of keys. See [`ResolveLocks`].
@@ -236,29 +227,23 @@ impl Locks {
 
 /// Implementations without type parameters, so that they are compiled once.
 impl Locks {
-    fn status_of<'a>(&'a self, lock: &'a lock::TxnLock) -> BoxFuture<'a, Result<TxnStatus>> {
+    fn status_of<'a>(&'a self, lock: &'a TxnLock) -> BoxFuture<'a, Result<TxnStatus>> {
         boxed(async move {
             let scope = self.handle.begin("txn_status")?;
             let mut call = scope.call(budget::CLEANUP_MS);
-            Ok(
-                match self
-                    .services
-                    .resolver
-                    .current_status(&mut call, lock)
-                    .await?
-                {
-                    LockHolderStatus::Committed(commit_ts) => TxnStatus::Committed(commit_ts),
-                    LockHolderStatus::RolledBack => TxnStatus::RolledBack,
-                    LockHolderStatus::Alive { .. } | LockHolderStatus::Unknown => TxnStatus::Open,
-                },
-            )
+            let resolver = &self.services.resolver;
+            Ok(match resolver.current_status(&mut call, lock).await? {
+                LockHolderStatus::Committed(commit_ts) => TxnStatus::Committed(commit_ts),
+                LockHolderStatus::RolledBack => TxnStatus::RolledBack,
+                LockHolderStatus::Alive { .. } | LockHolderStatus::Unknown => TxnStatus::Open,
+            })
         })
     }
 
     fn resolve_blocking(
         &self,
         ts: Timestamp,
-        locks: Vec<lock::TxnLock>,
+        locks: Vec<TxnLock>,
     ) -> BoxFuture<'_, Result<ResolvedLocks>> {
         boxed(async move {
             let scope = self.handle.begin("resolve_locks")?;
@@ -267,19 +252,12 @@ impl Locks {
                 self.services.check_reached(&mut call, ts).await?;
             }
             let caller = LockCaller::Reader { ts, lite: false };
-            let resolver::Resolved {
-                wait_ms,
-                ignore,
-                access,
-            } = self
-                .services
-                .resolver
-                .resolve(&mut call, caller, locks)
-                .await?;
+            let resolver = &self.services.resolver;
+            let resolved = resolver.resolve(&mut call, caller, locks).await?;
             Ok(ResolvedLocks {
-                wait: wait_ms.map(Duration::from_millis),
-                ignore,
-                access,
+                wait: resolved.wait_ms.map(Duration::from_millis),
+                ignore: resolved.ignore,
+                access: resolved.access,
             })
         })
     }
@@ -356,6 +334,7 @@ impl LockScan {
 ///
 /// Some of the locks may have been removed.
 #[must_use = "nothing is resolved until this is awaited"]
+#[derive(Debug)]
 pub struct ResolveLocks {
     scan: LockScan,
     rolls_back_open: bool,
@@ -389,15 +368,6 @@ impl IntoFuture for ResolveLocks {
 
     fn into_future(self) -> Self::IntoFuture {
         boxed(self.scan.scanner.resolve_all(self.rolls_back_open))
-    }
-}
-
-impl fmt::Debug for ResolveLocks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ResolveLocks")
-            .field("scan", &self.scan)
-            .field("rolls_back_open", &self.rolls_back_open)
-            .finish()
     }
 }
 

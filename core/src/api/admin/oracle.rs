@@ -25,14 +25,10 @@ use crate::dispatch::ClientHandle;
 /// ```
 #[derive(Clone)]
 pub struct Oracle {
-    handle: ClientHandle,
+    pub(crate) handle: ClientHandle,
 }
 
 impl Oracle {
-    pub(crate) fn new(handle: ClientHandle) -> Self {
-        Oracle { handle }
-    }
-
     /// Returns the newest timestamp that this client has received from PD, if that was less than
     /// two seconds ago
     /// ([`OracleConfig::low_resolution_interval`](crate::config::OracleConfig::low_resolution_interval)),
@@ -187,11 +183,8 @@ impl Oracle {
         boxed(async move {
             let scope = self.handle.begin("set_external_timestamp")?;
             let mut call = scope.call(budget::TSO_MS);
-            self.handle
-                .cluster
-                .pd
-                .set_external_timestamp(&mut call, at)
-                .await
+            let pd = &self.handle.cluster.pd;
+            pd.set_external_timestamp(&mut call, at).await
         })
     }
 

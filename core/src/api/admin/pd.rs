@@ -36,7 +36,7 @@ use crate::wire::{Command, PdRequest, Response};
 /// ```
 #[derive(Clone)]
 pub struct Pd {
-    handle: ClientHandle,
+    pub(crate) handle: ClientHandle,
 }
 
 /// The metadata of a keyspace in PD (client-go: `KeyspaceMeta`).
@@ -161,11 +161,7 @@ impl ResourceGroup {
     fn into_wire(self) -> resource_manager::ResourceGroup {
         let before = ResourceGroup::from_wire(self.wire.clone());
         let is_same = (before.fill_rate, before.burstable) == (self.fill_rate, self.burstable);
-        let kept = self
-            .wire
-            .r_u_settings
-            .and_then(|it| it.r_u?.settings)
-            .filter(|_| is_same);
+        let kept = self.wire.r_u_settings.and_then(|it| it.r_u?.settings);
         let limits = TokenLimitSettings {
             fill_rate: self.fill_rate,
             burst_limit: match self.burstable {
@@ -180,7 +176,7 @@ impl ResourceGroup {
         // PD adds these tokens to the group's current tokens.
         wire.r_u_settings = Some(GroupRequestUnitSettings {
             r_u: Some(TokenBucket {
-                settings: kept.or(Some(limits)),
+                settings: kept.filter(|_| is_same).or(Some(limits)),
                 tokens: 0.0,
             }),
         });
@@ -192,10 +188,6 @@ impl ResourceGroup {
 }
 
 impl Pd {
-    pub(crate) fn new(handle: ClientHandle) -> Self {
-        Pd { handle }
-    }
-
     /// Sends any request to PD's leader, and returns the response. The client fills in the header.
     ///
     /// PD keeps a [global configuration](tikv_proto::pdpb::StoreGlobalConfigRequest), and

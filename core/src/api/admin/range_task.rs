@@ -72,22 +72,18 @@ impl Regions {
         Fut: Future<Output = Result<()>> + Send + 't,
     {
         let task = move |part| -> BoxFuture<'t, Result<()>> { boxed(task(part)) };
-        RangeTask::new(self.handle.clone(), range.into(), Box::new(task))
-    }
-}
-
-impl<'t> RangeTask<'t> {
-    fn new(handle: ClientHandle, range: KeyRange, task: PartTask<'t>) -> Self {
         RangeTask {
-            handle,
-            range,
-            task,
+            handle: self.handle.clone(),
+            range: range.into(),
+            task: Box::new(task),
             on_progress: Box::new(|_| ()),
             concurrency: 8,
             regions_per_task: REGIONS_PER_PART,
         }
     }
+}
 
+impl<'t> RangeTask<'t> {
     /// Sets the maximum number of concurrent tasks. Default 8; at most `stores.max_in_flight`,
     /// which suffices if each task has one request in flight. If tasks make calls that send several
     /// at once, choose fewer tasks.

@@ -31,7 +31,7 @@ use crate::routing::{self, Engine, Liveness, RegionVerId, in_order, store};
 /// ```
 #[derive(Clone)]
 pub struct Regions {
-    pub(super) handle: ClientHandle,
+    pub(crate) handle: ClientHandle,
 }
 
 /// A region: a range of keys whose replicas form one Raft group (client-go: `KeyLocation`).
@@ -99,10 +99,6 @@ pub struct Store {
 }
 
 impl Regions {
-    pub(crate) fn new(handle: ClientHandle) -> Self {
-        Regions { handle }
-    }
-
     /// Returns the region that holds a key, with its buckets (client-go: `LocateKey`). Requests and
     /// range lookups cache regions without buckets, so the first call for a region queries PD.
     ///
@@ -287,13 +283,9 @@ impl Regions {
         boxed(async move {
             let scope = self.handle.begin("locate_range")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            let regions = self
-                .handle
-                .cluster
-                .regions
-                .locate_ranges(&mut call, &in_order(ranges)?)
-                .await?;
-            Ok(regions.iter().map(|region| Region::of(region)).collect())
+            let (regions, ranges) = (&self.handle.cluster.regions, in_order(ranges)?);
+            let found = regions.locate_ranges(&mut call, &ranges).await?;
+            Ok(found.iter().map(|region| Region::of(region)).collect())
         })
     }
 
@@ -301,13 +293,8 @@ impl Regions {
         boxed(async move {
             let scope = self.handle.begin("warm_up")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            Ok(self
-                .handle
-                .cluster
-                .regions
-                .cover(&mut call, &[range])
-                .await?
-                .len())
+            let regions = &self.handle.cluster.regions;
+            Ok(regions.cover(&mut call, &[range]).await?.len())
         })
     }
 
@@ -316,12 +303,8 @@ impl Regions {
             let scope = self.handle.begin("stores")?;
             let mut call = scope.call(budget::LOCATE_MS);
             let stores = &self.handle.cluster.stores;
-            let mut ids: Vec<u64> = stores
-                .list(&mut call)
-                .await?
-                .iter()
-                .map(|it| it.id)
-                .collect();
+            let listed = stores.list(&mut call).await?;
+            let mut ids: Vec<u64> = listed.iter().map(|store| store.id).collect();
             ids.sort_unstable();
             let known = ids.into_iter().filter_map(|id| stores.table.get(id));
             Ok(known.map(|store| Store::of(&store)).collect())
@@ -332,11 +315,8 @@ impl Regions {
         boxed(async move {
             let scope = self.handle.begin("is_scattering")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            self.handle
-                .cluster
-                .pd
-                .is_scattering(&mut call, region)
-                .await
+            let pd = &self.handle.cluster.pd;
+            pd.is_scattering(&mut call, region).await
         })
     }
 }

@@ -109,12 +109,8 @@ impl Split {
             KeyMode::Raw => limit,
             KeyMode::Txn => codec.key_len_max(limit),
         };
-        if let Some(size) = self
-            .keys
-            .iter()
-            .map(|key| key.len())
-            .find(|size| *size > limit)
-        {
+        if let Some(key) = self.keys.iter().find(|key| key.len() > limit) {
+            let size = key.len();
             return Err(Error::KeyTooLarge { size, limit });
         }
         let group = self.scatter.then_some(&*self.group);

@@ -63,19 +63,14 @@ pub struct Barrier {
     held: AbortHandle,
 }
 
-/// Unless the request has succeeded, dropping this restores the barrier that the request may have
-/// replaced.
-struct Replacing<'a> {
+/// Restores the barrier that a failed or dropped request may have replaced.
+struct RestoreOnDrop<'a> {
     gc: &'a Collector,
     name: &'a str,
-    has_succeeded: bool,
 }
 
-impl Drop for Replacing<'_> {
+impl Drop for RestoreOnDrop<'_> {
     fn drop(&mut self) {
-        if self.has_succeeded {
-            return;
-        }
         let (gc, name) = (self.gc.clone().without_deadline(), self.name.to_owned());
         // If it fails, the next renewal does it.
         Runtime::new(self.gc.handle.driver.clone())
@@ -90,14 +85,9 @@ impl Barrier {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<Self> {
-        let mut replacing = Replacing {
-            gc: &gc,
-            name,
-            has_succeeded: false,
-        };
+        let restore = RestoreOnDrop { gc: &gc, name };
         let turn = gc.set_barrier(name, at, ttl).await?;
-        replacing.has_succeeded = true;
-        drop(replacing);
+        std::mem::forget(restore);
         let (renewals, registration) = AbortHandle::new_pair();
         let guard = gc.barriers.register(name, renewals.clone(), at, ttl);
         let gc = gc.without_deadline();

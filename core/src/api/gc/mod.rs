@@ -62,18 +62,13 @@ pub struct Gc {
 impl TransactionClient {
     /// Garbage collection: the removal of old versions.
     pub fn gc(&self) -> Gc {
-        let (mut handle, shared) = (self.handle(), self.shared());
-        handle
-            .options_mut()
-            .set_source(&RequestSource::internal("gc"));
-        let (services, barriers) = (shared.read_services.clone(), shared.barriers.clone());
-        Gc {
-            collector: Collector {
-                handle,
-                services,
-                barriers,
-            },
-        }
+        let client = self.with_request_source(RequestSource::internal("gc"));
+        let collector = Collector {
+            handle: client.handle,
+            services: self.shared.read_services.clone(),
+            barriers: self.shared.barriers.clone(),
+        };
+        Gc { collector }
     }
 }
 
@@ -211,13 +206,10 @@ impl Gc {
     /// ```
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
         let gc = self.collector.clone();
-        let regions = Regions::new(gc.handle.clone());
-        regions.for_each(range, move |part| {
-            let request = Request::new(
-                gc.handle.clone(),
-                gc.services.clone(),
-                kvrpcpb::DeleteRangeRequest::default(),
-            );
+        let handle = gc.handle.clone();
+        Regions { handle }.for_each(range, move |part| {
+            let message = kvrpcpb::DeleteRangeRequest::default();
+            let request = Request::new(gc.handle.clone(), gc.services.clone(), message);
             let mut replies = request.over([part]).concurrency(1).stream();
             async move {
                 while let Some(reply) = replies.try_next().await? {
@@ -263,9 +255,7 @@ impl Gc {
     pub async fn unsafe_destroy_range(&self, range: impl Into<KeyRange>) -> Result<()> {
         self.destroy(range.into()).await
     }
-}
 
-impl Gc {
     /// Has no type parameters, so it is compiled once.
     fn destroy(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
@@ -278,21 +268,19 @@ impl Gc {
                 return Ok(());
             }
             let mut gc = self.collector.with_one_deadline();
-            let stores = Regions::new(gc.handle.clone()).stores().await?;
+            let handle = gc.handle.clone();
+            let stores = Regions { handle }.stores().await?;
             let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
             let config = &mut gc.handle.options_mut().config;
             Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
             let destroyed = stores.map(|store| {
                 let (start_key, end_key) = range.wire_bounds_with_end();
-                let request = Request::new(
-                    gc.handle.clone(),
-                    gc.services.clone(),
-                    kvrpcpb::UnsafeDestroyRangeRequest {
-                        start_key,
-                        end_key,
-                        ..Default::default()
-                    },
-                );
+                let message = kvrpcpb::UnsafeDestroyRangeRequest {
+                    start_key,
+                    end_key,
+                    ..Default::default()
+                };
+                let request = Request::new(gc.handle.clone(), gc.services.clone(), message);
                 let request = request.to_store(store.id);
                 async move { request.await?.refusal.map_or(Ok(()), Err) }
             });

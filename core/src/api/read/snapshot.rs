@@ -34,24 +34,12 @@ use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 /// ```
 #[derive(Clone)]
 pub struct Snapshot {
-    driver: Arc<dyn Driver>,
-    reads: Arc<SnapshotReader>,
-    pub(super) call_options: Arc<CallOptions>,
+    pub(crate) driver: Arc<dyn Driver>,
+    pub(crate) reads: Arc<SnapshotReader>,
+    pub(crate) call_options: Arc<CallOptions>,
 }
 
 impl Snapshot {
-    pub(crate) fn new(
-        driver: Arc<dyn Driver>,
-        reads: Arc<SnapshotReader>,
-        call_options: Arc<CallOptions>,
-    ) -> Self {
-        Snapshot {
-            driver,
-            reads,
-            call_options,
-        }
-    }
-
     /// Returns the timestamp at which this snapshot reads.
     pub fn timestamp(&self) -> Timestamp {
         self.reads.version()

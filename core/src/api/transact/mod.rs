@@ -53,20 +53,15 @@ impl Conflicts {
         }
     }
 
-    /// Records a conflict, and returns the events to report.
-    fn add(&mut self, now: Instant, cause: Error) -> Vec<Event> {
+    /// Records and reports a conflict.
+    fn add(&mut self, io: &Io<'_>, cause: Error) {
+        let elapsed = io.now().since(self.began);
         self.count += 1;
         self.last = Some(cause.clone());
-        let mut events = vec![Event::Retry {
-            call: LABEL,
-            kind: BackoffKind::TxnLockFast,
-            pause: Duration::ZERO,
-            cause: cause.clone(),
-        }];
-        let elapsed = now.since(self.began);
+        io.report_retry(BackoffKind::TxnLockFast, Duration::ZERO, &cause);
         let is_slow = elapsed >= SLOW_CALL || self.count >= SLOW_CALL_FAILURES;
         if is_slow && !std::mem::replace(&mut self.is_reported, true) {
-            events.push(Event::SlowCall {
+            io.report(&Event::SlowCall {
                 call: LABEL,
                 region: None,
                 store: None,
@@ -76,7 +71,6 @@ impl Conflicts {
                 cause: Some(cause),
             });
         }
-        events
     }
 
     /// Adds the last conflict to the error if the deadline passed after conflicts.
@@ -211,7 +205,7 @@ impl TransactionClient {
     {
         options.check_for_transact()?;
         let client = self.with_deadline(self.deadline());
-        let io = self.io(LABEL);
+        let io = Io::new(&self.handle.driver, LABEL);
         let mut conflicts = Conflicts::new(io.now());
         let ended = client.run_attempts(&io, &options, &mut body, &mut conflicts);
         let ended = ended.await;
@@ -226,7 +220,7 @@ impl TransactionClient {
         body: &mut impl FnMut(Transaction) -> Fut,
         conflicts: &mut Conflicts,
     ) -> Result<Result<T, E>> {
-        let mut queue = QueuePolicy::new(&self.shared().key_queues);
+        let mut queue = QueuePolicy::new(&self.shared.key_queues);
         loop {
             let began = io.now();
             let txn = self.begin_with(options.clone()).await?.managed();
@@ -251,13 +245,17 @@ impl TransactionClient {
                 Error::WriteConflict(conflict) => Some(conflict.key.clone()),
                 _ => None,
             };
-            let events = conflicts.add(io.now(), cause);
-            events.iter().for_each(|event| io.report(event));
+            conflicts.add(io, cause);
             match queue.after_conflict(key) {
                 Some(turn) => wait_for_turn(io, turn, self.deadline()).await?,
                 None => self.back_off(io, io.now() - began).await?,
             }
         }
+    }
+
+    /// The deadline of a call that begins now.
+    fn deadline(&self) -> Option<Instant> {
+        self.handle.call_options.deadline(self.handle.driver.now())
     }
 
     /// Returns a client whose calls end at `until` at the latest, and are counted while pending.

@@ -97,9 +97,9 @@ impl Transaction {
             Purpose::CheckLocks => "rollback",
         };
         let io = Io::new(&self.inner.driver, label);
-        let dropped = RollBackOnDrop(Some(&self.inner));
+        let roll_back = RollBackOnDrop(&self.inner);
         let input = self.commit_input(&io, purpose).await;
-        dropped.disarm();
+        std::mem::forget(roll_back);
         // From here on the commit owns the locks. Without a commit they are released.
         match input {
             Ok(Some(input)) => {
@@ -155,7 +155,7 @@ impl Transaction {
             }
             None => None,
         };
-        // Without any lock, all writes came through `buffer()`, and is checked for conflicts.
+        // Without any lock, all writes came through `buffer()`, and are checked for conflicts.
         let primary = locks.and_then(|locks| locks.primary());
         let (mutations, flushed) = match flushed {
             Some(all) => (Some(Mutations::of_primary(all.primary)), Some(all.locks)),
@@ -200,11 +200,12 @@ impl Transaction {
             },
             Purpose::CheckLocks => AllowedModes::NONE,
         };
+        let services = &self.inner.shared.read_services;
         Ok(Some(CommitInput {
             purpose,
             cluster: self.inner.shared.cluster.clone(),
-            resolver: self.inner.shared.resolver.clone(),
-            safe_point: self.inner.shared.safe_point.clone(),
+            resolver: services.resolver.clone(),
+            safe_point: services.safe_point.clone(),
             start_ts: self.start_timestamp(),
             assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,
@@ -265,19 +266,11 @@ impl Transaction {
 }
 
 /// Ends a transaction whose commit was dropped before it took over the locks.
-struct RollBackOnDrop<'a>(Option<&'a TransactionInner>);
-
-impl RollBackOnDrop<'_> {
-    fn disarm(mut self) {
-        self.0 = None;
-    }
-}
+struct RollBackOnDrop<'a>(&'a TransactionInner);
 
 impl Drop for RollBackOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(transaction) = self.0 {
-            transaction.roll_back_later();
-        }
+        self.0.roll_back_later();
     }
 }
 

@@ -83,20 +83,34 @@ pub struct LockKeys {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockedKeys(BTreeMap<Key, LockedKey>);
 
-impl LockKeys {
-    pub(crate) fn new(txn: Transaction, keys: Vec<Key>) -> Self {
-        let options = LockOptions {
-            timeout: txn.lock_timeout(),
-            ..LockOptions::default()
-        };
+impl Transaction {
+    /// Locks keys without writing them. In an optimistic transaction, the commit fails if another
+    /// transaction writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
+    pub fn lock_keys<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> LockKeys {
         LockKeys {
-            txn,
-            keys,
-            options,
+            txn: self.clone(),
+            keys: keys.into_iter().map(Into::into).collect(),
+            options: LockOptions {
+                timeout: self.lock_timeout(),
+                ..LockOptions::default()
+            },
             needs_pessimistic: None,
         }
     }
 
+    /// Locks keys that the transaction writes or has returned to its caller. Unlike those of
+    /// [`lock_keys`](Self::lock_keys), the locks never belong to a statement with fair locking.
+    pub(super) fn lock_permanently<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> LockKeys {
+        let mut locking = self.lock_keys(keys);
+        locking.options.is_permanent = true;
+        locking
+    }
+}
+
+impl LockKeys {
     fn with(mut self, name: &'static str, change: impl FnOnce(&mut LockOptions)) -> Self {
         change(&mut self.options);
         self.needs_pessimistic = Some(name);
@@ -172,13 +186,6 @@ impl LockKeys {
     /// the new locks together with those of the failed call, and the commit may fail.
     pub fn for_update_ts(self, at: Timestamp) -> Self {
         self.with("for_update_ts", |options| options.for_update_ts = Some(at))
-    }
-
-    /// Keeps the locks until the transaction ends, even if a statement with fair locking is
-    /// running.
-    pub(crate) fn permanent(mut self) -> Self {
-        self.options.is_permanent = true;
-        self
     }
 
     /// Fails with [`Error::KeyExists`] for keys that have a value.

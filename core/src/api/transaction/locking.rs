@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::lock_keys::{LockKeys, LockedKeys};
+use super::lock_keys::LockedKeys;
 use super::{Mode, Transaction};
 use crate::api::read::point::batch_get;
 use crate::api::read::scan::Scan;
@@ -78,15 +78,6 @@ impl Transaction {
         Ok(self.scan_of(reads, range, LockedRows::ReturnKeys))
     }
 
-    /// Locks keys that the transaction writes or has returned to its caller. Unlike those of
-    /// [`lock_keys`](Self::lock_keys), the locks never belong to a statement with fair locking.
-    pub(crate) fn lock_permanently<K: Into<Key>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> LockKeys {
-        self.lock_keys(keys).permanent()
-    }
-
     /// Locks keys: now if the transaction is pessimistic, else when it commits.
     pub(crate) async fn lock_now(
         &self,
@@ -146,8 +137,8 @@ impl Transaction {
             return Err(Error::invalid_argument(LOCKS_IN_PIPELINE));
         }
         self.change(|buffer| {
-            let mut lock = |key: &Key| buffer.update_flags(key, &[FlagOp::SetKeyLocked]);
-            keys.iter().try_for_each(&mut lock)
+            let lock = |key: &Key| buffer.update_flags(key, &[FlagOp::SetKeyLocked]);
+            keys.iter().try_for_each(lock)
         })
     }
 }

@@ -36,12 +36,11 @@ use super::shared::Shared;
 use crate::base::{Error, Instant, Key, KeyRange, Mutex, MutexGuard, Result, Timestamp, Value};
 use crate::call::CallOptions;
 use crate::commit::CommitAfter;
+use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{Checkpoint, MemBuffer};
 use crate::txn::snapshot::{LockedRows, SnapshotReader, ValueRequest};
-use lock_keys::LockKeys;
-use scan_for_update::ScanForUpdate;
 
 /// A transaction (client-go: `KVTxn`).
 ///
@@ -91,7 +90,7 @@ use scan_for_update::ScanForUpdate;
 /// # Dropping
 ///
 /// Clones share one transaction. If it is open when the last of them is dropped, it is rolled back,
-/// and its locks are removed in the background. A [`LockKeys`] or a
+/// and its locks are removed in the background. A [`LockKeys`](crate::LockKeys) or a
 /// [`ScanForUpdate`](crate::ScanForUpdate) holds a clone. If the transaction outlives its client
 /// and the driver ends with it, the locks stay until they expire; await
 /// [`rollback`](Self::rollback) in that case. Clones of an ended transaction cannot write; they can
@@ -118,7 +117,7 @@ struct TransactionInner {
     written: WrittenState,
     commit_after: Mutex<CommitAfter>,
     ended: AtomicBool,
-    errors: CallErrors,
+    errors: Arc<CallErrors>,
 }
 
 /// A point in a transaction that it can [roll back to](Transaction::rollback_to).
@@ -141,12 +140,13 @@ pub struct Savepoint {
 
 impl Transaction {
     pub(super) fn new(
-        driver: Arc<dyn Driver>,
+        client: &ClientHandle,
         shared: Arc<Shared>,
         start_ts: Timestamp,
-        call_options: Arc<CallOptions>,
         options: TransactionOptions,
     ) -> Self {
+        let (driver, mut call_options) = (client.driver.clone(), client.call_options.clone());
+        options.set_context(&mut call_options);
         let mut buffer = MemBuffer::new();
         let config = &call_options.config;
         let max_bytes = match options.mode {
@@ -173,7 +173,7 @@ impl Transaction {
             options,
             commit_after: Mutex::default(),
             ended: AtomicBool::new(false),
-            errors: CallErrors::default(),
+            errors: Arc::default(),
         };
         Transaction {
             inner: Arc::new(inner),
@@ -289,8 +289,11 @@ impl Transaction {
     /// Returns a snapshot at the start timestamp, without the transaction's own writes. Use it for
     /// reads with other options, such as replica reads (client-go: `GetSnapshot`).
     pub fn snapshot(&self) -> Snapshot {
-        let (driver, reads) = (self.inner.driver.clone(), self.inner.reads.clone());
-        Snapshot::new(driver, reads, self.options())
+        Snapshot {
+            driver: self.inner.driver.clone(),
+            reads: self.inner.reads.clone(),
+            call_options: self.options(),
+        }
     }
 
     /// Returns the write buffer.
@@ -321,10 +324,7 @@ impl Transaction {
         match txn.own_write(&key).await? {
             Overlay::Value(value) => Ok(Some(value)),
             Overlay::Deleted => Ok(None),
-            Overlay::Unknown => {
-                let found = txn.read(key).await;
-                self.errors().note(found)
-            }
+            Overlay::Unknown => self.errors().note(txn.read(key).await),
         }
     }
 
@@ -336,7 +336,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get), and as [`LockKeys`].
+    /// As [`get`](Self::get), and as [`LockKeys`](crate::LockKeys).
     ///
     /// # Dropping the future
     ///
@@ -465,11 +465,6 @@ impl Transaction {
         Scan::new(self.inner.driver.clone(), source, range, call_options)
     }
 
-    /// Returns a scan that locks its rows, for example for job queues. See [`ScanForUpdate`].
-    pub fn scan_for_update(&self, range: impl Into<KeyRange>) -> ScanForUpdate {
-        ScanForUpdate::new(self.clone(), range.into())
-    }
-
     /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it
     /// is already locked.
     ///
@@ -479,9 +474,9 @@ impl Transaction {
     /// # Errors
     ///
     /// The value is too large; the transaction is too large, or has ended. If it is pessimistic, as
-    /// [`LockKeys`]: nothing is written then. If it is pipelined, the call may wait for a flush,
-    /// and returns the error of an earlier one, as [`flush`](Self::flush); an empty value is
-    /// [`Error::EmptyValue`].
+    /// [`LockKeys`](crate::LockKeys): nothing is written then. If it is pipelined, the call may
+    /// wait for a flush, and returns the error of an earlier one, as [`flush`](Self::flush); an
+    /// empty value is [`Error::EmptyValue`].
     ///
     /// # Dropping the future
     ///
@@ -600,12 +595,6 @@ impl Transaction {
         }
         self.flush_if_needed().await?;
         self.write(|buffer| keys.iter().try_for_each(|key| buffer.try_delete(key)))
-    }
-
-    /// Locks keys without writing them. In an optimistic transaction, the commit fails if another
-    /// transaction writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
-    pub fn lock_keys<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> LockKeys {
-        LockKeys::new(self.clone(), keys.into_iter().map(Into::into).collect())
     }
 
     fn check_open(&self) -> Result<()> {

@@ -62,11 +62,12 @@ pub struct ScanForUpdate {
     mark: Option<UndoMark>,
 }
 
-impl ScanForUpdate {
-    pub(crate) fn new(txn: Transaction, range: KeyRange) -> Self {
+impl Transaction {
+    /// Returns a scan that locks its rows, for example for job queues. See [`ScanForUpdate`].
+    pub fn scan_for_update(&self, range: impl Into<KeyRange>) -> ScanForUpdate {
         ScanForUpdate {
-            txn,
-            position: ScanPosition::new(range),
+            txn: self.clone(),
+            position: ScanPosition::new(range.into()),
             left: usize::MAX,
             reverse: false,
             skip_locked: false,
@@ -77,7 +78,9 @@ impl ScanForUpdate {
             mark: None,
         }
     }
+}
 
+impl ScanForUpdate {
     /// Returns at most `rows` rows. Only those rows are locked, plus any that are deleted during
     /// the scan, or whose insertion fails during it.
     pub fn limit(mut self, rows: usize) -> Self {

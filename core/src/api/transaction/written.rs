@@ -39,18 +39,13 @@ impl WrittenState {
         buffer: &Arc<Mutex<MemBuffer>>,
         began: Instant,
     ) -> Self {
-        let (cluster, resolver) = (&shared.cluster, &shared.resolver);
+        let (cluster, resolver) = (&shared.cluster, &shared.read_services.resolver);
         let start_ts = reads.version();
         match options.mode {
             Mode::Optimistic => WrittenState::Nothing,
             Mode::Pessimistic => {
-                let locks = TxnLocks::new(
-                    cluster.clone(),
-                    resolver.clone(),
-                    buffer.clone(),
-                    start_ts,
-                    began,
-                );
+                let (cluster, resolver) = (cluster.clone(), resolver.clone());
+                let locks = TxnLocks::new(cluster, resolver, buffer.clone(), start_ts, began);
                 WrittenState::Locks(Arc::new(locks))
             }
             Mode::Pipelined => {

@@ -149,7 +149,7 @@ pub(crate) enum ScanSource {
     Transaction {
         reads: Arc<SnapshotReader>,
         buffer: Arc<Mutex<MemBuffer>>,
-        errors: CallErrors,
+        errors: Arc<CallErrors>,
         locked_rows: LockedRows,
     },
     /// A pipelined transaction, which cannot scan its own writes.
@@ -308,10 +308,8 @@ impl Scan {
         if self.began.take().is_none() {
             self.dropped_wait = Duration::ZERO;
         } else if let Some(fetch) = &mut self.fetch {
-            fetch.is_abandoned = self
-                .call_options
-                .timeout
-                .is_some_and(|limit| self.dropped_wait < limit);
+            let timeout = self.call_options.timeout;
+            fetch.is_abandoned = timeout.is_some_and(|limit| self.dropped_wait < limit);
         }
     }
 
@@ -485,7 +483,8 @@ impl Scan {
         let (driver, call_options) = (self.driver.clone(), self.call_options.clone());
         let (source, cursor) = (self.source.clone(), self.cursor.clone());
         boxed(async move {
-            let io = Io::new(&driver, source.call());
+            let is_raw = matches!(source, ScanSource::Raw { .. });
+            let io = Io::new(&driver, if is_raw { "raw_scan" } else { "scan" });
             let mut call = Call::new(&io, &call_options, budget::READ_MS).with_deadline(deadline);
             source.page(&mut call, cursor, limit, left).await
         })
@@ -532,10 +531,8 @@ impl Scan {
                 // If the prefetch left no time for another attempt, its error is the cause.
                 let has_no_cause =
                     matches!(&error, Error::DeadlineExceeded(it) if it.last.is_none());
-                let earlier = self.prefetch_error.take();
-                return Poll::Ready(Err(earlier
-                    .filter(|_| has_no_cause)
-                    .map_or(error, |it| *it)));
+                let earlier = self.prefetch_error.take().filter(|_| has_no_cause);
+                return Poll::Ready(Err(earlier.map_or(error, |it| *it)));
             }
         }
         Poll::Ready(Ok(()))
@@ -556,16 +553,6 @@ impl Scan {
 }
 
 impl ScanSource {
-    /// The name of the call that reads a page.
-    fn call(&self) -> &'static str {
-        match self {
-            ScanSource::Raw { .. } => "raw_scan",
-            ScanSource::Pipelined | ScanSource::Snapshot(_) | ScanSource::Transaction { .. } => {
-                "scan"
-            }
-        }
-    }
-
     /// Whether the transaction has undone a write from before the mark.
     fn is_undone(&self, mark: UndoMark) -> bool {
         matches!(self, ScanSource::Transaction { buffer, .. } if buffer.lock().is_undone(mark))
@@ -627,9 +614,6 @@ impl ScanSource {
         })
     }
 }
-
-/// The only future in a scan is boxed, so nothing is pinned in place.
-impl Unpin for Scan {}
 
 impl Stream for Scan {
     type Item = Result<KvPair>;
