@@ -1,16 +1,17 @@
-//! How regions are found and kept, also while PD, or a part of it, does not answer.
+//! How regions are found and kept, also while PD, or a part of it, does not respond.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use tikv_proto::{metapb, pdpb};
 
 use super::*;
-use crate::base::{Error, Key, KeyMode, KeyRange, Mutex, ProtocolConfig};
+use crate::base::{Error, Instant, Key, KeyMode, KeyRange, Mutex, ProtocolConfig, Why};
 use crate::call::Call;
-use crate::driver::test_driver::{TestDriver, region_per_letter, regions_found};
+use crate::driver::test_driver::{TestDriver, one_region, region_per_letter, regions_found};
 use crate::driver::{Driver, Io};
 use crate::routing::{CachedRegion, Flag, InvalidReason};
 use crate::wire::{Command, Response};
@@ -24,16 +25,16 @@ type Log = Arc<Mutex<Vec<&'static str>>>;
 
 fn cluster_with_log() -> (Arc<TestDriver>, Cluster, Log) {
     let log = Log::default();
-    let asked = log.clone();
+    let sent = log.clone();
     let (driver, cluster) = cluster_on(TestDriver::new(move |command| {
-        asked.lock().push(command.label());
+        sent.lock().push(command.label());
         region_per_letter(command)
     }));
     (driver, cluster, log)
 }
 
 fn count(log: &Log, label: &str) -> usize {
-    log.lock().iter().filter(|asked| **asked == label).count()
+    log.lock().iter().filter(|sent| **sent == label).count()
 }
 
 fn cluster_on(driver: Arc<TestDriver>) -> (Arc<TestDriver>, Cluster) {
@@ -43,6 +44,41 @@ fn cluster_on(driver: Arc<TestDriver>) -> (Arc<TestDriver>, Cluster) {
     let endpoints = vec!["pd:1".to_owned()];
     let pd = PdClient::new(endpoints, false, KeyMode::Raw, call_options.clone()).unwrap();
     (driver, Cluster::new(Arc::new(pd), call_options))
+}
+
+/// Locates the region of `key`, in a call of its own.
+fn locate(driver: &Arc<TestDriver>, cluster: &Cluster, key: &str) -> Arc<CachedRegion> {
+    let on: Arc<dyn Driver> = driver.clone();
+    let (io, key) = (Io::new(&on, "test"), Key::from(key.as_bytes()));
+    let mut call = Call::new(&io, &cluster.call_options, 1_000);
+    let found = cluster.regions.locate(&mut call, LookupKey::At(&key));
+    driver.block_on(found).unwrap()
+}
+
+/// A region with one peer, on store 1, and that peer.
+fn region(
+    id: u64,
+    start_key: Bytes,
+    end_key: Bytes,
+    version: u64,
+) -> (metapb::Region, metapb::Peer) {
+    let peer = metapb::Peer {
+        id,
+        store_id: 1,
+        ..Default::default()
+    };
+    let region = metapb::Region {
+        id,
+        start_key,
+        end_key,
+        region_epoch: Some(metapb::RegionEpoch {
+            conf_ver: 1,
+            version,
+        }),
+        peers: vec![peer],
+        ..Default::default()
+    };
+    (region, peer)
 }
 
 #[test]
@@ -68,10 +104,7 @@ fn a_look_up_by_id_reloads_a_due_region_in_the_background() {
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
     let mut call = Call::new(&io, &cluster.call_options, 1_000);
-    let (key, regions) = (Key::from("a"), &cluster.regions);
-    let region = driver
-        .block_on(regions.locate(&mut call, LookupKey::At(&key)))
-        .unwrap();
+    let (region, regions) = (locate(&driver, &cluster, "a"), &cluster.regions);
     region.set_flag(Flag::DelayedReady);
     let found = regions.locate_id(&mut call, region.id()).now_or_never();
     assert_eq!(count(&log, "QueryRegion"), 1);
@@ -97,7 +130,7 @@ fn looking_up_stores_ends_with_the_callers_deadline() {
                 return Some(ended);
             }
             yield_once().await;
-            // Everything that is answered has been by then.
+            // All other requests have got their responses by then.
             if round == 100 {
                 driver.pass_deadlines();
             }
@@ -115,26 +148,21 @@ fn update_buckets_concurrently() {
     let (driver, cluster, log) = cluster_with_log();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
-    let mut call = Call::new(&io, &cluster.call_options, 1_000);
-    let key = Key::from("a");
-    let region = driver
-        .block_on(cluster.regions.locate(&mut call, LookupKey::At(&key)))
-        .unwrap();
-    let background = || driver.block_on(settle());
+    let region = locate(&driver, &cluster, "a");
     for (latest, loads) in [(0, 1), (1, 2), (1, 3)] {
         for _ in 0..3 {
             cluster.regions.refresh_buckets(&io, &region, latest);
         }
-        background();
-        // PD may not know them yet: it is asked again when somebody notices again.
+        driver.block_on(settle());
+        // PD may not know them yet: the next caller that notices queries it again.
         assert_eq!(count(&log, "QueryRegion"), loads, "{latest}");
     }
 }
 
 #[test]
 fn batch_load_limit_ranges() {
-    let (most, asked) = (Arc::new(Mutex::new(0)), Arc::new(Mutex::new(0)));
-    let seen = (most.clone(), asked.clone());
+    let (most, sent) = (Arc::new(Mutex::new(0)), Arc::new(Mutex::new(0)));
+    let seen = (most.clone(), sent.clone());
     let (driver, cluster) = cluster_on(TestDriver::new(move |command| {
         let Command::BatchScanRegions(request) = command else {
             return region_per_letter(command);
@@ -143,20 +171,9 @@ fn batch_load_limit_ranges() {
         *most = request.ranges.len().max(*most);
         *seen.1.lock() += 1;
         // One region that ends with the last of the ranges.
-        let last = request.ranges.last().unwrap();
-        let peer = metapb::Peer {
-            id: 1,
-            store_id: 1,
-            ..Default::default()
-        };
-        let region = metapb::Region {
-            id: *seen.1.lock(),
-            start_key: request.ranges[0].start_key.clone(),
-            end_key: last.end_key.clone(),
-            region_epoch: Some(Default::default()),
-            peers: vec![peer],
-            ..Default::default()
-        };
+        let start = request.ranges[0].start_key.clone();
+        let end = request.ranges.last().unwrap().end_key.clone();
+        let (region, peer) = region(*seen.1.lock(), start, end, 0);
         Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
             regions: vec![pdpb::Region {
                 region: Some(Box::new(region)),
@@ -176,7 +193,7 @@ fn batch_load_limit_ranges() {
     let found = driver
         .block_on(cluster.regions.cover(&mut call, &ranges))
         .unwrap();
-    assert_eq!((found.len(), *most.lock(), *asked.lock()), (5, 2048, 5));
+    assert_eq!((found.len(), *most.lock(), *sent.lock()), (5, 2048, 5));
 }
 
 /// No lookup invalidates a region that is valid, and each replaces one that is not.
@@ -190,34 +207,18 @@ fn region_cache_valid_after_loading() {
         let mut call = Call::new(&io, &cluster.call_options, 1_000);
         let regions = &cluster.regions;
         driver.block_on(async {
-            let done = match way {
-                0 => regions
-                    .locate(&mut call, LookupKey::At(&b))
-                    .await
-                    .map(|_| ()),
-                1 => regions
-                    .locate(&mut call, LookupKey::Before(Some(&"b5".into())))
-                    .await
-                    .map(|_| ()),
-                2 => regions
-                    .locate_ranges(&mut call, std::slice::from_ref(&range))
-                    .await
-                    .map(|_| ()),
-                3 => regions.group(&mut call, &["a", "b", "c"]).await.map(|_| ()),
-                _ => regions
-                    .first_part(&mut call, range.clone(), 10)
-                    .await
-                    .map(|_| ()),
-            };
-            done.unwrap();
+            let (call, end) = (&mut call, Key::from("b5"));
+            let (ranges, before) = (std::slice::from_ref(&range), LookupKey::Before(Some(&end)));
+            match way {
+                0 => drop(regions.locate(call, LookupKey::At(&b)).await.unwrap()),
+                1 => drop(regions.locate(call, before).await.unwrap()),
+                2 => drop(regions.locate_ranges(call, ranges).await.unwrap()),
+                3 => drop(regions.group(call, &["a", "b", "c"]).await.unwrap()),
+                _ => drop(regions.first_part(call, range.clone(), 10).await.unwrap()),
+            }
         });
     };
-    let cached = || -> Arc<CachedRegion> {
-        let mut call = Call::new(&io, &cluster.call_options, 1_000);
-        driver
-            .block_on(cluster.regions.locate(&mut call, LookupKey::At(&b)))
-            .unwrap()
-    };
+    let cached = || locate(&driver, &cluster, "b");
     for way in 0..5 {
         let region = cached();
         lookup(way);
@@ -248,23 +249,7 @@ fn splitting_cluster() -> (Arc<TestDriver>, Cluster, Arc<AtomicBool>) {
                 (true, key) if key < b"k".as_slice() => (2, "", "k", 2),
                 (true, _) => (1, "k", "", 2),
             };
-            let peer = metapb::Peer {
-                id,
-                store_id: 1,
-                ..Default::default()
-            };
-            let region = metapb::Region {
-                id,
-                start_key: start.into(),
-                end_key: end.into(),
-                region_epoch: Some(metapb::RegionEpoch {
-                    conf_ver: 1,
-                    version,
-                }),
-                peers: vec![peer],
-                ..Default::default()
-            };
-            (region, peer)
+            region(id, start.into(), end.into(), version)
         })
     }));
     (driver, cluster, is_split)
@@ -273,21 +258,15 @@ fn splitting_cluster() -> (Arc<TestDriver>, Cluster, Arc<AtomicBool>) {
 #[test]
 fn split_then_locate_key() {
     let marks: [fn(&CachedRegion); 2] = [
-        |region| region.invalidate(InvalidReason::Other, crate::base::time::Instant::ZERO),
+        |region| region.invalidate(InvalidReason::Other, Instant::ZERO),
         |region| region.set_flag(Flag::DelayedReady),
     ];
     for mark in marks {
         let (driver, cluster, is_split) = splitting_cluster();
-        let on: Arc<dyn Driver> = driver.clone();
-        let io = Io::new(&on, "test");
-        let locate = |key: &'static str| {
-            let mut call = Call::new(&io, &cluster.call_options, 1_000);
-            let (key, regions) = (Key::from(key), &cluster.regions);
-            driver.block_on(async {
-                let found = regions.locate(&mut call, LookupKey::At(&key)).await;
-                settle().await;
-                found.unwrap()
-            })
+        let locate = |key| {
+            let region = locate(&driver, &cluster, key);
+            driver.block_on(settle());
+            region
         };
         let whole = locate("k");
         is_split.store(true, Ordering::Relaxed);
@@ -332,40 +311,30 @@ fn set_last_ts_always_push_ts() {
     });
 }
 
-/// The first answer, which is a follower's, is older than what is cached. The leader is asked
-/// without a pause.
+/// The first response, which is a follower's, is older than what is cached. The leader is queried
+/// without a backoff.
 #[test]
 fn follower_get_stale_region() {
-    let mut answers = [("a", "b", 2), ("a", "", 1), ("b", "", 2)].into_iter();
-    let driver =
-        TestDriver::new(
-            move |command| match crate::driver::test_driver::one_region(command) {
-                Response::GetMembers(mut response) => {
-                    let client_urls = vec!["http://pd:2".into()];
-                    response.members.push(pdpb::Member {
-                        client_urls,
-                        ..Default::default()
-                    });
-                    Response::GetMembers(response)
-                }
-                Response::QueryRegion(mut response) => {
-                    let (start, end, version) = answers.next().unwrap();
-                    let region = response
-                        .regions_by_id
-                        .values_mut()
-                        .next()
-                        .unwrap()
-                        .region
-                        .as_mut()
-                        .unwrap();
-                    (region.id, region.start_key, region.end_key) =
-                        (start.as_bytes()[0].into(), start.into(), end.into());
-                    region.region_epoch.get_or_insert_default().version = version;
-                    Response::QueryRegion(response)
-                }
-                other => other,
-            },
-        );
+    let mut responses = [("a", "b", 2), ("a", "", 1), ("b", "", 2)].into_iter();
+    let driver = TestDriver::new(move |command| match one_region(command) {
+        Response::GetMembers(mut response) => {
+            response.members.push(pdpb::Member {
+                client_urls: vec!["http://pd:2".into()],
+                ..Default::default()
+            });
+            Response::GetMembers(response)
+        }
+        Response::QueryRegion(mut response) => {
+            let (start, end, version) = responses.next().unwrap();
+            let found = response.regions_by_id.values_mut().next().unwrap();
+            let region = found.region.as_mut().unwrap();
+            (region.id, region.start_key, region.end_key) =
+                (start.as_bytes()[0].into(), start.into(), end.into());
+            region.region_epoch.get_or_insert_default().version = version;
+            Response::QueryRegion(response)
+        }
+        other => other,
+    });
     let mut config = ProtocolConfig::default();
     config.pd.follower_reads = true;
     driver.block_on(async {
@@ -381,12 +350,8 @@ fn follower_get_stale_region() {
             assert_eq!(reply.region, Some(key.as_bytes()[0].into()));
         }
     });
-    assert!(
-        !driver
-            .sleeps()
-            .iter()
-            .any(|(_, why)| matches!(why, crate::base::wait_reason::Why::Backoff(_)))
-    );
+    let is_backoff = |(_, why): &(u64, Why)| matches!(why, Why::Backoff(_));
+    assert!(!driver.sleeps().iter().any(is_backoff));
 }
 
 #[test]

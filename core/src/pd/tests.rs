@@ -1,54 +1,58 @@
-//! What calls to PD make of answers that do not fit together.
+//! Calls to PD that get inconsistent responses.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use tikv_proto::{keyspacepb, metapb, pdpb, resource_manager};
 
 use super::errors::refusal;
 use super::*;
-use crate::base::{Error, KeyMode, Keyspace, ProtocolConfig, TransportError};
+use crate::base::{Error, KeyMode, Keyspace, Mutex, ProtocolConfig, TransportError};
 use crate::call::{Call, CallOptions};
 use crate::driver::test_driver::TestDriver;
 use crate::driver::{Driver, Io};
 use crate::wire::{Command, Response};
 
+/// The members of a cluster whose leader is `pd:1`.
+fn members(cluster_id: u64, listed: &str) -> pdpb::GetMembersResponse {
+    let member = |url: &str| pdpb::Member {
+        client_urls: vec![url.into()],
+        ..Default::default()
+    };
+    pdpb::GetMembersResponse {
+        header: Some(pdpb::ResponseHeader {
+            cluster_id,
+            error: None,
+        }),
+        leader: Some(member("http://pd:1").into()),
+        members: vec![member(listed)],
+        ..Default::default()
+    }
+}
+
 fn pd() -> Arc<PdClient> {
     let endpoints = ["http://pd:1".to_owned()];
     let call_options = Arc::new(CallOptions::new(ProtocolConfig::default(), 7));
     let pd = PdClient::new(endpoints, false, KeyMode::Raw, call_options).unwrap();
-    let leader = pdpb::Member {
-        client_urls: vec!["http://pd:1".into()],
-        ..Default::default()
-    };
-    let header = pdpb::ResponseHeader {
-        cluster_id: 7,
-        error: None,
-    };
-    let reply = pdpb::GetMembersResponse {
-        header: Some(header),
-        leader: Some(leader.clone().into()),
-        members: vec![leader],
-        ..Default::default()
-    };
-    pd.members
-        .write()
-        .learn(&"http://pd:1".into(), &reply)
-        .unwrap();
+    let (url, reply) = ("http://pd:1".into(), members(7, "http://pd:1"));
+    pd.members.write().learn(&url, &reply).unwrap();
     Arc::new(pd)
 }
 
-/// Looks for the region before `b`, and is given these answers. What was asked, and the start of
-/// the region that was found.
-fn before_b(answers: &[Option<(&'static str, &'static str)>]) -> (Vec<&'static str>, String) {
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let (mut answers, log) = (Vec::from(answers).into_iter(), asked.clone());
+/// Looks for the region before `b`, with these responses. Returns the kinds of the lookups, and the
+/// start of the region that was found.
+fn before_b(responses: &[Option<(&'static str, &'static str)>]) -> (Vec<&'static str>, String) {
+    let requested = Arc::new(Mutex::new(Vec::new()));
+    let (mut responses, log) = (Vec::from(responses).into_iter(), requested.clone());
     let driver = TestDriver::new(move |command| {
-        let region = answers.next().unwrap().map(|(start, end)| metapb::Region {
-            id: 1,
-            start_key: start.into(),
-            end_key: end.into(),
-            ..Default::default()
-        });
+        let region = responses
+            .next()
+            .unwrap()
+            .map(|(start, end)| metapb::Region {
+                id: 1,
+                start_key: start.into(),
+                end_key: end.into(),
+                ..Default::default()
+            });
         let found = pdpb::RegionResponse {
             region: region.map(Box::new),
             ..Default::default()
@@ -57,9 +61,7 @@ fn before_b(answers: &[Option<(&'static str, &'static str)>]) -> (Vec<&'static s
             panic!("{command:?}");
         };
         let is_key = !request.keys.is_empty();
-        log.lock()
-            .unwrap()
-            .push(if is_key { "key" } else { "before" });
+        log.lock().push(if is_key { "key" } else { "before" });
         Response::QueryRegion(pdpb::QueryRegionResponse {
             key_id_map: vec![1; request.keys.len()],
             prev_key_id_map: vec![1; request.prev_keys.len()],
@@ -72,53 +74,41 @@ fn before_b(answers: &[Option<(&'static str, &'static str)>]) -> (Vec<&'static s
     let mut call = Call::new(&io, &pd.call_options, 40_000);
     let found = driver.block_on(pd.region_by_end(&mut call, Some(&"b".into())));
     let start = found.unwrap().region.start_key;
-    let asked = asked.lock().unwrap().clone();
-    (asked, String::from_utf8_lossy(&start).into_owned())
+    let requested = requested.lock().clone();
+    (requested, String::from_utf8_lossy(&start).into_owned())
+}
+
+/// Enters the keyspace `wanted`, while PD lists only the one with the id `listed`.
+fn enter_keyspace(wanted: u32, listed: u32) -> Result<u32, Error> {
+    let driver = TestDriver::new(move |command| {
+        assert_eq!(command.label(), "GetAllKeyspaces");
+        let meta = keyspacepb::KeyspaceMeta {
+            keyspace: Some(keyspacepb::keyspace_meta::Keyspace::Id(listed)),
+            ..Default::default()
+        };
+        Response::GetAllKeyspaces(keyspacepb::GetAllKeyspacesResponse {
+            header: None,
+            keyspaces: vec![meta],
+        })
+    });
+    let on: Arc<dyn Driver> = driver.clone();
+    let (pd, io) = (pd(), Io::new(&on, "test"));
+    let mut call = Call::new(&io, &pd.call_options, 40_000);
+    let found = driver.block_on(pd.enter_keyspace(&mut call, &Keyspace::Id(wanted)));
+    found.map(|found| found.id)
 }
 
 /// PD lists keyspaces from an id on.
 #[test]
 fn a_keyspace_is_not_mistaken_for_the_next_one() {
-    let driver = TestDriver::new(|command| {
-        assert!(
-            matches!(command, Command::GetAllKeyspaces(_)),
-            "{command:?}"
-        );
-        let next = keyspacepb::KeyspaceMeta {
-            keyspace: Some(keyspacepb::keyspace_meta::Keyspace::Id(8)),
-            name: "next".into(),
-            ..Default::default()
-        };
-        Response::GetAllKeyspaces(keyspacepb::GetAllKeyspacesResponse {
-            header: None,
-            keyspaces: vec![next],
-        })
-    });
-    let on: Arc<dyn Driver> = driver.clone();
-    let (pd, io) = (pd(), Io::new(&on, "test"));
-    let mut call = Call::new(&io, &pd.call_options, 40_000);
-    let found = driver.block_on(pd.enter_keyspace(&mut call, &Keyspace::Id(7)));
+    let found = enter_keyspace(7, 8);
     assert_eq!(found, Err(Error::KeyspaceNotFound { name: "7".into() }));
-    let found = driver.block_on(pd.enter_keyspace(&mut call, &Keyspace::Id(8)));
-    assert_eq!(found.map(|found| found.id), Ok(8));
+    assert_eq!(enter_keyspace(8, 8), Ok(8));
 }
 
 #[test]
 fn the_highest_keyspace_id_does_not_overflow() {
-    let driver = TestDriver::new(|_| {
-        let last = keyspacepb::KeyspaceMeta {
-            keyspace: Some(keyspacepb::keyspace_meta::Keyspace::Id(u32::MAX)),
-            ..Default::default()
-        };
-        Response::GetAllKeyspaces(keyspacepb::GetAllKeyspacesResponse {
-            header: None,
-            keyspaces: vec![last],
-        })
-    });
-    let on: Arc<dyn Driver> = driver.clone();
-    let (pd, io) = (pd(), Io::new(&on, "test"));
-    let mut call = Call::new(&io, &pd.call_options, 40_000);
-    let found = driver.block_on(pd.enter_keyspace(&mut call, &Keyspace::Id(7)));
+    let found = enter_keyspace(7, u32::MAX);
     assert_eq!(found, Err(Error::KeyspaceNotFound { name: "7".into() }));
 }
 
@@ -129,8 +119,8 @@ fn units_are_those_of_the_keyspace() {
             panic!("{command:?}");
         };
         let id = Some(resource_manager::keyspace_id_value::Keyspace::Value(7));
-        let asked = request.requests[0].keyspace_id.as_ref();
-        assert_eq!(asked.map(|it| &it.keyspace), Some(&id));
+        let requested = request.requests[0].keyspace_id.as_ref();
+        assert_eq!(requested.map(|it| &it.keyspace), Some(&id));
         Response::AcquireTokenBuckets(resource_manager::TokenBucketsResponse::default())
     });
     let on: Arc<dyn Driver> = driver.clone();
@@ -169,21 +159,9 @@ fn the_region_before_a_key_is_looked_for_again_if_regions_merge_meanwhile() {
 #[test]
 fn a_member_of_another_cluster_is_skipped() {
     let mut ids = [7, 8, 7, 8, 8].into_iter();
-    let driver = TestDriver::new(move |_| {
-        let member = |url: &str| pdpb::Member {
-            client_urls: vec![url.into()],
-            ..Default::default()
-        };
-        Response::GetMembers(pdpb::GetMembersResponse {
-            header: Some(pdpb::ResponseHeader {
-                cluster_id: ids.next().unwrap(),
-                error: None,
-            }),
-            leader: Some(member("http://pd:1").into()),
-            members: vec![member("http://pd:2")],
-            ..Default::default()
-        })
-    });
+    let respond =
+        move |_: &Command| Response::GetMembers(members(ids.next().unwrap(), "http://pd:2"));
+    let driver = TestDriver::new(respond);
     let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
     let refresh = || driver.block_on(pd.refresh(&Io::new(&on, "test")));
     assert_eq!((refresh(), refresh()), (Ok(()), Ok(())));

@@ -201,94 +201,43 @@ mod tests {
         options
     }
 
-    fn label() -> Label {
-        Label {
-            key: "zone".into(),
-            value: "a".into(),
-        }
-    }
-
     #[test]
     fn options_that_can_not_work_together_are_refused() {
-        let second = Duration::from_secs(1);
-        let fixed = |of: &mut ReadOptions, to| of.replicas = ReplicaChoice::Fixed(to);
-        let by_keys = |of: &mut ReadOptions| {
-            of.replicas = ReplicaChoice::ByKeys(Arc::new(|_| ReplicaRead::Leader));
-        };
-        let check = |of: &mut ReadOptions| of.isolation = Isolation::ReadCommittedCheck;
-        for (options, fits) in [
-            (with(|_| ()), true),
-            (with(|of| of.stale_read = true), true),
-            (
-                with(|of| {
-                    of.stale_read = true;
-                    fixed(of, ReplicaRead::Mixed);
-                }),
-                true,
-            ),
-            (
-                with(|of| {
-                    of.stale_read = true;
-                    fixed(of, ReplicaRead::Follower);
-                }),
-                false,
-            ),
-            (
-                with(|of| {
-                    of.stale_read = true;
-                    by_keys(of);
-                }),
-                false,
-            ),
-            (with(|of| of.labels = vec![label()]), false),
-            (
-                with(|of| {
-                    of.labels = vec![label()];
-                    of.stale_read = true;
-                }),
-                true,
-            ),
-            (
-                with(|of| {
-                    of.labels = vec![label()];
-                    by_keys(of);
-                }),
-                true,
-            ),
-            (
-                with(|of| {
-                    of.labels = vec![label()];
-                    of.busy_threshold = second;
-                }),
-                true,
-            ),
-            (with(check), true),
-            (
-                with(|of| {
-                    check(of);
-                    fixed(of, ReplicaRead::PreferLeader);
-                }),
-                false,
-            ),
-            (
-                with(|of| {
-                    check(of);
-                    of.attempt_timeout = Some(second);
-                }),
-                false,
-            ),
-            (with(|of| of.attempt_timeout = Some(second)), true),
-            (with(|of| of.attempt_timeout = Some(Duration::ZERO)), false),
-            (
-                with(|of| of.busy_threshold = Duration::from_micros(9)),
-                false,
-            ),
+        use ReplicaChoice::{ByKeys, Fixed};
+        type Change = fn(&mut ReadOptions);
+        let stale: Change = |of| of.stale_read = true;
+        let mixed: Change = |of| of.replicas = Fixed(ReplicaRead::Mixed);
+        let follower: Change = |of| of.replicas = Fixed(ReplicaRead::Follower);
+        let prefer_leader: Change = |of| of.replicas = Fixed(ReplicaRead::PreferLeader);
+        let by_keys: Change = |of| of.replicas = ByKeys(Arc::new(|_| ReplicaRead::Leader));
+        let labels: Change = |of| of.set_labels([("zone", "a")]);
+        let check: Change = |of| of.isolation = Isolation::ReadCommittedCheck;
+        let threshold: Change = |of| of.busy_threshold = Duration::from_secs(1);
+        let tiny_threshold: Change = |of| of.busy_threshold = Duration::from_micros(9);
+        let timeout: Change = |of| of.attempt_timeout = Some(Duration::from_secs(1));
+        let zero_timeout: Change = |of| of.attempt_timeout = Some(Duration::ZERO);
+        for (changes, fits) in [
+            (vec![], true),
+            (vec![stale], true),
+            (vec![stale, mixed], true),
+            (vec![stale, follower], false),
+            (vec![stale, by_keys], false),
+            (vec![labels], false),
+            (vec![labels, stale], true),
+            (vec![labels, by_keys], true),
+            (vec![labels, threshold], true),
+            (vec![check], true),
+            (vec![check, prefer_leader], false),
+            (vec![check, timeout], false),
+            (vec![timeout], true),
+            (vec![zero_timeout], false),
+            (vec![tiny_threshold], false),
         ] {
+            let options = with(|of| changes.iter().for_each(|change| change(of)));
             let checked = options.check(Timestamp::new(1, 0));
             assert_eq!(checked.is_ok(), fits, "{options:?}: {checked:?}");
         }
-        let stale = with(|of| of.stale_read = true);
-        assert!(stale.check(Timestamp::MAX).is_err());
+        assert!(with(stale).check(Timestamp::MAX).is_err());
     }
 
     #[test]

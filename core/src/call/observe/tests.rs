@@ -31,7 +31,7 @@ impl Interceptor for Recorder {
 
     fn on_response(&self, request: &RequestInfo, response: &Result<ResponseInfo>) {
         let ended = match response {
-            Ok(_) => "answered",
+            Ok(_) => "ok",
             Err(_) => "failed",
         };
         let line = format!("{} {} {ended}", self.name, request.command);
@@ -78,18 +78,13 @@ fn interceptor() {
         txn.put("k", "v").await.unwrap();
         txn.commit().await.unwrap();
         let seen = take(&log);
-        let expected = [
-            "1 Prewrite",
-            "1 Prewrite answered",
-            "1 Commit",
-            "1 Commit answered",
-        ];
+        let expected = ["1 Prewrite", "1 Prewrite ok", "1 Commit", "1 Commit ok"];
         assert_eq!(seen, expected);
 
         let txn = client.begin().await.unwrap();
         txn.set_interceptor(Recorder::new("2", &log));
         txn.get("k").await.unwrap();
-        assert_eq!(take(&log), ["2 Get", "2 Get answered"]);
+        assert_eq!(take(&log), ["2 Get", "2 Get ok"]);
         client.snapshot().await.unwrap().get("k").await.unwrap();
         assert!(take(&log).is_empty());
     });
@@ -103,26 +98,12 @@ fn the_first_interceptor_is_the_outermost() {
     let two = add(add(connected(&driver), "0"), "1");
     // What is added to a clone is not added to the original.
     let three = add(two.clone(), "2");
-    for (client, expected) in [
-        (
-            two,
-            &["0 Get", "1 Get", "1 Get answered", "0 Get answered"][..],
-        ),
-        (
-            three,
-            &[
-                "0 Get",
-                "1 Get",
-                "2 Get",
-                "2 Get answered",
-                "1 Get answered",
-                "0 Get answered",
-            ],
-        ),
-    ] {
-        driver
-            .block_on(client.snapshot_at(Timestamp::MAX).get("k"))
-            .unwrap();
+    for (client, names) in [(two, &["0", "1"][..]), (three, &["0", "1", "2"])] {
+        let latest = client.snapshot_at(Timestamp::MAX);
+        driver.block_on(latest.get("k")).unwrap();
+        let requests = names.iter().map(|name| format!("{name} Get"));
+        let responses = names.iter().rev().map(|it| format!("{it} Get ok"));
+        let expected: Vec<String> = requests.chain(responses).collect();
         assert_eq!(take(&log), expected);
     }
 }
@@ -201,21 +182,14 @@ fn an_interceptor_can_tag_requests() {
     let client = connected(&driver)
         .with_resource_tag("my ")
         .with_trace(crate::TraceContext::new("id"));
-    let get = || {
-        driver.block_on(
-            client
-                .with_interceptor(Tagger)
-                .snapshot_at(Timestamp::MAX)
-                .get("k"),
-        )
-    };
-    get().unwrap();
+    let latest = client.with_interceptor(Tagger).snapshot_at(Timestamp::MAX);
+    driver.block_on(latest.get("k")).unwrap();
     let sent = driver.last_context().unwrap().to_message();
     assert_eq!(sent.resource_group_tag, "my Get");
     assert_eq!((sent.region_id, &sent.trace_id[..]), (2, &b"id"[..]));
 }
 
-/// Refuses the first read, whose retry is answered with what TiKV says of its work.
+/// Refuses the first read, and responds to its retry with execution details.
 fn busy_at_first() -> Arc<TestDriver> {
     let mut is_busy = false;
     TestDriver::new(move |command| match command {
@@ -261,8 +235,8 @@ fn statistics_sum_up_reads_and_commits() {
         let report = stats.take();
         assert_eq!(report.commands["Get"].count, 2);
         assert_eq!(report.errors, [("server_is_busy", 1)].into());
-        let paused = report.backoffs.values().map(|pause| pause.count);
-        assert_eq!(paused.sum::<u64>(), 1, "{report}");
+        let backoffs = report.backoffs.values().map(|backoff| backoff.count);
+        assert_eq!(backoffs.sum::<u64>(), 1, "{report}");
         assert_eq!(report.reads.leader, 2);
         assert_eq!(report.server.scan.processed_keys, 1);
         assert!(report.traffic.sent > 0 && report.traffic.received > 5);

@@ -205,7 +205,7 @@ fn region_cache_stale_read() {
     ] {
         let words: Vec<&str> = ["stale"].into_iter().chain(request.split(' ')).collect();
         let world = World::new(&words);
-        let (attempts, outcome) = world.run(options(&words), errors);
+        let (attempts, outcome) = world.run(&words, errors);
         let due = match world.region.has_flag(Flag::DelayedPending) {
             true => " due",
             false => "",
@@ -234,7 +234,7 @@ fn stores_that_did_not_answer_are_passed_over_in_regions_loaded_since() {
     );
 }
 
-/// The caller has limited the time of an attempt so much that no replica can answer.
+/// The caller has limited the time of an attempt so much that no replica can respond.
 #[test]
 fn send_req_first_timeout() {
     check(
@@ -249,10 +249,10 @@ fn send_req_first_timeout() {
     );
 }
 
-/// Whether an error of a busy store is waited for at once, or only before the store is asked again.
+/// Whether an error of a busy store is waited for at once, or only before the store is tried again.
 #[test]
 fn can_fast_retry() {
-    let busy = RegionError::classify(error("B"));
+    let busy = error("B");
     let world = World::new(&["stale"]);
     let mut selector = Selector::new(&world.region, options(&["stale"]), &RANDOM);
     for _ in 0..3 {
@@ -274,8 +274,7 @@ fn can_fast_retry() {
 #[test]
 fn pending_backoff() {
     let world = World::new(&["stale"]);
-    let mut selector = Selector::new(&world.region, options(&["stale"]), &RANDOM);
-    selector.ties = Ties::First;
+    let mut selector = world.selector(&["stale"]);
     let mut postpone = |kind, text: &str| {
         let target = selector.next(world.now).unwrap();
         let cause = Error::protocol(text);
@@ -443,10 +442,9 @@ fn replica_read_access_path_by_proxy_case() {
 #[test]
 fn switch_peer_when_no_leader() {
     let world = World::new(&["write"]);
-    let mut selector = Selector::new(&world.region, options(&["write"]), &RANDOM);
-    selector.ties = Ties::First;
+    let mut selector = world.selector(&["write"]);
     for store in [1, 2, 3] {
         assert_eq!(selector.next(world.now).unwrap().store.id(), store);
-        selector.on_region_error(&RegionError::classify(error("N")), world.now);
+        selector.on_region_error(&error("N"), world.now);
     }
 }

@@ -7,21 +7,22 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// A leader that is reached again is asked directly, and one that fails for good counts as failed.
+/// A leader that is reached again gets requests directly, and one that fails for good counts as
+/// failed.
 #[test]
 fn forwarding_ends_with_the_outage() {
     let words = ["write", "fwd"];
     let world = World::new(&words);
     let leader = world.stores.get(1).unwrap();
-    assert_eq!(world.run(options(&words), "D").0, "1L 2>1L");
+    assert_eq!(world.run(&words, "D").0, "1L 2>1L");
     assert_eq!(
         (leader.fail_epoch(), world.region.proxy_index()),
         (0, Some(1))
     );
     leader.on_probed(Liveness::Reachable, None, world.now);
-    assert_eq!(world.run(options(&words), "").0, "1L");
+    assert_eq!(world.run(&words, "").0, "1L");
     assert_eq!(world.region.proxy_index(), None);
-    assert_eq!(world.run(options(&words), "D,D,D").0, "1L 2>1L 3>1L");
+    assert_eq!(world.run(&words, "D,D,D").0, "1L 2>1L 3>1L");
     assert_eq!(leader.fail_epoch(), 1);
 }
 
@@ -46,7 +47,7 @@ fn slow_stores_are_passed_over() {
 
 #[test]
 fn every_retryable_error_once() {
-    for (error, pause) in [
+    for (error, backoff) in [
         ("B", "busy"),
         ("W", "busy"),
         ("K", ""),
@@ -65,13 +66,12 @@ fn every_retryable_error_once() {
             ("prefer", "1L 2R"),
             ("stale", if is_busy { "1S 2S" } else { "1S 2R" }),
         ] {
-            let waits = !pause.is_empty() && (!is_busy || attempts == "1L 1L");
+            let waits = !backoff.is_empty() && (!is_busy || attempts == "1L 1L");
             let outcome = match waits {
-                true => format!("ok {pause}*1"),
+                true => format!("ok {backoff}*1"),
                 false => "ok".to_owned(),
             };
-            let words = [request];
-            let got = World::new(&words).run(options(&words), error);
+            let got = World::new(&[request]).run(&[request], error);
             assert_eq!(got, (attempts.to_owned(), outcome), "{request} {error}");
         }
     }
@@ -90,8 +90,7 @@ fn every_final_error_once() {
         ("Buckets", "returned"),
     ] {
         for request in ["read", "write", "follower", "mixed", "prefer", "stale"] {
-            let words = [request];
-            let (attempts, got) = World::new(&words).run(options(&words), error);
+            let (attempts, got) = World::new(&[request]).run(&[request], error);
             assert_eq!(attempts.split(' ').count(), 1, "{request} {error}");
             assert_eq!(got, outcome, "{request} {error}");
         }
@@ -164,7 +163,7 @@ fn a_failed_store_counts_once_and_makes_the_region_due_for_a_reload() {
 #[test]
 fn a_hint_to_a_stranger_ends_the_request() {
     let world = World::new(&["read"]);
-    let (attempts, outcome) = world.run(options(&["read"]), "N4");
+    let (attempts, outcome) = world.run(&["read"], "N4");
     assert_eq!((attempts.as_str(), outcome.as_str()), ("1L", "fake x"));
     let reason = world.region.invalid_reason();
     assert_eq!(reason, Some(InvalidReason::StoreNotFound));
@@ -174,10 +173,7 @@ fn a_hint_to_a_stranger_ends_the_request() {
 fn an_invalid_region_is_not_asked() {
     let world = World::new(&["read"]);
     world.region.invalidate(InvalidReason::Other, world.now);
-    assert_eq!(
-        world.run(options(&["read"]), ""),
-        (String::new(), "fake x".into())
-    );
+    assert_eq!(world.run(&["read"], ""), (String::new(), "fake x".into()));
 }
 
 #[test]
@@ -189,15 +185,15 @@ fn equals_are_told_apart_by_the_seed() {
 }
 
 proptest! {
-    /// Whatever the answers: a request ends, its flags make sense, and no replica is asked a
-    /// third time without a pause or a hint in between.
+    /// Whatever the errors: a request ends, its flags make sense, and no replica is tried a
+    /// third time without a backoff or a hint in between.
     #[test]
     fn every_request_ends_politely(
         request in select(vec![
             "read", "read T", "read thr", "read leaderonly", "write", "follower", "mixed",
             "mixed @2", "prefer", "stale", "stale @3", "stale T", "learner",
         ]),
-        answers in vec(select(vec![
+        errors in vec(select(vec![
             "N", "N1", "N2", "N3", "B", "W", "D", "D!", "X", "K", "F", "M", "I", "U", "MaxTs",
         ]), 60),
         seed: u64,
@@ -206,10 +202,10 @@ proptest! {
         let world = World::new(&words);
         let (options, random) = (options(&words), Random::new(seed));
         let mut selector = Selector::new(&world.region, options, &random);
-        let mut unpaused = BTreeMap::new();
+        let mut since_backoff = BTreeMap::new();
         let mut hints = 0;
         let mut sends = 0;
-        for answer in answers.iter().copied().map(parse_answer) {
+        for error in errors {
             let Some(target) = selector.next(world.now) else {
                 break;
             };
@@ -220,45 +216,19 @@ proptest! {
             prop_assert!(is_read || !(target.stale_read || target.replica_read));
             prop_assert!(!(target.replica_read && target.is_leader));
             if target.backoff.is_some() {
-                unpaused.clear();
+                since_backoff.clear();
             }
-            let times: &mut u32 = unpaused.entry(id).or_default();
+            let times: &mut u32 = since_backoff.entry(id).or_default();
             *times += 1;
             prop_assert!(*times <= 2, "{} times at {}", times, id);
-            let verdict = match answer {
-                Answer::Region(name) => {
-                    selector.on_region_error(&RegionError::classify(error(name)), world.now)
-                }
-                Answer::Hint(store) => {
-                    hints += 1;
-                    unpaused.clear();
-                    let leader = Some(metapb::Peer {
-                        id: store + 100,
-                        store_id: store,
-                        ..Default::default()
-                    });
-                    selector.on_region_error(&RegionError::NotLeader { leader }, world.now)
-                }
-                Answer::Silence { alive } => {
-                    let late = TransportError::Deadline {
-                        address: target.endpoint.address().clone(),
-                        sent: true,
-                    };
-                    let found = match alive {
-                        true => Liveness::Reachable,
-                        false => Liveness::Unreachable,
-                    };
-                    match selector.on_transport_error(&late, world.now) {
-                        verdict if verdict.then == RetryDecision::Probe => {
-                            probed(&mut selector, found, world.now)
-                        }
-                        verdict => verdict,
-                    }
-                }
-            };
+            if number_after(&[error], "N").is_some() {
+                hints += 1;
+                since_backoff.clear();
+            }
+            let verdict = fail(&mut selector, &target, error, world.now);
             match verdict.then {
                 RetryDecision::Retry | RetryDecision::Postpone(_) => {}
-                RetryDecision::Backoff(_) => unpaused.clear(),
+                RetryDecision::Backoff(_) => since_backoff.clear(),
                 RetryDecision::Relocate | RetryDecision::Fail => break,
                 RetryDecision::Probe | RetryDecision::Close => {
                     prop_assert!(false, "{:?}", verdict.then);
@@ -284,13 +254,13 @@ fn only_a_replica_read_at_a_follower_falls_back_to_the_leader() {
 
 #[test]
 fn a_leader_is_avoided_above_the_busy_threshold() {
-    for (wait_ms, asked) in [(10, "1L"), (11, "2R")] {
+    for (wait_ms, attempts) in [(10, "1L"), (11, "2R")] {
         let world = World::new(&["read"]);
         world
             .stores
             .get_or_add(1)
             .set_estimated_wait(Duration::from_millis(wait_ms), world.now);
-        assert_eq!(world.run(options(&["read", "thr"]), "").0, asked);
+        assert_eq!(world.run(&["read", "thr"], "").0, attempts);
     }
 }
 
@@ -309,7 +279,7 @@ fn latency_counts_for_reads_that_have_a_choice() {
 #[test]
 fn a_hint_gives_an_exhausted_leader_one_more_attempt() {
     let errors = "K,".repeat(10) + "N1,K";
-    let (attempts, _) = World::new(&["write"]).run(options(&["write"]), &errors);
+    let (attempts, _) = World::new(&["write"]).run(&["write"], &errors);
     assert_eq!(attempts, "1L ".repeat(10) + "2L 1L 3L");
 }
 
@@ -335,11 +305,10 @@ fn a_store_fails_if_no_other_can_forward_to_it() {
         (&["read", "fwd"], "N,D", 2),
     ] {
         let world = World::new(words);
-        let mut selector = Selector::new(&world.region, options(words), &RANDOM);
-        selector.ties = Ties::First;
+        let mut selector = world.selector(words);
         if errors.starts_with('N') {
             selector.next(world.now).unwrap();
-            selector.on_region_error(&RegionError::classify(error("N")), world.now);
+            selector.on_region_error(&error("N"), world.now);
         }
         selector.next(world.now).unwrap();
         selector.on_probed(Liveness::Unreachable, world.now);
@@ -351,6 +320,6 @@ fn a_store_fails_if_no_other_can_forward_to_it() {
 fn the_first_peer_is_known_to_lead_once_it_has_served_a_request() {
     let world = World::new(&["read"]);
     world.region.set_flag(crate::routing::Flag::Leaderless);
-    assert_eq!(world.run(options(&["read"]), "").0, "1L");
+    assert_eq!(world.run(&["read"], "").0, "1L");
     assert!(world.region.has_leader());
 }

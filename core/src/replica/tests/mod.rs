@@ -14,22 +14,22 @@
 //! | `thr` | replicas busy for more than 10 ms are avoided |
 //! | `l2` | store 2 leads |
 //! | `slow1` | store 1 is slow |
-//! | `lost1` | store 1 did not answer before, and its region was loaded again since |
+//! | `lost1` | store 1 did not respond before, and its region was loaded again since |
 //! | `failed1` | store 1 failed after its region was loaded |
 //! | `one` | a region of one replica |
 //! | `leaderonly` | never a replica read |
-//! | `fwd` | a leader that can't be reached is asked through another store, which is `2>1L` |
+//! | `fwd` | a leader that can't be reached gets requests through another store, which is `2>1L` |
 //!
 //! | error | |
 //! |---|---|
 //! | `N` `N3` | not leader, without and with a hint |
 //! | `B` `W` | busy, without and with an estimate of 10 ms |
-//! | `D` | no answer in time; the store does not answer a probe either |
-//! | `D!` | no answer in time, but the store answers a probe |
+//! | `D` | no response in time; the store does not respond to a probe either |
+//! | `D!` | no response in time, but the store responds to a probe |
 //! | `X` `K` `F` | data not ready, stale command, flashback |
 //! | `M` `I` `U` | region not found, region not initialized, unknown |
 //!
-//! The outcome is `ok`, `fake` (nobody is left to ask) or what the caller gets, then the pauses,
+//! The outcome is `ok`, `fake` (no replica is left) or what the caller gets, then the backoffs,
 //! then `x` if the region is invalid.
 
 mod access_paths;
@@ -49,15 +49,8 @@ use crate::routing::{Label, Liveness, ResolveState, StoreTable, *};
 struct World {
     stores: StoreTable,
     region: Arc<CachedRegion>,
-    /// The requests of one world draw from nothing; time stands still.
+    /// Time stands still.
     now: Instant,
-}
-
-#[derive(Clone, Copy)]
-enum Answer<'a> {
-    Region(&'a str),
-    Hint(u64),
-    Silence { alive: bool },
 }
 
 impl World {
@@ -118,26 +111,29 @@ impl World {
         }
     }
 
-    fn run(&self, options: SelectorOptions<'_>, errors: &str) -> (String, String) {
-        let mut selector = Selector::new(&self.region, options, &RANDOM);
+    /// A selector that takes the first of equal replicas.
+    fn selector(&self, words: &[&str]) -> Selector<'_> {
+        let mut selector = Selector::new(&self.region, options(words), &RANDOM);
         selector.ties = Ties::First;
-        let mut errors = errors
-            .split(',')
-            .filter(|e| !e.is_empty())
-            .map(parse_answer);
+        selector
+    }
+
+    fn run(&self, words: &[&str], errors: &str) -> (String, String) {
+        let mut selector = self.selector(words);
+        let mut errors = errors.split(',').filter(|e| !e.is_empty());
         let mut attempts = Vec::new();
         let mut deferred: BTreeMap<&str, u32> = BTreeMap::new();
-        let mut pause = |kind: BackoffKind| *deferred.entry(short(kind)).or_default() += 1;
+        let mut back_off = |kind: BackoffKind| *deferred.entry(short(kind)).or_default() += 1;
         let outcome = loop {
             let Some(target) = selector.next(self.now) else {
                 if let Some(last) = selector.longest_deferred() {
-                    pause(last.kind);
+                    back_off(last.kind);
                 }
                 break "fake".to_owned();
             };
             assert!(!(target.stale_read && target.replica_read));
             if let Some(first) = &target.backoff {
-                pause(first.kind);
+                back_off(first.kind);
             }
             let how = match (target.replica_read, target.stale_read) {
                 (true, _) => 'R',
@@ -148,44 +144,14 @@ impl World {
             let via = via.map_or_else(String::new, |via| format!("{}>", via.store.id()));
             attempts.push(format!("{via}{}{how}", target.store.id()));
             assert!(attempts.len() < 40, "never ends: {attempts:?}");
-            let verdict = match errors.next() {
-                None => {
-                    selector.on_success();
-                    break "ok".to_owned();
-                }
-                Some(Answer::Region(name)) => {
-                    selector.on_region_error(&RegionError::classify(error(name)), self.now)
-                }
-                Some(Answer::Hint(store)) => {
-                    let error = RegionError::NotLeader {
-                        leader: Some(metapb::Peer {
-                            id: store + 100,
-                            store_id: store,
-                            ..Default::default()
-                        }),
-                    };
-                    selector.on_region_error(&error, self.now)
-                }
-                Some(Answer::Silence { alive }) => {
-                    let error = TransportError::Deadline {
-                        address: target.endpoint.address().clone(),
-                        sent: true,
-                    };
-                    let found = match alive {
-                        true => Liveness::Reachable,
-                        false => Liveness::Unreachable,
-                    };
-                    match selector.on_transport_error(&error, self.now) {
-                        verdict if verdict.then == RetryDecision::Probe => {
-                            probed(&mut selector, found, self.now)
-                        }
-                        verdict => verdict,
-                    }
-                }
+            let Some(error) = errors.next() else {
+                selector.on_success();
+                break "ok".to_owned();
             };
+            let verdict = fail(&mut selector, &target, error, self.now);
             match verdict.then {
                 RetryDecision::Retry | RetryDecision::Postpone(_) => {}
-                RetryDecision::Backoff(kind) => pause(kind),
+                RetryDecision::Backoff(kind) => back_off(kind),
                 RetryDecision::Relocate => break "returned".to_owned(),
                 RetryDecision::Fail => break "failed".to_owned(),
                 RetryDecision::Probe | RetryDecision::Close => {
@@ -237,16 +203,37 @@ fn number_after(words: &[&str], prefix: &str) -> Option<u64> {
     words.iter().find_map(number)
 }
 
-fn parse_answer(word: &str) -> Answer<'_> {
-    match (word, word.strip_prefix('N').map(str::parse)) {
-        ("D", _) => Answer::Silence { alive: false },
-        ("D!", _) => Answer::Silence { alive: true },
-        (_, Some(Ok(store))) => Answer::Hint(store),
-        _ => Answer::Region(word),
+/// Fails the attempt at `target` with the error of this name.
+fn fail(
+    selector: &mut Selector<'_>,
+    target: &SelectedReplica<'_>,
+    name: &str,
+    now: Instant,
+) -> RegionVerdict {
+    let found = match name {
+        "D" => Liveness::Unreachable,
+        "D!" => Liveness::Reachable,
+        _ => return selector.on_region_error(&error(name), now),
+    };
+    let timeout = TransportError::Deadline {
+        address: target.endpoint.address().clone(),
+        sent: true,
+    };
+    match selector.on_transport_error(&timeout, now) {
+        verdict if verdict.then == RetryDecision::Probe => probed(selector, found, now),
+        verdict => verdict,
     }
 }
 
-fn error(name: &str) -> errorpb::Error {
+fn error(name: &str) -> RegionError {
+    if let Some(store_id) = number_after(&[name], "N") {
+        let leader = Some(metapb::Peer {
+            id: store_id + 100,
+            store_id,
+            ..Default::default()
+        });
+        return RegionError::NotLeader { leader };
+    }
     let mut error = errorpb::Error::default();
     let busy = |estimated_wait_ms| errorpb::ServerIsBusy {
         estimated_wait_ms,
@@ -277,7 +264,7 @@ fn error(name: &str) -> errorpb::Error {
         "Buckets" => error.bucket_version_not_match = Some(Default::default()),
         other => panic!("no error {other}"),
     }
-    error
+    RegionError::classify(error)
 }
 
 fn short(kind: BackoffKind) -> &'static str {
@@ -309,7 +296,7 @@ fn check(table: &str) {
             world = Some(World::new(&words));
         }
         let world = world.as_ref().unwrap();
-        let got = world.run(options(&words), errors);
+        let got = world.run(&words, errors);
         if got != (attempts.to_owned(), outcome.to_owned()) {
             wrong.push(format!("{line}\n    got: {} | {}", got.0, got.1));
         }
@@ -317,8 +304,8 @@ fn check(table: &str) {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// Takes in what a probe found. The verdict is client-go's, which always pauses; the sender does
-/// not pause after an unreachable store.
+/// Applies the result of a probe. The verdict is client-go's, which always backs off; the sender
+/// does not after an unreachable store.
 fn probed(selector: &mut Selector<'_>, found: Liveness, now: Instant) -> RegionVerdict {
     let contacted = selector.target.unwrap().contacted();
     let store = selector.region.peers()[contacted].store.clone();

@@ -58,16 +58,20 @@ fn resolve_state_transition() {
         // PD's leader reports it Up again.
         (&[Some(&up), None, Some(&up)], Resolved, 1),
     ];
-    for (answers, state, fail_epoch) in table {
+    for (responses, state, fail_epoch) in table {
         let stores = StoreTable::new();
         let store = stores.get_or_add(1);
         assert_eq!((store.resolve_state(), store.address()), (Unresolved, None));
-        for answer in answers {
-            stores.resolve(1, *answer);
+        for response in responses {
+            stores.resolve(1, *response);
         }
-        assert_eq!(store.resolve_state(), state, "{answers:?}");
-        assert_eq!(store.fail_epoch(), fail_epoch, "{answers:?}");
-        assert_eq!(store.address().is_some(), state == Resolved, "{answers:?}");
+        assert_eq!(store.resolve_state(), state, "{responses:?}");
+        assert_eq!(store.fail_epoch(), fail_epoch, "{responses:?}");
+        assert_eq!(
+            store.address().is_some(),
+            state == Resolved,
+            "{responses:?}"
+        );
     }
 
     let stores = StoreTable::new();

@@ -1,4 +1,4 @@
-//! The table of region errors and transport errors: what each means on each way.
+//! The table of region errors and transport errors: the verdict for each on each route.
 
 use super::*;
 use crate::base::{BackoffKind, Error, TransportError};
@@ -6,13 +6,17 @@ use crate::routing::region_error::Hint;
 use crate::routing::store::Liveness;
 use tikv_proto::errorpb;
 
-use BackoffKind::{RegionMiss, RegionScheduling, TikvServerBusy};
-use Effect::{Invalidate, MarkSlow};
+use BackoffKind::{
+    MaxTsNotSynced, RegionMiss, RegionNotInitialized, RegionScheduling, TikvDiskFull,
+    TikvServerBusy,
+};
+use Effect::{
+    CountBusy, CountFastRetry, DropBusyThreshold, Invalidate, MarkSlow, SwitchLeader, UseLeader,
+};
 use InvalidReason::Other;
-use ReplicaFlag as Flagged;
 use RetryDecision::{Backoff, Close, Fail, Postpone, Probe, Relocate, Retry};
 
-/// A plain request to the leader, which has answered.
+/// A plain request to the leader, which has responded.
 fn to_leader() -> Route {
     Route {
         region: RegionVerId {
@@ -32,7 +36,7 @@ fn to_leader() -> Route {
     }
 }
 
-/// A replica read that a follower has answered; the leader was not asked.
+/// A replica read to which a follower has responded; the leader was not tried.
 fn to_follower() -> Route {
     Route {
         on_leader: false,
@@ -78,317 +82,152 @@ fn epoch(regions: &[(u64, u64, u64)]) -> RegionError {
     error(|e| e.epoch_not_match = Some(errorpb::EpochNotMatch { current_regions }))
 }
 
-fn flagged(flag: Flagged) -> Effect {
-    Effect::Flag(flag)
+/// A field of an error that is set, without details.
+fn set<T: Default>() -> Option<T> {
+    Some(T::default())
+}
+
+#[track_caller]
+fn check(error: &RegionError, route: Route, then: RetryDecision, effects: &[Effect]) {
+    let verdict = judge(error, &route);
+    assert_eq!(verdict.then, then, "{error:?} on {route:?}");
+    assert_eq!(verdict.effects.to_vec(), effects, "{error:?} on {route:?}");
 }
 
 #[test]
 fn every_region_error_has_its_verdict() {
-    let not_leader = |hinted: bool| {
-        error(|e| {
-            e.not_leader = Some(errorpb::NotLeader {
-                region_id: 9,
-                leader: hinted.then(|| peer(9, 2)),
-            });
-        })
-    };
-    let impatient = Route {
+    let (leader, follower) = (to_leader(), to_follower());
+    let timed = Route {
         has_attempt_timeout: true,
-        ..to_leader()
+        ..leader
     };
-    let thrifty = Route {
+    let threshold = Route {
         has_busy_threshold: true,
-        ..to_leader()
+        ..leader
+    };
+    let batched = Route {
+        is_batched: true,
+        ..threshold
     };
     let repeated = Route {
         is_repeated: true,
-        ..to_leader()
+        ..leader
     };
-    let wait = Duration::from_millis(10);
-    let not_leader_flag = flagged(Flagged::NotLeader);
-    let table: Vec<(RegionError, Route, RetryDecision, Vec<Effect>)> = vec![
-        (
-            error(|e| e.undetermined_result = Some(Default::default())),
-            to_leader(),
-            Relocate,
-            vec![],
-        ),
-        (
-            not_leader(false),
-            to_leader(),
-            Backoff(RegionScheduling),
-            vec![not_leader_flag],
-        ),
-        (
-            not_leader(true),
-            hinted(Hint::Good { index: 1 }),
-            Retry,
-            vec![not_leader_flag, Effect::Follow(1)],
-        ),
-        (
-            not_leader(true),
-            hinted(Hint::Foreign),
-            Retry,
-            vec![not_leader_flag, Invalidate(InvalidReason::StoreNotFound)],
-        ),
-        (
-            not_leader(true),
-            hinted(Hint::Unreachable),
-            Retry,
-            vec![not_leader_flag],
-        ),
-        (
-            not_leader(true),
-            hinted(Hint::Circular { index: 1 }),
-            Backoff(RegionScheduling),
-            vec![not_leader_flag, Effect::SwitchLeader(1)],
-        ),
-        (
-            error(|e| e.disk_full = Some(Default::default())),
-            to_leader(),
-            Backoff(BackoffKind::TikvDiskFull),
-            vec![],
-        ),
-        (
-            error(|e| e.recovery_in_progress = Some(Default::default())),
-            to_leader(),
-            Relocate,
-            vec![Invalidate(Other)],
-        ),
-        (
-            error(|e| e.is_witness = Some(Default::default())),
-            to_leader(),
-            Relocate,
-            vec![Invalidate(Other)],
-        ),
-        (
-            error(|e| e.flashback_in_progress = Some(Default::default())),
-            to_leader(),
-            Fail,
-            vec![],
-        ),
-        (
-            error(|e| e.flashback_in_progress = Some(Default::default())),
-            to_follower(),
-            Retry,
-            vec![Effect::DropBusyThreshold, Effect::UseLeader],
-        ),
-        (
-            error(|e| e.flashback_not_prepared = Some(Default::default())),
-            to_leader(),
-            Fail,
-            vec![],
-        ),
-        (
-            error(|e| e.region_not_found = Some(Default::default())),
-            to_leader(),
-            Relocate,
-            vec![Invalidate(Other)],
-        ),
-        (
-            error(|e| e.region_not_found = Some(Default::default())),
-            to_follower(),
-            Retry,
-            vec![Invalidate(Other), Effect::UseLeader, Effect::OnceMore],
-        ),
-        (
-            error(|e| e.key_not_in_region = Some(Default::default())),
-            to_leader(),
-            Relocate,
-            vec![Invalidate(Other)],
-        ),
-        (
-            epoch(&[]),
-            to_leader(),
-            Relocate,
-            vec![Invalidate(InvalidReason::EpochNotMatch)],
-        ),
-        (
-            epoch(&[(9, 5, 6), (10, 5, 6)]),
-            to_leader(),
-            Relocate,
-            vec![Effect::InsertRegions],
-        ),
-        (
-            epoch(&[(9, 5, 5)]),
-            to_leader(),
-            Backoff(RegionMiss),
-            vec![],
-        ),
-        (
-            epoch(&[(10, 1, 1)]),
-            to_leader(),
-            Relocate,
-            vec![Effect::InsertRegions],
-        ),
-        (
-            epoch(&[(9, 4, 5)]),
-            to_leader(),
-            Backoff(RegionMiss),
-            vec![],
-        ),
-        (
-            epoch(&[(10, 6, 6), (9, 6, 4)]),
-            to_leader(),
-            Backoff(RegionMiss),
-            vec![],
-        ),
-        (
-            error(|e| e.bucket_version_not_match = Some(Default::default())),
-            to_leader(),
-            Relocate,
-            vec![Effect::ReplaceBuckets],
-        ),
-        (
-            busy(0, "raftstore"),
-            to_leader(),
-            Backoff(TikvServerBusy),
-            vec![MarkSlow, Effect::CountBusy],
-        ),
-        (
-            busy(0, "raftstore"),
-            to_follower(),
-            Postpone(TikvServerBusy),
-            vec![MarkSlow, Effect::CountBusy, flagged(Flagged::ServerBusy)],
-        ),
-        (
-            busy(10, ""),
-            to_leader(),
-            Backoff(TikvServerBusy),
-            vec![Effect::EstimatedWait(wait)],
-        ),
-        (
-            busy(10, ""),
-            thrifty,
-            Postpone(TikvServerBusy),
-            vec![Effect::EstimatedWait(wait), flagged(Flagged::ServerBusy)],
-        ),
-        (
-            busy(10, ""),
-            Route {
-                is_batched: true,
-                ..thrifty
-            },
-            Relocate,
-            vec![Effect::EstimatedWait(wait)],
-        ),
-        (
-            busy(0, "deadline is exceeded"),
-            impatient,
-            Retry,
-            vec![flagged(Flagged::DeadlineExceeded)],
-        ),
-        (
-            busy(0, "deadline is exceeded"),
-            to_leader(),
-            Backoff(TikvServerBusy),
-            vec![MarkSlow, Effect::CountBusy],
-        ),
-        (
-            error(|e| e.stale_command = Some(Default::default())),
-            to_leader(),
-            Retry,
-            vec![Effect::CountFastRetry],
-        ),
-        (
-            error(|e| e.stale_command = Some(Default::default())),
-            repeated,
-            Backoff(RegionMiss),
-            vec![Effect::CountFastRetry],
-        ),
-        (
-            error(|e| e.store_not_match = Some(Default::default())),
-            to_leader(),
-            Relocate,
-            vec![Effect::NeedCheck, Effect::Reconnect, Invalidate(Other)],
-        ),
-        (
-            error(|e| e.raft_entry_too_large = Some(Default::default())),
-            to_leader(),
-            Fail,
-            vec![],
-        ),
-        (
-            error(|e| e.max_timestamp_not_synced = Some(Default::default())),
-            to_leader(),
-            Backoff(BackoffKind::MaxTsNotSynced),
-            vec![],
-        ),
-        (
-            error(|e| e.region_not_initialized = Some(Default::default())),
-            to_leader(),
-            Backoff(BackoffKind::RegionNotInitialized),
-            vec![],
-        ),
-        (
-            error(|e| e.read_index_not_ready = Some(Default::default())),
-            to_leader(),
-            Backoff(RegionScheduling),
-            vec![],
-        ),
-        (
-            error(|e| e.proposal_in_merging_mode = Some(Default::default())),
-            to_leader(),
-            Backoff(RegionScheduling),
-            vec![],
-        ),
-        (
-            error(|e| e.data_is_not_ready = Some(Default::default())),
-            to_follower(),
-            Retry,
-            vec![Effect::CountFastRetry, flagged(Flagged::DataNotReady)],
-        ),
-        (
-            text("Deadline is exceeded"),
-            impatient,
-            Retry,
-            vec![flagged(Flagged::DeadlineExceeded)],
-        ),
-        (
-            text("Deadline is exceeded"),
-            to_leader(),
-            Retry,
-            vec![Effect::CountFastRetry],
-        ),
-        (
-            error(|e| e.mismatch_peer_id = Some(Default::default())),
-            to_leader(),
-            Relocate,
-            vec![Invalidate(Other)],
-        ),
-        (text("invalid max_ts update: 7"), to_leader(), Fail, vec![]),
-        (
-            text("something new"),
-            to_leader(),
-            Retry,
-            vec![Effect::CountFastRetry],
-        ),
-        (
-            text("something new"),
-            repeated,
-            Backoff(RegionMiss),
-            vec![Effect::CountFastRetry],
-        ),
-    ];
-    for (error, route, then, effects) in table {
-        let verdict = judge(&error, &route);
-        assert_eq!(verdict.then, then, "{error:?} on {route:?}");
-        assert_eq!(verdict.effects.to_vec(), effects, "{error:?} on {route:?}");
+    let (miss, scheduling) = (Backoff(RegionMiss), Backoff(RegionScheduling));
+    let too_slow = Effect::Flag(ReplicaFlag::DeadlineExceeded);
+
+    let flag = Effect::Flag(ReplicaFlag::NotLeader);
+    check(
+        &error(|e| e.not_leader = set()),
+        leader,
+        scheduling,
+        &[flag],
+    );
+    let moved = error(|e| e.not_leader.get_or_insert_default().leader = Some(peer(9, 2)));
+    let good = hinted(Hint::Good { index: 1 });
+    check(&moved, good, Retry, &[flag, Effect::Follow(1)]);
+    let no_store = Invalidate(InvalidReason::StoreNotFound);
+    check(&moved, hinted(Hint::Foreign), Retry, &[flag, no_store]);
+    check(&moved, hinted(Hint::Unreachable), Retry, &[flag]);
+    let circular = hinted(Hint::Circular { index: 1 });
+    check(&moved, circular, scheduling, &[flag, SwitchLeader(1)]);
+
+    let not_found = error(|e| e.region_not_found = set());
+    let once_more = [Invalidate(Other), UseLeader, Effect::OnceMore];
+    check(&not_found, follower, Retry, &once_more);
+    for error in [
+        not_found,
+        error(|e| e.recovery_in_progress = set()),
+        error(|e| e.is_witness = set()),
+        error(|e| e.key_not_in_region = set()),
+        error(|e| e.mismatch_peer_id = set()),
+    ] {
+        check(&error, leader, Relocate, &[Invalidate(Other)]);
     }
+    let undetermined = error(|e| e.undetermined_result = set());
+    check(&undetermined, leader, Relocate, &[]);
+    let buckets = error(|e| e.bucket_version_not_match = set());
+    check(&buckets, leader, Relocate, &[Effect::ReplaceBuckets]);
+    let other_store = error(|e| e.store_not_match = set());
+    let reconnect = [Effect::NeedCheck, Effect::Reconnect, Invalidate(Other)];
+    check(&other_store, leader, Relocate, &reconnect);
+
+    let flashback = error(|e| e.flashback_in_progress = set());
+    check(&flashback, follower, Retry, &[DropBusyThreshold, UseLeader]);
+    for error in [
+        flashback,
+        error(|e| e.flashback_not_prepared = set()),
+        error(|e| e.raft_entry_too_large = set()),
+        text("invalid max_ts update: 7"),
+    ] {
+        check(&error, leader, Fail, &[]);
+    }
+
+    let outdated = Invalidate(InvalidReason::EpochNotMatch);
+    check(&epoch(&[]), leader, Relocate, &[outdated]);
+    for newer in [epoch(&[(9, 5, 6), (10, 5, 6)]), epoch(&[(10, 1, 1)])] {
+        check(&newer, leader, Relocate, &[Effect::InsertRegions]);
+    }
+    check(&epoch(&[(9, 5, 5)]), leader, miss, &[]);
+    check(&epoch(&[(9, 4, 5)]), leader, miss, &[]);
+    check(&epoch(&[(10, 6, 6), (9, 6, 4)]), leader, miss, &[]);
+
+    let (backoff, postpone) = (Backoff(TikvServerBusy), Postpone(TikvServerBusy));
+    let flag = Effect::Flag(ReplicaFlag::ServerBusy);
+    let stalled = busy(0, "raftstore");
+    check(&stalled, leader, backoff, &[MarkSlow, CountBusy]);
+    check(&stalled, follower, postpone, &[MarkSlow, CountBusy, flag]);
+    let wait = Effect::EstimatedWait(Duration::from_millis(10));
+    check(&busy(10, ""), leader, backoff, &[wait]);
+    check(&busy(10, ""), threshold, postpone, &[wait, flag]);
+    check(&busy(10, ""), batched, Relocate, &[wait]);
+    let expired = busy(0, "deadline is exceeded");
+    check(&expired, timed, Retry, &[too_slow]);
+    check(&expired, leader, backoff, &[MarkSlow, CountBusy]);
+
+    for (error, kind) in [
+        (error(|e| e.disk_full = set()), TikvDiskFull),
+        (
+            error(|e| e.max_timestamp_not_synced = set()),
+            MaxTsNotSynced,
+        ),
+        (
+            error(|e| e.region_not_initialized = set()),
+            RegionNotInitialized,
+        ),
+        (error(|e| e.read_index_not_ready = set()), RegionScheduling),
+        (
+            error(|e| e.proposal_in_merging_mode = set()),
+            RegionScheduling,
+        ),
+    ] {
+        check(&error, leader, Backoff(kind), &[]);
+    }
+
+    for error in [error(|e| e.stale_command = set()), text("something new")] {
+        check(&error, leader, Retry, &[CountFastRetry]);
+        check(&error, repeated, miss, &[CountFastRetry]);
+    }
+    let not_ready = error(|e| e.data_is_not_ready = set());
+    let flag = Effect::Flag(ReplicaFlag::DataNotReady);
+    check(&not_ready, follower, Retry, &[CountFastRetry, flag]);
+    let expired = text("Deadline is exceeded");
+    check(&expired, timed, Retry, &[too_slow]);
+    check(&expired, leader, Retry, &[CountFastRetry]);
 }
 
 #[test]
 fn of_several_errors_in_one_the_first_of_the_table_counts() {
     let all = error(|e| {
         e.message = "Deadline is exceeded".into();
-        e.not_leader = Some(Default::default());
-        e.undetermined_result = Some(Default::default());
-        e.server_is_busy = Some(Default::default());
+        e.not_leader = set();
+        e.undetermined_result = set();
+        e.server_is_busy = set();
     });
     assert_eq!(all.label(), "undetermined_result");
     let two = error(|e| {
         e.message = "Deadline is exceeded".into();
-        e.mismatch_peer_id = Some(Default::default());
+        e.mismatch_peer_id = set();
     });
     assert_eq!(two.label(), "deadline_exceeded");
     assert_eq!(busy(5, "deadline is exceeded").label(), "deadline_exceeded");
@@ -419,20 +258,20 @@ fn every_transport_error_has_its_verdict() {
         sent: false,
     };
     let closed = TransportError::Closed { sent: true };
-    let impatient = Route {
+    let timed = Route {
         has_attempt_timeout: true,
         ..to_leader()
     };
-    let slow = vec![flagged(Flagged::DeadlineExceeded)];
+    let slow = vec![Effect::Flag(ReplicaFlag::DeadlineExceeded)];
     let table: [(&TransportError, Route, RetryDecision, Vec<Effect>); 9] = [
-        (&closed, impatient, Close, vec![]),
-        (&late, impatient, Retry, slow.clone()),
+        (&closed, timed, Close, vec![]),
+        (&late, timed, Retry, slow.clone()),
         (&late, to_leader(), Probe, vec![]),
-        (&status(4), impatient, Retry, slow),
+        (&status(4), timed, Retry, slow),
         (&status(4), to_leader(), Probe, vec![]),
-        (&status(1), impatient, Probe, vec![]),
-        (&status(14), impatient, Probe, vec![]),
-        (&connect, impatient, Probe, vec![]),
+        (&status(1), timed, Probe, vec![]),
+        (&status(14), timed, Probe, vec![]),
+        (&connect, timed, Probe, vec![]),
         (&broken, to_leader(), Probe, vec![]),
     ];
     for (error, route, then, effects) in table {
@@ -459,11 +298,11 @@ fn a_store_fails_unless_it_answers_a_probe_or_can_be_reached_through_another() {
 
 #[test]
 fn may_backoff_for_region_error() {
-    // Only an error that names the current regions saves the caller a pause.
+    // Only an error that names the current regions saves the caller a backoff.
     assert_eq!(epoch(&[(9, 5, 6)]).relocation_backoff(true), None);
     assert_eq!(epoch(&[]).relocation_backoff(false), Some(RegionMiss));
-    let not_leader = error(|e| e.not_leader = Some(Default::default()));
-    let max_ts = error(|e| e.max_timestamp_not_synced = Some(Default::default()));
+    let not_leader = error(|e| e.not_leader = set());
+    let max_ts = error(|e| e.max_timestamp_not_synced = set());
     for error in [not_leader, busy(0, ""), max_ts] {
         assert_eq!(
             error.relocation_backoff(false),
