@@ -51,7 +51,6 @@ impl Backoffer {
         self
     }
 
-    /// The caller's deadline.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
@@ -98,7 +97,7 @@ impl Backoffer {
         if self.is_exhausted(kind) {
             return Err(self.exhausted(kind, cause));
         }
-        self.history.get_or_insert_default().remember(cause, now);
+        self.remember(cause, now);
         let mut delay = Duration::from_millis(draw_ms(kind, self.completed[kind as usize], random));
         if let Some(cap) = cap {
             delay = self.capped(delay, cap);
@@ -113,21 +112,26 @@ impl Backoffer {
     /// can stand still, and the remaining TTL with it. So after several short caps in a row, the
     /// delay grows.
     fn capped(&mut self, delay: Duration, cap: Duration) -> Duration {
-        let is_short = cap < Duration::from_millis(SHORT_CAP_MS);
-        let least_ms = (1_u64 << self.short_caps.min(10)) / 2;
-        self.short_caps = match is_short {
-            true => self.short_caps.saturating_add(1),
-            false => 0,
-        };
-        match is_short {
-            true => delay.min(cap.max(Duration::from_millis(least_ms))),
-            false => delay.min(cap),
+        if cap >= Duration::from_millis(SHORT_CAP_MS) {
+            self.short_caps = 0;
+            return delay.min(cap);
         }
+        let least_ms = (1_u64 << self.short_caps.min(10)) / 2;
+        self.short_caps = self.short_caps.saturating_add(1);
+        delay.min(cap.max(Duration::from_millis(least_ms)))
     }
 
-    /// Records a failure that no backoff of this backoffer follows.
-    pub(crate) fn remember(&mut self, cause: Error, now: Instant) {
-        self.history.get_or_insert_default().remember(cause, now);
+    /// Records a failure. [`next`](Self::next) does this for those that a backoff follows.
+    pub(crate) fn remember(&mut self, error: Error, at: Instant) {
+        let history = self.history.get_or_insert_default();
+        if let Error::Locked(lock) = &error {
+            history.lock = Some(lock.clone());
+        }
+        if history.causes.len() == CAUSES_KEPT {
+            history.causes.remove(0);
+        }
+        history.causes.push(Cause { at, error });
+        history.failures = history.failures.saturating_add(1);
     }
 
     /// Charges a completed delay that [`next`](Backoffer::next) returned.
@@ -168,12 +172,10 @@ impl Backoffer {
         self.attempts = self.attempts.saturating_add(1);
     }
 
-    /// The number of attempts.
     pub(crate) fn attempts(&self) -> u32 {
         self.attempts.max(self.failures())
     }
 
-    /// The number of failures.
     pub(crate) fn failures(&self) -> u32 {
         self.history.as_ref().map_or(0, |h| h.failures)
     }
@@ -184,12 +186,9 @@ impl Backoffer {
 
     /// Whether the budget is used up. Checked before a backoff, so the last one may exceed it.
     pub(crate) fn is_exhausted(&self, kind: BackoffKind) -> bool {
-        let Some(history) = self
-            .history
-            .as_ref()
-            .filter(|_| self.budget_ms != UNLIMITED)
-        else {
-            return false;
+        let history = match &self.history {
+            Some(history) if self.budget_ms != UNLIMITED => history,
+            _ => return false,
         };
         let budget = Duration::from_millis(self.budget_ms.into());
         let excluded_max = Duration::from_millis(self.excluded_ms_max.into()).max(budget);
@@ -202,15 +201,11 @@ impl Backoffer {
         // The excluded kind is reported only if its own limit was reached.
         let budget = Duration::from_millis(self.budget_ms.into());
         let is_budget_used = history.is_some_and(|h| h.total - h.excluded >= budget);
+        let waited = |kind| history.map_or(Duration::ZERO, |h| h.kinds[kind as usize]);
         let dominant = BackoffKind::ALL
             .into_iter()
             .filter(|kind| is_budget_used && !is_excluded(*kind))
-            .map(|kind| {
-                (
-                    history.map_or(Duration::ZERO, |h| h.kinds[kind as usize]),
-                    kind,
-                )
-            })
+            .map(|kind| (waited(kind), kind))
             .filter(|(waited, _)| !waited.is_zero())
             .reduce(|most, other| if other.0 > most.0 { other } else { most })
             .map_or(kind, |(_, kind)| kind);
@@ -280,17 +275,6 @@ struct Cause {
 }
 
 impl BackoffHistory {
-    fn remember(&mut self, error: Error, at: Instant) {
-        if let Error::Locked(lock) = &error {
-            self.lock = Some(lock.clone());
-        }
-        if self.causes.len() == CAUSES_KEPT {
-            self.causes.remove(0);
-        }
-        self.causes.push(Cause { at, error });
-        self.failures = self.failures.saturating_add(1);
-    }
-
     fn recent(&self) -> Vec<Arc<str>> {
         self.causes
             .iter()

@@ -3,10 +3,11 @@
 
 use crate::base::{BackoffKind, Random};
 
-/// Delay n (from 0) of a kind is its base doubled n times, limited to its cap, and jittered.
-const fn spec(kind: BackoffKind) -> Spec {
+/// The base and the cap of a kind in milliseconds, and its jitter. Delay n (from 0) is the base
+/// doubled n times, limited to the cap, and jittered.
+const fn spec(kind: BackoffKind) -> (u32, u32, Jitter) {
     use Jitter::{Equal, None};
-    let (base_ms, cap_ms, jitter) = match kind {
+    match kind {
         BackoffKind::TikvRpc => (100, 2_000, Equal),
         BackoffKind::TiflashRpc => (100, 2_000, Equal),
         BackoffKind::TxnLock => (100, 3_000, Equal),
@@ -25,19 +26,14 @@ const fn spec(kind: BackoffKind) -> Spec {
         BackoffKind::CommitTsLag => (2, 500, None),
         BackoffKind::RegionNotInitialized => (2, 1_000, None),
         BackoffKind::IsWitness => (1_000, 10_000, Equal),
-    };
-    Spec {
-        base_ms,
-        cap_ms,
-        jitter,
     }
 }
 
 /// The delay after `completed` backoffs of the same kind, in milliseconds.
 pub(super) fn draw_ms(kind: BackoffKind, completed: u8, random: &Random) -> u64 {
-    let spec = spec(kind);
-    let ms = (u64::from(spec.base_ms) << completed.min(31)).min(u64::from(spec.cap_ms));
-    match spec.jitter {
+    let (base_ms, cap_ms, jitter) = spec(kind);
+    let ms = (u64::from(base_ms) << completed.min(31)).min(u64::from(cap_ms));
+    match jitter {
         Jitter::None => ms,
         Jitter::Equal => ms / 2 + random.below(ms / 2),
     }
@@ -46,7 +42,8 @@ pub(super) fn draw_ms(kind: BackoffKind, completed: u8, random: &Random) -> u64 
 /// The first delay of a kind, in milliseconds. Of several deferred backoffs, the one with the
 /// largest is used.
 pub(crate) const fn base_ms(kind: BackoffKind) -> u32 {
-    spec(kind).base_ms
+    let (base_ms, ..) = spec(kind);
+    base_ms
 }
 
 /// Whether backoffs of this kind are not charged to the budget.
@@ -60,12 +57,6 @@ pub(super) const fn is_lock(kind: BackoffKind) -> bool {
         kind,
         BackoffKind::TxnLock | BackoffKind::TxnLockFast | BackoffKind::LockTaken
     )
-}
-
-struct Spec {
-    base_ms: u32,
-    cap_ms: u32,
-    jitter: Jitter,
 }
 
 /// client-go also has "full" and "decorrelated", which no kind uses.

@@ -30,7 +30,7 @@ const PAGE: usize = 128;
 /// The most keys whose regions are requested at once. Several may be in one region.
 const KEYS_PER_SCAN: usize = 1024;
 /// The most keys that are searched for those. Otherwise all would be searched after each load.
-const KEYS_PER_LOOK: usize = 16 * KEYS_PER_SCAN;
+const KEYS_PER_SEARCH: usize = 16 * KEYS_PER_SCAN;
 /// The most ranges per request (client-go: `16 * defaultRegionsPerBatch`).
 const RANGES_PER_SCAN: usize = 2048;
 /// The most loads that continue after their last waiter has left.
@@ -192,9 +192,9 @@ impl RegionLoader {
             if is_there && is_current {
                 return Ok(region);
             }
-            let unusable = || Error::Pd {
-                call: "QueryRegion",
-                message: format!("{} is outdated or does not hold the key", region.ver_id()).into(),
+            let unusable = || {
+                let why = format!("{} is outdated or does not hold the key", region.ver_id());
+                Error::pd("QueryRegion", why)
             };
             // It may have been invalidated since, because its store is lost.
             let cause = region.loss().unwrap_or_else(unusable);
@@ -306,10 +306,7 @@ impl RegionLoader {
                 RegionQuery::Ending(end) => self.pd.region_by_end(call, end.as_ref()).await?,
             };
             let Some(found) = self.decode(found) else {
-                let cause = Error::Pd {
-                    call: "QueryRegion",
-                    message: "the region is not in the keyspace".into(),
-                };
+                let cause = Error::pd("QueryRegion", "the region is not in the keyspace");
                 call.back_off(BackoffKind::PdRpc, cause).await?;
                 continue;
             };
@@ -346,11 +343,9 @@ impl RegionLoader {
         self.resolve_stores(call, std::slice::from_ref(&found))
             .await?;
         let inserted = self.cache.load(found, &self.stores.table, mode, call.now());
-        let inserted = inserted.map_err(|unusable| Error::Pd {
-            call: "QueryRegion",
-            message: unusable.to_string().into(),
-        })?;
-        self.sweep(call.now());
+        let inserted =
+            inserted.map_err(|unusable| Error::pd("QueryRegion", unusable.to_string()))?;
+        self.sweep(GC_REGIONS, call.now());
         Ok(inserted)
     }
 
@@ -446,11 +441,8 @@ impl RegionLoader {
         match self.cache.lookup_id(id, call.now()) {
             Lookup::Hit(region) => return Ok(Some(region)),
             Lookup::Reload(region) => {
-                self.reload_later(
-                    call.io(),
-                    RegionQuery::Holding(region.start().clone()),
-                    &region,
-                );
+                let wanted = RegionQuery::Holding(region.start().clone());
+                self.reload_later(call.io(), wanted, &region);
                 return Ok(Some(region));
             }
             Lookup::Miss(_) => {}
@@ -474,17 +466,13 @@ impl RegionLoader {
         self.cache.covering(key)
     }
 
-    /// Evicts the expired ones among the next few regions of the cache. Runs after each load.
-    fn sweep(&self, now: Instant) {
-        self.sweep_next(GC_REGIONS, now);
-    }
-
-    /// As [`sweep`](Self::sweep), periodically and for more regions. This advances pending reloads.
+    /// Sweeps more regions than a load does. Called periodically, which advances pending reloads.
     pub(crate) fn sweep_many(&self, now: Instant) {
-        self.sweep_next(10 * GC_REGIONS, now);
+        self.sweep(10 * GC_REGIONS, now);
     }
 
-    fn sweep_next(&self, count: usize, now: Instant) {
+    /// Evicts the expired ones among the next `count` regions of the cache. Runs after each load.
+    fn sweep(&self, count: usize, now: Instant) {
         let mut swept = self.swept.lock();
         let next = self.cache.collect(&swept, count, now);
         *swept = next;
@@ -497,12 +485,12 @@ impl RegionLoader {
         keys: &[K],
     ) -> Result<SmallVec<[(Arc<CachedRegion>, Range<usize>); 1]>> {
         let mut groups = SmallVec::new();
-        // Before index `looked`, no region was missing.
-        let (mut done, mut looked) = (0, 0);
+        // Before index `searched`, no region was missing.
+        let (mut done, mut searched) = (0, 0);
         loop {
             let cached = self.cache.group(&keys[done..], call.now());
-            for group in cached.groups {
-                groups.push((group.region, group.keys.start + done..group.keys.end + done));
+            for (region, indexes) in cached.groups {
+                groups.push((region, indexes.start + done..indexes.end + done));
             }
             let Some(missing) = cached.missing else {
                 return Ok(groups);
@@ -517,11 +505,11 @@ impl RegionLoader {
             groups.push((region, done..end));
             done = end;
             // A region that is due for a reload leads here, too, even if none is missing.
-            if done >= looked {
-                let end = keys.len().min(done + KEYS_PER_LOOK);
+            if done >= searched {
+                let end = keys.len().min(done + KEYS_PER_SEARCH);
                 let missing = self.missing(&keys[done..end], call.now());
                 if missing.is_empty() {
-                    looked = end;
+                    searched = end;
                 }
                 self.load_ranges(call, missing).await?;
             }
@@ -578,10 +566,8 @@ impl RegionLoader {
             if ranges.iter().all(is_whole) {
                 return Ok(regions);
             }
-            let cause = Error::Pd {
-                call: "BatchScanRegions",
-                message: "regions have changed, or have no available peers".into(),
-            };
+            let why = "regions have changed, or have no available peers";
+            let cause = Error::pd("BatchScanRegions", why);
             call.back_off(BackoffKind::RegionMiss, cause).await?;
         }
     }
@@ -616,11 +602,7 @@ impl RegionLoader {
     /// As [`invalidate`](Self::invalidate), for the cached region that starts at `key`, if there is
     /// one.
     pub(crate) fn invalidate_if_starts_at(&self, key: &Key, now: Instant) {
-        if let Some(region) = self
-            .cache
-            .covering(key)
-            .filter(|region| region.start() == key)
-        {
+        if let Some(region) = self.cached(key).filter(|region| region.start() == key) {
             region.invalidate(InvalidReason::Other, now);
         }
     }
@@ -673,10 +655,7 @@ impl RegionLoader {
                 .is_some_and(|(end, first)| end <= first.start());
             if is_before || !covers(ranges, &found_ranges, Some(limit)) {
                 // A region that was split or merged has sent PD no heartbeat since.
-                let cause = Error::Pd {
-                    call: "BatchScanRegions",
-                    message: "a gap between the regions".into(),
-                };
+                let cause = Error::pd("BatchScanRegions", "a gap between the regions");
                 call.back_off(BackoffKind::PdRpc, cause).await?;
                 continue;
             }
@@ -688,7 +667,7 @@ impl RegionLoader {
                 let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
                 regions.extend(inserted.map(|inserted| inserted.region().clone()));
             }
-            self.sweep_next(GC_REGIONS.max(2 * count), call.now());
+            self.sweep(GC_REGIONS.max(2 * count), call.now());
             return Ok(RegionPage {
                 regions,
                 count,

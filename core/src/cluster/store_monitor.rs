@@ -149,12 +149,11 @@ impl StoreMonitor {
                 .await;
             resolved.map_err(|error| error.or_last(|| self.pd.loss()))??;
         }
-        store.endpoint().ok_or_else(|| Error::Pd {
-            call: "GetStore",
-            message: match store.resolve_state() == ResolveState::Tombstone {
-                true => format!("store {id} is not in the cluster").into(),
-                false => format!("store {id} has no address").into(),
-            },
+        store.endpoint().ok_or_else(|| match store.resolve_state() {
+            ResolveState::Tombstone => {
+                Error::pd("GetStore", format!("store {id} is not in the cluster"))
+            }
+            _ => Error::pd("GetStore", format!("store {id} has no address")),
         })
     }
 

@@ -9,7 +9,7 @@ use tikv_proto::pdpb;
 
 use super::allocator::Timestamps;
 use super::breaker::{Breaker, is_overload};
-use super::errors::{is_final, is_refused, is_unimplemented, refusal, with_rate_limit_as_status};
+use super::errors::{is_final, is_unimplemented, refusal, with_rate_limit_as_status};
 use super::forwarding::is_forwarded;
 use super::lookup_batch::Queries;
 use super::lookup_lanes::Lanes;
@@ -226,10 +226,7 @@ impl PdClient {
                     if is_follower || means_leader_changed(&error.message) {
                         self.refresh_for(call).await?;
                     }
-                    Err(Error::Pd {
-                        call: name,
-                        message: error.message.as_str().into(),
-                    })
+                    Err(Error::pd(name, error.message.as_str()))
                 }
             },
             Err(error) if is_unimplemented(&error) => {
@@ -243,10 +240,7 @@ impl PdClient {
                     if via.is_some() {
                         let _ = self.refresh_for(call).await;
                     }
-                    return Err(Error::Pd {
-                        call: name,
-                        message: message.clone(),
-                    });
+                    return Err(Error::pd(name, message.clone()));
                 }
                 // The first error is more useful than that of the refresh, unless that is a
                 // mismatch, which is final.
@@ -274,10 +268,8 @@ impl PdClient {
             return Ok(None);
         };
         let admitted = self.breaker.lock().admit(config, call.now());
-        let refused = || Error::Pd {
-            call: command.label(),
-            message: "not sent: the circuit breaker is open (Config::pd.circuit_breaker)".into(),
-        };
+        let why = "not sent: the circuit breaker is open (Config::pd.circuit_breaker)";
+        let refused = || Error::pd(command.label(), why);
         admitted.map(Some).ok_or_else(refused)
     }
 
@@ -288,16 +280,6 @@ impl PdClient {
         message: M,
     ) -> Result<M::Response> {
         self.request_until(call, message, is_final).await
-    }
-
-    /// One call to the leader, repeated until it responds or the budget is used up. A refused
-    /// request is not retried.
-    pub(super) async fn request_unless_refused<M: PdRequest>(
-        self: &Arc<Self>,
-        call: &mut Call<'_>,
-        message: M,
-    ) -> Result<M::Response> {
-        self.request_until(call, message, is_refused).await
     }
 
     /// One call to the leader, repeated until it succeeds, fails permanently, or the budget is used

@@ -11,6 +11,14 @@ use crate::wire::Response;
 /// The time for which refusals are retried: PD reports a brief failure of etcd in the same way.
 const REFUSALS_RETRIED: Duration = Duration::from_secs(2);
 
+impl Error {
+    /// An [`Error::Pd`] for the request named `call`.
+    pub(crate) fn pd(call: &'static str, message: impl Into<Arc<str>>) -> Self {
+        let message = message.into();
+        Error::Pd { call, message }
+    }
+}
+
 /// Whether the endpoint can't be a PD member: its address is invalid, or the server does not
 /// implement the PD service, as a TiKV store.
 pub(crate) fn is_not_pd(error: &Error) -> bool {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tikv_proto::pdpb;
 
 use super::PdClient;
+use super::errors::is_refused;
 use crate::base::{BackoffKind, Error, Result, Timestamp};
 use crate::call::Call;
 
@@ -28,7 +29,7 @@ impl PdClient {
             timestamp: at.as_u64(),
             ..Default::default()
         };
-        match self.request_unless_refused(call, request).await {
+        match self.request_until(call, request, is_refused).await {
             // It is set already, maybe by an earlier attempt whose response was lost.
             Err(Error::Pd { .. }) if self.external_timestamp(call).await? == at => Ok(()),
             set => set.map(drop),
@@ -45,10 +46,7 @@ impl PdClient {
                 return Ok(Timestamp::new(physical, logical));
             }
             // PD returns zero, without an error, if a keyspace group has not responded.
-            let cause = Error::Pd {
-                call: "GetMinTS",
-                message: "not all keyspace groups have a timestamp".into(),
-            };
+            let cause = Error::pd("GetMinTS", "not all keyspace groups have a timestamp");
             call.back_off(BackoffKind::PdRpc, cause).await?;
         }
     }

@@ -39,20 +39,14 @@ impl PdClient {
                 let name = keyspace.to_string().into();
                 return Err(Error::KeyspaceNotFound { name });
             };
-            match judge(meta)? {
-                Some(found) => {
-                    // This is the only writer.
-                    let _ = self.keyspace.set(found.clone());
-                    return Ok(found);
-                }
-                None => {
-                    let cause = unusable(
-                        &keyspace.to_string(),
-                        "is disabled, or is still being created",
-                    );
-                    call.back_off(BackoffKind::PdRpc, cause).await?;
-                }
+            if let Some(found) = judge(meta)? {
+                // This is the only writer.
+                let _ = self.keyspace.set(found.clone());
+                return Ok(found);
             }
+            let why = "is disabled, or is still being created";
+            let cause = unusable(&keyspace.to_string(), why);
+            call.back_off(BackoffKind::PdRpc, cause).await?;
         }
     }
 
@@ -163,20 +157,14 @@ fn judge(meta: KeyspaceMeta) -> Result<Option<KeyspaceFound>> {
         // PD enables it once its regions have been split.
         KeyspaceState::Disabled if meta.state_changed_at == meta.created_at => Ok(None),
         KeyspaceState::Disabled | KeyspaceState::Archived | KeyspaceState::Tombstone => {
-            let state = state.as_str_name();
-            Err(unusable(
-                &name,
-                &format!("can't be used: its state is {state}"),
-            ))
+            let why = format!("can't be used: its state is {}", state.as_str_name());
+            Err(unusable(&name, &why))
         }
     }
 }
 
 fn unusable(name: &str, why: &str) -> Error {
-    Error::Pd {
-        call: "LoadKeyspace",
-        message: format!("keyspace {name} {why}").into(),
-    }
+    Error::pd("LoadKeyspace", format!("keyspace {name} {why}"))
 }
 
 #[cfg(test)]

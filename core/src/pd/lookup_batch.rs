@@ -50,6 +50,16 @@ pub(super) enum Query {
     Id(u64),
 }
 
+impl Query {
+    /// The region that holds `key`, without its buckets.
+    pub(super) fn holding(key: impl Into<Bytes>) -> Self {
+        Query::Holding {
+            key: key.into(),
+            with_buckets: false,
+        }
+    }
+}
+
 /// The lookups of one client.
 #[derive(Default)]
 pub(super) struct Queries {
@@ -152,25 +162,16 @@ const BATCH_MAX: usize = 10_000;
 
 #[cfg(test)]
 mod tests {
-    use tikv_proto::{metapb, pdpb};
-
     use super::*;
-
-    fn holding(key: &'static str) -> Query {
-        Query::Holding {
-            key: key.into(),
-            with_buckets: false,
-        }
-    }
 
     #[test]
     fn look_ups_share_the_request_that_is_not_sent_yet() {
         let queries = Queries::default();
-        let (first, index, is_new) = queries.add(holding("a"));
+        let (first, index, is_new) = queries.add(Query::holding("a"));
         assert!(is_new && first.before.is_none() && index == ResponseIndex::Key(0));
         assert_eq!(first.take().keys, ["a"]);
         // The first one is in flight.
-        let (second, index, is_new) = queries.add(holding("b"));
+        let (second, index, is_new) = queries.add(Query::holding("b"));
         assert!(is_new && index == ResponseIndex::Key(0));
         assert!(Arc::ptr_eq(
             second.before.as_ref().unwrap(),
@@ -178,7 +179,7 @@ mod tests {
         ));
         for (query, expected) in [
             (Query::Before("c".into()), ResponseIndex::PrevKey(0)),
-            (holding("d"), ResponseIndex::Key(1)),
+            (Query::holding("d"), ResponseIndex::Key(1)),
             (Query::Before("e".into()), ResponseIndex::PrevKey(1)),
         ] {
             let (batch, index, is_new) = queries.add(query);
@@ -191,7 +192,7 @@ mod tests {
         );
         // Nobody waits for these any more.
         drop((first, second));
-        assert!(queries.add(holding("f")).0.before.is_none());
+        assert!(queries.add(Query::holding("f")).0.before.is_none());
     }
 
     #[test]
@@ -212,9 +213,9 @@ mod tests {
     #[test]
     fn a_request_has_so_many_look_ups_at_most() {
         let queries = Queries::default();
-        let (full, ..) = queries.add(holding("a"));
-        (1..BATCH_MAX).for_each(|_| assert!(!queries.add(holding("a")).2));
-        let (next, _, is_new) = queries.add(holding("a"));
+        let (full, ..) = queries.add(Query::holding("a"));
+        (1..BATCH_MAX).for_each(|_| assert!(!queries.add(Query::holding("a")).2));
+        let (next, _, is_new) = queries.add(Query::holding("a"));
         assert!(is_new && Arc::ptr_eq(next.before.as_ref().unwrap(), &full.response));
     }
 

@@ -136,10 +136,7 @@ impl Members {
     ) -> Result<()> {
         let header = reply.header.clone().unwrap_or_default();
         if let Some(error) = header.error.filter(|error| error.r#type != 0) {
-            return Err(Error::Pd {
-                call: "GetMembers",
-                message: error.message.into(),
-            });
+            return Err(Error::pd("GetMembers", error.message));
         }
         if header.cluster_id == 0 {
             return Err(Error::protocol(format!(
@@ -155,10 +152,7 @@ impl Members {
         }
         let leader = reply.leader.as_ref().and_then(|leader| self.url_of(leader));
         let Some(leader) = leader else {
-            return Err(Error::Pd {
-                call: "GetMembers",
-                message: "no leader".into(),
-            });
+            return Err(Error::pd("GetMembers", "no leader"));
         };
         let mut others: Vec<Arc<str>> = reply
             .members

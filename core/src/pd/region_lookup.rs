@@ -55,10 +55,7 @@ impl PdClient {
         if self.support.lacks_query_region() {
             return None;
         }
-        let query = Query::Holding {
-            key: self.codec().encode_key(key),
-            with_buckets: false,
-        };
+        let query = Query::holding(self.codec().encode_key(key));
         self.query(call.io(), Member::Follower, query).await.ok()?
     }
 
@@ -73,10 +70,7 @@ impl PdClient {
         if bound.is_empty() {
             return self.last_region(call).await;
         }
-        let at_bound = Query::Holding {
-            key: bound,
-            with_buckets: false,
-        };
+        let at_bound = Query::holding(bound);
         let mut found = self.region(call, at_bound.clone()).await?;
         loop {
             let region = &found.region;
@@ -105,10 +99,7 @@ impl PdClient {
     async fn last_region(self: &Arc<Self>, call: &mut Call<'_>) -> Result<PdRegion> {
         let mut largest = Bytes::from_static(&[0xFF; 64]);
         loop {
-            let query = Query::Holding {
-                key: largest.clone(),
-                with_buckets: false,
-            };
+            let query = Query::holding(largest.clone());
             let found = self.region(call, query).await?;
             if found.region.end_key.is_empty() {
                 return Ok(found);
@@ -244,10 +235,7 @@ impl PdClient {
 const BEFORE_MAX: Duration = Duration::from_millis(100);
 
 fn no_region() -> Error {
-    Error::Pd {
-        call: "QueryRegion",
-        message:
-            "PD returned no matching region; the cluster may be starting, or the region may be splitting or merging"
-                .into(),
-    }
+    let message = "PD returned no matching region; the cluster may be starting, or the region may \
+                   be splitting or merging";
+    Error::pd("QueryRegion", message)
 }

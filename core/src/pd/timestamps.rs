@@ -81,13 +81,10 @@ impl PdClient {
                         break;
                     }
                     let behind = format!(
-                        "the clock of the default keyspace group is at {ts}, behind timestamp {wanted} of this \
-                         client's group"
+                        "the clock of the default keyspace group is at {ts}, behind timestamp \
+                         {wanted} of this client's group"
                     );
-                    Error::Pd {
-                        call: "Tso",
-                        message: behind.into(),
-                    }
+                    Error::pd("Tso", behind)
                 }
                 Err(error) if is_final(&error) => return Err(error),
                 Err(error) => {
@@ -197,11 +194,10 @@ impl PdClient {
         let may_be_wrong =
             is_forwarded && self.codec().keyspace().is_some() && self.timestamps.has_primary();
         match info.service_modes().next() {
-            Some(pdpb::ServiceMode::PdSvcMode) if may_be_wrong => Err(Error::Pd {
-                call: "GetClusterInfo",
-                message: "only PD's leader can confirm that the timestamp microservice is off"
-                    .into(),
-            }),
+            Some(pdpb::ServiceMode::PdSvcMode) if may_be_wrong => Err(Error::pd(
+                "GetClusterInfo",
+                "only PD's leader can confirm that the timestamp microservice is off",
+            )),
             Some(pdpb::ServiceMode::PdSvcMode) => {
                 self.timestamps.revision.store(0, Ordering::Relaxed);
                 Ok(match self.codec().keyspace() {
@@ -210,10 +206,10 @@ impl PdClient {
                 })
             }
             Some(pdpb::ServiceMode::ApiSvcMode) => self.find_primary(call, &info.tso_urls).await,
-            Some(pdpb::ServiceMode::UnknownSvcMode) | None => Err(Error::Pd {
-                call: "GetClusterInfo",
-                message: "PD does not say whether it allocates timestamps".into(),
-            }),
+            Some(pdpb::ServiceMode::UnknownSvcMode) | None => Err(Error::pd(
+                "GetClusterInfo",
+                "PD does not say whether it allocates timestamps",
+            )),
         }
     }
 
@@ -275,10 +271,7 @@ fn primary(reply: &FindGroupByKeyspaceIdResponse) -> Result<(&str, u32)> {
 }
 
 fn no_primary(message: &str) -> Error {
-    Error::Pd {
-        call: "FindGroupByKeyspaceID",
-        message: message.into(),
-    }
+    Error::pd("FindGroupByKeyspaceID", message)
 }
 
 #[cfg(test)]

@@ -81,20 +81,12 @@ impl Candidate {
     }
 
     fn leader_score(&self, criteria: &Criteria) -> u8 {
-        if criteria.prefer_leader {
-            if self.is_slow {
-                NORMAL_PEER
-            } else {
-                PREFER_LEADER
-            }
-        } else if criteria.try_leader {
-            if criteria.has_labels {
-                PREFER_LEADER
-            } else {
-                NORMAL_PEER
-            }
-        } else {
-            0
+        match (criteria.prefer_leader, criteria.try_leader) {
+            (true, _) if self.is_slow => NORMAL_PEER,
+            (true, _) => PREFER_LEADER,
+            (false, true) if criteria.has_labels => PREFER_LEADER,
+            (false, true) => NORMAL_PEER,
+            (false, false) => 0,
         }
     }
 }
@@ -109,7 +101,7 @@ const NOT_ATTEMPTED: u8 = 1;
 mod tests {
     use super::*;
 
-    /// Whose turn it could be at the first attempt.
+    /// A candidate before the first attempt.
     fn fresh(is_leader: bool) -> Candidate {
         Candidate {
             is_leader,
@@ -118,43 +110,32 @@ mod tests {
         }
     }
 
-    #[test]
-    fn replica_selector_calculate_score() {
-        let slow = |candidate: Candidate| Candidate {
-            is_slow: true,
-            ..candidate
-        };
-        let tried = |candidate: Candidate| Candidate {
-            attempts: 1,
+    fn with<T>(mut value: T, change: impl FnOnce(&mut T)) -> T {
+        change(&mut value);
+        value
+    }
+
+    /// After so many attempts that failed with `DataIsNotReady`.
+    fn not_ready(candidate: Candidate, attempts: u32) -> Candidate {
+        Candidate {
+            attempts,
             data_not_ready: true,
             ..candidate
-        };
-        let elsewhere = |candidate: Candidate| Candidate {
-            matches: false,
-            ..candidate
-        };
-        let learner = Candidate {
-            is_learner: true,
-            ..fresh(false)
-        };
+        }
+    }
+
+    #[test]
+    fn replica_selector_calculate_score() {
         let (leader, follower) = (fresh(true), fresh(false));
+        let slow = |candidate: Candidate| with(candidate, |it| it.is_slow = true);
+        let elsewhere = with(leader, |it| it.matches = false);
+        let learner = with(follower, |it| it.is_learner = true);
         let plain = Criteria::default();
-        let mixed = Criteria {
-            try_leader: true,
-            ..plain
-        };
-        let labelled = Criteria {
-            has_labels: true,
-            ..mixed
-        };
-        let prefer = Criteria {
-            prefer_leader: true,
-            ..mixed
-        };
-        let learners = Criteria {
-            learner_only: true,
-            ..plain
-        };
+        let mixed = with(plain, |it| it.try_leader = true);
+        let labelled = with(mixed, |it| it.has_labels = true);
+        let prefer = with(mixed, |it| it.prefer_leader = true);
+        let learners = with(plain, |it| it.learner_only = true);
+        let tried = not_ready(follower, 1);
         let all = NOT_SLOW | LABEL_MATCH | NOT_ATTEMPTED;
         for (candidate, criteria, score) in [
             (leader, plain, all),
@@ -162,16 +143,12 @@ mod tests {
             (leader, mixed, all | NORMAL_PEER),
             (follower, mixed, all | NORMAL_PEER),
             (leader, labelled, all | PREFER_LEADER),
-            (
-                elsewhere(leader),
-                labelled,
-                (all | PREFER_LEADER) - LABEL_MATCH,
-            ),
+            (elsewhere, labelled, (all | PREFER_LEADER) - LABEL_MATCH),
             (leader, prefer, all | PREFER_LEADER),
             (slow(leader), prefer, (all | NORMAL_PEER) - NOT_SLOW),
             (slow(leader), plain, all - NOT_SLOW),
             (slow(follower), plain, (all | NORMAL_PEER) - NOT_SLOW),
-            (tried(follower), plain, (all | NORMAL_PEER) - NOT_ATTEMPTED),
+            (tried, plain, (all | NORMAL_PEER) - NOT_ATTEMPTED),
             (follower, learners, all),
             (learner, learners, all | NORMAL_PEER),
             (learner, plain, all | NORMAL_PEER),
@@ -188,84 +165,21 @@ mod tests {
     fn who_is_no_candidate() {
         let (leader, follower) = (fresh(true), fresh(false));
         let idle = Criteria::idle_within(Duration::from_millis(10));
-        let prefer = Criteria {
-            prefer_leader: true,
-            ..Criteria::default()
-        };
-        let waits = |ms| Candidate {
-            estimated_wait: Duration::from_millis(ms),
-            ..follower
-        };
+        let plain = Criteria::default();
+        let prefer = with(plain, |it| it.prefer_leader = true);
+        let waits = |ms| with(follower, |it| it.estimated_wait = Duration::from_millis(ms));
         for (candidate, criteria, expected) in [
-            (
-                Candidate {
-                    is_stale: true,
-                    ..follower
-                },
-                Criteria::default(),
-                false,
-            ),
-            (
-                Candidate {
-                    is_lost: true,
-                    ..follower
-                },
-                Criteria::default(),
-                false,
-            ),
-            (
-                Candidate {
-                    attempts: 1,
-                    ..follower
-                },
-                Criteria::default(),
-                false,
-            ),
-            (
-                Candidate {
-                    attempts: 1,
-                    data_not_ready: true,
-                    ..leader
-                },
-                Criteria::default(),
-                false,
-            ),
-            (
-                Candidate {
-                    attempts: 2,
-                    data_not_ready: true,
-                    ..follower
-                },
-                Criteria::default(),
-                false,
-            ),
+            (with(follower, |it| it.is_stale = true), plain, false),
+            (with(follower, |it| it.is_lost = true), plain, false),
+            (with(follower, |it| it.attempts = 1), plain, false),
+            (not_ready(leader, 1), plain, false),
+            (not_ready(follower, 2), plain, false),
             (leader, idle, false),
             (waits(10), idle, true),
             (waits(11), idle, false),
-            (
-                Candidate {
-                    server_busy: true,
-                    ..follower
-                },
-                idle,
-                false,
-            ),
-            (
-                Candidate {
-                    is_slow: true,
-                    ..follower
-                },
-                prefer,
-                false,
-            ),
-            (
-                Candidate {
-                    is_slow: true,
-                    ..leader
-                },
-                prefer,
-                true,
-            ),
+            (with(follower, |it| it.server_busy = true), idle, false),
+            (with(follower, |it| it.is_slow = true), prefer, false),
+            (with(leader, |it| it.is_slow = true), prefer, true),
         ] {
             let got = candidate.score(&criteria).is_some();
             assert_eq!(got, expected, "{candidate:?} {criteria:?}");

@@ -125,6 +125,16 @@ pub(super) struct Choice {
 }
 
 impl Choice {
+    /// A request to the peer at `index` that is no replica read.
+    fn direct(index: usize, stale_read: bool) -> Self {
+        Choice {
+            index,
+            proxy: None,
+            replica_read: false,
+            stale_read,
+        }
+    }
+
     /// The index of the peer whose store receives the request.
     pub(super) fn contacted(self) -> usize {
         self.proxy.unwrap_or(self.index)
@@ -327,21 +337,13 @@ impl<'a> Selector<'a> {
 
     fn leader_path(&mut self, now: Instant) -> Option<Choice> {
         let leader = self.region.leader_index();
-        let plain = |index, stays_stale| Choice {
-            index,
-            proxy: None,
-            replica_read: false,
-            stale_read: stays_stale,
-        };
         let replica_read = |index| Choice {
-            index,
-            proxy: None,
             replica_read: true,
-            stale_read: false,
+            ..Choice::direct(index, false)
         };
         if self.options.forwarding && self.is_cut_off(leader) {
             let proxy = Some(self.proxy_or_give_up(now)?);
-            let direct = plain(leader, self.stays_stale);
+            let direct = Choice::direct(leader, self.stays_stale);
             return Some(Choice { proxy, ..direct });
         }
         if self.is_usable(leader) && !self.replicas[leader].has(ReplicaFlag::SuspectNotLeader) {
@@ -352,17 +354,14 @@ impl<'a> Selector<'a> {
                 }
                 self.options.busy_threshold_ms = 0;
             }
-            return Some(plain(leader, self.stays_stale));
+            return Some(Choice::direct(leader, self.stays_stale));
         }
-        let criteria = Criteria::default();
-        let index = self.best_or_give_up(&criteria, now)?;
+        let index = self.best_or_give_up(&Criteria::default(), now)?;
         let leader_too_slow = self.replicas[leader].has(ReplicaFlag::DeadlineExceeded);
-        Some(
-            match self.options.is_read && leader_too_slow && !self.options.leader_only {
-                true => replica_read(index),
-                false => plain(index, self.stays_stale),
-            },
-        )
+        match self.options.is_read && leader_too_slow && !self.options.leader_only {
+            true => Some(replica_read(index)),
+            false => Some(Choice::direct(index, self.stays_stale)),
+        }
     }
 
     fn mixed_path(&mut self, now: Instant) -> Option<Choice> {
@@ -372,12 +371,7 @@ impl<'a> Selector<'a> {
             && self.replicas[leader].attempts == 0
             && self.is_usable(leader)
         {
-            return Some(Choice {
-                index: leader,
-                proxy: None,
-                replica_read: false,
-                stale_read: false,
-            });
+            return Some(Choice::direct(leader, false));
         }
         let read_type = self.options.read_type;
         let criteria = Criteria {
@@ -472,7 +466,7 @@ impl<'a> Selector<'a> {
             is_stale: self.is_stale(index),
             is_lost: peer.store.liveness() == Liveness::Unreachable,
             is_slow: peer.store.health().is_slow(now),
-            matches: self.matches_labels(index),
+            matches: peer.store.has_labels(self.options.labels),
             attempts: replica.attempts,
             data_not_ready: replica.has(ReplicaFlag::DataNotReady),
             server_busy: replica.has(ReplicaFlag::ServerBusy),
@@ -487,11 +481,6 @@ impl<'a> Selector<'a> {
         let is_back = store.liveness() == Liveness::Reachable
             && store.resolve_state() == ResolveState::Resolved;
         is_back || index == self.region.leader_index()
-    }
-
-    fn matches_labels(&self, index: usize) -> bool {
-        let store = &self.region.peers()[index].store;
-        store.has_labels(self.options.labels)
     }
 
     /// Whether the store has failed since the request began.

@@ -1,11 +1,9 @@
 //! The region cache for benchmarks. Not a stable API.
 
-use std::sync::Arc;
-
 use tikv_proto::metapb;
 
 use super::store::StoreTable;
-use super::{CachedRegion, InsertMode, Lookup, RegionCache, RegionData, RegionTtl};
+use super::{InsertMode, Lookup, RegionCache, RegionData, RegionTtl};
 use crate::base::{Instant, Key, KeyRange};
 
 /// A region cache filled with neighbouring regions of three peers each.
@@ -94,11 +92,7 @@ impl RegionTable {
             invalidate_old: false,
             from_pd_leader: true,
         };
-        let built: Result<Arc<CachedRegion>, _> =
-            CachedRegion::build(data, &self.stores, self.cache.ttl(), NOW);
-        if let Ok(region) = built {
-            self.cache.insert(region, mode, NOW);
-        }
+        let _ = self.cache.load(data, &self.stores, mode, NOW);
     }
 }
 

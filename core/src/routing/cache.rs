@@ -64,19 +64,11 @@ impl MissReason {
     }
 }
 
-/// Keys of one region.
-#[derive(Clone, Debug)]
-pub(crate) struct RegionKeys {
-    pub(crate) region: Arc<CachedRegion>,
-    /// The indexes of the keys.
-    pub(crate) keys: Range<usize>,
-}
-
 /// Keys by region, as far as the regions are cached.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Grouped {
-    /// In the order of the keys.
-    pub(crate) groups: SmallVec<[RegionKeys; 1]>,
+    /// Each region with the indexes of its keys, in the order of the keys.
+    pub(crate) groups: SmallVec<[(Arc<CachedRegion>, Range<usize>); 1]>,
     /// The first key whose region must be loaded; nothing from it on is grouped.
     pub(crate) missing: Option<usize>,
 }
@@ -97,10 +89,6 @@ impl RegionCache {
             index: RwLock::default(),
             ttl,
         }
-    }
-
-    pub(crate) fn ttl(&self) -> RegionTtl {
-        self.ttl
     }
 
     /// The number of cached regions, usable or not.
@@ -129,11 +117,10 @@ impl RegionCache {
         to_lookup(self.index.read().by_id(id), now)
     }
 
-    /// The region of `key` if it is usable as it is.
-    /// (client-go: `TryLocateKey`)
+    /// The region of `key` if it is usable as it is. (client-go: `TryLocateKey`)
     pub(crate) fn peek(&self, key: &[u8], now: Instant) -> Option<Arc<CachedRegion>> {
         let region = self.covering(key)?;
-        is_usable(&region, now).then_some(region)
+        (!region.has_flag(Flag::DelayedReady) && region.is_valid(now)).then_some(region)
     }
 
     /// The region of this id and epoch, whatever its state.
@@ -141,7 +128,7 @@ impl RegionCache {
         self.index.read().by_ver_id(ver_id).cloned()
     }
 
-    /// Builds a region from PD's data and inserts it.
+    /// Builds a region from PD's data and inserts it, unless a newer one is cached.
     ///
     /// # Errors
     ///
@@ -154,17 +141,7 @@ impl RegionCache {
         now: Instant,
     ) -> Result<Inserted, BuildError> {
         let region = CachedRegion::build(data, stores, self.ttl, now)?;
-        Ok(self.insert(region, mode, now))
-    }
-
-    /// Inserts a region, unless a newer one is cached.
-    pub(crate) fn insert(
-        &self,
-        region: Arc<CachedRegion>,
-        mode: InsertMode,
-        now: Instant,
-    ) -> Inserted {
-        self.index.write().insert(region, mode, now)
+        Ok(self.index.write().insert(region, mode, now))
     }
 
     /// Inserts the current regions from an `EpochNotMatch` error: the parts of `old`, or itself
@@ -208,16 +185,16 @@ impl RegionCache {
         let mut grouped = Grouped::default();
         for (index, key) in keys.iter().enumerate() {
             let key = key.as_ref();
-            if let Some(group) = grouped.groups.last_mut().filter(|g| g.region.contains(key)) {
-                group.keys.end = index + 1;
+            if let Some((_, indexes)) = grouped.groups.last_mut().filter(|(it, _)| it.contains(key))
+            {
+                indexes.end = index + 1;
                 continue;
             }
             let Some(region) = self.peek(key, now) else {
                 grouped.missing = Some(index);
                 break;
             };
-            let keys = index..index + 1;
-            grouped.groups.push(RegionKeys { region, keys });
+            grouped.groups.push((region, index..index + 1));
         }
         grouped
     }
@@ -244,7 +221,6 @@ impl RegionCache {
         while !rest.is_empty() {
             let page = self.page(&rest);
             let is_last = page.len() < PAGE;
-            let mut reached = None;
             for region in page {
                 if region.start() > rest.start() {
                     let hole = KeyRange::new(rest.start().clone(), Some(region.start().clone()));
@@ -256,13 +232,12 @@ impl RegionCache {
                     true => cover.regions.push(region.clone()),
                     false => push_hole(&mut cover.holes, part),
                 }
-                reached = Some(region.end().cloned());
                 match after(&rest, region.end()) {
                     Some(remaining) => rest = remaining,
                     None => return,
                 }
             }
-            if is_last || reached.is_none() {
+            if is_last {
                 push_hole(&mut cover.holes, rest);
                 return;
             }
@@ -320,10 +295,6 @@ fn to_lookup(found: Option<&Arc<CachedRegion>>, now: Instant) -> Lookup {
         true => Lookup::Reload(region.clone()),
         false => Lookup::Hit(region.clone()),
     }
-}
-
-fn is_usable(region: &CachedRegion, now: Instant) -> bool {
-    !region.has_flag(Flag::DelayedReady) && region.is_valid(now)
 }
 
 /// Moves a region one step towards its reload, so that a store's failure does not reload all its

@@ -143,9 +143,11 @@ impl RegionIndex {
         if replaced.iter().any(is_newer) {
             return Inserted::Stale(new);
         }
-        // The same id with another range replaces its old entry, too.
         if let Some(old) = &same_id {
-            inherit(&new, old);
+            if let Some(buckets) = old.buckets() {
+                new.update_buckets(buckets);
+            }
+            // The same id with another range replaces its old entry, too.
             if replaced.iter().all(|region| region.id() != new.id()) {
                 replaced.push(old.clone());
             }
@@ -179,13 +181,6 @@ fn blocks_older_versions(cached: &CachedRegion, mode: InsertMode, now: Instant) 
     plant!(AcceptOlderRegions => false);
     let invalid_for = cached.invalid_for(now);
     !(mode.from_pd_leader && invalid_for.is_some_and(|age| age >= TRUST_PD_AFTER))
-}
-
-/// Carries the buckets over to a new version of a region.
-fn inherit(new: &CachedRegion, old: &CachedRegion) {
-    if let Some(buckets) = old.buckets() {
-        new.update_buckets(buckets);
-    }
 }
 
 /// The time for which an invalidated region still takes precedence over an older version from PD.

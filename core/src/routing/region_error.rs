@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tikv_proto::{errorpb, metapb};
 
+use self::RetryDecision::{Backoff, Close, Fail, Postpone, Probe, Relocate, Retry};
 use super::store::Liveness;
 use super::{InvalidReason, RegionVerId};
 use crate::base::error::ENTRY_TOO_LARGE;
@@ -424,95 +425,58 @@ pub(crate) enum ReplicaFlag {
     SuspectNotLeader = 16,
 }
 
-impl RegionVerdict {
-    fn new(then: RetryDecision, effects: impl Into<SmallVec<[Effect; 3]>>) -> Self {
-        RegionVerdict {
-            then,
-            effects: effects.into(),
-        }
-    }
-
-    fn plain(then: RetryDecision) -> Self {
-        RegionVerdict::new(then, smallvec![])
-    }
-
-    fn backoff(kind: BackoffKind) -> Self {
-        RegionVerdict::plain(RetryDecision::Backoff(kind))
-    }
+fn verdict(then: RetryDecision, effects: &[Effect]) -> RegionVerdict {
+    let effects = SmallVec::from_slice(effects);
+    RegionVerdict { then, effects }
 }
 
 /// Decides what to do about a region error.
 #[deny(clippy::wildcard_enum_match_arm)] // a new error from TiKV must be judged here
 pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
-    use Effect::{Flag, Invalidate};
+    use Effect::{DropBusyThreshold, Flag, Invalidate, OnceMore, UseLeader};
+    use InvalidReason::Other;
     use RegionError as E;
-    let relocate =
-        |reason| RegionVerdict::new(RetryDecision::Relocate, smallvec![Invalidate(reason)]);
+    let relocate = |reason| verdict(Relocate, &[Invalidate(reason)]);
     match error {
-        E::UndeterminedResult { .. } => RegionVerdict::plain(RetryDecision::Relocate),
-        E::NotLeader { leader: None } => RegionVerdict::new(
-            RetryDecision::Backoff(BackoffKind::RegionScheduling),
-            smallvec![Flag(ReplicaFlag::NotLeader)],
+        E::UndeterminedResult { .. } => verdict(Relocate, &[]),
+        E::NotLeader { leader: None } => verdict(
+            Backoff(BackoffKind::RegionScheduling),
+            &[Flag(ReplicaFlag::NotLeader)],
         ),
         E::NotLeader { leader: Some(_) } => follow(route.hint),
-        E::DiskFull { .. } => RegionVerdict::backoff(BackoffKind::TikvDiskFull),
+        E::DiskFull { .. } => verdict(Backoff(BackoffKind::TikvDiskFull), &[]),
         // PD lists a former witness as an ordinary peer while it waits for its data, so it would be
         // chosen again.
-        E::IsWitness if route.reads_replica && !route.on_leader => RegionVerdict::new(
-            RetryDecision::Retry,
-            smallvec![
-                Invalidate(InvalidReason::Other),
-                Effect::DropBusyThreshold,
-                Effect::UseLeader,
-                Effect::OnceMore
-            ],
+        E::IsWitness if route.reads_replica && !route.on_leader => verdict(
+            Retry,
+            &[Invalidate(Other), DropBusyThreshold, UseLeader, OnceMore],
         ),
-        E::RecoveryInProgress | E::IsWitness => relocate(InvalidReason::Other),
+        E::RecoveryInProgress | E::IsWitness => relocate(Other),
         E::FlashbackInProgress { .. } if route.reads_replica && !route.on_leader => {
-            RegionVerdict::new(
-                RetryDecision::Retry,
-                smallvec![Effect::DropBusyThreshold, Effect::UseLeader],
-            )
+            verdict(Retry, &[DropBusyThreshold, UseLeader])
         }
-        E::FlashbackInProgress { .. } | E::FlashbackNotPrepared => {
-            RegionVerdict::plain(RetryDecision::Fail)
+        E::FlashbackInProgress { .. } | E::FlashbackNotPrepared => verdict(Fail, &[]),
+        E::RegionNotFound if !route.leader_tried => {
+            verdict(Retry, &[Invalidate(Other), UseLeader, OnceMore])
         }
-        E::RegionNotFound if !route.leader_tried => RegionVerdict::new(
-            RetryDecision::Retry,
-            smallvec![
-                Invalidate(InvalidReason::Other),
-                Effect::UseLeader,
-                Effect::OnceMore
-            ],
-        ),
-        E::RegionNotFound | E::KeyNotInRegion { .. } | E::MismatchPeerId => {
-            relocate(InvalidReason::Other)
-        }
+        E::RegionNotFound | E::KeyNotInRegion { .. } | E::MismatchPeerId => relocate(Other),
         E::EpochNotMatch { current } => epoch_not_match(current, route.region),
-        E::BucketVersionNotMatch { .. } => {
-            RegionVerdict::new(RetryDecision::Relocate, smallvec![Effect::ReplaceBuckets])
-        }
+        E::BucketVersionNotMatch { .. } => verdict(Relocate, &[Effect::ReplaceBuckets]),
         E::ServerIsBusy {
             estimated_wait,
             is_deadline,
             ..
         } => busy(*estimated_wait, *is_deadline, route),
         E::StaleCommand => fast_retry(route, None),
-        E::StoreNotMatch { .. } => RegionVerdict::new(
-            RetryDecision::Relocate,
-            smallvec![
-                Effect::NeedCheck,
-                Effect::Reconnect,
-                Invalidate(InvalidReason::Other)
-            ],
+        E::StoreNotMatch { .. } => verdict(
+            Relocate,
+            &[Effect::NeedCheck, Effect::Reconnect, Invalidate(Other)],
         ),
-        E::RaftEntryTooLarge { .. } | E::InvalidMaxTsUpdate { .. } => {
-            RegionVerdict::plain(RetryDecision::Fail)
-        }
-        E::MaxTimestampNotSynced => RegionVerdict::backoff(BackoffKind::MaxTsNotSynced),
-        E::RegionNotInitialized => RegionVerdict::backoff(BackoffKind::RegionNotInitialized),
+        E::RaftEntryTooLarge { .. } | E::InvalidMaxTsUpdate { .. } => verdict(Fail, &[]),
+        E::MaxTimestampNotSynced => verdict(Backoff(BackoffKind::MaxTsNotSynced), &[]),
+        E::RegionNotInitialized => verdict(Backoff(BackoffKind::RegionNotInitialized), &[]),
         E::ReadIndexNotReady | E::ProposalInMergingMode => {
-            RegionVerdict::backoff(BackoffKind::RegionScheduling)
+            verdict(Backoff(BackoffKind::RegionScheduling), &[])
         }
         E::DataIsNotReady => fast_retry(route, Some(ReplicaFlag::DataNotReady)),
         E::DeadlineExceeded { .. } if route.has_attempt_timeout => too_slow(),
@@ -524,8 +488,8 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
 /// [`has_store_failed`].
 pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> RegionVerdict {
     match error {
-        TransportError::Closed { .. } => RegionVerdict::plain(RetryDecision::Close),
-        TransportError::Refused(_) => RegionVerdict::plain(RetryDecision::Fail),
+        TransportError::Closed { .. } => verdict(Close, &[]),
+        TransportError::Refused(_) => verdict(Fail, &[]),
         TransportError::Deadline { .. }
         | TransportError::Status {
             code: grpc_code::DEADLINE_EXCEEDED,
@@ -536,7 +500,7 @@ pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> Region
         | TransportError::Address { .. }
         | TransportError::Connect { .. }
         | TransportError::Broken { .. }
-        | TransportError::Decode { .. } => RegionVerdict::plain(RetryDecision::Probe),
+        | TransportError::Decode { .. } => verdict(Probe, &[]),
     }
 }
 
@@ -553,31 +517,29 @@ pub(crate) fn has_store_failed(found: Liveness, can_forward: bool) -> bool {
 fn follow(hint: Hint) -> RegionVerdict {
     let flag = Effect::Flag(ReplicaFlag::NotLeader);
     match hint {
-        Hint::Foreign => RegionVerdict::new(
-            RetryDecision::Retry,
-            smallvec![flag, Effect::Invalidate(InvalidReason::StoreNotFound)],
+        Hint::Foreign => verdict(
+            Retry,
+            &[flag, Effect::Invalidate(InvalidReason::StoreNotFound)],
         ),
-        Hint::Unreachable => RegionVerdict::new(RetryDecision::Retry, smallvec![flag]),
-        Hint::Good { index } => {
-            RegionVerdict::new(RetryDecision::Retry, smallvec![flag, Effect::Follow(index)])
-        }
-        Hint::Circular { index } => RegionVerdict::new(
-            RetryDecision::Backoff(BackoffKind::RegionScheduling),
-            smallvec![flag, Effect::SwitchLeader(index)],
+        Hint::Unreachable => verdict(Retry, &[flag]),
+        Hint::Good { index } => verdict(Retry, &[flag, Effect::Follow(index)]),
+        Hint::Circular { index } => verdict(
+            Backoff(BackoffKind::RegionScheduling),
+            &[flag, Effect::SwitchLeader(index)],
         ),
     }
 }
 
 fn epoch_not_match(current: &[metapb::Region], cached: RegionVerId) -> RegionVerdict {
-    plant!(IgnoreEpochChange => RegionVerdict::backoff(BackoffKind::RegionMiss));
+    plant!(IgnoreEpochChange => verdict(Backoff(BackoffKind::RegionMiss), &[]));
     let effect = match current {
         _ if is_not_newer(current, cached) => {
-            return RegionVerdict::backoff(BackoffKind::RegionMiss);
+            return verdict(Backoff(BackoffKind::RegionMiss), &[]);
         }
         [] => Effect::Invalidate(InvalidReason::EpochNotMatch),
         _ => Effect::InsertRegions,
     };
-    RegionVerdict::new(RetryDecision::Relocate, smallvec![effect])
+    verdict(Relocate, &[effect])
 }
 
 fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> RegionVerdict {
@@ -591,7 +553,7 @@ fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> R
             effects.push(Effect::EstimatedWait(wait));
             avoids = route.has_busy_threshold;
             if avoids && route.is_batched {
-                return RegionVerdict::new(RetryDecision::Relocate, effects);
+                return verdict(Relocate, &effects);
             }
         }
         None => effects.extend([Effect::MarkSlow, Effect::CountBusy]),
@@ -603,27 +565,27 @@ fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> R
     }
     let kind = BackoffKind::TikvServerBusy;
     let then = match waits_for_leader {
-        true => RetryDecision::Backoff(kind),
-        false => RetryDecision::Postpone(kind),
+        true => Backoff(kind),
+        false => Postpone(kind),
     };
-    RegionVerdict::new(then, effects)
+    RegionVerdict { then, effects }
 }
 
 /// The attempt timeout has passed: try another replica.
 fn too_slow() -> RegionVerdict {
     let flag = Effect::Flag(ReplicaFlag::DeadlineExceeded);
-    RegionVerdict::new(RetryDecision::Retry, smallvec![flag])
+    verdict(Retry, &[flag])
 }
 
 /// Retries at once, but backs off if the same replica has returned such an error before.
 fn fast_retry(route: &Route, flag: Option<ReplicaFlag>) -> RegionVerdict {
-    let mut effects: SmallVec<[Effect; 3]> = smallvec![Effect::CountFastRetry];
+    let mut effects = SmallVec::from_slice(&[Effect::CountFastRetry]);
     effects.extend(flag.map(Effect::Flag));
     let then = match route.is_repeated {
-        true => RetryDecision::Backoff(BackoffKind::RegionMiss),
-        false => RetryDecision::Retry,
+        true => Backoff(BackoffKind::RegionMiss),
+        false => Retry,
     };
-    RegionVerdict::new(then, effects)
+    RegionVerdict { then, effects }
 }
 
 /// Whether the store's epoch is no newer than the cached one, which may come from PD. The store

@@ -83,7 +83,6 @@ impl KeyQueues {
 }
 
 impl Turn {
-    /// The key of the queue.
     pub(crate) fn key(&self) -> &Key {
         &self.key
     }

@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(bucket.next_request_at(at(2)), None);
         bucket.charge(at(3), 1.0);
         assert_eq!(bucket.next_request_at(at(3)), Some(at(2)));
-        // .. or of what is used until PD is asked by itself.
+        // .. or of what is used until the next periodic request.
         bucket.refill(at(4), grant(181.0, 0, 1000), 100.0);
         bucket.charge(at(4), 190.0);
         assert_eq!(bucket.next_request_at(at(4)), None);
@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(bucket.available(at(1)), 100.0);
         let taken = bucket.take(at(1), 200.0, FOREVER);
         assert_eq!(taken, Ok(Duration::from_secs(1)));
-        // The next one is asked for shortly before the end.
+        // The next one is requested shortly before the end.
         assert_eq!(
             bucket.next_request_at(at(1)),
             Some(Instant::from_millis(3750))
@@ -311,7 +311,7 @@ mod tests {
         let taken = bucket.take(at(0), 150.0, FOREVER);
         assert_eq!(taken, Ok(Duration::from_millis(500)));
         assert_eq!(bucket.available(at(9)), 100.0, "not more than a second's");
-        // PD is asked again, but not by each request, and ends it.
+        // PD is queried again, but not by each request, and ends it.
         assert_eq!(bucket.next_request_at(at(0)), Some(at(1)));
         bucket.refill(at(9), grant(10.0, 0, 0), 0.0);
         assert_eq!(bucket.available(at(19)), 110.0);

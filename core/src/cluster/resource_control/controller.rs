@@ -214,11 +214,7 @@ impl ResourceGroups {
             let call = Call::new(&io, &groups.call_options, budget::UNLIMITED)
                 .with_deadline(Some(deadline));
             let _ = call.wait(Why::ResourceGroups, groups.list(&io)).await;
-            let mut is_used = false;
-            for group in groups.groups.read().values() {
-                is_used |= group.lock().is_used();
-            }
-            if is_used {
+            if groups.groups.read().values().any(|it| it.lock().is_used()) {
                 groups.report(&io);
             }
         });

@@ -212,10 +212,8 @@ impl GroupLimiter {
 
     /// Handles a failed request to PD: the next one reports the same consumption again.
     pub(crate) fn on_request_failed(&mut self, now: Instant, request: &TokenBucketRequest) {
-        self.completed_request_began = self.requested_at;
-        self.has_reserve = false;
         self.report(&request.consumption_since_last_request.unwrap_or_default());
-        self.bucket.refill_without_pd(now, self.settings.fill_rate);
+        self.on_grant(now, None);
     }
 
     /// The expected consumption until the next request to PD.
@@ -281,7 +279,7 @@ mod tests {
         }
     }
 
-    /// How many tokens are asked for, and how many units are reported.
+    /// The numbers of tokens requested and of units reported.
     fn amounts(request: &Option<TokenBucketRequest>) -> Option<(f64, f64)> {
         let request = request.as_ref()?;
         let Some(token_bucket_request::Request::RuItems(items)) = &request.request else {

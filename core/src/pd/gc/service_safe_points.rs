@@ -13,6 +13,7 @@
 //! a barrier counts only if it was stored; together, no round passes a barrier.
 //!
 //! All requests go to the one member that has rejected the newer method, and none is repeated here.
+//! Where a newer PD would refuse a request, this file returns that error itself.
 //! (TiDB: `gcworker`; client-go of 8.5: `EtcdSafePointKV`)
 
 use std::sync::Arc;
@@ -94,7 +95,7 @@ impl ServiceSafePoints<'_> {
         if known > target {
             let message =
                 format!("the safe point is {known} already; it can't go back to {target}");
-            return Err(refused("AdvanceTxnSafePoint", message));
+            return Err(Error::pd("AdvanceTxnSafePoint", message));
         }
         let new = new.max(old).min(target);
         Ok(Advanced { old, new, blocker })
@@ -116,7 +117,7 @@ impl ServiceSafePoints<'_> {
         let response = self.pd.call_member(call, self.member, request).await?;
         match response.new_safe_point >= target.as_u64() {
             true => Ok(GcAdvance::Done),
-            false => Err(refused(
+            false => Err(Error::pd(
                 "UpdateGCSafePoint",
                 format!("the GC safe point stays at {}", response.new_safe_point),
             )),
@@ -134,7 +135,7 @@ impl ServiceSafePoints<'_> {
         self.check_id(id)?;
         if ttl_seconds == 0 {
             // PD would delete the barrier.
-            return Err(refused("SetGcBarrier", "the time to live is 0".into()));
+            return Err(Error::pd("SetGcBarrier", "the time to live is 0"));
         }
         let below = self.update(call, id, at.previous(), ttl_seconds).await?;
         self.confirm_barrier(call, id, at, ttl_seconds, below.min_safe_point)
@@ -180,7 +181,7 @@ impl ServiceSafePoints<'_> {
     fn check_id(&self, id: &str) -> Result<()> {
         if ["", GC_WORKER].contains(&id) {
             let message = format!("a barrier can't have the name {id:?}");
-            return Err(refused("SetGcBarrier", message));
+            return Err(Error::pd("SetGcBarrier", message));
         }
         match is_clean_path(id) {
             true => Ok(()),
@@ -228,8 +229,8 @@ impl ServiceSafePoints<'_> {
             }
             written = before;
         }
-        let message = "other collectors keep changing the safe point".into();
-        Err(refused("AdvanceTxnSafePoint", message))
+        let message = "other collectors keep changing the safe point";
+        Err(Error::pd("AdvanceTxnSafePoint", message))
     }
 
     async fn metadata(
@@ -289,14 +290,6 @@ fn oldest_transaction(entries: &[meta_storagepb::KeyValue]) -> Option<(String, T
 fn number(entry: &meta_storagepb::KeyValue) -> Option<Timestamp> {
     let number: u64 = str::from_utf8(&entry.value).ok()?.parse().ok()?;
     Some(number.into())
-}
-
-/// The error that a newer PD would return itself.
-fn refused(call: &'static str, message: String) -> Error {
-    Error::Pd {
-        call,
-        message: message.into(),
-    }
 }
 
 #[cfg(test)]

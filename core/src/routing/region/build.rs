@@ -21,7 +21,6 @@ use crate::routing::store::{Engine, ResolveState, StoreTable};
 pub(crate) struct RegionData {
     /// Id, epoch and peers. The bounds in it are not read.
     pub(crate) meta: metapb::Region,
-    /// The bounds.
     pub(crate) range: KeyRange,
     /// The leader, if PD knows it. A peer with id 0 means none.
     pub(crate) leader: Option<metapb::Peer>,
@@ -149,7 +148,7 @@ impl Usable {
 }
 
 /// A peer is the same only on the same store.
-fn same(a: &metapb::Peer, b: &metapb::Peer) -> bool {
+pub(super) fn same(a: &metapb::Peer, b: &metapb::Peer) -> bool {
     a.id == b.id && a.store_id == b.store_id
 }
 

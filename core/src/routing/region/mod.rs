@@ -7,7 +7,8 @@ mod build;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use tikv_proto::metapb;
@@ -103,9 +104,8 @@ impl RegionPeer {
         }
     }
 
-    /// The store's fail epoch when this peer was last known to be good.
     pub(crate) fn epoch(&self) -> u32 {
-        self.epoch.load(Ordering::Acquire)
+        self.epoch.load(Acquire)
     }
 
     /// Whether the store has failed since.
@@ -114,7 +114,7 @@ impl RegionPeer {
     }
 
     fn trust(&self) {
-        self.epoch.store(self.store.fail_epoch(), Ordering::Release);
+        self.epoch.store(self.store.fail_epoch(), Release);
     }
 }
 
@@ -182,7 +182,6 @@ impl CachedRegion {
         self.range.end()
     }
 
-    /// Whether `key` is one of its keys.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.range.starts_at_or_before(key) && self.ends_after(key)
     }
@@ -195,7 +194,6 @@ impl CachedRegion {
         }
     }
 
-    /// Whether the region ends after `key`.
     pub(super) fn ends_after(&self, key: &[u8]) -> bool {
         match self.end.is_after(key) {
             Some(after) => after,
@@ -226,12 +224,12 @@ impl CachedRegion {
 
     /// The index of the cached leader in [`peers`](Self::peers).
     pub(crate) fn leader_index(&self) -> usize {
-        self.leader.load(Ordering::Acquire) as usize
+        self.leader.load(Acquire) as usize
     }
 
     /// The index of the peer whose store last forwarded to the leader, while that is unreachable.
     pub(crate) fn proxy_index(&self) -> Option<usize> {
-        let index = self.proxy.load(Ordering::Relaxed);
+        let index = self.proxy.load(Relaxed);
         (index != NO_PROXY).then_some(index as usize)
     }
 
@@ -239,7 +237,7 @@ impl CachedRegion {
     pub(crate) fn set_proxy(&self, index: Option<usize>) {
         if self.proxy_index() != index {
             let index = index.map_or(NO_PROXY, |index| index as u32);
-            self.proxy.store(index, Ordering::Relaxed);
+            self.proxy.store(index, Relaxed);
         }
     }
 
@@ -252,7 +250,7 @@ impl CachedRegion {
     pub(crate) fn index_of(&self, peer: &metapb::Peer) -> Option<usize> {
         self.peers
             .iter()
-            .position(|own| own.peer.id == peer.id && own.peer.store_id == peer.store_id)
+            .position(|own| build::same(&own.peer, peer))
     }
 
     /// Makes the peer at `index` the leader. If that is a change, its store epoch is refreshed.
@@ -263,50 +261,49 @@ impl CachedRegion {
         };
         if self.leader_index() != index {
             peer.trust();
-            self.leader.store(index as u32, Ordering::Release);
+            self.leader.store(index as u32, Release);
         }
         self.clear_flag(Flag::Leaderless);
     }
 
     /// Whether the region has expired or is invalid. Does not renew the TTL.
     pub(crate) fn is_expired(&self, now: Instant) -> bool {
-        let expires = self.expires.load(Ordering::Acquire);
+        let expires = self.expires.load(Acquire);
         expires == INVALID || now.as_nanos() > expires
     }
 
     /// Whether the region is usable. Renews the TTL.
     pub(crate) fn is_valid(&self, now: Instant) -> bool {
-        let expires = self.expires.load(Ordering::Acquire);
+        let expires = self.expires.load(Acquire);
         if expires == INVALID || now.as_nanos() > expires {
             return false;
         }
         // Within the jitter the TTL is not renewed, so readers seldom write.
         let inside_jitter = expires - now.as_nanos() > self.ttl.base_nanos();
         if !inside_jitter && !self.has_flag(Flag::ExpireAfterTtl) {
-            let fresh = self.ttl.fresh(self.id(), now).as_nanos();
-            // Fails only after a concurrent invalidation or renewal.
-            let _ =
-                self.expires
-                    .compare_exchange(expires, fresh, Ordering::AcqRel, Ordering::Relaxed);
+            self.renew(expires, now);
         }
         true
+    }
+
+    /// Restarts the TTL, unless a concurrent invalidation or renewal has changed it from `expires`.
+    fn renew(&self, expires: u64, now: Instant) {
+        let fresh = self.ttl.fresh(self.id(), now).as_nanos();
+        let _ = self
+            .expires
+            .compare_exchange(expires, fresh, AcqRel, Relaxed);
     }
 
     /// Marks the region as unusable. The first reason is kept. (client-go: `Region.invalidate`)
     pub(crate) fn invalidate(&self, reason: InvalidReason, now: Instant) {
         let first = self
             .reason
-            .compare_exchange(
-                REASON_NONE,
-                reason as u8,
-                Ordering::AcqRel,
-                Ordering::Relaxed,
-            )
+            .compare_exchange(REASON_NONE, reason as u8, AcqRel, Relaxed)
             .is_ok();
         if first {
-            self.invalidated_at.store(now.as_nanos(), Ordering::Release);
+            self.invalidated_at.store(now.as_nanos(), Release);
         }
-        self.expires.store(INVALID, Ordering::Release);
+        self.expires.store(INVALID, Release);
     }
 
     /// The reason for the invalidation, if there was one.
@@ -317,38 +314,36 @@ impl CachedRegion {
             InvalidReason::Other,
         ]
         .into_iter()
-        .find(|reason| *reason as u8 == self.reason.load(Ordering::Acquire))
+        .find(|reason| *reason as u8 == self.reason.load(Acquire))
     }
 
     /// The time since the invalidation.
     pub(super) fn invalid_for(&self, now: Instant) -> Option<Duration> {
         self.invalid_reason()?;
-        let since = Instant::from_nanos(self.invalidated_at.load(Ordering::Acquire));
+        let since = Instant::from_nanos(self.invalidated_at.load(Acquire));
         Some(now.since(since))
     }
 
     pub(crate) fn has_flag(&self, flag: Flag) -> bool {
-        self.flags.load(Ordering::Acquire) & flag as u8 != 0
+        self.flags.load(Acquire) & flag as u8 != 0
     }
 
     pub(crate) fn set_flag(&self, flag: Flag) {
-        self.flags.fetch_or(flag as u8, Ordering::AcqRel);
+        self.flags.fetch_or(flag as u8, AcqRel);
     }
 
     fn clear_flag(&self, flag: Flag) {
         if self.has_flag(flag) {
-            self.flags.fetch_and(!(flag as u8), Ordering::AcqRel);
+            self.flags.fetch_and(!(flag as u8), AcqRel);
         }
     }
 
     /// Clears the reload flag. Returns `true` to the one caller that cleared it.
     pub(super) fn take_reload(&self) -> bool {
         let ready = Flag::DelayedReady as u8;
-        self.has_flag(Flag::DelayedReady)
-            && self.flags.fetch_and(!ready, Ordering::AcqRel) & ready != 0
+        self.has_flag(Flag::DelayedReady) && self.flags.fetch_and(!ready, AcqRel) & ready != 0
     }
 
-    /// The buckets, if any are known.
     pub(crate) fn buckets(&self) -> Option<Arc<Buckets>> {
         self.buckets.lock().clone()
     }
@@ -389,16 +384,12 @@ impl CachedRegion {
         if let Some(buckets) = newer.buckets() {
             self.update_buckets(buckets);
         }
-        let leaderless = self.flags.load(Ordering::Acquire) & Flag::Leaderless as u8;
-        let newer_flags = newer.flags.load(Ordering::Acquire) & !(Flag::Leaderless as u8);
-        self.flags
-            .store(newer_flags | leaderless, Ordering::Release);
-        let expires = self.expires.load(Ordering::Acquire);
+        let leaderless = self.flags.load(Acquire) & Flag::Leaderless as u8;
+        let newer_flags = newer.flags.load(Acquire) & !(Flag::Leaderless as u8);
+        self.flags.store(newer_flags | leaderless, Release);
+        let expires = self.expires.load(Acquire);
         if expires != INVALID {
-            let fresh = self.ttl.fresh(self.id(), now).as_nanos();
-            let _ =
-                self.expires
-                    .compare_exchange(expires, fresh, Ordering::AcqRel, Ordering::Relaxed);
+            self.renew(expires, now);
         }
     }
 }

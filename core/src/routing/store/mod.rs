@@ -241,7 +241,7 @@ impl StoreEntry {
         let since = before.as_ref().map_or(now, |loss| loss.since);
         // A probe that has no cause keeps the earlier one.
         let cause = cause.or(before.map(|loss| loss.cause));
-        let cause = cause.unwrap_or_else(|| self.silence(&record));
+        let cause = cause.unwrap_or_else(|| self.no_response(&record));
         record.loss = Some(Loss {
             since,
             cause: cause.clone(),
@@ -264,7 +264,7 @@ impl StoreEntry {
     pub(crate) fn timeout_error(&self) -> Error {
         let record = self.record.read();
         let loss = record.loss.as_ref().map(|loss| loss.cause.clone());
-        loss.unwrap_or_else(|| self.silence(&record))
+        loss.unwrap_or_else(|| self.no_response(&record))
     }
 
     /// The error of a request that was sent to the store.
@@ -275,7 +275,7 @@ impl StoreEntry {
         }
     }
 
-    fn silence(&self, record: &StoreRecord) -> Error {
+    fn no_response(&self, record: &StoreRecord) -> Error {
         let address = record.meta.address.clone();
         let error = TransportError::Deadline {
             address,
@@ -555,10 +555,10 @@ impl StoreTable {
     pub(crate) fn compare_health(&self, now: Instant) -> Vec<Arc<StoreEntry>> {
         let stores: Vec<Arc<StoreEntry>> = self.stores.read().values().cloned().collect();
         endpoint_health::compare(stores.iter().map(|store| store.health()), now);
-        let is_worth_asking = |store: &Arc<StoreEntry>| {
+        let needs_feedback = |store: &Arc<StoreEntry>| {
             store.liveness() == Liveness::Reachable && store.health().needs_probe(now)
         };
-        stores.into_iter().filter(is_worth_asking).collect()
+        stores.into_iter().filter(needs_feedback).collect()
     }
 
     /// The stores that are marked for a check with PD.

@@ -209,7 +209,7 @@ fn insert_stale_region() {
     for (conf_ver, version) in [(1, 2), (2, 1), (3, 1), (1, 3)] {
         let inserted = f.load(data(1, "", "", conf_ver, version), REPLACE, 0);
         assert!(inserted.is_stale(), "{conf_ver} {version}");
-        // Unknown to the cache, yet good for the request that asked.
+        // Unknown to the cache, yet good for the request that loaded it.
         assert!(inserted.region().is_valid(at(0)));
     }
     assert_eq!(f.region(1).ver_id().ver, 2);
@@ -390,7 +390,7 @@ fn filter_down_peers_or_peers_on_tombstone_or_dropped_stores() {
     let region = build(witnessed.clone(), &stores);
     assert_eq!(region.peers().len(), 1);
     assert_eq!(region.peers()[0].peer, peer(1, 3));
-    // A witness that leads is asked, and says what it is.
+    // A witness that leads gets the request, and reports that it is one.
     witnessed.leader = Some(witnessed.meta.peers[1]);
     assert_eq!(build(witnessed, &stores).peers().len(), 2);
 }
@@ -426,7 +426,7 @@ fn send_failed_invalidates_regions_in_the_same_store() {
     f.stores.get(2).unwrap().fail(0, at(0));
     assert!(f.region(1).peers()[1].is_stale() && f.region(2).peers()[1].is_stale());
     assert!(!f.region(1).peers()[0].is_stale());
-    // Who hears that the peer leads trusts it again.
+    // A peer that becomes the leader is no longer stale.
     f.region(1).switch_leader(1);
     assert!(!f.region(1).peers()[1].is_stale());
 }
@@ -471,7 +471,7 @@ fn keys_are_grouped_up_to_the_first_that_is_missing() {
     let groups: Vec<_> = grouped
         .groups
         .iter()
-        .map(|g| (g.region.id(), g.keys.clone()))
+        .map(|(region, keys)| (region.id(), keys.clone()))
         .collect();
     assert_eq!(groups, [(1, 0..2), (2, 2..4)]);
     assert_eq!(grouped.missing, Some(4));
@@ -588,7 +588,7 @@ fn a_new_region_does_not_get_the_buckets_of_the_one_it_was_split_from() {
     assert_eq!([version(1), version(2)], [9 << 32, 6 << 32]);
 }
 
-/// Otherwise the request would be repeated without a pause.
+/// Otherwise the request would be repeated without a backoff.
 #[test]
 fn an_outdated_region_from_a_store_is_not_reported_as_cached() {
     let f = Fixture::new();
