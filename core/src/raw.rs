@@ -20,8 +20,9 @@ use crate::base::{
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
-    BatchWork, CheckedStore, Failed, KeyWork, Kind, Need, Page, Policy, ScanCursor, SendOptions,
-    fan_out, index_of, key_of, require, response_to, send_to, to_bytes,
+    BatchWork, CheckedStore, Failed, FanOutPolicy, KeyWork, Page, RequestKind, ScanCursor,
+    SendOptions, StoreRequirement, fan_out, index_of, key_of, require, response_to, send_to,
+    to_bytes,
 };
 use crate::plant;
 use crate::routing::CachedRegion;
@@ -143,7 +144,7 @@ impl Raw<'_> {
             cf: self.cf(),
             ..Default::default()
         };
-        let options = SendOptions::new(Kind::Get);
+        let options = SendOptions::new(RequestKind::Get);
         let (_, response) =
             send_to(self.cluster, call, LookupKey::At(key), &options, request).await?;
         refused(&response.error)?;
@@ -201,8 +202,8 @@ impl Raw<'_> {
     /// compare-and-swap.
     fn write_options(&self) -> SendOptions {
         SendOptions::new(match self.options.atomic {
-            true => Kind::WriteOnce,
-            false => Kind::Write,
+            true => RequestKind::WriteOnce,
+            false => RequestKind::Write,
         })
     }
 
@@ -216,7 +217,13 @@ impl Raw<'_> {
 
     /// Returns the time to live of a key, or `None` if it does not exist.
     pub(crate) async fn ttl(&self, call: &mut Call<'_>, key: &Key) -> Result<Option<Ttl>> {
-        require(self.cluster, call, Need::Ttl, CheckedStore::LeaderOf(key)).await?;
+        require(
+            self.cluster,
+            call,
+            StoreRequirement::Ttl,
+            CheckedStore::LeaderOf(key),
+        )
+        .await?;
         let ttl = self.reported_ttl(call, key).await?;
         // API v2 keeps a tombstone for a deleted key, which TiKV reports as a value that never
         // expires.
@@ -237,7 +244,7 @@ impl Raw<'_> {
             cf: self.cf(),
             ..Default::default()
         };
-        let options = SendOptions::new(Kind::Get);
+        let options = SendOptions::new(RequestKind::Get);
         let (_, response) =
             send_to(self.cluster, call, LookupKey::At(key), &options, request).await?;
         refused(&response.error)?;
@@ -301,7 +308,7 @@ impl Raw<'_> {
             items: keys,
             key: key_of,
             weight: |_: &Key| 1,
-            options: SendOptions::new(Kind::Scan),
+            options: SendOptions::new(RequestKind::Scan),
             request: |keys: Vec<&Key>| kvrpcpb::RawBatchGetRequest {
                 keys: to_bytes(keys),
                 cf: self.cf(),
@@ -382,7 +389,7 @@ impl Raw<'_> {
         items: usize,
         batch_limit: usize,
     ) -> Result<(), Failed> {
-        let policy = Policy {
+        let policy = FanOutPolicy {
             batch_limit,
             concurrency: call.config().requests.raw_concurrency,
             first: None,
@@ -420,7 +427,7 @@ impl Raw<'_> {
                 ..Default::default()
             })
         };
-        let options = SendOptions::new(Kind::Scan);
+        let options = SendOptions::new(RequestKind::Scan);
         let (region, response) = send_to(self.cluster, call, lookup, &options, request).await?;
         let page = match response {
             Response::RawScanPage(rows) => Page::encoded(rows),

@@ -218,13 +218,13 @@ impl fmt::Display for Key {
     }
 }
 
-/// A value to be written.
+/// The bytes of a value for a write, converted from a string, slice or vector.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Value(Bytes);
 
 bytes_newtype!(Value, Bytes::copy_from_slice);
 
-/// One row of a read.
+/// A key and its value, as a read returns them.
 ///
 /// Its key and value are slices of the response, and keep all of that in memory; those of a scan
 /// also keep the responses that arrived with it. Copy those that you keep for long.

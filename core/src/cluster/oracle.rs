@@ -84,7 +84,7 @@ impl TimestampSource {
     ///
     /// # Errors
     ///
-    /// It has not, or PD did not respond.
+    /// The timestamp is in the future, or PD did not respond.
     pub(crate) async fn check_reached(
         &self,
         call: &mut Call<'_>,

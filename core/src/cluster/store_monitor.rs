@@ -236,7 +236,7 @@ impl StoreMonitor {
         let probe = move |io: Io<'static>| async move {
             let (found, cause) = stores.check_health(&io, &of).await;
             match of.on_probed(found, cause, io.now()) {
-                Probed::AsKnown => {}
+                Probed::Unchanged => {}
                 Probed::Lost(cause) => {
                     let store = of.id();
                     io.report(&Event::StoreUnreachable { store, cause });

@@ -12,9 +12,9 @@ use crate::backoff::budget;
 use crate::base::{Key, Result, Timestamp};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
-use crate::dispatch::{KeyWork, Kind, Policy, SendOptions, fan_out, key_of, to_bytes};
+use crate::dispatch::{FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes};
 use crate::driver::Io;
-use crate::task::Turn;
+use crate::task::QueuePermit;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::unattended;
@@ -31,7 +31,7 @@ pub(super) struct RemainingLocks {
     pub(super) flushed: Option<FlushedLocks>,
     pub(super) outcome: TxnOutcome,
     /// Delays the removal of locks that late requests have taken.
-    pub(super) _commit_guard: Option<Turn>,
+    pub(super) _late_rollback_permit: Option<QueuePermit>,
 }
 
 impl RemainingLocks {
@@ -58,7 +58,7 @@ impl RemainingLocks {
                 .end(io, cluster, &self.call_options, self.outcome)
                 .await;
         }
-        let mut policy = Policy {
+        let mut policy = FanOutPolicy {
             batch_limit: config.commit_batch_bytes,
             concurrency: config.commit_concurrency,
             first: None,
@@ -72,7 +72,7 @@ impl RemainingLocks {
                     items: &self.keys,
                     key: key_of,
                     weight: |key| key.len(),
-                    options: SendOptions::new(Kind::Write),
+                    options: SendOptions::new(RequestKind::Write),
                     request: |keys: Vec<&Key>| {
                         let primary = self.primary.clone();
                         commit_request(to_bytes(keys), primary, self.start_ts, commit_ts)
@@ -90,7 +90,7 @@ impl RemainingLocks {
                     items: &self.keys,
                     key: key_of,
                     weight: |key| key.len(),
-                    options: SendOptions::new(Kind::Write),
+                    options: SendOptions::new(RequestKind::Write),
                     request: |keys: Vec<&Key>| kvrpcpb::BatchRollbackRequest {
                         start_version: self.start_ts.as_u64(),
                         keys: to_bytes(keys),

@@ -11,7 +11,7 @@ use crate::backoff::budget;
 use crate::base::{KeyRange, Result, Timestamp};
 use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
-use crate::dispatch::{Kind, RegionPart, SendOptions, run_parts, send_to};
+use crate::dispatch::{RegionPart, RequestKind, SendOptions, run_parts, send_to};
 use crate::driver::Io;
 use crate::routing::CachedRegion;
 use crate::txn::key_error::check_key_error;
@@ -89,7 +89,7 @@ impl FlushedLocks {
         mut part: RegionPart,
     ) -> Result<()> {
         let mut call = Call::new(io, call_options, budget::COMMIT_SECONDARIES_MS).in_background();
-        let options = SendOptions::new(Kind::Write);
+        let options = SendOptions::new(RequestKind::Write);
         while let Some(at) = part.next_key() {
             let request = |_: &CachedRegion| resolve_request(self.start_ts, ending, Vec::new());
             let sent = send_to(cluster, &mut call, LookupKey::At(&at), &options, request);

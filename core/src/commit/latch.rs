@@ -12,7 +12,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use crate::base::{ConflictReason, Error, Key, Mutex, Result, Timestamp, WriteConflict};
-use crate::task::{KeyQueues, Turn};
+use crate::task::{KeyQueues, QueuePermit};
 use crate::txn::unattended::copy_key;
 
 /// The latches of one client.
@@ -28,7 +28,7 @@ pub(crate) struct Latches {
 pub(crate) struct Latched {
     latches: Arc<Latches>,
     start_ts: Timestamp,
-    turns: Vec<Turn>,
+    turns: Vec<QueuePermit>,
 }
 
 /// The timestamps of the transaction that wrote a key.

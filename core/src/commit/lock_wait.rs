@@ -5,7 +5,7 @@
 //!
 //! | commit | has waited | rule |
 //! |---|---|---|
-//! | its caller has left | half of the progress timeout | `Fail` |
+//! | its caller has stopped waiting | half of the progress timeout | `Fail` |
 //! | async with locks; pessimistic, extended by a heartbeat or with a long TTL | 2 s | `GiveUp` |
 //! | not async, or no locks yet; pessimistic or above 32 MiB | any time | `KeepAlive` |
 //! | any other | any time | `LetExpire` |
@@ -31,7 +31,8 @@ pub(super) struct WaitingCommit {
     pub(super) is_pessimistic: bool,
     pub(super) is_async: bool,
     pub(super) bytes: usize,
-    /// The time without progress after which the commit is stopped, if its caller has left.
+    /// The time without progress after which the commit is stopped, if its caller has stopped
+    /// waiting.
     pub(super) progress_timeout: Option<Duration>,
 }
 

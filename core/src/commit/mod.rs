@@ -2,7 +2,8 @@
 //! committed by their prewrites alone (async commit, one-phase commit).
 //! (client-go: `twoPhaseCommitter`)
 //!
-//! Three state machines without I/O hold the state of a commit. The `committer` drives them.
+//! Three state machines hold the state of a commit, and the `committer` drives them. They perform
+//! no I/O, except that `CommitPoint` starts the safe point check before an attempt.
 //!
 //! # `Phase`: the next step
 //!
@@ -19,10 +20,13 @@
 //!     └──────────────────────► Ended ◄──────────────────────────────┘
 //! ```
 //!
+//! The committer stops after the first step if there is nothing to commit: the keys were only
+//! checked for absence, or the prewrites only checked that no pessimistic lock was lost.
+//!
 //! # `PrewriteProgress`: the commit mode
 //!
-//! The `CommitMode` (left) starts at the first allowed one and only falls back. `Achieved` (right)
-//! is the result once all prewrites have succeeded.
+//! The `CommitMode` (left) starts at the first allowed one and, within one round of prewrites, only
+//! falls back. `PrewriteOutcome` (right) is the result once all prewrites have succeeded.
 //!
 //! ```text
 //! OnePhase ──the response has a commit timestamp───────► Committed
@@ -41,7 +45,7 @@
 //! part is `Missing`, the commit can be forbidden and fails. Otherwise it is undetermined.
 //!
 //! ```text
-//! NotNeeded ──fallback──► Missing ──attempt──► Sent ──no response, or resend of all──► Lost
+//! NotNeeded ──fallback──► Missing ──attempt──► Sent ──result unknown, or all resent──► Lost
 //!                          ▲   ▲                │                                       │
 //!                          │   └──not executed──┘                                       │
 //!                          └───────────proof that the primary is not committed──────────┘
@@ -51,8 +55,8 @@
 //!
 //! - `dispatch` reports every attempt to `CommitPoint`, through its trait `CommitGuard`.
 //! - `PrewriteProgress` passes a fallback to `CommitPoint`, which then needs the primary.
-//! - `Achieved` becomes the event `Prewritten` or `CommittedByPrewrites`. For `LockedOrCommitted`,
-//!   the status of the primary decides.
+//! - `PrewriteOutcome` becomes the event `Prewritten` or `CommittedByPrewrites`. For
+//!   `LockedOrCommitted`, the status of the primary decides.
 //! - `CommitPoint` decides between `PrewriteFailed` and `PrewriteUncertain`, and whether a
 //!   rejection of the primary's commit is final.
 //!
@@ -62,7 +66,7 @@
 //! |---|---|
 //! | the next step; errors of the primary's commit | `phase` |
 //! | the conditions for async commit and one-phase commit; the fallback | `mode` |
-//! | failed or undetermined | `point` |
+//! | the requests that may have committed | `point` |
 //! | the operation and the checks for a key; the choice of the primary | `mutation` |
 //! | the fields and the errors of a prewrite | `prewrite` |
 //! | a prewrite that waits for a lock | `lock_wait` |
@@ -122,7 +126,7 @@ mod tests {
         let mut diagrams = include_str!("mod.rs").split("```").skip(1).step_by(2);
         for enums in [
             &[(phase, "Phase"), (phase, "CommitEvent")][..],
-            &[(public, "CommitMode"), (mode, "Achieved")],
+            &[(public, "CommitMode"), (mode, "PrewriteOutcome")],
             &[(point, "PartState")],
         ] {
             let drawn: BTreeSet<_> = names(diagrams.next().unwrap()).collect();

@@ -6,7 +6,10 @@
 //! | async commit | every key is prewritten; the primary lists them | a timestamp, prewrites |
 //! | one-phase commit | its one prewrite is executed, without locks | a timestamp, a prewrite |
 //!
-//! If TiKV writes ordinary locks instead, the transaction continues as a two-phase commit.
+//! [`AllowedModes::of`] has the conditions that are known in advance. Later, keys in several
+//! regions rule out one-phase commit, and both modes are ruled out if the application's commit
+//! check refuses their `max_commit_ts`. If TiKV writes ordinary locks instead, the transaction
+//! continues as a two-phase commit.
 //! (client-go: `checkAsyncCommit`, `checkOnePC`)
 
 use tikv_proto::kvrpcpb::{Mutation, Op};
@@ -22,6 +25,15 @@ pub(crate) struct AllowedModes {
     pub(crate) one_phase: bool,
 }
 
+/// The facts about a transaction, besides its mutations, that rule out both modes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Exclusions {
+    /// Its locks were flushed, so it has no prewrites.
+    pub(super) is_pipelined: bool,
+    /// It fails after the prewrites, so they must not commit it.
+    pub(super) has_refuted_assertion: bool,
+}
+
 impl AllowedModes {
     /// Only the commit of the primary can commit the transaction.
     pub(crate) const NONE: Self = AllowedModes {
@@ -30,12 +42,20 @@ impl AllowedModes {
     };
 
     /// The `allowed` modes for which these mutations qualify.
-    pub(crate) fn of(mutations: &Mutations, allowed: AllowedModes, config: &TxnConfig) -> Self {
+    pub(super) fn of(
+        mutations: &Mutations,
+        allowed: AllowedModes,
+        exclusions: Exclusions,
+        config: &TxnConfig,
+    ) -> Self {
         // A key that is only checked for absence gets no record that could prove the commit. TiKV
         // accepts shared locks in two-phase commits only.
         let is_excluded =
             |item: &Mutation| matches!(item.op(), Op::CheckNotExists | Op::SharedLock);
-        if mutations.items().iter().any(is_excluded) {
+        if exclusions.is_pipelined
+            || exclusions.has_refuted_assertion
+            || mutations.items().iter().any(is_excluded)
+        {
             return AllowedModes::NONE;
         }
         // The primary's lock names all other keys.
@@ -79,7 +99,7 @@ pub(super) struct PrewriteProgress {
 
 /// The result of the prewrites once all have succeeded.
 #[derive(Debug, PartialEq)]
-pub(super) enum Achieved {
+pub(super) enum PrewriteOutcome {
     /// The keys are locked.
     Locked,
     /// The transaction is committed.
@@ -142,14 +162,14 @@ impl PrewriteProgress {
     }
 
     /// The result, once all prewrites have succeeded.
-    pub(super) fn achieved(&self) -> Achieved {
+    pub(super) fn outcome(&self) -> PrewriteOutcome {
         match self.committed_at {
-            Some(commit_ts) => Achieved::Committed(commit_ts, CommitMode::OnePhase),
+            Some(commit_ts) => PrewriteOutcome::Committed(commit_ts, CommitMode::OnePhase),
             None if self.modes.async_commit => {
-                Achieved::Committed(self.min_commit_ts, CommitMode::Async)
+                PrewriteOutcome::Committed(self.min_commit_ts, CommitMode::Async)
             }
-            None if self.one_phase_lost => Achieved::LockedOrCommitted,
-            None => Achieved::Locked,
+            None if self.one_phase_lost => PrewriteOutcome::LockedOrCommitted,
+            None => PrewriteOutcome::Locked,
         }
     }
 }
@@ -179,13 +199,16 @@ mod tests {
     }
 
     /// Each response is (whole request, one-phase commit timestamp, `min_commit_ts`, retry).
-    fn achieved(modes: AllowedModes, responses: &[(bool, u64, u64, bool)]) -> Result<Achieved> {
+    fn outcome(
+        modes: AllowedModes,
+        responses: &[(bool, u64, u64, bool)],
+    ) -> Result<PrewriteOutcome> {
         let mut progress = PrewriteProgress::new(modes, false);
         for (is_whole, one_phase, least, is_retry) in responses {
             progress.on_request(*is_whole);
             progress.on_locked((*one_phase).into(), (*least).into(), *is_retry)?;
         }
-        Ok(progress.achieved())
+        Ok(progress.outcome())
     }
 
     #[test]
@@ -208,33 +231,41 @@ mod tests {
                 commit_batch_bytes: batch_bytes,
                 ..Default::default()
             };
-            let modes = AllowedModes::of(&mutations, BOTH, &config);
+            let modes = AllowedModes::of(&mutations, BOTH, Exclusions::default(), &config);
             let found = (modes.async_commit, modes.one_phase);
             assert_eq!(found, expected, "{config:?}");
+        }
+        for (is_pipelined, has_refuted_assertion) in [(true, false), (false, true)] {
+            let exclusions = Exclusions {
+                is_pipelined,
+                has_refuted_assertion,
+            };
+            let modes = AllowedModes::of(&mutations, BOTH, exclusions, &TxnConfig::default());
+            assert_eq!(modes, AllowedModes::NONE, "{exclusions:?}");
         }
     }
 
     #[test]
     fn the_table_of_answers() {
-        let one_phase = Achieved::Committed(7.into(), CommitMode::OnePhase);
-        let by_locks = |ts: u64| Achieved::Committed(ts.into(), CommitMode::Async);
+        let one_phase = PrewriteOutcome::Committed(7.into(), CommitMode::OnePhase);
+        let by_locks = |ts: u64| PrewriteOutcome::Committed(ts.into(), CommitMode::Async);
         let part = |min_commit_ts| (false, 0, min_commit_ts, false);
         for (modes, responses, expected) in [
             (BOTH, &[(true, 7, 7, false)][..], one_phase),
-            (BOTH, &[(true, 0, 0, false)], Achieved::Locked),
+            (BOTH, &[(true, 0, 0, false)], PrewriteOutcome::Locked),
             // Of two regions, the higher minimum counts.
             (BOTH, &[part(9), part(8)], by_locks(9)),
             // One ordinary lock forces the fallback to two-phase commit.
-            (BOTH, &[part(9), part(0)], Achieved::Locked),
-            (BOTH, &[part(0), part(9)], Achieved::Locked),
+            (BOTH, &[part(9), part(0)], PrewriteOutcome::Locked),
+            (BOTH, &[part(0), part(9)], PrewriteOutcome::Locked),
             (only(true), &[(true, 0, 9, false)], by_locks(9)),
-            (only(false), &[(true, 0, 0, false)], Achieved::Locked),
-            (only(false), &[(false, 0, 0, true)], Achieved::Locked),
+            (only(false), &[(true, 0, 0, false)], PrewriteOutcome::Locked),
+            (only(false), &[(false, 0, 0, true)], PrewriteOutcome::Locked),
         ] {
-            let found = achieved(modes, responses);
+            let found = outcome(modes, responses);
             assert_eq!(found, Ok(expected), "{modes:?} {responses:?}");
         }
-        let unrequested = achieved(only(true), &[(true, 7, 7, false)]);
+        let unrequested = outcome(only(true), &[(true, 7, 7, false)]);
         assert!(matches!(unrequested, Err(Error::Protocol { .. })));
     }
 
@@ -245,7 +276,7 @@ mod tests {
         // No response; the region has split by now.
         assert!(!progress.on_request(false).one_phase);
         progress.on_locked(0.into(), 0.into(), true).unwrap();
-        assert_eq!(progress.achieved(), Achieved::LockedOrCommitted);
+        assert_eq!(progress.outcome(), PrewriteOutcome::LockedOrCommitted);
     }
 
     #[test]

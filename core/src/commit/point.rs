@@ -49,7 +49,8 @@ enum PartState {
     Missing,
     /// In flight, or executed.
     Sent,
-    /// An attempt without a response may have been executed, or may still be.
+    /// An attempt may have been executed, or may still be: it had no response, or a region error
+    /// that leaves this open.
     Lost,
 }
 
@@ -106,12 +107,13 @@ impl CommitPoint {
         }
     }
 
-    /// Whether a prewrite that counts towards the commit may have been executed without a response.
+    /// Whether a prewrite that counts towards the commit may have been executed with an unknown
+    /// result.
     pub(super) fn has_lost_prewrites(&self) -> bool {
         self.state.lock().parts[PRIMARY + 1..].contains(&PartState::Lost)
     }
 
-    /// Whether an attempt at these parts may have been executed without a response.
+    /// Whether an attempt at these parts may have been executed with an unknown result.
     pub(super) fn may_be_applied(&self, parts: &CommitParts) -> bool {
         let state = self.state.lock();
         (parts.indexes.iter()).any(|part| state.parts[*part] == PartState::Lost)
@@ -135,7 +137,7 @@ impl CommitPoint {
     ///
     /// # Errors
     ///
-    /// It is too late: the transaction may be committed, at this timestamp if it is not zero.
+    /// The transaction may already be committed, at this timestamp if it is not zero.
     pub(super) fn forbid(&self) -> Result<(), Timestamp> {
         let mut state = self.state.lock();
         state.forbidden |= state.is_incomplete();

@@ -101,7 +101,7 @@ pub(crate) struct Batch<S> {
 
 /// The size, order and concurrency of batches.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Policy {
+pub(crate) struct FanOutPolicy {
     /// The weight at which a batch is full.
     pub(crate) batch_limit: usize,
     /// The maximum number of requests in flight.
@@ -123,7 +123,7 @@ pub(crate) async fn fan_out<W: BatchWork>(
     call: &mut Call<'_>,
     work: &W,
     items: Vec<usize>,
-    policy: Policy,
+    policy: FanOutPolicy,
 ) -> Result<(), Failed> {
     let fan_out = FanOut {
         cluster,
@@ -136,7 +136,7 @@ pub(crate) async fn fan_out<W: BatchWork>(
 struct FanOut<'a, W> {
     cluster: &'a Arc<Cluster>,
     work: &'a W,
-    policy: Policy,
+    policy: FanOutPolicy,
 }
 
 /// Batches that wait to be sent, each with its part of the call.
@@ -401,7 +401,7 @@ mod tests {
     use super::*;
     use crate::base::{KeyMode, Mutex, ProtocolConfig};
     use crate::call::CallOptions;
-    use crate::dispatch::Kind;
+    use crate::dispatch::RequestKind;
     use crate::driver::test_driver::{TestDriver, region_per_letter};
     use crate::driver::{Driver, Io};
     use crate::pd::PdClient;
@@ -411,7 +411,7 @@ mod tests {
     /// error instead. Returns the keys of each request, and how it ended.
     fn delete(
         keys: &[&'static str],
-        policy: Policy,
+        policy: FanOutPolicy,
         refused: &'static str,
         error: fn() -> kvrpcpb::RawBatchDeleteResponse,
     ) -> (Vec<String>, Result<(), Failed>) {
@@ -439,7 +439,7 @@ mod tests {
             items: &keys,
             key: key_of,
             weight: |_: &Key| 1,
-            options: SendOptions::new(Kind::Write),
+            options: SendOptions::new(RequestKind::Write),
             request: |keys: Vec<&Key>| kvrpcpb::RawBatchDeleteRequest {
                 keys: to_bytes(keys),
                 ..Default::default()
@@ -458,7 +458,7 @@ mod tests {
         (requests, ended)
     }
 
-    const POLICY: Policy = Policy {
+    const POLICY: FanOutPolicy = FanOutPolicy {
         batch_limit: 2,
         concurrency: 8,
         first: None,
@@ -497,7 +497,7 @@ mod tests {
     #[test]
     fn the_first_batch_goes_alone_and_its_failure_stops_the_others() {
         let keys = ["a1", "b1", "c1"];
-        let policy = Policy {
+        let policy = FanOutPolicy {
             first: Some(2),
             continue_on_error: true,
             ..POLICY
@@ -517,13 +517,13 @@ mod tests {
     #[test]
     fn a_failure_stops_what_is_not_sent_unless_the_others_go_on() {
         let keys = ["a1", "b1", "c1"];
-        let one_by_one = Policy {
+        let one_by_one = FanOutPolicy {
             concurrency: 1,
             ..POLICY
         };
         let (requests, ended) = delete(&keys, one_by_one, "b1", failed);
         assert_eq!((requests.len(), ended.is_err()), (2, true));
-        let policy = Policy {
+        let policy = FanOutPolicy {
             continue_on_error: true,
             ..one_by_one
         };

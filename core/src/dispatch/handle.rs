@@ -1,4 +1,4 @@
-//! The context from which administrative calls start: a driver, a cluster and call options.
+//! The context from which the calls of a client start: a driver, a cluster and call options.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,7 @@
 //! | `sent_items` | the keys that may be locked, and need a rollback |
 //! | `split` | splitting and scattering regions |
 //! | `storage_check` | the probe for a store's API version and TTL support |
-//! | `handle` | the context from which administrative calls start |
+//! | `handle` | the context from which the calls of a client start |
 
 mod batch;
 pub(crate) mod concurrency;
@@ -32,7 +32,7 @@ pub(crate) use batch::cut;
 pub(crate) use concurrency::concurrency;
 pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{
-    Batch, BatchOutcome, BatchWork, KeyWork, Policy, fan_out, index_of, key_of, to_bytes,
+    Batch, BatchOutcome, BatchWork, FanOutPolicy, KeyWork, fan_out, index_of, key_of, to_bytes,
 };
 pub(crate) use handle::ClientHandle;
 pub use over_range::Progress;
@@ -42,8 +42,8 @@ pub(crate) use over_range::{
 pub use page::{Page, PageIter};
 pub(crate) use sent_items::SentItems;
 pub(crate) use split::{presplit, split_and_scatter};
-pub(crate) use storage_check::{CheckedStore, Need, require};
+pub(crate) use storage_check::{CheckedStore, StoreRequirement, require};
 pub(crate) use to_key::{Failed, send_to};
 pub(crate) use to_region::{
-    CommitGuard, CommitParts, Kind, SendOptions, SendOutcome, response_to, send,
+    CommitGuard, CommitParts, RequestKind, SendOptions, SendOutcome, response_to, send,
 };

@@ -170,7 +170,8 @@ impl RegionPart {
 
 /// Removes and returns at most `max` ranges before `end`. `None` is the end of all keys.
 fn take(rest: &mut VecDeque<KeyRange>, end: Option<&Key>, max: usize) -> VecDeque<KeyRange> {
-    let mut taken = VecDeque::new();
+    // Most parts have one range, and there is a part for each region.
+    let mut taken = VecDeque::with_capacity(1);
     while taken.len() < max
         && let Some(range) = rest.pop_front()
     {

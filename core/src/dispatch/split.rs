@@ -8,9 +8,9 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::batch::cut;
-use super::fan_out::{Batch, BatchOutcome, BatchWork, Policy, fan_out};
+use super::fan_out::{Batch, BatchOutcome, BatchWork, FanOutPolicy, fan_out};
 use super::handle::ClientHandle;
-use super::to_region::{Kind, SendOptions};
+use super::to_region::{RequestKind, SendOptions};
 use crate::backoff::budget;
 use crate::base::error::refusal::summary;
 use crate::base::{BackoffKind, Error, Key, KeyMode, Mutex, Result, boxed};
@@ -101,7 +101,7 @@ async fn split(
         is_raw: cluster.regions.codec().mode() == KeyMode::Raw,
         new: Mutex::new(Vec::new()),
     };
-    let policy = Policy {
+    let policy = FanOutPolicy {
         batch_limit: KEYS_PER_REQUEST,
         concurrency: CONCURRENCY,
         first: None,
@@ -215,7 +215,7 @@ impl BatchWork for SplitWork<'_> {
     }
 
     fn options(&self, _: &mut Batch<()>) -> SendOptions {
-        SendOptions::new(Kind::Write)
+        SendOptions::new(RequestKind::Write)
     }
 
     fn on_response(

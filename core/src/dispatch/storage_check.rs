@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use tikv_proto::kvrpcpb;
 
 use super::to_key::send_to;
-use super::to_region::{Kind, SendOptions, response_to};
+use super::to_region::{RequestKind, SendOptions, response_to};
 use crate::base::error::refusal::{Refusal, refused};
 use crate::base::{Error, Key, Result};
 use crate::call::Call;
@@ -21,11 +21,11 @@ use crate::routing::CachedRegion;
 
 /// The property of a store that a request depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
-    /// It has the API version of the client. Otherwise the request could destroy the data of other
-    /// clients.
+pub(crate) enum StoreRequirement {
+    /// The store has the API version of the client. Otherwise the request could destroy the data of
+    /// other clients.
     ApiVersion,
-    /// It supports TTLs. Otherwise the request would crash it.
+    /// The store supports TTLs. Otherwise the request would crash it.
     Ttl,
 }
 
@@ -41,16 +41,18 @@ pub(crate) enum CheckedStore<'a> {
 ///
 /// # Errors
 ///
-/// It lacks the property, or did not respond.
+/// The store lacks the property, or did not respond.
 pub(crate) async fn require(
     cluster: &Arc<Cluster>,
     call: &mut Call<'_>,
-    need: Need,
+    need: StoreRequirement,
     probe: CheckedStore<'_>,
 ) -> Result<()> {
     // API v2 always supports TTLs, and TiKV checks the API version of a request for one.
     let has_keyspace = cluster.pd.codec().keyspace().is_some();
-    if need == Need::Ttl && (has_keyspace || cluster.supports_ttl.load(Ordering::Relaxed)) {
+    if need == StoreRequirement::Ttl
+        && (has_keyspace || cluster.supports_ttl.load(Ordering::Relaxed))
+    {
         return Ok(());
     }
     let request = || kvrpcpb::RawBatchPutRequest {
@@ -59,7 +61,9 @@ pub(crate) async fn require(
     };
     let response = match probe {
         CheckedStore::LeaderOf(key) => {
-            let (options, request) = (SendOptions::new(Kind::Write), |_: &CachedRegion| request());
+            let (options, request) = (SendOptions::new(RequestKind::Write), |_: &CachedRegion| {
+                request()
+            });
             let sent = send_to(cluster, call, LookupKey::At(key), &options, request);
             sent.await?.1
         }
@@ -76,16 +80,16 @@ pub(crate) async fn require(
         }
     };
     judge(need, &response.error)?;
-    if need == Need::Ttl {
+    if need == StoreRequirement::Ttl {
         cluster.supports_ttl.store(true, Ordering::Relaxed);
     }
     Ok(())
 }
 
 /// Any response but the expected refusals is inconclusive, so it is an error.
-fn judge(need: Need, text: &str) -> Result<()> {
+fn judge(need: StoreRequirement, text: &str) -> Result<()> {
     match (need, Refusal::of(text)) {
-        (_, Refusal::TtlCount) | (Need::ApiVersion, Refusal::TtlNotEnabled) => Ok(()),
+        (_, Refusal::TtlCount) | (StoreRequirement::ApiVersion, Refusal::TtlNotEnabled) => Ok(()),
         _ => refused(text).and(Err(Error::protocol(
             "TiKV did not refuse a RawBatchPut with TTLs but without pairs",
         ))),
@@ -106,7 +110,8 @@ mod tests {
             ("something else", false, false),
             ("", false, false),
         ] {
-            let passes = [Need::ApiVersion, Need::Ttl].map(|need| judge(need, text).is_ok());
+            let passes = [StoreRequirement::ApiVersion, StoreRequirement::Ttl]
+                .map(|need| judge(need, text).is_ok());
             assert_eq!(passes, [has_api_version, has_ttl], "{text}");
         }
     }

@@ -24,7 +24,7 @@ use crate::wire::{Command, RegionResponse, Response, TikvRequest};
 
 /// The kind of a request, which decides its timeout and whether it may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum RequestKind {
     /// Reads a key.
     Get,
     /// Reads many keys.
@@ -35,16 +35,16 @@ pub(crate) enum Kind {
     WriteOnce,
 }
 
-impl Kind {
+impl RequestKind {
     fn is_read(self) -> bool {
-        matches!(self, Kind::Get | Kind::Scan)
+        matches!(self, RequestKind::Get | RequestKind::Scan)
     }
 }
 
 /// The options of one request. Those of the whole call are in its call options.
 #[derive(Clone, Debug)]
 pub(crate) struct SendOptions {
-    pub(crate) kind: Kind,
+    pub(crate) kind: RequestKind,
     /// Whether an earlier request with the same effect may have been executed.
     pub(crate) is_retry: bool,
     /// The maximum number of keys that it reads.
@@ -88,7 +88,7 @@ pub(crate) struct CommitParts {
 }
 
 impl SendOptions {
-    pub(crate) fn new(kind: Kind) -> Self {
+    pub(crate) fn new(kind: RequestKind) -> Self {
         SendOptions {
             kind,
             is_retry: false,
@@ -104,7 +104,7 @@ impl SendOptions {
     /// Whether it must not be sent again once an attempt may have been executed.
     pub(crate) fn is_once(&self) -> bool {
         plant!(RepeatSwaps => false);
-        self.kind == Kind::WriteOnce
+        self.kind == RequestKind::WriteOnce
     }
 }
 
@@ -427,9 +427,9 @@ impl<'a> Attempts<'a> {
     fn timeout(&self, call: &Call<'_>) -> Duration {
         let config = &call.config().requests;
         match self.options.kind {
-            Kind::Get => call.attempt_timeout().unwrap_or(config.timeout),
-            Kind::Scan => call.attempt_timeout().unwrap_or(config.range_timeout),
-            Kind::Write | Kind::WriteOnce => config.timeout,
+            RequestKind::Get => call.attempt_timeout().unwrap_or(config.timeout),
+            RequestKind::Scan => call.attempt_timeout().unwrap_or(config.range_timeout),
+            RequestKind::Write | RequestKind::WriteOnce => config.timeout,
         }
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::lookup_batch::{PdRegion, Query};
 use crate::base::Mutex;
-use crate::task::{KeyQueues, Turn};
+use crate::task::{KeyQueues, QueuePermit};
 
 /// The most requests in flight.
 const LANES: u64 = 32;
@@ -27,7 +27,7 @@ pub(super) struct Lanes {
 
 impl Lanes {
     /// Returns the number of the lookup, too.
-    pub(super) fn enter(&self) -> (u64, Turn, Arc<Recent>) {
+    pub(super) fn enter(&self) -> (u64, QueuePermit, Arc<Recent>) {
         let number = self.entered.fetch_add(1, Ordering::Relaxed);
         let turn = self.key_queues.enter(vec![(number % LANES) as u8].into());
         let mut shared = self.recent.lock();

@@ -3,8 +3,8 @@
 //! [`RegionError::classify`] decodes an error and [`judge`] decides. `replica/selector.rs` and
 //! `dispatch/to_region.rs` apply the verdict. No I/O, no clock, no loop; the table in
 //! `tests/region_error.rs` is the specification. A new error needs a variant, a branch in
-//! `classify` and a row in that table; the compiler finds the other matches. (client-go:
-//! `RegionRequestSender.onRegionError`, `onSendFail`)
+//! `classify` and a row in that table; the compiler finds the other matches, except for the default
+//! of `relocation_backoff`. (client-go: `RegionRequestSender.onRegionError`, `onSendFail`)
 
 use std::sync::Arc;
 use std::time::Duration;

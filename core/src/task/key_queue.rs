@@ -30,7 +30,7 @@ struct QueueEntry {
 }
 
 /// A position in a queue. Dropping it leaves the queue.
-pub(crate) struct Turn {
+pub(crate) struct QueuePermit {
     key_queues: Arc<KeyQueues>,
     key: Key,
     number: u64,
@@ -42,14 +42,14 @@ impl KeyQueues {
     }
 
     /// Joins the end of the queue of `key`.
-    pub(crate) fn enter(self: &Arc<Self>, key: Key) -> Turn {
+    pub(crate) fn enter(self: &Arc<Self>, key: Key) -> QueuePermit {
         let mut queues = self.lock();
         let queue = queues.entry(key.clone()).or_default();
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let waker = None;
         queue.push_back(QueueEntry { number, waker });
         self.len.store(queues.len(), Ordering::Release);
-        Turn {
+        QueuePermit {
             key_queues: self.clone(),
             key,
             number,
@@ -82,7 +82,7 @@ impl KeyQueues {
     }
 }
 
-impl Turn {
+impl QueuePermit {
     pub(crate) fn key(&self) -> &Key {
         &self.key
     }
@@ -142,7 +142,7 @@ fn find(queue: &VecDeque<QueueEntry>, number: u64) -> Option<usize> {
         .ok()
 }
 
-impl Drop for Turn {
+impl Drop for QueuePermit {
     fn drop(&mut self) {
         self.key_queues.leave(&self.key, self.number);
     }
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn turns_come_in_the_order_of_arrival() {
         let key_queues = Arc::<KeyQueues>::default();
-        let is_first = |turn: &Turn| turn.wait().now_or_never().is_some();
+        let is_first = |turn: &QueuePermit| turn.wait().now_or_never().is_some();
         let [first, second, third] = ["k", "k", "k"].map(|key| key_queues.enter(key.into()));
         let other = key_queues.enter("l".into());
         assert!(is_first(&first) && is_first(&other));

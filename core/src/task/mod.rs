@@ -12,7 +12,7 @@ pub(crate) mod shared_load;
 pub(crate) mod singleflight;
 pub(crate) mod wait;
 
-pub(crate) use key_queue::{KeyQueues, Turn};
+pub(crate) use key_queue::{KeyQueues, QueuePermit};
 pub(crate) use shared_load::{Loads, grace_period};
 pub(crate) use singleflight::{Dropped, Flight, Flights};
 pub(crate) use wait::{AbortOnDrop, detached, until};

@@ -14,7 +14,7 @@ use crate::backoff::budget;
 use crate::base::{BackoffKind, Key, KeyRange, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
-use crate::dispatch::{ClientHandle, Kind, ScanCursor, SendOptions, send_to};
+use crate::dispatch::{ClientHandle, RequestKind, ScanCursor, SendOptions, send_to};
 use crate::routing::CachedRegion;
 
 /// The maximum number of locks per response (client-go: `GCScanLockLimit`).
@@ -116,11 +116,9 @@ impl LockScanner {
             locks = self.resolver.without_open(&mut call, locks).await?;
             LockCaller::Inspector
         };
-        let (resolver, mut cleared) = (&self.resolver, Vec::new());
-        while !locks.is_empty() && cleared.is_empty() {
-            let waiting = resolver.wait_for_locks(&mut call, caller, locks.clone(), &mut cleared);
-            waiting.await?;
-        }
+        self.resolver
+            .wait_until_cleared(&mut call, caller, &locks)
+            .await?;
         Ok(locks.len() as u64)
     }
 }
@@ -155,7 +153,7 @@ async fn read_locks(
             ..Default::default()
         }
     };
-    let options = SendOptions::new(Kind::Scan);
+    let options = SendOptions::new(RequestKind::Scan);
     loop {
         let start = LookupKey::At(range.start());
         let sent = send_to(cluster, call, start, &options, request);

@@ -149,7 +149,7 @@ fn judge(
     }
 }
 
-/// Signals to one task that its caller has left.
+/// Signals to one task that its caller has stopped waiting.
 #[derive(Default)]
 pub(crate) struct Abandoned {
     is_set: AtomicBool,

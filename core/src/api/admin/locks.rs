@@ -181,9 +181,9 @@ impl Locks {
         self.status_of(&lock.0).await
     }
 
-    /// Resolves the locks that a read at `version` has met: a request of your own, such as one of a
-    /// coprocessor, that was not sent by [`send`](crate::api::TransactionClient::send). (client-go:
-    /// `ResolveLocksForRead`)
+    /// Resolves the locks that a read at `version` has met, so that you can retry the read.
+    /// [`send`](crate::TransactionClient::send) does this by itself for coprocessor requests.
+    /// (client-go: `ResolveLocksForRead`)
     ///
     /// ```
     /// # mod tikv { pub use tikv_core::wire as request; }
@@ -347,8 +347,8 @@ impl ResolveLocks {
         self
     }
 
-    /// Also rolls back transactions that have **not** expired. One with async commit whose keys are
-    /// all locked is committed already, and stays so.
+    /// Also rolls back transactions that have **not** expired. An async commit that has locked all
+    /// its keys is already committed, and is not rolled back.
     ///
     /// A pessimistic transaction that has not begun its commit only loses its locks. It can still
     /// commit, unless another transaction writes one of those keys first or the GC safe point

@@ -136,9 +136,9 @@ impl Oracle {
         self.set_external_timestamp(at).await
     }
 
-    /// Returns the minimum current timestamp of the timestamp oracles of all keyspace groups. It is
-    /// not ahead of any keyspace's time. Keyspaces whose oracle is ahead may have later commits
-    /// (client-go: `GetAllTSOKeyspaceGroupMinTS`).
+    /// Returns the minimum current timestamp of the timestamp oracles of all keyspace groups.
+    /// Clients of every keyspace can read at it, but may miss recent commits in keyspaces whose
+    /// oracle is ahead (client-go: `GetAllTSOKeyspaceGroupMinTS`).
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

@@ -287,7 +287,7 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// It is the group `default`, or PD did not respond in time. [`Error::Unsupported`] as for
+    /// The name is `default`, or PD did not respond in time. [`Error::Unsupported`] as for
     /// [`put_resource_group`](Self::put_resource_group).
     ///
     /// # Dropping the future

@@ -92,8 +92,8 @@ impl Gc {
         }
     }
 
-    /// Returns the safe point. Snapshots below it may read incomplete data, so their reads fail
-    /// with [`Error::SnapshotTooOld`].
+    /// Returns the safe point for transactions. Snapshots below it may read incomplete data, so
+    /// their reads fail with [`Error::SnapshotTooOld`].
     ///
     /// ```
     /// # use tikv_core::{Result, Timestamp, TransactionClient};

@@ -15,7 +15,7 @@ use super::transaction_client::TransactionClient;
 use crate::base::{BackoffKind, DeadlineExceeded, Error, Gauge, Instant, Result, Why};
 use crate::driver::Io;
 use crate::plant;
-use crate::task::{Turn, until};
+use crate::task::{QueuePermit, until};
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 
 /// The longest time that a call may block others at the head of a queue. It may be waiting for
@@ -328,7 +328,7 @@ fn needs_lock_check(txn: &Transaction) -> bool {
 }
 
 /// Waits until `turn` is at the head of its queue. Skips a head that takes too long.
-async fn wait_for_turn(io: &Io<'_>, turn: &Turn, deadline: Option<Instant>) -> Result<()> {
+async fn wait_for_turn(io: &Io<'_>, turn: &QueuePermit, deadline: Option<Instant>) -> Result<()> {
     loop {
         let head = turn.head();
         let latest = io.now() + TURN_MAX;

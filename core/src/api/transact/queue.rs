@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use crate::api::transaction::Mode;
 use crate::base::Key;
-use crate::task::{KeyQueues, Turn};
+use crate::task::{KeyQueues, QueuePermit};
 
 /// The queue policy of one call. A call is in at most one queue: two calls that are each in two
 /// could block each other.
 pub(super) struct QueuePolicy<'a> {
     queues: &'a Arc<KeyQueues>,
-    turn: Option<Turn>,
+    turn: Option<QueuePermit>,
 }
 
 impl<'a> QueuePolicy<'a> {
@@ -24,7 +24,7 @@ impl<'a> QueuePolicy<'a> {
         &mut self,
         mode: Mode,
         touches: impl Fn(&Key) -> bool,
-    ) -> Option<&Turn> {
+    ) -> Option<&QueuePermit> {
         // Transactions of other modes already hold locks, and others wait for those.
         if self.turn.is_some() || mode != Mode::Optimistic {
             return None;
@@ -35,7 +35,7 @@ impl<'a> QueuePolicy<'a> {
 
     /// Joins the queue of the conflicting key, if that is known. Returns the turn to wait for, or
     /// `None` if no local call is ahead, so that the call backs off instead.
-    pub(super) fn after_conflict(&mut self, key: Option<Key>) -> Option<&Turn> {
+    pub(super) fn after_conflict(&mut self, key: Option<Key>) -> Option<&QueuePermit> {
         self.turn
             .take_if(|turn| !turn.is_queued() || key.as_ref().is_some_and(|key| key != turn.key()));
         if self.turn.is_none() {

@@ -188,7 +188,7 @@ impl Transaction {
             for_update_ts,
             locked_at,
             heartbeats,
-            commit_guard,
+            late_rollback_permit,
         } = handed_over.unwrap_or_default();
         mutations.set_locked_at(locked_at);
         drop(turn);
@@ -212,7 +212,7 @@ impl Transaction {
             flushed,
             for_update_ts,
             heartbeats: Mutex::new(heartbeats),
-            commit_guard: Mutex::new(commit_guard),
+            late_rollback_permit: Mutex::new(late_rollback_permit),
             modes,
             causal_consistency: options.causal_consistency,
             locks_conflict: options.locks_conflict,

@@ -51,7 +51,7 @@ pub enum Error {
     /// An assertion about the existence of a key has failed.
     #[error("{0}")]
     AssertionFailed(Box<AssertionFailed>),
-    /// TiKV has aborted the transaction; a new one may succeed.
+    /// The transaction can't continue; a new one may succeed.
     #[error("transaction aborted, retry in a new one: {message}")]
     Restart {
         /// The reason, with TiKV's name for it if there is one.
@@ -108,8 +108,8 @@ pub enum Error {
         wait: Option<Duration>,
     },
     /// TiKV returned a region error that the client does not retry: the request is too large, the
-    /// region is in a flashback, or the request has an outdated region epoch. As the cause of
-    /// another error, it can be any of TiKV's region errors.
+    /// region is in a flashback, or the caller has pinned the request to an outdated region epoch.
+    /// As the cause of another error, it can be any of TiKV's region errors.
     #[error("{0}")]
     Region(Box<RegionRefusal>),
     /// PD returned an error or an unusable response.

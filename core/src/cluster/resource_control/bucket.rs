@@ -21,7 +21,7 @@ pub(super) enum Capacity {
     Unlimited,
     /// Any number.
     Any,
-    /// At most so many.
+    /// At most this number of tokens.
     Limited(f64),
 }
 

@@ -1,8 +1,8 @@
 //! Executes a commit: passes events to [`Phase`], and executes the steps that it returns.
 //!
-//! It runs in the background, so that a caller who leaves cannot stop it halfway. The other keys
-//! are committed, or the locks removed, after the caller has its result.
-//! (client-go: `twoPhaseCommitter.execute`)
+//! It runs in the background, so that a caller who stops waiting cannot stop it halfway. The other
+//! keys are committed, or the locks removed, after the caller has its result. (client-go:
+//! `twoPhaseCommitter.execute`)
 
 mod prewriting;
 
@@ -21,7 +21,7 @@ use super::flushed::FlushedLocks;
 use super::hooks::CommitCheck;
 use super::latch::Latched;
 use super::lock_wait::LockWaits;
-use super::mode::AllowedModes;
+use super::mode::{AllowedModes, Exclusions};
 use super::mutation::Mutations;
 use super::phase::{self, CommitEvent, Phase, Proof, Step, undetermined};
 use super::point::{self, CommitPoint};
@@ -34,13 +34,12 @@ use crate::base::{
 };
 use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
-use crate::dispatch::{Kind, SendOptions, SentItems, cut, presplit, send_to};
+use crate::dispatch::{RequestKind, SendOptions, SentItems, cut, presplit, send_to};
 use crate::driver::Io;
 use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::{Dropped, Turn, detached, until};
+use crate::task::{Dropped, QueuePermit, detached, until};
 use crate::telemetry::metrics::Measure;
-use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
 use crate::txn::lock::ttl::lock_ttl_ms;
 use crate::txn::lock::verdict::TxnOutcome;
@@ -67,8 +66,8 @@ pub(crate) struct CommitInput {
     /// The heartbeats of the pessimistic locks, until the commit sends its own.
     pub(crate) heartbeats: Mutex<Option<Heartbeats>>,
     /// Delays the removal of locks that late requests have taken.
-    pub(crate) commit_guard: Mutex<Option<Turn>>,
-    /// The transaction's reader, whose cache is freed if the caller leaves.
+    pub(crate) late_rollback_permit: Mutex<Option<QueuePermit>>,
+    /// The transaction's reader, whose cache is freed if the caller stops waiting.
     pub(crate) reads: Arc<SnapshotReader>,
     /// The start of the transaction on the driver's clock.
     pub(crate) began: Instant,
@@ -120,7 +119,7 @@ const ABORT_GRACE: Duration = Duration::from_millis(500);
 ///
 /// The work runs in the background, and holds the latches until it ends. Before the commit point,
 /// the caller's deadline ends it and nothing is committed; afterwards the deadline only ends the
-/// caller's wait. Once the caller has left, it continues as [`unattended`] work.
+/// caller's wait. Once the caller has stopped waiting, it continues as [`unattended`] work.
 ///
 /// # Errors
 ///
@@ -183,7 +182,7 @@ pub(crate) async fn commit(
     })
 }
 
-/// Signals to a commit that its caller has left before the end.
+/// Signals to a commit that its caller has stopped waiting before the end.
 struct CallerGuard(Option<Arc<Committer>>);
 
 impl Drop for CallerGuard {
@@ -286,12 +285,11 @@ impl Committer {
     /// The modes in which the prewrites may commit the transaction.
     async fn choose_modes(&self, call: &Call<'_>) -> AllowedModes {
         let (mutations, config) = (&self.input.mutations, &call.config().txn);
-        let mut modes = match self.input.flushed {
-            Some(_) => AllowedModes::NONE,
-            // Prewrites must not commit a transaction that fails after them.
-            None if self.refuted_assertion().is_some() => AllowedModes::NONE,
-            None => AllowedModes::of(mutations, self.input.modes, config),
+        let exclusions = Exclusions {
+            is_pipelined: self.input.flushed.is_some(),
+            has_refuted_assertion: self.refuted_assertion().is_some(),
         };
+        let mut modes = AllowedModes::of(mutations, self.input.modes, exclusions, config);
         if modes.one_phase
             && !modes.async_commit
             && let [first, .., last] = mutations.items()
@@ -547,7 +545,7 @@ impl Committer {
         let part = point::primary(commit_ts);
         let options = SendOptions {
             commits: Some((self.point.clone(), part.clone())),
-            ..SendOptions::new(Kind::Write)
+            ..SendOptions::new(RequestKind::Write)
         };
         let (io, limit) = (call.io(), call.config().txn.commit_batch_bytes);
         let primary = self.input.mutations.primary_key();
@@ -581,22 +579,18 @@ impl Committer {
             let batch = self.primary_batch(&region, items, limit);
             return (CommitEvent::PrimaryCommitted, batch);
         };
-        let is_settled = match phase::proof(&error) {
-            _ if !self.point.may_be_applied(&part) => true,
-            Proof::NotCommitted => true,
-            Proof::NoRecord => !boxed(self.may_be_garbage(&call, commit_ts)).await,
-            Proof::None => false,
-        };
-        let refusal = KeyFailure::from(*error);
-        if !is_settled {
-            return uncertain(refusal.into_error());
+        let proof = phase::proof(&error, self.point.may_be_applied(&part));
+        let may_be_collected =
+            proof == Proof::NoRecord && boxed(self.may_be_collected(&call, commit_ts)).await;
+        let event = phase::rejection((*error).into(), proof, may_be_collected);
+        if matches!(event, CommitEvent::PrimaryRefused(_)) {
+            self.point.prove_missing(&part);
         }
-        self.point.prove_missing(&part);
-        (CommitEvent::PrimaryRefused(refusal), &[])
+        (event, &[])
     }
 
     /// Whether GC may have removed the record of a commit at `commit_ts` or later.
-    async fn may_be_garbage(&self, call: &Call<'_>, commit_ts: Timestamp) -> bool {
+    async fn may_be_collected(&self, call: &Call<'_>, commit_ts: Timestamp) -> bool {
         let mut call = call.step(budget::TSO_MS);
         let state = self.input.cluster.pd.gc_state(&mut call).await;
         !state.is_ok_and(|state| commit_ts > state.txn_safe_point)
@@ -635,7 +629,7 @@ impl Committer {
             keys,
             flushed: self.input.flushed.clone(),
             outcome,
-            _commit_guard: self.input.commit_guard.lock().take(),
+            _late_rollback_permit: self.input.late_rollback_permit.lock().take(),
         };
         cleanup.spawn(io);
     }

@@ -8,13 +8,13 @@ use crate::backoff::budget;
 use crate::base::{CommitMode, Error, Instant, Mutex, Result, boxed};
 use crate::call::Call;
 use crate::commit::lock_wait::WaitingCommit;
-use crate::commit::mode::{Achieved, AllowedModes, PrewriteProgress};
+use crate::commit::mode::{AllowedModes, PrewriteOutcome, PrewriteProgress};
 use crate::commit::mutation::Mutations;
 use crate::commit::phase::CommitEvent;
 use crate::commit::prewrite::{LockConflicts, PrewriteParams};
 use crate::commit::{point, prewrite};
 use crate::dispatch::{
-    Batch, BatchOutcome, BatchWork, CommitGuard, Kind, Policy, SendOptions, fan_out,
+    Batch, BatchOutcome, BatchWork, CommitGuard, FanOutPolicy, RequestKind, SendOptions, fan_out,
 };
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
@@ -31,7 +31,7 @@ impl Committer {
     ) -> (CommitEvent, CommitMode) {
         let mut call = call.step(budget::PREWRITE_MS);
         let is_primary_first = self.waiter(&call, modes).locks_primary_first();
-        let policy = Policy {
+        let policy = FanOutPolicy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
             first: is_primary_first.then(|| self.input.mutations.primary()),
@@ -60,8 +60,8 @@ impl Committer {
             let is_late = self.deadline.is_some_and(|deadline| call.now() >= deadline);
             let event = match self.point.forbid() {
                 Ok(()) => CommitEvent::PrewriteFailed(error),
-                // The caller has left with an undetermined commit. Finish it, or its locks stay
-                // until they expire. As unattended work, it has a time limit.
+                // The caller has stopped waiting with an undetermined commit. Finish it, or its
+                // locks stay until they expire. As unattended work, it has a time limit.
                 Err(_) if is_late && !is_resend => {
                     call = call.step(budget::PREWRITE_MS).with_deadline(None);
                     is_resend = true;
@@ -72,10 +72,10 @@ impl Committer {
             };
             return (event, progress.modes.mode());
         };
-        match progress.achieved() {
-            Achieved::Locked => (CommitEvent::Prewritten, CommitMode::TwoPhase),
-            Achieved::Committed(ts, mode) => (CommitEvent::CommittedByPrewrites(ts), mode),
-            Achieved::LockedOrCommitted => {
+        match progress.outcome() {
+            PrewriteOutcome::Locked => (CommitEvent::Prewritten, CommitMode::TwoPhase),
+            PrewriteOutcome::Committed(ts, mode) => (CommitEvent::CommittedByPrewrites(ts), mode),
+            PrewriteOutcome::LockedOrCommitted => {
                 let (resolver, primary) =
                     (&self.input.resolver, self.input.mutations.primary_key());
                 let status = resolver.commit_ts_of(&mut call, &primary, self.start_ts);
@@ -103,13 +103,10 @@ impl Committer {
     /// Waits until the holder of a lock has ended. An earlier retry would only give up again.
     pub(super) async fn wait_until_gone(&self, call: &Call<'_>, lock: TxnLock) -> Result<()> {
         let (mut call, start_ts) = (call.step(budget::PREWRITE_MS), self.start_ts);
-        let (resolver, mut cleared) = (&self.input.resolver, Vec::new());
-        while cleared.is_empty() {
-            let (caller, locks) = (LockCaller::Writer { start_ts }, vec![lock.clone()]);
-            let wait = resolver.wait_for_locks(&mut call, caller, locks, &mut cleared);
-            wait.await?;
-        }
-        Ok(())
+        let (resolver, caller) = (&self.input.resolver, LockCaller::Writer { start_ts });
+        resolver
+            .wait_until_cleared(&mut call, caller, &[lock])
+            .await
     }
 
     /// Determines the outcome of failed prewrites whose lost attempts may have committed. The store
@@ -128,7 +125,7 @@ impl Committer {
         };
         match outcome {
             Some(TxnOutcome::Committed(commit_ts)) => CommitEvent::CommittedByPrewrites(commit_ts),
-            Some(TxnOutcome::RolledBack) if !self.may_be_garbage(call, self.start_ts).await => {
+            Some(TxnOutcome::RolledBack) if !self.may_be_collected(call, self.start_ts).await => {
                 CommitEvent::PrewriteFailed(error)
             }
             _ => CommitEvent::PrewriteUncertain(error),
@@ -188,7 +185,7 @@ impl BatchWork for Prewrite<'_> {
         SendOptions {
             is_retry: self.is_resend || batch.is_retry,
             commits: self.modes.by_prewrites().then(commits),
-            ..SendOptions::new(Kind::Write)
+            ..SendOptions::new(RequestKind::Write)
         }
     }
 

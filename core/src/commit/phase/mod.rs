@@ -138,13 +138,24 @@ pub(crate) enum Proof {
 }
 
 /// TiKV confirms a repeated commit as long as the record of the first one exists.
-pub(crate) fn proof(refusal: &kvrpcpb::KeyError) -> Proof {
-    if refusal.commit_ts_expired.is_some() {
+pub(crate) fn proof(refusal: &kvrpcpb::KeyError, has_lost_attempt: bool) -> Proof {
+    if !has_lost_attempt || refusal.commit_ts_expired.is_some() {
         Proof::NotCommitted
     } else if is_lock_not_found(refusal) {
         Proof::NoRecord
     } else {
         Proof::None
+    }
+}
+
+/// The event for a rejected commit of the primary. `may_be_collected`: GC may have removed the
+/// record of a commit.
+pub(crate) fn rejection(failure: KeyFailure, proof: Proof, may_be_collected: bool) -> CommitEvent {
+    match (proof, may_be_collected) {
+        (Proof::NotCommitted, _) | (Proof::NoRecord, false) => CommitEvent::PrimaryRefused(failure),
+        (Proof::NoRecord, true) | (Proof::None, _) => {
+            CommitEvent::PrimaryUncertain(failure.into_error())
+        }
     }
 }
 
@@ -250,7 +261,8 @@ mod tests {
         let refused = |change: fn(&mut kvrpcpb::KeyError)| {
             let mut error = kvrpcpb::KeyError::default();
             change(&mut error);
-            proof(&error)
+            assert_eq!(proof(&error, false), Proof::NotCommitted);
+            proof(&error, true)
         };
         let expired = refused(|error| error.commit_ts_expired = Some(Default::default()));
         assert_eq!(expired, Proof::NotCommitted);
@@ -261,5 +273,18 @@ mod tests {
         });
         assert_eq!(only_text, Proof::NoRecord);
         assert_eq!(refused(|error| error.abort = "closing".into()), Proof::None);
+    }
+
+    #[test]
+    fn a_rejection_is_final_only_with_a_proof() {
+        for (proof, may_be_collected, is_final) in [
+            (Proof::NotCommitted, true, true),
+            (Proof::NoRecord, false, true),
+            (Proof::NoRecord, true, false),
+            (Proof::None, false, false),
+        ] {
+            let event = rejection(KeyFailure::Fatal(Error::Closed), proof, may_be_collected);
+            assert_eq!(matches!(event, PrimaryRefused(_)), is_final, "{proof:?}");
+        }
     }
 }

@@ -13,7 +13,9 @@ use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::commit::mutation::Mutations;
 use crate::commit::prewrite::{LockConflicts, judge};
-use crate::dispatch::{Batch, BatchOutcome, BatchWork, Kind, Policy, SendOptions, fan_out};
+use crate::dispatch::{
+    Batch, BatchOutcome, BatchWork, FanOutPolicy, RequestKind, SendOptions, fan_out,
+};
 use crate::driver::Io;
 use crate::plant;
 use crate::txn::lock::TxnLock;
@@ -50,7 +52,7 @@ impl Flush<'_> {
         beats: &Call<'_>,
         due: Instant,
     ) -> Result<()> {
-        let policy = Policy {
+        let policy = FanOutPolicy {
             batch_limit: self.config.commit_batch_bytes,
             concurrency,
             // Readers can bypass the other locks only once the primary is locked.
@@ -112,7 +114,7 @@ impl BatchWork for Flush<'_> {
     fn options(&self, batch: &mut Batch<Vec<TxnLock>>) -> SendOptions {
         SendOptions {
             is_retry: batch.is_retry,
-            ..SendOptions::new(Kind::Write)
+            ..SendOptions::new(RequestKind::Write)
         }
     }
 

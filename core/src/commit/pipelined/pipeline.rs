@@ -20,11 +20,11 @@ use crate::commit::Mutations;
 use crate::commit::flushed::FlushedLocks;
 use crate::commit::prewrite::check_age;
 use crate::dispatch::{
-    KeyWork, Kind, Policy, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
+    FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
 };
 use crate::driver::Io;
 use crate::routing::CachedRegion;
-use crate::task::{KeyQueues, Turn, until};
+use crate::task::{KeyQueues, QueuePermit, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::buffer::MemBuffer;
 use crate::txn::key_error::check_key_error;
@@ -339,7 +339,7 @@ impl Pipeline {
         keys: &[Key],
     ) -> Result<Vec<(Key, Bytes)>> {
         let mut call = Call::new(io, call_options, budget::READ_MS);
-        let policy = Policy {
+        let policy = FanOutPolicy {
             batch_limit: BATCH_SIZE,
             concurrency: call_options.config.txn.commit_concurrency,
             first: None,
@@ -351,7 +351,7 @@ impl Pipeline {
             key: key_of,
             weight: |_: &Key| 1,
             // Only leaders are certain to have the latest locks.
-            options: SendOptions::new(Kind::Write),
+            options: SendOptions::new(RequestKind::Write),
             request: |keys: Vec<&Key>| kvrpcpb::BufferBatchGetRequest {
                 keys: to_bytes(keys),
                 version: self.start_ts.as_u64(),
@@ -470,7 +470,10 @@ impl Pipeline {
             keys: vec![primary.clone()],
             ..Default::default()
         };
-        let (key, options) = (Key::from(primary.clone()), SendOptions::new(Kind::Write));
+        let (key, options) = (
+            Key::from(primary.clone()),
+            SendOptions::new(RequestKind::Write),
+        );
         // If this rollback fails, a late lock expires by its TTL.
         let key = LookupKey::At(&key);
         let _ = send_to(&self.cluster, &mut call, key, &options, request).await;
@@ -503,7 +506,7 @@ struct RunningFlush {
     writes: Arc<MemBuffer>,
     result: Result<()>,
     // Dropped after the end is recorded.
-    _turn: Turn,
+    _turn: QueuePermit,
     _running: BackgroundTask,
     _queued: Counted,
 }

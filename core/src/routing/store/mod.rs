@@ -62,7 +62,7 @@ struct Loss {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Probed {
     /// No change.
-    AsKnown,
+    Unchanged,
     /// The store became unreachable with this error. The caller must watch it until it recovers.
     Lost(Error),
     /// The store is reachable again after an outage of this duration.
@@ -234,7 +234,7 @@ impl StoreEntry {
         if found == Liveness::Reachable {
             return match record.loss.take() {
                 Some(loss) => Probed::Back(now.since(loss.since)),
-                None => Probed::AsKnown,
+                None => Probed::Unchanged,
             };
         }
         let before = record.loss.take();
@@ -248,7 +248,7 @@ impl StoreEntry {
         });
         match record.start_watch() {
             true => Probed::Lost(cause),
-            false => Probed::AsKnown,
+            false => Probed::Unchanged,
         }
     }
 

@@ -174,9 +174,9 @@ fn one_caller_watches_for_the_return_of_a_lost_store() {
     let store = StoreEntry::new(1);
     let probe = |found| store.on_probed(found, None, NOW);
     let lost = || Probed::Lost(store.timeout_error());
-    assert_eq!(probe(Liveness::Reachable), Probed::AsKnown);
+    assert_eq!(probe(Liveness::Reachable), Probed::Unchanged);
     assert_eq!(probe(Liveness::Unknown), lost());
-    assert_eq!(probe(Liveness::Unreachable), Probed::AsKnown);
+    assert_eq!(probe(Liveness::Unreachable), Probed::Unchanged);
     assert_eq!(store.liveness(), Liveness::Unreachable);
     assert!(store.loss().is_some() && !store.end_watch());
 
@@ -185,7 +185,7 @@ fn one_caller_watches_for_the_return_of_a_lost_store() {
     assert_eq!(back, Probed::Back(Duration::from_secs(3)));
     assert_eq!(store.loss(), None);
     // Lost again before the watcher has looked: it goes on, and no other begins.
-    assert_eq!(probe(Liveness::Unreachable), Probed::AsKnown);
+    assert_eq!(probe(Liveness::Unreachable), Probed::Unchanged);
     assert!(!store.end_watch());
     assert_eq!(probe(Liveness::Reachable), Probed::Back(Duration::ZERO));
     assert!(store.end_watch());

@@ -11,7 +11,7 @@ use super::Collector;
 use crate::backoff::budget;
 use crate::base::{Error, Mutex, Result, Timestamp, Why};
 use crate::driver::Io;
-use crate::task::{KeyQueues, Turn};
+use crate::task::{KeyQueues, QueuePermit};
 
 /// The shortest time to live that PD supports.
 const TTL_MIN: Duration = Duration::from_secs(1);
@@ -109,7 +109,7 @@ impl Collector {
         name: &str,
         at: Timestamp,
         ttl: Duration,
-    ) -> Result<Turn> {
+    ) -> Result<QueuePermit> {
         let scope = self.handle.begin("set_gc_barrier")?;
         let mut call = scope.call(budget::TSO_MS);
         let turn = self.barriers.key_queues.enter(name.into());

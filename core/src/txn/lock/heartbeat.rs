@@ -15,7 +15,7 @@ use crate::backoff::budget;
 use crate::base::{Instant, Key, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
-use crate::dispatch::{Kind, SendOptions, send_to};
+use crate::dispatch::{RequestKind, SendOptions, send_to};
 use crate::driver::Io;
 use crate::routing::CachedRegion;
 
@@ -141,7 +141,7 @@ async fn extend(
         min_commit_ts: min_commit_ts.as_u64(),
         ..Default::default()
     };
-    let options = SendOptions::new(Kind::Write);
+    let options = SendOptions::new(RequestKind::Write);
     let key = LookupKey::At(&lock.key);
     let (_, reply) = send_to(cluster, &mut step(), key, &options, request).await?;
     let is_locked = reply.error.is_none();

@@ -11,7 +11,7 @@ use super::request::request;
 use super::response::{Blocker, LockResponseVerdict, judge};
 use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
-use crate::dispatch::{Batch, BatchOutcome, BatchWork, Kind, SendOptions};
+use crate::dispatch::{Batch, BatchOutcome, BatchWork, RequestKind, SendOptions};
 use crate::driver::Io;
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::verdict::LockCaller;
@@ -79,7 +79,7 @@ impl BatchWork for Locking<'_> {
         batch.state.sent_at = self.io.now();
         SendOptions {
             is_retry: batch.is_retry,
-            ..SendOptions::new(Kind::Write)
+            ..SendOptions::new(RequestKind::Write)
         }
     }
 

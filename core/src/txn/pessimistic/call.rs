@@ -40,7 +40,7 @@ pub(super) struct LockCall {
     pub(super) newest: Mutex<Timestamp>,
     /// Whether a delayed lock may have hidden a newer version from any batch.
     pub(super) may_have_missed_commit: AtomicBool,
-    /// Whether the caller has left, or a part of the call has failed.
+    /// Whether the caller has stopped waiting, or a part of the call has failed.
     pub(super) is_cancelled: AtomicBool,
     pub(super) abandoned: Abandoned,
     /// The keys that its requests may have locked.

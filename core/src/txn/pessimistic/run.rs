@@ -15,16 +15,16 @@ use super::response::LockedValue;
 use crate::backoff::budget;
 use crate::base::{ConflictReason, Error, Key, Result, Timestamp, WriteConflict, boxed};
 use crate::call::{Call, CallOptions};
-use crate::dispatch::{Failed, Policy, fan_out, key_of, presplit};
+use crate::dispatch::{Failed, FanOutPolicy, fan_out, key_of, presplit};
 use crate::driver::Io;
 use crate::plant;
 use crate::replica::Isolation;
-use crate::task::Turn;
+use crate::task::QueuePermit;
 use crate::txn::snapshot::{ReadServices, SnapshotReader, ValueRequest};
 use crate::txn::{snapshot, unattended};
 
 impl LockCall {
-    pub(super) async fn run(&self, io: &Io<'_>, turn: Turn) -> Result<()> {
+    pub(super) async fn run(&self, io: &Io<'_>, turn: QueuePermit) -> Result<()> {
         let locked = {
             let (abandoned, work) = (self.abandoned.wait(), pin!(self.lock_all(io)));
             unattended::limit_after(io, &self.locks.cluster, abandoned, work).await
@@ -64,7 +64,7 @@ impl LockCall {
         presplit(cluster, &call, &self.keys, key_of, |key| key.len()).await;
         let reached = self.locks.reach_for_update_ts(&mut call).await;
         reached.map_err(Failed::unsent)?;
-        let policy = Policy {
+        let policy = FanOutPolicy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
             // The other locks name the primary, so it has to be locked, and kept alive while they
@@ -82,7 +82,7 @@ impl LockCall {
     }
 
     /// Removes the locks of this call in the background: those that were requested, or `all`.
-    fn roll_back(&self, io: &Io<'_>, turn: Turn, up_to: Timestamp, all: bool) {
+    fn roll_back(&self, io: &Io<'_>, turn: QueuePermit, up_to: Timestamp, all: bool) {
         let items = self.sent_keys.take(|_| all);
         if items.is_empty() {
             return;

@@ -11,7 +11,7 @@ use crate::backoff::budget;
 use crate::base::{Error, Feature, Key, Result, boxed};
 use crate::call::{Call, CallOptions};
 use crate::driver::Io;
-use crate::task::{Turn, detached};
+use crate::task::{QueuePermit, detached};
 
 impl TxnLocks {
     /// Locks keys, and returns the result for each.
@@ -85,7 +85,7 @@ impl TxnLocks {
         keys: Vec<Key>,
         options: LockOptions,
         has_locks: bool,
-        turn: Turn,
+        turn: QueuePermit,
     ) -> Result<BTreeMap<Key, LockedKey>> {
         let background = &self.cluster.background;
         if !has_locks {
@@ -152,7 +152,7 @@ impl TxnLocks {
     }
 }
 
-/// Cancels a call when its caller leaves.
+/// Cancels a call when its caller stops waiting.
 struct CancelOnDrop(Arc<LockCall>);
 
 impl Drop for CancelOnDrop {

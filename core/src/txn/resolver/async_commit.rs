@@ -52,7 +52,7 @@ impl LockResolver {
             let (resolver, mut primary) = (self.clone(), TxnLock::clone(primary));
             let work = move |io: Io<'static>| async move {
                 copy_keys(&mut primary);
-                // By then the last caller has left. Later ones may still use the result.
+                // By then the last caller has stopped waiting. Later ones may still use the result.
                 let left = io.now() + Duration::from_millis(SHARED_MS) + WAIT_MAX;
                 let abandoned = io.sleep_until(left, Why::CallerDeadline);
                 let work = boxed(resolver.end_by_secondaries(&io, &primary));

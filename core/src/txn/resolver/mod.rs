@@ -30,7 +30,8 @@ use crate::base::{BackoffKind, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
-    KeyWork, Kind, Policy, SendOptions, concurrency, fan_out, key_of, send_to, to_bytes,
+    FanOutPolicy, KeyWork, RequestKind, SendOptions, concurrency, fan_out, key_of, send_to,
+    to_bytes,
 };
 use crate::driver::Io;
 use crate::routing::CachedRegion;
@@ -249,6 +250,21 @@ impl LockResolver {
         }
     }
 
+    /// Repeats [`wait_for_locks`](Self::wait_for_locks) until it has cleared the locks.
+    pub(crate) async fn wait_until_cleared(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        caller: LockCaller,
+        locks: &[TxnLock],
+    ) -> Result<()> {
+        let mut cleared = Vec::new();
+        while !locks.is_empty() && cleared.is_empty() {
+            self.wait_for_locks(call, caller, locks.to_vec(), &mut cleared)
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn resolve_all(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -396,11 +412,11 @@ impl LockResolver {
             items: keys,
             key: key_of,
             weight: |key: &Key| key.len(),
-            options: SendOptions::new(Kind::Write),
+            options: SendOptions::new(RequestKind::Write),
             request,
             on_response,
         };
-        let policy = Policy {
+        let policy = FanOutPolicy {
             batch_limit: BATCH_BYTES,
             concurrency: CLEANUP_CONCURRENCY,
             first: None,
@@ -420,7 +436,7 @@ impl LockResolver {
     where
         C: TikvRequest<Response: RegionResponse>,
     {
-        let options = SendOptions::new(Kind::Write);
+        let options = SendOptions::new(RequestKind::Write);
         let sent = send_to(&self.cluster, call, LookupKey::At(key), &options, request).await;
         Ok(sent?.1)
     }

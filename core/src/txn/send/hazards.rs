@@ -12,7 +12,7 @@ use tikv_proto::kvrpcpb::{Mutation, Op};
 use super::destination::Destination;
 use super::ranges::ranges_in;
 use crate::base::{Error, KeyRange, Result, TransportError};
-use crate::dispatch::Need;
+use crate::dispatch::StoreRequirement;
 use crate::driver::Endpoint;
 use crate::routing::Engine;
 use crate::wire::Command;
@@ -72,9 +72,13 @@ pub(super) fn check_engine(command: &Command, store: &Endpoint, engine: Engine) 
 }
 
 /// The property that the store must have for this request to be harmless.
-pub(super) fn need_of(command: &Command, to: &Destination, has_keyspace: bool) -> Option<Need> {
+pub(super) fn need_of(
+    command: &Command,
+    to: &Destination,
+    has_keyspace: bool,
+) -> Option<StoreRequirement> {
     match command {
-        Command::RawGetKeyTtl(_) => Some(Need::Ttl),
+        Command::RawGetKeyTtl(_) => Some(StoreRequirement::Ttl),
         Command::UnsafeDestroyRange(_)
         | Command::PrepareFlashbackToVersion(_)
         | Command::FlashbackToVersion(_) => {
@@ -82,7 +86,7 @@ pub(super) fn need_of(command: &Command, to: &Destination, has_keyspace: bool) -
                 Destination::Ranges(ranges) => ranges.iter().all(is_tidb_range),
                 _ => ranges_in(command).iter().all(is_tidb_range),
             };
-            (has_keyspace || !is_tidb_data).then_some(Need::ApiVersion)
+            (has_keyspace || !is_tidb_data).then_some(StoreRequirement::ApiVersion)
         }
         _ => None,
     }
@@ -114,15 +118,19 @@ mod tests {
             ("t1", "t2", None),
             ("t", "u", None),
             ("m", "n", None),
-            ("m", "u", Some(Need::ApiVersion)),
-            ("t", "u0", Some(Need::ApiVersion)),
-            ("t", "", Some(Need::ApiVersion)),
-            ("a", "b", Some(Need::ApiVersion)),
+            ("m", "u", Some(StoreRequirement::ApiVersion)),
+            ("t", "u0", Some(StoreRequirement::ApiVersion)),
+            ("t", "", Some(StoreRequirement::ApiVersion)),
+            ("a", "b", Some(StoreRequirement::ApiVersion)),
         ] {
             let found = need_of(&destroy(start, end), &Destination::Store(1), false);
             assert_eq!(found, need, "{start}..{end}");
             let in_keyspace = need_of(&destroy(start, end), &Destination::Store(1), true);
-            assert_eq!(in_keyspace, Some(Need::ApiVersion), "{start}..{end}");
+            assert_eq!(
+                in_keyspace,
+                Some(StoreRequirement::ApiVersion),
+                "{start}..{end}"
+            );
         }
     }
 

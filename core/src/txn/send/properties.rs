@@ -3,7 +3,7 @@
 use tikv_proto::kvrpcpb;
 
 use crate::base::Timestamp;
-use crate::dispatch::Kind;
+use crate::dispatch::RequestKind;
 use crate::wire::Command;
 
 pub(super) fn is_paged(command: &Command) -> bool {
@@ -49,25 +49,25 @@ pub(super) fn newest_of(command: &Command) -> Timestamp {
 }
 
 /// The kind of a request, which determines its timeout and whether it may be retried.
-pub(super) fn kind_of(command: &Command) -> Kind {
+pub(super) fn kind_of(command: &Command) -> RequestKind {
     match command {
         Command::Get(_)
         | Command::RawGet(_)
         | Command::RawGetKeyTtl(_)
         | Command::MvccGetByKey(_)
-        | Command::MvccGetByStartTs(_) => Kind::Get,
-        _ if command.is_read() => Kind::Scan,
+        | Command::MvccGetByStartTs(_) => RequestKind::Get,
+        _ if command.is_read() => RequestKind::Scan,
         // A plugin may do anything.
-        Command::RawCompareAndSwap(_) | Command::RawCoprocessor(_) => Kind::WriteOnce,
+        Command::RawCompareAndSwap(_) | Command::RawCoprocessor(_) => RequestKind::WriteOnce,
         // Repeated after a lost response, these could overwrite what a compare-and-swap has written
         // since.
         Command::RawPut(kvrpcpb::RawPutRequest { for_cas: true, .. })
         | Command::RawBatchPut(kvrpcpb::RawBatchPutRequest { for_cas: true, .. })
         | Command::RawDelete(kvrpcpb::RawDeleteRequest { for_cas: true, .. })
         | Command::RawBatchDelete(kvrpcpb::RawBatchDeleteRequest { for_cas: true, .. }) => {
-            Kind::WriteOnce
+            RequestKind::WriteOnce
         }
-        _ => Kind::Write,
+        _ => RequestKind::Write,
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn undetermined_of(command: &Command) -> Option<(Timestamp, Timestamp
         Command::Prewrite(request) if request.try_one_pc || request.use_async_commit => {
             (request.start_version, 0)
         }
-        _ if kind_of(command) == Kind::WriteOnce => (0, 0),
+        _ if kind_of(command) == RequestKind::WriteOnce => (0, 0),
         _ => return None,
     };
     Some((start_ts.into(), commit_ts.into()))
@@ -111,7 +111,7 @@ mod tests {
                 }),
             ];
             for command in &commands {
-                let is_once = kind_of(command) == Kind::WriteOnce;
+                let is_once = kind_of(command) == RequestKind::WriteOnce;
                 assert_eq!(is_once, for_cas, "{}", command.label());
             }
         }

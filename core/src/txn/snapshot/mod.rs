@@ -21,22 +21,23 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
+use self::services::LockRetry;
 pub(crate) use self::services::ReadServices;
 use self::values::ValueCache;
 pub(crate) use self::values::{ReadValue, ValueRequest};
-use crate::base::{BackoffKind, Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
+use crate::base::{Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{
-    Batch, BatchOutcome, BatchWork, Kind, Page, Policy, ScanCursor, SendOptions, fan_out, index_of,
-    response_to, send_to,
+    Batch, BatchOutcome, BatchWork, FanOutPolicy, Page, RequestKind, ScanCursor, SendOptions,
+    fan_out, index_of, response_to, send_to,
 };
 use crate::plant;
 use crate::replica::Isolation;
 use crate::routing::CachedRegion;
 use crate::txn::key_error::KeyFailure;
+use crate::txn::lock::TxnLock;
 use crate::txn::lock::verdict::LockCaller;
-use crate::txn::lock::{TxnLock, locked};
 use crate::txn::resolver::Resolved;
 use crate::wire::{Command, Response};
 
@@ -143,7 +144,7 @@ impl SnapshotReader {
         }
     }
 
-    fn options(&self, met: &mut EncounteredLocks, kind: Kind, keys: u32) -> SendOptions {
+    fn options(&self, met: &mut EncounteredLocks, kind: RequestKind, keys: u32) -> SendOptions {
         let (resolved_locks, committed_locks) = self.with_known(met, |known| {
             if known.count() == 0 {
                 return (Vec::new(), Vec::new());
@@ -227,7 +228,7 @@ impl SnapshotReader {
                 need_commit_ts: wanted.needs_commit_ts(),
                 ..Default::default()
             };
-            let options = self.options(&mut met, Kind::Get, 1);
+            let options = self.options(&mut met, RequestKind::Get, 1);
             let cluster = &self.shared.cluster;
             let (_, reply) = send_to(cluster, call, LookupKey::At(key), &options, request).await?;
             let Some(error) = reply.error else {
@@ -316,7 +317,7 @@ impl SnapshotReader {
             wanted,
             found: Mutex::new(found),
         };
-        let policy = Policy {
+        let policy = FanOutPolicy {
             batch_limit: BATCH_GET_SIZE,
             concurrency: BATCH_GET_CONCURRENCY,
             first: None,
@@ -362,7 +363,7 @@ impl SnapshotReader {
         {
             let request =
                 |region: &CachedRegion| self.scan_request(cursor, region, limit, omits_end);
-            let options = self.options(&mut met, Kind::Scan, limit);
+            let options = self.options(&mut met, RequestKind::Scan, limit);
             let sent = send_to(&self.shared.cluster, call, position, &options, request).await;
             let (region, reply) = sent?;
             let (mut page, mut locked) = match reply {
@@ -440,15 +441,19 @@ impl SnapshotReader {
             lock.use_async_commit && oracle.age_of(lock.min_commit_ts, now) < FRESH_COMMIT
         };
         let has_time = now.since(call.io().began()) < FRESH_COMMIT;
-        let (may_wait, cause) = (has_time && locks.iter().any(is_fresh), locked(&locks));
-        let (ts, lite) = (self.version, false);
+        let (may_wait, mut learned) = (has_time && locks.iter().any(is_fresh), false);
+        let (ts, lite, cap) = (self.version, false, Some(FRESH_COMMIT / 5));
+        let decide = |resolved| {
+            learned = self.record(met, resolved);
+            match may_wait && !learned {
+                true => LockRetry::AfterBackoff { cap },
+                false => LockRetry::Now,
+            }
+        };
         let caller = LockCaller::Reader { ts, lite };
-        let resolved = self.shared.resolver.resolve(call, caller, locks);
-        let learned = self.record(met, resolved.await?);
-        if may_wait && !learned {
-            let (cap, kind) = (Some(FRESH_COMMIT / 5), BackoffKind::TxnLockFast);
-            call.back_off_at_most(cap, kind, cause).await?;
-        }
+        self.shared
+            .resolve_locks(call, caller, locks, decide)
+            .await?;
         Ok(learned || may_wait)
     }
 
@@ -528,7 +533,8 @@ impl BatchWork for BatchGet<'_> {
     fn options(&self, batch: &mut Batch<EncounteredLocks>) -> SendOptions {
         // A batch has no more than `BATCH_GET_SIZE`.
         let keys = u32::try_from(batch.items.len()).unwrap_or(u32::MAX);
-        self.reads.options(&mut batch.state, Kind::Scan, keys)
+        self.reads
+            .options(&mut batch.state, RequestKind::Scan, keys)
     }
 
     fn on_response(

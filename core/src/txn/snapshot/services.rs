@@ -58,15 +58,39 @@ impl ReadServices {
         locks: Vec<TxnLock>,
         record: impl FnOnce(Resolved) -> bool,
     ) -> Result<()> {
-        let cause = locked(&locks);
-        let resolved = self.resolver.resolve(call, caller, locks).await?;
-        let cap = resolved.wait_ms.map(Duration::from_millis);
-        if record(resolved) && cap.is_none() {
-            return Ok(());
-        }
-        // Without a cap, the last request already carried this result. The lock is about to be
-        // cleaned up, and immediate retries do not speed that up.
-        call.back_off_at_most(cap, BackoffKind::TxnLockFast, cause)
-            .await
+        self.resolve_locks(call, caller, locks, |resolved| {
+            let cap = resolved.wait_ms.map(Duration::from_millis);
+            match record(resolved) && cap.is_none() {
+                true => LockRetry::Now,
+                // Without a cap, the last request already carried this result. The lock is about
+                // to be cleaned up, and immediate retries do not speed that up.
+                false => LockRetry::AfterBackoff { cap },
+            }
+        })
+        .await
     }
+
+    /// Resolves the locks that a read has met, and waits as `decide` says.
+    pub(super) async fn resolve_locks(
+        &self,
+        call: &mut Call<'_>,
+        caller: LockCaller,
+        locks: Vec<TxnLock>,
+        decide: impl FnOnce(Resolved) -> LockRetry,
+    ) -> Result<()> {
+        let cause = locked(&locks);
+        match decide(self.resolver.resolve(call, caller, locks).await?) {
+            LockRetry::Now => Ok(()),
+            LockRetry::AfterBackoff { cap } => {
+                call.back_off_at_most(cap, BackoffKind::TxnLockFast, cause)
+                    .await
+            }
+        }
+    }
+}
+
+/// The time at which a read continues after its locks were resolved.
+pub(super) enum LockRetry {
+    Now,
+    AfterBackoff { cap: Option<Duration> },
 }

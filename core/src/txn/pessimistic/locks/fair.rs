@@ -15,7 +15,7 @@ use crate::base::{BackoffKind, Error, Instant, Key, Result, Timestamp};
 use crate::call::{Call, CallOptions};
 use crate::driver::io::spawn;
 use crate::driver::{Driver, Io};
-use crate::task::Turn;
+use crate::task::QueuePermit;
 use crate::txn::buffer::FlagOp;
 use crate::txn::pessimistic::plan::{LockOptions, LockedKey};
 use crate::txn::pessimistic::statement::{Ending, Held, Settled, Statement};
@@ -151,7 +151,7 @@ impl TxnLocks {
         self: &Arc<Self>,
         io: &Io<'_>,
         call_options: &Arc<CallOptions>,
-        turn: Option<Turn>,
+        turn: Option<QueuePermit>,
         released: BTreeSet<Key>,
     ) {
         if released.is_empty() {

@@ -15,9 +15,9 @@ use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
-use crate::dispatch::{KeyWork, Kind, Policy, SendOptions, fan_out, key_of, to_bytes};
+use crate::dispatch::{FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes};
 use crate::driver::Io;
-use crate::task::{KeyQueues, Turn, until};
+use crate::task::{KeyQueues, QueuePermit, until};
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
 use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock};
 use crate::txn::pessimistic::statement::Statement;
@@ -74,7 +74,7 @@ pub(crate) struct HandedOver {
     pub(crate) heartbeats: Option<Heartbeats>,
     /// To be dropped when the commit has ended. Until then, the locks of late requests are not
     /// removed.
-    pub(crate) commit_guard: Option<Turn>,
+    pub(crate) late_rollback_permit: Option<QueuePermit>,
 }
 
 impl TxnLocks {
@@ -106,7 +106,11 @@ impl TxnLocks {
     /// # Errors
     ///
     /// The deadline has passed, or the transaction has ended meanwhile.
-    pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
+    pub(crate) async fn enter(
+        &self,
+        io: &Io<'_>,
+        deadline: Option<Instant>,
+    ) -> Result<QueuePermit> {
         let turn = self.key_queues.enter(Key::EMPTY);
         until(io, deadline, Why::EarlierLockCall, turn.wait()).await?;
         match self.has_ended() {
@@ -124,7 +128,7 @@ impl TxnLocks {
             for_update_ts: state.for_update_ts,
             locked_at: std::mem::take(&mut state.forced),
             heartbeats: state.heartbeats.take().map(|(_, heartbeats)| heartbeats),
-            commit_guard: state
+            late_rollback_permit: state
                 .after_commit
                 .as_ref()
                 .map(|key_queues| key_queues.enter(Key::EMPTY)),
@@ -196,7 +200,7 @@ impl TxnLocks {
         for_update_ts: Timestamp,
     ) {
         let mut call = Call::new(io, call_options, budget::CLEANUP_MS).in_background();
-        let policy = Policy {
+        let policy = FanOutPolicy {
             batch_limit: call.config().txn.commit_batch_bytes,
             concurrency: call.config().txn.commit_concurrency,
             first: None,
@@ -206,7 +210,7 @@ impl TxnLocks {
             items: &keys,
             key: key_of,
             weight: |key: &Key| key.len(),
-            options: SendOptions::new(Kind::Write),
+            options: SendOptions::new(RequestKind::Write),
             request: |keys: Vec<&Key>| kvrpcpb::PessimisticRollbackRequest {
                 start_version: self.start_ts.as_u64(),
                 for_update_ts: for_update_ts.as_u64(),

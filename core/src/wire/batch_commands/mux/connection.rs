@@ -6,7 +6,7 @@ use super::slab::SlotList;
 use crate::base::Instant;
 
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(super) struct MuxConnection {
     /// The generation: it counts the attempts to open the connection.
     pub(super) life: u32,
     pub(super) state: ConnectionState,
@@ -44,9 +44,9 @@ pub(super) enum WriterState {
     Woken,
 }
 
-impl Connection {
+impl MuxConnection {
     pub(super) fn new() -> Self {
-        Connection {
+        MuxConnection {
             life: 0,
             state: ConnectionState::Down {
                 retry_at: Instant::ZERO,

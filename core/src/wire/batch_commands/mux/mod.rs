@@ -58,7 +58,7 @@ pub use self::config::MuxConfig;
 pub use self::request::{Cancelled, Done, Entry, PRIORITY_HIGH, Rejected, Ticket};
 pub use self::stats::{MuxStats, Pending, Silence};
 
-use self::connection::{Connection, ConnectionState, WriterState};
+use self::connection::{ConnectionState, MuxConnection, WriterState};
 use self::queue::{SendQueue, level};
 use self::request::QueuedRequest;
 use self::slab::Slab;
@@ -73,7 +73,7 @@ pub struct Mux<T> {
     config: MuxConfig,
     requests: Slab<QueuedRequest<T>>,
     queue: SendQueue,
-    connections: Vec<Connection>,
+    connections: Vec<MuxConnection>,
     /// All requests in flight, including cancelled ones.
     by_id: HashMap<u64, u32, FixedState>,
     /// Starts at 1, since 0 is the id of probes.
@@ -107,7 +107,7 @@ impl<T> Mux<T> {
     /// A multiplexer for `address`, with no connection open yet.
     pub fn new(address: Arc<str>, config: MuxConfig) -> Self {
         let connections = (0..config.connections.max(1))
-            .map(|_| Connection::new())
+            .map(|_| MuxConnection::new())
             .collect();
         Mux {
             address,
@@ -211,7 +211,7 @@ impl<T> Mux<T> {
         if self.queue.len == 0 {
             return None;
         }
-        let is_due = |c: &Connection| matches!(c.state, ConnectionState::Down { retry_at } if retry_at <= now);
+        let is_due = |c: &MuxConnection| matches!(c.state, ConnectionState::Down { retry_at } if retry_at <= now);
         let connection = self.connections.iter().position(is_due)?;
         let life = self.connections[connection].begin();
         Some(Link { connection, life })
@@ -249,7 +249,7 @@ impl<T> Mux<T> {
         }
         connection.fail(now);
         self.last_failure = message.clone();
-        let is_up = |c: &Connection| matches!(c.state, ConnectionState::Up(_));
+        let is_up = |c: &MuxConnection| matches!(c.state, ConnectionState::Up(_));
         if !self.connections.iter().any(is_up) {
             let error = self.connect_error();
             self.fail_queue(&error, done);
@@ -285,7 +285,8 @@ impl<T> Mux<T> {
     /// successive connections, but no more than the queued requests need.
     pub fn poll_wake(&mut self) -> Option<Link> {
         let highest = self.queue.highest()?;
-        let is_woken = |c: &&Connection| matches!(c.state, ConnectionState::Up(WriterState::Woken));
+        let is_woken =
+            |c: &&MuxConnection| matches!(c.state, ConnectionState::Up(WriterState::Woken));
         let woken = self.connections.iter().filter(is_woken).count();
         if self.queue.len <= woken.saturating_mul(self.config.frame_entries_max) {
             return None;
@@ -516,7 +517,7 @@ impl<T> Mux<T> {
     }
 
     /// The connection, if the link is of its current generation.
-    fn live(&mut self, link: Link) -> Option<&mut Connection> {
+    fn live(&mut self, link: Link) -> Option<&mut MuxConnection> {
         let connection = self.connections.get_mut(link.connection)?;
         let is_over = matches!(connection.state, ConnectionState::Down { .. });
         (connection.life == link.life && !is_over).then_some(connection)
@@ -677,7 +678,7 @@ impl<T> Mux<T> {
     }
 
     /// The time at which the connection's oldest cancelled request expires.
-    fn abandoned_until(&self, connection: &Connection) -> Option<Instant> {
+    fn abandoned_until(&self, connection: &MuxConnection) -> Option<Instant> {
         match self.requests.get(connection.abandoned.front()?)? {
             QueuedRequest::Abandoned { at, .. } => Some(*at + self.config.abandoned_ttl),
             _ => None,
