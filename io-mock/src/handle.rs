@@ -319,7 +319,7 @@ impl Cluster {
     }
 
     /// Leaves PD without a leader until the result is dropped: timestamp requests and region
-    /// look-ups fail.
+    /// lookups fail.
     pub fn stop_pd(&self) -> Outage {
         let led = self.with(|cluster, now_ms| {
             let leader = cluster.pd().leader();
@@ -362,8 +362,8 @@ impl Cluster {
         self.with(|cluster, _| cluster.fail_next(&key, failure));
     }
 
-    /// Calls `hook` for every request to a store or to PD, except for timestamps. It may make the
-    /// request fail. A later hook replaces it.
+    /// Calls `hook` for every request to a store or to PD, except for timestamps and, on a served
+    /// cluster, region lookups in a stream. It may make the request fail. A later hook replaces it.
     ///
     /// PD has fewer ways to fail: [`Failure::Reply`] is its response, and every other failure
     /// breaks the connection.

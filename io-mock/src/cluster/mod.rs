@@ -68,7 +68,6 @@ use tikv_proto::metapb;
 
 use self::apply::AppliedWrite;
 pub use self::config::Config;
-use self::inject::InjectedError;
 use self::lock_wait::LockWaits;
 use self::lock_wait::wake_up::FinishedWait;
 use self::mvcc::engine::Engine;
@@ -80,6 +79,10 @@ use self::request_hook::RequestHooks;
 use self::store::Store;
 use self::store::versions::StoreVersions;
 use self::types::{RegionId, StoreId};
+#[doc(inline)]
+pub use self::{
+    inject::InjectedError, mvcc::max_ts::InvalidMaxTsAction, region::joint_consensus::PeerChange,
+};
 
 /// The state of a simulated cluster: its stores, regions, data and PD.
 #[derive(Clone, Debug)]

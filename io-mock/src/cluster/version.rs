@@ -133,7 +133,7 @@ pub(crate) enum Feature {
     QueryRegion,
     /// PD: the requests about GC states and barriers. The older requests use the same rules then.
     GcStates,
-    /// PD: the router service, and keyspace look-ups other than by name.
+    /// PD: the router service, and keyspace lookups other than by name.
     NewLookUps,
     /// PD: `AllocIDRequest.count`.
     IdRanges,

@@ -516,7 +516,7 @@ macro_rules! pd_calls {
     };
 }
 
-// Followers serve no region look-ups here: the clients do not ask for that.
+// Followers serve no region lookups here: the clients do not ask for that.
 pd_calls! {
     |cluster, now_ms, member, request|
     GetMembers => cluster.pd().get_members(member, request);

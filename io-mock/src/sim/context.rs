@@ -230,7 +230,7 @@ impl Sim {
         self.shared.lock().protocol_checks.report(violation);
     }
 
-    /// Starts the faults that the seed drew. They end after a time that it drew as well.
+    /// Starts the faults. The seed selects them and their duration.
     pub fn start_faults(&self) {
         self.shared.lock().start_faults();
     }
@@ -242,7 +242,7 @@ impl Sim {
         self.faults_ended().await;
     }
 
-    /// Waits until no faults happen any more, if any do, and until the clock has caught up with
+    /// Waits until the faults have ended, and until the clock has caught up with
     /// PD's timestamps: each change of PD's leader puts them ahead by up to 5 s, and until then no
     /// lock expires.
     pub async fn faults_ended(&self) {
@@ -425,7 +425,7 @@ pub struct Checker<'a> {
 
 impl Checker<'_> {
     /// Checks transactions: atomicity, snapshot isolation, lost commits, false failures, order in
-    /// real time. Needs transactions of a [`RecordedClient`](crate::workload::RecordedClient).
+    /// real time. Needs transactions of a `workload::RecordedClient`, from the feature `workloads`.
     ///
     /// # Errors
     ///

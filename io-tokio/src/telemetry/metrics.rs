@@ -67,7 +67,7 @@ metrics! {
     flushes = "pipelined_flush_duration", describe_histogram, Seconds, "duration of a flush of a pipelined transaction";
     throttled = "pipelined_flush_throttle_seconds", describe_histogram, Seconds, "pauses of pipelined transactions, to leave room for others";
     region_loads = "load_region_total", describe_counter, Count, "regions that were looked up at PD, by `reason`";
-    region_load_time = "load_region_cache_seconds", describe_histogram, Seconds, "time that calls waited for region look-ups at PD";
+    region_load_time = "load_region_cache_seconds", describe_histogram, Seconds, "time that calls waited for region lookups at PD";
     liveness = "store_liveness_state", describe_gauge, Count, "0 if a `store` responds, 1 if not";
     units = "resource_group_request_units", describe_histogram, Count, "request units of a request, by `type` (`read`, `write`)";
     units_wait = "resource_group_wait_seconds", describe_histogram, Seconds, "requests that wait until their resource group has request units again";

@@ -46,7 +46,7 @@ impl Pd {
         self.watched += 1;
     }
 
-    /// Sets whether followers serve region look-ups.
+    /// Sets whether followers serve region lookups.
     pub fn set_follower_handles(&mut self, ready: bool) {
         self.follower_handles = ready;
     }

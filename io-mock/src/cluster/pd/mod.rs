@@ -43,7 +43,7 @@ pub struct Pd {
     members: Vec<pdpb::Member>,
     versions: versions::MemberVersions,
     leader: Option<usize>,
-    /// Followers serve region look-ups if the client allows it.
+    /// Followers serve region lookups if the client allows it.
     follower_handles: bool,
     last_id: u64,
     tso: Tso,
@@ -159,7 +159,7 @@ impl Pd {
         ))
     }
 
-    /// The check before look-ups that a follower may serve.
+    /// The check before lookups that a follower may serve.
     fn check_lookup(
         &self,
         member: usize,

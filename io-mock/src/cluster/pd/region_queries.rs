@@ -1,4 +1,4 @@
-//! Region look-ups, and the requests that split regions.
+//! Region lookups, and the requests that split regions.
 
 use bytes::Bytes;
 use tikv_proto::metapb;

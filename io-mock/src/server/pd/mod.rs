@@ -28,7 +28,7 @@ use crate::cluster::error::GrpcError;
 use crate::cluster::version::Feature;
 use crate::request;
 
-/// If this header is `true`, a follower may serve region look-ups.
+/// If this header is `true`, a follower may serve region lookups.
 const ALLOW_FOLLOWER: &str = "pd-allow-follower-handle";
 /// Part of the names of all calls that move safe points.
 const SAFE_POINT: &str = "SafePoint";

@@ -18,7 +18,7 @@ pub(in crate::server) struct PdCallContext<'a> {
     pub(in crate::server) now_ms: u64,
     /// The member of PD, counted from 0.
     pub(in crate::server) member: usize,
-    /// The client allows followers to serve region look-ups.
+    /// The client allows followers to serve region lookups.
     pub(in crate::server) follower_allowed: bool,
 }
 

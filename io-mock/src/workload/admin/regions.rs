@@ -21,7 +21,7 @@ fn table(admin: &Admin, mode: KeyMode) -> Table {
     }
 }
 
-/// Makes one kind of look-up.
+/// Makes one kind of lookup.
 pub(super) async fn locate(admin: &mut Admin) -> Result<()> {
     let ((mode, regions), caller) = (admin.regions().await?, admin.caller());
     let range = table(admin, mode).some_range(&mut admin.rng);

@@ -213,6 +213,6 @@ impl http_body::Body for ResponseBody {
 
 /// tonic panics if the details of a status are not Base64. The client does not use them.
 fn remove_details(headers: &mut HeaderMap) {
-    plant!(StreamPanicNotReported => {});
+    plant!(StreamPanicNotReported => Default::default());
     headers.remove("grpc-status-details-bin");
 }

@@ -1,4 +1,4 @@
-//! Buckets in PD's region look-ups.
+//! Buckets in PD's region lookups.
 
 use bytes::Bytes;
 use tikv_proto::metapb;

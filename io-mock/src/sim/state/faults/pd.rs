@@ -90,7 +90,7 @@ impl SimState {
         if self.cluster.pd().leader().is_none() {
             self.log(|| format!("pd{member} leads"));
             self.cluster.pd_mut().set_leader(now_ms, Some(member));
-            // Followers, such as the previous leader, keep serving region look-ups.
+            // Followers, such as the previous leader, keep serving region lookups.
             self.cluster.pd_mut().freeze_followers(true);
             let after = self.fault_events.rng(Fault::PdLeaderChange).duration(DOWN);
             self.schedule(after, Event::FaultEffect(FaultEffect::SyncPdFollowers));
