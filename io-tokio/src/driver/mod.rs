@@ -62,6 +62,7 @@ use crate::telemetry::stats::IoStats;
 /// # }
 /// ```
 #[derive(Clone, Debug)]
+#[repr(align(64))] // Part of the released API.
 pub struct TokioDriver {
     handle: Arc<DriverHandle>,
 }
