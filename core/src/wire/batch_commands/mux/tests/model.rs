@@ -475,8 +475,8 @@ proptest! {
     #![proptest_config(cases(64))]
 
     /// Whatever happens in whatever order: every request ends once, with its own response or with
-    /// an error that tells the truth about whether it was sent; frames are those of the model; a
-    /// writer that has something to send is awake; and once the faults stop, all comes to rest.
+    /// an error that reports correctly whether it was sent; frames are those of the model; a
+    /// writer that has something to send is awake; and once the faults stop, it becomes idle.
     #[test]
     fn behaves_like_the_model(
         config in config(),
