@@ -257,6 +257,7 @@ fn every_exported_name_of_client_go_has_its_place() {
     let items = Items::of_sources();
     let mut broken = Vec::new();
     let rows = include_str!("data/client-go-api-map.tsv").lines().skip(1);
+    let rows = rows.chain(include_str!("data/client-go-metrics.tsv").lines().skip(1));
     assert_eq!(rows.clone().count(), 1694);
     for row in rows {
         let columns: Vec<&str> = row.split('\t').collect();
