@@ -55,6 +55,9 @@ pub struct Config {
     /// whatever their options say, and there is no fair locking. Default off (client-go: the build
     /// tag `nextgen`).
     pub next_gen: bool,
+    /// The zone of this process. Requests to a store with another `zone` label count as cross-zone
+    /// traffic. It does not affect the choice of replicas. Default none (client-go: `ZoneLabel`).
+    pub zone: Option<String>,
     /// Connections.
     pub grpc: GrpcConfig,
     /// Opens connections, and adds headers to calls. Default: TCP, and no headers. It can't be set
@@ -203,6 +206,7 @@ impl Default for Config {
             forwarding: protocol.forwarding,
             resource_control: protocol.resource_control,
             next_gen: protocol.next_gen,
+            zone: protocol.zone,
             grpc: GrpcConfig::default(),
             connector: Connector::default(),
             pd: protocol.pd,
@@ -265,6 +269,7 @@ impl Config {
         config.forwarding = self.forwarding;
         config.resource_control = self.resource_control;
         config.next_gen = self.next_gen;
+        config.zone = self.zone;
         config.regions = self.regions;
         config.stores = self.stores;
         config.requests = self.requests;
@@ -355,6 +360,7 @@ mod tests {
             forwarding: true,
             resource_control: false,
             next_gen: true,
+            zone: Some("eu-1".into()),
             ..Default::default()
         };
         config.pd.timeout = Duration::from_secs(2);
@@ -366,6 +372,7 @@ mod tests {
         let protocol = config.clone().protocol();
         assert!(!protocol.resource_control && protocol.next_gen && protocol.forwarding);
         assert_eq!(protocol.keyspace, config.keyspace);
+        assert_eq!(protocol.zone, config.zone);
         assert_eq!(protocol.connect_timeout, config.connect_timeout);
         assert_eq!(protocol.backoff_weight, config.backoff_weight);
         assert_eq!(protocol.pd, config.pd);

@@ -41,6 +41,9 @@ pub struct ProtocolConfig {
     /// regardless of their options, and there is no fair locking. Default off (client-go: the build
     /// tag `nextgen`).
     pub next_gen: bool,
+    /// The zone of this process. Requests to a store with another `zone` label count as cross-zone
+    /// traffic. It does not affect the choice of replicas. Default none (client-go: `ZoneLabel`).
+    pub zone: Option<String>,
     /// Requests to PD.
     pub pd: PdConfig,
     /// Timestamps.
@@ -311,6 +314,7 @@ impl Default for ProtocolConfig {
             forwarding: false,
             resource_control: true,
             next_gen: false,
+            zone: None,
             pd: PdConfig::default(),
             oracle: OracleConfig::default(),
             regions: RegionConfig::default(),

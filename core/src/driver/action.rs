@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_core::Stream;
 
 use super::endpoint_health::StoreHealth;
-use crate::base::{Advertiser, Error, Instant, Timestamp, TransportError, Why};
+use crate::base::{Advertiser, Error, Instant, RwLock, Timestamp, TransportError, Why};
 use crate::wire::batch_commands::frame::Answer;
 use crate::wire::context::RequestContext;
 use crate::wire::{Command, Response};
@@ -127,6 +127,8 @@ pub struct Endpoint {
     health: Arc<StoreHealth>,
     accepts_batches: bool,
     was_reached: AtomicBool,
+    /// The `zone` label of the store, which may change while its address stays.
+    zone: RwLock<Option<Arc<str>>>,
     connection: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
@@ -149,6 +151,7 @@ impl Endpoint {
             health,
             accepts_batches,
             was_reached: AtomicBool::new(false),
+            zone: RwLock::default(),
             connection: OnceLock::new(),
         })
     }
@@ -161,6 +164,7 @@ impl Endpoint {
             health: Arc::default(),
             accepts_batches: false,
             was_reached: AtomicBool::new(false),
+            zone: RwLock::default(),
             connection: OnceLock::new(),
         })
     }
@@ -183,6 +187,16 @@ impl Endpoint {
     /// The health state of the store.
     pub(crate) fn health(&self) -> &StoreHealth {
         &self.health
+    }
+
+    pub(crate) fn set_zone(&self, zone: Option<Arc<str>>) {
+        *self.zone.write() = zone.filter(|zone| !zone.is_empty());
+    }
+
+    /// Whether the store is outside the client's zone `own`; `None` if either has no zone.
+    pub(crate) fn is_outside(&self, own: Option<&str>) -> Option<bool> {
+        let own = own.filter(|own| !own.is_empty())?;
+        self.zone.read().as_deref().map(|zone| zone != own)
     }
 
     /// Records that the server has responded.

@@ -118,6 +118,11 @@ pub struct EndedRequest<'a> {
     pub read_from: Option<ReadFrom>,
     /// Whether its [source](crate::RequestSource) is internal work of the application.
     pub is_internal: bool,
+    /// Whether the client has a [`zone`](crate::ProtocolConfig::zone), and the store a `zone`
+    /// label.
+    pub is_zone_known: bool,
+    /// Whether these zones are known, and differ (client-go: `AccessCrossZone`).
+    pub is_cross_zone: bool,
     /// The duration.
     pub time: Duration,
     /// The response, if there is one.

@@ -210,10 +210,13 @@ impl<'a> Call<'a> {
         response: &Result<ResponseInfo, &TransportError>,
     ) {
         let source = self.call_options.source.as_deref();
+        let is_outside = rpc.to.is_outside(self.config().zone.as_deref());
         let ended = EndedRequest {
             request,
             read_from: read_from(rpc),
             is_internal: source.is_some_and(is_internal),
+            is_zone_known: is_outside.is_some(),
+            is_cross_zone: is_outside == Some(true),
             time,
             response: response.as_ref().ok(),
             error: response.as_ref().err().map(|error| label(error)),

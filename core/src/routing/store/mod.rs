@@ -370,6 +370,10 @@ impl StoreEntry {
             }
             record.endpoint = Some(endpoint);
         }
+        if let Some(endpoint) = &record.endpoint {
+            let zone = meta.labels.iter().find(|label| &*label.key == "zone");
+            endpoint.set_zone(zone.map(|label| label.value.clone()));
+        }
         record.meta = Arc::new(meta);
     }
 

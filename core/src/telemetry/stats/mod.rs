@@ -530,6 +530,8 @@ mod tests {
             request: &request,
             read_from: None,
             is_internal: false,
+            is_zone_known: false,
+            is_cross_zone: false,
             time: Duration::from_millis(ms),
             response: Some(&response),
             error: None,
