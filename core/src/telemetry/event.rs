@@ -88,6 +88,37 @@ pub enum Event {
         /// The duration of the outage.
         after: Duration,
     },
+    /// A [`GcWorker`](crate::GcWorker) has read the safe points, before it decides whether to run a
+    /// round. Each worker reports this every ten minutes. Level: information.
+    GcSafePoint {
+        /// The safe point for transactions.
+        safe_point: Timestamp,
+        /// The safe point of the last complete round of any process; zero before the first one.
+        collected: Timestamp,
+        /// The age of `collected` by PD's clock; `None` before the first round.
+        age: Option<Duration>,
+    },
+    /// This process has finished a round of garbage collection. Level: information.
+    GcFinished {
+        /// The new safe point, up to which TiKV may remove old versions.
+        safe_point: Timestamp,
+        /// The time since the round advanced the safe point for transactions.
+        elapsed: Duration,
+        /// The number of regions that were scanned for locks.
+        regions: usize,
+        /// The number of locks of old transactions that were removed.
+        resolved_locks: u64,
+        /// PD's description of what held the safe point back, usually a barrier.
+        blocker: Option<String>,
+    },
+    /// A round of a [`GcWorker`](crate::GcWorker) was due, but the safe point could not advance.
+    /// Level: information.
+    GcBlocked {
+        /// The safe point for transactions.
+        safe_point: Timestamp,
+        /// PD's description of what holds it back, usually a barrier.
+        blocker: String,
+    },
     /// A [`GcWorker`](crate::GcWorker) could not finish a round. It retries after a minute. Level:
     /// warning.
     GcFailed {

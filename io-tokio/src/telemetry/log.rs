@@ -92,6 +92,28 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
         Event::PdAvailable { leader, after } => {
             info!(target: "tikv", %leader, ?after, "PD is available again");
         }
+        Event::GcSafePoint {
+            safe_point,
+            collected,
+            age,
+        } => {
+            let age = age.as_ref().map(tracing::field::debug);
+            info!(target: "tikv", %safe_point, %collected, age, "GC safe point");
+        }
+        Event::GcFinished {
+            safe_point,
+            elapsed,
+            regions,
+            resolved_locks,
+            blocker,
+        } => info!(
+            target: "tikv", %safe_point, ?elapsed, regions, resolved_locks, blocker,
+            "garbage collection finished"
+        ),
+        Event::GcBlocked {
+            safe_point,
+            blocker,
+        } => info!(target: "tikv", %safe_point, blocker, "garbage collection is blocked"),
         Event::GcFailed { cause } => {
             warn!(target: "tikv", %cause, "garbage collection failed");
         }

@@ -275,6 +275,50 @@ fn a_worker_has_more_time_than_the_calls_of_its_client() {
 }
 
 #[test]
+fn a_finished_round_is_reported_with_its_results() {
+    let requests = Requests::default();
+    calm(&["g"]).event_log(requests.clone()).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_pessimistic().await?;
+        txn.lock_keys(["a", "b", "z"]).await?;
+        sim.sleep(2 * MINUTE).await;
+        let at = client.gc().run(MINUTE).await?.safe_point;
+        let start = format!("reports GcFinished {{ safe_point: {at:?}, elapsed: 100.");
+        assert_eq!(requests.count(&[&start]), 1);
+        let end = "regions: 2, resolved_locks: 3, blocker: None }";
+        assert_eq!(requests.count(&[end]), 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_worker_reports_the_safe_point_and_the_barrier_that_holds_it() {
+    for version in ["8.5.7", "master"] {
+        let requests = Requests::default();
+        let run = calm(&[]).server_version(version);
+        run.event_log(requests.clone()).run(async |sim| {
+            let client = sim.client().await?;
+            let at = client.current_timestamp().await?;
+            let _barrier = client.gc().barrier("backup", at, HOUR).await?;
+            sim.sleep(2 * MINUTE).await;
+            let _worker = client.gc().worker(MINUTE);
+            sim.sleep(15 * MINUTE).await;
+            let held = at.previous();
+            for line in [
+                "age: None }".to_owned(),
+                format!("reports GcFinished {{ safe_point: {held:?}"),
+                "resolved_locks: 0, blocker: Some(".to_owned(),
+                format!("GcSafePoint {{ safe_point: {held:?}, collected: {held:?}, age: Some(720"),
+                format!("reports GcBlocked {{ safe_point: {held:?}"),
+            ] {
+                assert_eq!(requests.count(&[&line]), 1, "{line} on {version}");
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_worker_reports_rounds_that_fail() {
     let requests = Requests::default();
     calm(&[]).event_log(requests.clone()).run(async |sim| {

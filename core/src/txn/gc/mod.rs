@@ -30,6 +30,7 @@ use crate::dispatch::{
 };
 use crate::pd::{Advanced, GcAdvance, GcState};
 use crate::plant;
+use crate::telemetry::event::Event;
 
 /// The time after which every client knows of a new safe point (client-go:
 /// `gcSafePointCacheInterval`).
@@ -78,7 +79,7 @@ impl Collector {
         mut report: OnProgress<'_>,
     ) -> Result<GcReport> {
         let (handle, safe_point) = (&self.handle, advanced.new);
-        let resolved = AtomicU64::new(0);
+        let (resolved, began) = (AtomicU64::new(0), handle.driver.now());
         for _ in 0..ROUND_ATTEMPTS_MAX {
             let attempt = async {
                 let known = handle.driver.now() + KNOWN_AFTER;
@@ -99,10 +100,19 @@ impl Collector {
             if let Some(regions) = regions
                 && self.advance_gc_safe_point(safe_point).await? == GcAdvance::Done
             {
+                let blocker = Some(advanced.blocker).filter(|text| !text.is_empty());
+                let resolved_locks = resolved.into_inner();
+                handle.driver.report(&Event::GcFinished {
+                    safe_point,
+                    elapsed: handle.driver.now() - began,
+                    regions,
+                    resolved_locks,
+                    blocker: blocker.clone(),
+                });
                 return Ok(GcReport {
                     safe_point,
-                    blocker: Some(advanced.blocker).filter(|text| !text.is_empty()),
-                    resolved_locks: resolved.into_inner(),
+                    blocker,
+                    resolved_locks,
                     regions,
                 });
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::Collector;
 use crate::base::{Error, Result, Timestamp};
 use crate::pd::{Advanced, GcState};
+use crate::telemetry::event::Event;
 use crate::txn::timestamps::before;
 
 /// The interval between rounds.
@@ -28,6 +29,11 @@ pub(crate) async fn run_if_due(
     // The logical part makes it differ from the targets of other processes.
     let target = Timestamp::new(before(now, keep)?.physical_ms(), now.logical());
     let state = gc.state().await?;
+    gc.handle.driver.report(&Event::GcSafePoint {
+        safe_point: state.txn_safe_point,
+        collected: state.gc_safe_point,
+        age: age(state.gc_safe_point, now),
+    });
     if is_due(state.txn_safe_point, target) {
         let ranges = gc.ranges().await?;
         let advanced = match gc.advance(target).await {
@@ -42,6 +48,12 @@ pub(crate) async fn run_if_due(
                 .await?;
             return Ok(());
         }
+        if !advanced.blocker.is_empty() {
+            gc.handle.driver.report(&Event::GcBlocked {
+                safe_point: advanced.new,
+                blocker: advanced.blocker,
+            });
+        }
     }
     let left = unfinished_round(state);
     if left.is_some() && left == std::mem::replace(unfinished, left) {
@@ -54,6 +66,12 @@ pub(crate) async fn run_if_due(
             .await?;
     }
     Ok(())
+}
+
+/// The age of a safe point; `None` if it was never set.
+fn age(safe_point: Timestamp, now: Timestamp) -> Option<Duration> {
+    let age_ms = now.physical_ms().saturating_sub(safe_point.physical_ms());
+    (!safe_point.is_zero()).then(|| Duration::from_millis(age_ms))
 }
 
 /// Whether the safe point has not moved for an interval, or almost.
