@@ -5,12 +5,14 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::{Error, Result};
+use crate::telemetry::call_result::{CallResult, ResultCell};
 
 /// A record of the errors that the calls of a transaction have returned, including its scans.
 #[derive(Default)]
 pub(crate) struct CallErrors {
     retryable: OnceLock<Error>,
     has_failed_temporarily: AtomicBool,
+    last: ResultCell,
 }
 
 impl CallErrors {
@@ -22,12 +24,22 @@ impl CallErrors {
         let is_temporary = error.is_some_and(Error::is_temporary);
         self.has_failed_temporarily
             .store(is_temporary, Ordering::Relaxed);
+        self.last.set(error.map_or(CallResult::Ok, CallResult::of));
         result
     }
 
     /// The first retryable error, if any.
     pub(super) fn retryable(&self) -> Option<Error> {
         self.retryable.get().cloned()
+    }
+
+    /// The result of a closure that has failed: that of its last call if that has failed too, since
+    /// the closure's own error type hides the cause.
+    pub(super) fn result_of_closure(&self) -> CallResult {
+        match self.last.get() {
+            CallResult::Ok | CallResult::Dropped => CallResult::Invalid,
+            failed => failed,
+        }
     }
 
     /// Whether the last call failed with a temporary error.

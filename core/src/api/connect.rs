@@ -21,6 +21,7 @@ use crate::driver::{Driver, Io};
 use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
 use crate::routing::{Engine, Liveness};
 use crate::task::until;
+use crate::telemetry::call_result::CallResult;
 
 /// Connects to PD, enters the keyspace, and starts refreshing the list of stores.
 pub(super) fn connect(
@@ -41,29 +42,32 @@ pub(super) fn connect(
         let mut call_options = Arc::new(call_options);
         let pd = Arc::new(PdClient::new(urls, tls, mode, call_options.clone())?);
         let io = Io::new(&driver, "connect");
-        let until = io.now() + call_options.config.connect_timeout;
-        let found = boxed(find_leader(&io, &pd, &call_options, until)).await;
-        found.map_err(|error| with_tls_hint(error, tls))?;
-        if let Some(keyspace) = &call_options.config.keyspace {
-            let mut call =
-                Call::new(&io, &call_options, budget::UNLIMITED).with_deadline(Some(until));
-            let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
-            call_options = Arc::new(in_keyspace(&call_options, pd.codec(), entered?));
-        }
-        let cluster = Arc::new(Cluster::new(pd, call_options));
-        boxed(check_versions(&io, &cluster, until)).await?;
-        let regions = Arc::downgrade(&cluster.regions);
-        let sweep = move |now| {
-            if let Some(regions) = regions.upgrade() {
-                regions.sweep_many(now);
+        let run = async {
+            let until = io.now() + call_options.config.connect_timeout;
+            let found = boxed(find_leader(&io, &pd, &call_options, until)).await;
+            found.map_err(|error| with_tls_hint(error, tls))?;
+            if let Some(keyspace) = &call_options.config.keyspace {
+                let mut call =
+                    Call::new(&io, &call_options, budget::UNLIMITED).with_deadline(Some(until));
+                let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
+                call_options = Arc::new(in_keyspace(&call_options, pd.codec(), entered?));
             }
+            let cluster = Arc::new(Cluster::new(pd, call_options));
+            boxed(check_versions(&io, &cluster, until)).await?;
+            let regions = Arc::downgrade(&cluster.regions);
+            let sweep = move |now| {
+                if let Some(regions) = regions.upgrade() {
+                    regions.sweep_many(now);
+                }
+            };
+            cluster.stores.keep_current(&io, &cluster.background, sweep);
+            Ok(ClientHandle {
+                driver: driver.clone(),
+                call_options: cluster.call_options.clone(),
+                cluster,
+            })
         };
-        cluster.stores.keep_current(&io, &cluster.background, sweep);
-        Ok(ClientHandle {
-            driver: driver.clone(),
-            call_options: cluster.call_options.clone(),
-            cluster,
-        })
+        io.end(run.await)
     })
 }
 
@@ -158,11 +162,14 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
 
 /// Waits until PD returns timestamps and every store that sends heartbeats to PD responds.
 pub(super) fn ready(handle: &ClientHandle, timeout: Duration) -> BoxFuture<'_, Result<()>> {
-    boxed(probe_until_ready(handle, timeout))
+    boxed(async move {
+        let io = Io::new(&handle.driver, "ready");
+        io.end(probe_until_ready(&io, handle, timeout).await)
+    })
 }
 
-async fn probe_until_ready(handle: &ClientHandle, timeout: Duration) -> Result<()> {
-    let (io, cluster) = (&Io::new(&handle.driver, "ready"), &handle.cluster);
+async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration) -> Result<()> {
+    let cluster = &handle.cluster;
     let deadline = Some(io.now() + timeout);
     let mut call = Call::new(io, &cluster.call_options, budget::UNLIMITED).with_deadline(deadline);
     loop {
@@ -212,6 +219,7 @@ pub(super) fn close(handle: &ClientHandle, grace: Duration) -> BoxFuture<'_, Clo
         let deadline = Some(io.now() + grace);
         let idle = cluster.background.idle();
         let _ = until(&io, deadline, Why::CloseGrace, idle).await;
+        io.end_as(CallResult::Ok);
         Closed {
             left: cluster.background.unfinished(),
         }

@@ -592,8 +592,7 @@ impl RawClient {
             cluster: &self.handle.cluster,
             options: &self.options,
         };
-        self.handle.check_open()?;
-        Ok((Io::new(&self.handle.driver, label), raw))
+        Ok((self.handle.begin(label)?.io, raw))
     }
 
     fn call<'a>(&'a self, io: &'a Io<'a>) -> Call<'a> {
@@ -603,23 +602,26 @@ impl RawClient {
     fn get_key(&self, key: Key) -> BoxFuture<'_, Result<Option<Bytes>>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_get")?;
-            raw.get(&mut self.call(&io), &key).await
+            io.end(raw.get(&mut self.call(&io), &key).await)
         })
     }
 
     fn get_keys(&self, keys: KeyList) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_batch_get")?;
-            let (distinct, indexes) = keys.into_distinct();
-            let found = raw.batch_get(&mut self.call(&io), &distinct).await?;
-            Ok(in_caller_order(found, indexes))
+            let run = async {
+                let (distinct, indexes) = keys.into_distinct();
+                let found = raw.batch_get(&mut self.call(&io), &distinct).await?;
+                Ok(in_caller_order(found, indexes))
+            };
+            io.end(run.await)
         })
     }
 
     fn ttl_of(&self, key: Key) -> BoxFuture<'_, Result<Option<Ttl>>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_ttl")?;
-            raw.ttl(&mut self.call(&io), &key).await
+            io.end(raw.ttl(&mut self.call(&io), &key).await)
         })
     }
 
@@ -627,14 +629,14 @@ impl RawClient {
     fn put_for(&self, key: Key, value: Value, ttl_secs: u64) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_put")?;
-            raw.put(&mut self.call(&io), &key, &value, ttl_secs).await
+            io.end(raw.put(&mut self.call(&io), &key, &value, ttl_secs).await)
         })
     }
 
     fn put_pairs(&self, pairs: Vec<Pair>) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_batch_put")?;
-            raw.batch_put(&mut self.call(&io), pairs).await
+            io.end(raw.batch_put(&mut self.call(&io), pairs).await)
         })
     }
 
@@ -647,22 +649,24 @@ impl RawClient {
     ) -> BoxFuture<'_, Result<Swap>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_compare_and_swap")?;
-            raw.swap(&mut self.call(&io), &key, previous, new, ttl_secs)
-                .await
+            io.end(
+                raw.swap(&mut self.call(&io), &key, previous, new, ttl_secs)
+                    .await,
+            )
         })
     }
 
     fn delete_key(&self, key: Key) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_delete")?;
-            raw.delete(&mut self.call(&io), &key).await
+            io.end(raw.delete(&mut self.call(&io), &key).await)
         })
     }
 
     fn delete_keys(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_batch_delete")?;
-            raw.batch_delete(&mut self.call(&io), keys).await
+            io.end(raw.batch_delete(&mut self.call(&io), keys).await)
         })
     }
 

@@ -187,7 +187,7 @@ impl TransactionClient {
         if !only_reads && !oracle.has_reached(start_ts) {
             let scope = self.handle.scope(Io::new(&self.handle.driver, "begin"));
             let mut call = scope.call(budget::TSO_MS);
-            boxed(oracle.check_reached(&mut call, start_ts)).await?;
+            scope.end(boxed(oracle.check_reached(&mut call, start_ts)).await)?;
         }
         let shared = self.shared.clone();
         Ok(Transaction::new(&self.handle, shared, start_ts, options))
@@ -198,12 +198,15 @@ impl TransactionClient {
         boxed(async move {
             let (scope, cluster) = (self.handle.begin("begin")?, &self.handle.cluster);
             let mut call = scope.call(budget::TSO_MS);
-            let feature = Feature::PipelinedTransactions;
-            cluster.stores.require(&call, feature).await?;
-            match given {
-                Some(start_ts) => Ok(start_ts),
-                None => cluster.oracle.timestamp(&mut call).await,
-            }
+            let run = async {
+                let feature = Feature::PipelinedTransactions;
+                cluster.stores.require(&call, feature).await?;
+                match given {
+                    Some(start_ts) => Ok(start_ts),
+                    None => cluster.oracle.timestamp(&mut call).await,
+                }
+            };
+            scope.end(run.await)
         })
     }
 
@@ -295,7 +298,7 @@ impl TransactionClient {
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
         let (scope, oracle) = (self.handle.begin("timestamp")?, &self.handle.cluster.oracle);
         let mut call = scope.call(budget::TSO_MS);
-        new_timestamp(oracle, &mut call).await
+        scope.end(new_timestamp(oracle, &mut call).await)
     }
 
     /// Returns the API for the cluster's regions and stores.
@@ -382,16 +385,19 @@ impl TransactionClient {
         boxed(async move {
             let (scope, oracle) = (self.handle.begin("timestamp")?, &self.handle.cluster.oracle);
             let mut call = scope.call(budget::TSO_MS);
-            let known = oracle.low_resolution(&mut call).await?;
-            let since = oracle.age_of(known, call.now()).as_millis();
-            let since = u64::try_from(since).unwrap_or(u64::MAX);
-            let now = Timestamp::new(known.physical_ms().saturating_add(since), 0);
-            let estimate = before(now, age)?;
-            match oracle.has_reached(estimate) {
-                true => Ok(estimate),
-                // After a leader change, PD's clock may stand still for seconds.
-                false => before(oracle.timestamp(&mut call).await?, age),
-            }
+            let run = async {
+                let known = oracle.low_resolution(&mut call).await?;
+                let since = oracle.age_of(known, call.now()).as_millis();
+                let since = u64::try_from(since).unwrap_or(u64::MAX);
+                let now = Timestamp::new(known.physical_ms().saturating_add(since), 0);
+                let estimate = before(now, age)?;
+                match oracle.has_reached(estimate) {
+                    true => Ok(estimate),
+                    // After a leader change, PD's clock may stand still for seconds.
+                    false => before(oracle.timestamp(&mut call).await?, age),
+                }
+            };
+            scope.end(run.await)
         })
     }
 }

@@ -17,7 +17,9 @@ use crate::driver::{Endpoint, Io, ResponseStream, Rpc};
 use crate::pd::PdClient;
 use crate::routing::{Liveness, Probed, ResolveState, StoreEntry, StoreTable};
 use crate::task::{Flights, Loads};
+use crate::telemetry::cluster_state::{ClusterState, StoreState};
 use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Measure;
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, HealthCheckRequest, Response, ServingStatus};
 
@@ -94,6 +96,7 @@ impl StoreMonitor {
         background: &Arc<Background>,
         each_round: impl Fn(Instant) + Send + Sync + 'static,
     ) {
+        self.measure(io);
         let (stores, background) = (Arc::downgrade(self), Arc::downgrade(background));
         let interval = self.call_options.config.stores.refresh_interval;
         io.spawn("list_stores", move |io| async move {
@@ -101,7 +104,7 @@ impl StoreMonitor {
                 io.sleep_until(io.now() + interval, Why::StoreList).await;
                 let is_open = background.upgrade().is_some_and(|it| !it.is_closed());
                 let Some(stores) = stores.upgrade().filter(|_| is_open) else {
-                    return;
+                    return io.measure(&Measure::Cluster(&ClusterState::default()));
                 };
                 for store in stores.table.compare_health(io.now()) {
                     stores.request_health_feedback(&io, store);
@@ -111,8 +114,27 @@ impl StoreMonitor {
                 call = call.with_deadline(Some(io.now() + interval));
                 // After a failure the next round tries again.
                 let _ = stores.list(&mut call).await;
+                stores.measure(&io);
             }
         });
+    }
+
+    /// Passes the state of PD and of every store with an address to the metrics.
+    fn measure(&self, io: &Io<'_>) {
+        if !io.measures() {
+            return;
+        }
+        let state = |store: &Arc<StoreEntry>| {
+            Some(StoreState {
+                id: store.id(),
+                address: store.address()?,
+                is_down: store.liveness() != Liveness::Reachable,
+            })
+        };
+        io.measure(&Measure::Cluster(&ClusterState {
+            stores: self.table.all().iter().filter_map(state).collect(),
+            is_pd_down: self.pd.is_lost(),
+        }));
     }
 
     /// Requests health feedback from a slow store in the background. The response has a slow score,

@@ -24,9 +24,11 @@ pub(crate) struct CallScope<'h> {
 
 impl ClientHandle {
     /// Starts a call that is named `label` in logs and metrics. Fails if the client is closed.
+    /// Its result must pass through [`CallScope::end`].
     pub(crate) fn begin(&self, label: &'static str) -> Result<CallScope<'_>> {
-        self.check_open()?;
-        Ok(self.scope(Io::new(&self.driver, label)))
+        let io = Io::new(&self.driver, label);
+        self.check_open().inspect_err(|error| io.fail(error))?;
+        Ok(self.scope(io))
     }
 
     /// Starts a step of a call. It has its own timeout, and is not measured as a call.
@@ -63,5 +65,10 @@ impl CallScope<'_> {
     /// Returns the call, with a backoff budget from `backoff::budget`.
     pub(crate) fn call(&self, budget_ms: u32) -> Call<'_> {
         Call::new(&self.io, self.call_options, budget_ms)
+    }
+
+    /// See [`Io::end`].
+    pub(crate) fn end<T>(&self, result: Result<T>) -> Result<T> {
+        self.io.end(result)
     }
 }

@@ -95,32 +95,35 @@ pub(crate) async fn for_each_part(
     mut on_progress: OnProgress<'_>,
 ) -> Result<usize> {
     let scope = handle.begin("for_each")?;
-    let deadline = handle.call_options.deadline(scope.io.began());
-    let range = Some(range).filter(|range| !range.is_empty());
-    let mut progress = Progress {
-        regions: 0,
-        remaining: range.clone(),
-    };
-    let parts = stream::try_unfold(range, |rest| next_part(handle, rest, regions_per_part));
-    let work = |part: RangePart| task(part.range.clone()).map_ok(move |()| part);
-    // Boxed, since the compiler can't prove `Send` for this stream inside an async function.
-    let mut done = run_parts(&handle.call_options.config, concurrency, parts, work).boxed();
-    let count = async {
-        // Parts that have ended before an earlier one, by their start.
-        let mut ahead: BTreeMap<Key, KeyRange> = BTreeMap::new();
-        while let Some(part) = done.try_next().await? {
-            progress.regions += part.regions;
-            ahead.insert(part.range.start().clone(), part.range);
-            while let Some(rest) = &progress.remaining
-                && let Some(first) = ahead.remove(rest.start())
-            {
-                progress.remaining = remaining(std::slice::from_ref(rest), first.end()).pop();
+    let run = async {
+        let deadline = handle.call_options.deadline(scope.io.began());
+        let range = Some(range).filter(|range| !range.is_empty());
+        let mut progress = Progress {
+            regions: 0,
+            remaining: range.clone(),
+        };
+        let parts = stream::try_unfold(range, |rest| next_part(handle, rest, regions_per_part));
+        let work = |part: RangePart| task(part.range.clone()).map_ok(move |()| part);
+        // Boxed, since the compiler can't prove `Send` for this stream inside an async function.
+        let mut done = run_parts(&handle.call_options.config, concurrency, parts, work).boxed();
+        let count = async {
+            // Parts that have ended before an earlier one, by their start.
+            let mut ahead: BTreeMap<Key, KeyRange> = BTreeMap::new();
+            while let Some(part) = done.try_next().await? {
+                progress.regions += part.regions;
+                ahead.insert(part.range.start().clone(), part.range);
+                while let Some(rest) = &progress.remaining
+                    && let Some(first) = ahead.remove(rest.start())
+                {
+                    progress.remaining = remaining(std::slice::from_ref(rest), first.end()).pop();
+                }
+                on_progress(&progress);
             }
-            on_progress(&progress);
-        }
-        Ok(progress.regions)
+            Ok(progress.regions)
+        };
+        until(&scope.io, deadline, Why::RangeTask, count).await?
     };
-    until(&scope.io, deadline, Why::RangeTask, count).await?
+    scope.end(run.await)
 }
 
 /// Cuts up to `limit` regions off `rest`. Returns them and the remainder.

@@ -39,24 +39,27 @@ pub(crate) async fn split_and_scatter(
     wait: Option<Duration>,
 ) -> Result<Vec<u64>> {
     let (scope, cluster) = (handle.begin("split")?, &handle.cluster);
-    let count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
-    let mut call = scope.call(count.saturating_mul(BUDGET_PER_KEY_MS).min(BUDGET_MAX_MS));
-    let (new, split) = split(cluster, &mut call, keys).await;
-    // Also after a failed split: a retry would not report these regions as new.
-    let scattered = match group {
-        Some(group) => scatter_all(cluster, &call, &new, group).await,
-        None => Ok(()),
-    };
-    split.and(scattered)?;
-    if let Some(timeout) = wait {
-        let end = call.now() + timeout;
-        let deadline = call.deadline().map_or(end, |deadline| deadline.min(end));
-        let mut call = call.step(budget::UNLIMITED).with_deadline(Some(deadline));
-        for region in &new {
-            until_scattered(cluster, &mut call, *region).await?;
+    let run = async {
+        let count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
+        let mut call = scope.call(count.saturating_mul(BUDGET_PER_KEY_MS).min(BUDGET_MAX_MS));
+        let (new, split) = split(cluster, &mut call, keys).await;
+        // Also after a failed split: a retry would not report these regions as new.
+        let scattered = match group {
+            Some(group) => scatter_all(cluster, &call, &new, group).await,
+            None => Ok(()),
+        };
+        split.and(scattered)?;
+        if let Some(timeout) = wait {
+            let end = call.now() + timeout;
+            let deadline = call.deadline().map_or(end, |deadline| deadline.min(end));
+            let mut call = call.step(budget::UNLIMITED).with_deadline(Some(deadline));
+            for region in &new {
+                until_scattered(cluster, &mut call, *region).await?;
+            }
         }
-    }
-    Ok(new)
+        Ok(new)
+    };
+    scope.end(run.await)
 }
 
 /// Requests the scattering of each region. Returns the first error.

@@ -11,11 +11,14 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::{Stream, StreamExt, stream};
+
 use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRequest};
 use super::contract::{Driver, Span, Ticket};
 use super::responder::ReplySlot;
 use super::task_progress::TaskProgress;
 use crate::base::{BackoffKind, Error, Instant, Timestamp, TransportError, Why, boxed};
+use crate::telemetry::call_result::{CallResult, EndedCall, ResultCell};
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::telemetry::metrics::Measure;
 use crate::wire::Response;
@@ -42,6 +45,7 @@ pub struct Io<'d> {
     reported_slow: AtomicBool,
     /// Whether it is a whole call of the application, whose time is measured.
     is_call: bool,
+    result: ResultCell,
     span: Option<SpanRef>,
 }
 
@@ -91,6 +95,7 @@ impl<'d> Io<'d> {
             began,
             reported_slow: AtomicBool::new(false),
             is_call,
+            result: ResultCell::default(),
             span: None,
         };
         if is_call {
@@ -263,6 +268,44 @@ impl<'d> Io<'d> {
         self.with_driver(|driver| driver.measure(measure));
     }
 
+    /// Whether the driver collects metrics.
+    pub(crate) fn measures(&self) -> bool {
+        self.with_driver(|driver| driver.measures()) == Some(true)
+    }
+
+    /// Records the result of the call for metrics, and returns it. A call without a result counts
+    /// as dropped.
+    pub(crate) fn end<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        self.end_as(result.as_ref().err().map_or(CallResult::Ok, CallResult::of));
+        result
+    }
+
+    /// Records the error with which the call returns early.
+    pub(crate) fn fail(&self, error: &Error) {
+        self.end_as(CallResult::of(error));
+    }
+
+    /// Records the result of a call that has no [`Result`].
+    pub(crate) fn end_as(&self, result: CallResult) {
+        self.result.set(result);
+    }
+
+    /// Ends the call with the first error of a stream, or with its end.
+    pub(crate) fn end_with<T>(
+        self,
+        mut items: impl Stream<Item = Result<T, Error>> + Unpin,
+    ) -> impl Stream<Item = Result<T, Error>> {
+        stream::poll_fn(move |cx| {
+            let polled = items.poll_next_unpin(cx);
+            match (&polled, self.result.get()) {
+                (Poll::Ready(Some(Err(error))), CallResult::Dropped) => self.fail(error),
+                (Poll::Ready(None), CallResult::Dropped) => self.end_as(CallResult::Ok),
+                _ => {}
+            }
+            polled
+        })
+    }
+
     /// Reports a retry after a backoff of length `pause`.
     pub(crate) fn report_retry(&self, kind: BackoffKind, pause: Duration, cause: &Error) {
         self.report(&Event::Retry {
@@ -335,10 +378,10 @@ impl Drop for Io<'_> {
         }
         self.with_driver(|driver| {
             if driver.measures() {
-                driver.measure(&Measure::Call {
-                    call: self.label,
-                    time: driver.now().since(self.began),
-                });
+                let (call, time) = (self.label, driver.now().since(self.began));
+                driver.measure(&Measure::Call { call, time });
+                let result = self.result.get();
+                driver.measure(&Measure::CallEnded(&EndedCall { call, time, result }));
             }
         });
     }

@@ -62,6 +62,11 @@ impl PdClient {
         loss.unwrap_or_else(|| self.timeout_error().at(None))
     }
 
+    /// Whether no member responds, or PD has no leader.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.lost_since.load(Ordering::Relaxed) != NOT_LOST
+    }
+
     /// Reports that PD is lost, the first time.
     fn on_lost(&self, io: &Io<'_>, cause: &Error) {
         *self.loss.lock() = Some(cause.clone());

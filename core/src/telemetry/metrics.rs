@@ -14,6 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::resource_manager::Consumption;
 
+use super::call_result::EndedCall;
+use super::cluster_state::ClusterState;
 use super::stats::{ServerStats, SlowestRequest, Stats, StatsReport};
 use crate::base::{BackoffKind, CommitMode, Timestamp};
 
@@ -96,6 +98,10 @@ pub enum Measure<'a> {
         /// The commit protocol; `None` if the commit has failed.
         mode: Option<CommitMode>,
     },
+    /// A call has ended. Follows each [`Call`](Self::Call), and adds its result.
+    CallEnded(&'a EndedCall),
+    /// A periodic reading of the stores and PD. It replaces the previous one.
+    Cluster(&'a ClusterState),
 }
 
 /// Converts the consumption of a request to its request units.
@@ -227,6 +233,8 @@ impl StatsReport {
             }
             // The caller knows these already, or their requests are counted.
             Measure::Call { .. }
+            | Measure::CallEnded(_)
+            | Measure::Cluster(_)
             | Measure::RegionLoad { .. }
             | Measure::Flush { .. }
             | Measure::WriteThrottle(_)

@@ -55,52 +55,59 @@ impl LockScanner {
         boxed(async move {
             let scope = self.handle.begin("scan_locks")?;
             let mut call = scope.call(budget::READ_MS);
-            let (cluster, oracle) = (&self.handle.cluster, &self.handle.cluster.oracle);
-            let before = match self.started_before {
-                Some(before) if oracle.has_reached(before) => before,
-                before => {
-                    // TiKV crashes if it is sent a timestamp that PD has not granted yet.
-                    let now = oracle.timestamp(&mut call).await?;
-                    before.map_or(now, |before| before.min(now))
+            let run = async {
+                let (cluster, oracle) = (&self.handle.cluster, &self.handle.cluster.oracle);
+                let before = match self.started_before {
+                    Some(before) if oracle.has_reached(before) => before,
+                    before => {
+                        // TiKV crashes if it is sent a timestamp that PD has not granted yet.
+                        let now = oracle.timestamp(&mut call).await?;
+                        before.map_or(now, |before| before.min(now))
+                    }
+                };
+                let max_version = before.as_u64().saturating_sub(1);
+                let rest = &self.cursor.rest;
+                let (region, mut locks) =
+                    read_locks(cluster, &mut call, rest, max_version, PAGE_SIZE).await?;
+                // TiKV counts each transaction that shares a lock.
+                let count = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
+                let is_full = count.sum::<usize>() >= PAGE_SIZE as usize;
+                let last = locks.last().map(|lock| Key::from(lock.key.clone()));
+                let is_shared = |lock: &mut kvrpcpb::LockInfo| !lock.shared_lock_infos.is_empty();
+                if is_full
+                    && let Some(key) = &last
+                    && locks.pop_if(is_shared).is_some()
+                {
+                    // The page may lack some holders of the last shared lock.
+                    let all = KeyRange::new(key.clone(), Some(key.next()));
+                    let (_, all) =
+                        read_locks(cluster, &mut call, &all, max_version, NO_LIMIT).await?;
+                    locks.extend(all);
                 }
+                remove_repeated(&mut locks);
+                let part = self.cursor.part(region.range());
+                let found = locks.into_iter().flat_map(TxnLock::expand);
+                self.found.extend(found);
+                self.cursor.advance(&part, last, is_full);
+                Ok(())
             };
-            let max_version = before.as_u64().saturating_sub(1);
-            let rest = &self.cursor.rest;
-            let (region, mut locks) =
-                read_locks(cluster, &mut call, rest, max_version, PAGE_SIZE).await?;
-            // TiKV counts each transaction that shares a lock.
-            let count = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
-            let is_full = count.sum::<usize>() >= PAGE_SIZE as usize;
-            let last = locks.last().map(|lock| Key::from(lock.key.clone()));
-            let is_shared = |lock: &mut kvrpcpb::LockInfo| !lock.shared_lock_infos.is_empty();
-            if is_full
-                && let Some(key) = &last
-                && locks.pop_if(is_shared).is_some()
-            {
-                // The page may lack some holders of the last shared lock.
-                let all = KeyRange::new(key.clone(), Some(key.next()));
-                let (_, all) = read_locks(cluster, &mut call, &all, max_version, NO_LIMIT).await?;
-                locks.extend(all);
-            }
-            remove_repeated(&mut locks);
-            let part = self.cursor.part(region.range());
-            let found = locks.into_iter().flat_map(TxnLock::expand);
-            self.found.extend(found);
-            self.cursor.advance(&part, last, is_full);
-            Ok(())
+            scope.end(run.await)
         })
     }
 
     /// Resolves the remaining locks, page by page, and returns their number.
     pub(crate) async fn resolve_all(mut self, rolls_back_open: bool) -> Result<u64> {
         let handle = self.handle.clone();
-        let _scope = handle.begin("resolve_locks")?;
-        let mut count = 0;
-        while !self.cursor.done {
-            self.read_page().await?;
-            count += self.resolve_found(rolls_back_open).await?;
-        }
-        Ok(count)
+        let scope = handle.begin("resolve_locks")?;
+        let run = async {
+            let mut count = 0;
+            while !self.cursor.done {
+                self.read_page().await?;
+                count += self.resolve_found(rolls_back_open).await?;
+            }
+            Ok(count)
+        };
+        scope.end(run.await)
     }
 
     /// Resolves the locks that were read, and returns their number.

@@ -397,6 +397,7 @@ impl DriverInner {
                 report.await;
                 if let Some(closed) = driver.upgrade() {
                     let nothing = IoStats::default();
+                    closed.metrics.record_cluster(&Default::default());
                     closed.metrics.record_driver(&nothing, &nothing);
                 }
             });

@@ -4,14 +4,19 @@
 //! Names and labels are those of client-go, so that its dashboards work. An operator finds the
 //! table in the book.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use metrics::{Key, KeyName, Label, Level, Metadata, Unit, with_recorder};
 use tikv_core::CommitMode;
-use tikv_core::driver::{BackoffKind, EndedRequest, Event, Measure, ReadFrom};
+use tikv_core::driver::{
+    BackoffKind, CallResult, ClusterState, EndedCall, EndedRequest, Event, Measure, ReadFrom,
+};
 
 use super::stats::IoStats;
 use crate::config::MetricsConfig;
+use crate::runtime::sync::{lock, read, write};
 
 /// Defines the metrics: field, name, kind, unit and description.
 macro_rules! metrics {
@@ -21,6 +26,11 @@ macro_rules! metrics {
         pub(crate) struct Metrics {
             /// The labels of every series.
             labels: Vec<Label>,
+            /// The types of calls whose series are kept alive.
+            call_types: RwLock<BTreeSet<&'static str>>,
+            /// The address of each store, and whether it is down.
+            stores: Mutex<BTreeMap<u64, (Arc<str>, bool)>>,
+            is_pd_down: Mutex<bool>,
             $( $metric: KeyName, )*
         }
 
@@ -29,6 +39,9 @@ macro_rules! metrics {
                 let label = |(name, value): (&String, &String)| Label::new(name.clone(), value.clone());
                 let metrics = Metrics {
                     labels: config.labels.iter().map(label).collect(),
+                    call_types: RwLock::new(COMMON_CALLS.into()),
+                    stores: Mutex::default(),
+                    is_pd_down: Mutex::default(),
                     $( $metric: KeyName::from(format!("{}{}", config.prefix, $name)), )*
                 };
                 with_recorder(|recorder| {
@@ -45,6 +58,9 @@ macro_rules! metrics {
 }
 
 metrics! {
+    calls = "calls_total", describe_counter, Count, "calls of the application, by `type` and `result`";
+    pd_liveness = "pd_liveness_state", describe_gauge, Count, "0 if PD responds and has a leader, 1 if not";
+    store_info = "store_info", describe_gauge, Count, "1 for the current `address` of each `store`";
     txn_calls = "txn_cmd_duration_seconds", describe_histogram, Seconds, "calls of clients, except raw reads and writes, by `type`";
     raw_calls = "rawkv_cmd_seconds", describe_histogram, Seconds, "raw reads and writes, by `type`";
     requests = "request_seconds", describe_histogram, Seconds, "requests to stores and PD, every attempt by itself, by `type`, `store`, `stale_read` and `scope` (`true`: internal requests)";
@@ -84,6 +100,8 @@ impl Metrics {
                 Some(call) => self.time(&self.raw_calls, time, [("type", raw_label(call))]),
                 None => self.time(&self.txn_calls, time, [("type", call)]),
             },
+            Measure::CallEnded(ended) => self.record_call(ended),
+            Measure::Cluster(cluster) => self.record_cluster(cluster),
             Measure::Request(ended) => self.record_request(ended),
             Measure::Timestamp(time) => self.time(&self.timestamps, time, []),
             Measure::Backoff { kind, pause } => {
@@ -165,19 +183,69 @@ impl Metrics {
         }
     }
 
-    /// Updates the metrics of stores from a log event.
+    fn record_call(&self, ended: &EndedCall) {
+        let is_known = read(&self.call_types).contains(ended.call);
+        if !is_known {
+            write(&self.call_types).insert(ended.call);
+        }
+        let labels = [("type", ended.call), ("result", ended.result.name())];
+        self.count(&self.calls, 1, labels);
+    }
+
+    pub(crate) fn record_cluster(&self, cluster: &ClusterState) {
+        let stores = cluster.stores.iter();
+        let stores = stores.map(|store| (store.id, (store.address.clone(), store.is_down)));
+        let before = std::mem::replace(&mut *lock(&self.stores), stores.collect());
+        for (id, (address, _)) in before {
+            let now = lock(&self.stores).get(&id).cloned();
+            if now.is_none_or(|now| now.0 != address) {
+                self.write_store(id, &address, false, false);
+            }
+        }
+        *lock(&self.is_pd_down) = cluster.is_pd_down;
+        self.write_liveness();
+    }
+
+    /// Updates the liveness of a store or of PD from a log event.
     pub(crate) fn on_event(&self, event: &Event) {
-        let (store, state) = match event {
-            Event::StoreReachable { store, .. } => (store, 0.0),
-            Event::StoreUnreachable { store, .. } => (store, 1.0),
+        match event {
+            Event::StoreReachable { store, .. } | Event::StoreUnreachable { store, .. } => {
+                let is_down = matches!(event, Event::StoreUnreachable { .. });
+                lock(&self.stores).entry(*store).or_default().1 = is_down;
+            }
+            Event::PdAvailable { .. } => *lock(&self.is_pd_down) = false,
+            Event::PdUnavailable { .. } => *lock(&self.is_pd_down) = true,
             _ => return,
-        };
-        let store = Label::new("store", store.to_string());
-        set(&self.key(&self.liveness, [], Some(&store)), state);
+        }
+        self.write_liveness();
+    }
+
+    fn write_liveness(&self) {
+        for (id, (address, is_down)) in &*lock(&self.stores) {
+            self.write_store(*id, address, true, *is_down);
+        }
+        self.gauge(&self.pd_liveness, usize::from(*lock(&self.is_pd_down)));
+    }
+
+    fn write_store(&self, id: u64, address: &str, exists: bool, is_down: bool) {
+        let store = Label::new("store", id.to_string());
+        set(&self.key(&self.liveness, [], Some(&store)), is_down.into());
+        if !address.is_empty() {
+            let address = vec![Label::new("address", address.to_owned())];
+            let key = self.key(&self.store_info, [], Some(&store));
+            set(&key.with_extra_labels(address), exists.into());
+        }
     }
 
     /// Sets the gauges of the driver. `before` is the previous reading.
     pub(crate) fn record_driver(&self, now: &IoStats, before: &IoStats) {
+        self.write_liveness();
+        // `increase()` misses the first failure unless the series exists before it.
+        for call in read(&self.call_types).iter() {
+            for result in CallResult::ALL {
+                self.count(&self.calls, 0, [("type", call), ("result", result.name())]);
+            }
+        }
         self.gauge(&self.queued, now.queued);
         self.gauge(&self.in_flight, now.in_flight);
         self.gauge(&self.background, now.background);
@@ -245,6 +313,21 @@ fn count(key: &Key, by: u64) {
 fn set(key: &Key, value: f64) {
     with_recorder(|recorder| recorder.register_gauge(key, &METADATA).set(value));
 }
+
+/// The calls whose series exist before their first use.
+const COMMON_CALLS: [&str; 11] = [
+    "timestamp",
+    "get",
+    "batch_get",
+    "scan",
+    "lock_keys",
+    "commit",
+    "transact",
+    "raw_get",
+    "raw_put",
+    "raw_delete",
+    "raw_scan",
+];
 
 const OK: (&str, &str) = ("type", "ok");
 const FAILED: (&str, &str) = ("type", "err");

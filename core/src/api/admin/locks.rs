@@ -231,12 +231,15 @@ impl Locks {
         boxed(async move {
             let scope = self.handle.begin("txn_status")?;
             let mut call = scope.call(budget::CLEANUP_MS);
-            let resolver = &self.services.resolver;
-            Ok(match resolver.current_status(&mut call, lock).await? {
-                LockHolderStatus::Committed(commit_ts) => TxnStatus::Committed(commit_ts),
-                LockHolderStatus::RolledBack => TxnStatus::RolledBack,
-                LockHolderStatus::Alive { .. } | LockHolderStatus::Unknown => TxnStatus::Open,
-            })
+            let run = async {
+                let resolver = &self.services.resolver;
+                Ok(match resolver.current_status(&mut call, lock).await? {
+                    LockHolderStatus::Committed(commit_ts) => TxnStatus::Committed(commit_ts),
+                    LockHolderStatus::RolledBack => TxnStatus::RolledBack,
+                    LockHolderStatus::Alive { .. } | LockHolderStatus::Unknown => TxnStatus::Open,
+                })
+            };
+            scope.end(run.await)
         })
     }
 
@@ -248,17 +251,20 @@ impl Locks {
         boxed(async move {
             let scope = self.handle.begin("resolve_locks")?;
             let mut call = scope.call(budget::CLEANUP_MS);
-            if ts != Timestamp::MAX {
-                self.services.check_reached(&mut call, ts).await?;
-            }
-            let caller = LockCaller::Reader { ts, lite: false };
-            let resolver = &self.services.resolver;
-            let resolved = resolver.resolve(&mut call, caller, locks).await?;
-            Ok(ResolvedLocks {
-                wait: resolved.wait_ms.map(Duration::from_millis),
-                ignore: resolved.ignore,
-                access: resolved.access,
-            })
+            let run = async {
+                if ts != Timestamp::MAX {
+                    self.services.check_reached(&mut call, ts).await?;
+                }
+                let caller = LockCaller::Reader { ts, lite: false };
+                let resolver = &self.services.resolver;
+                let resolved = resolver.resolve(&mut call, caller, locks).await?;
+                Ok(ResolvedLocks {
+                    wait: resolved.wait_ms.map(Duration::from_millis),
+                    ignore: resolved.ignore,
+                    access: resolved.access,
+                })
+            };
+            scope.end(run.await)
         })
     }
 }

@@ -167,7 +167,7 @@ impl Oracle {
         boxed(async move {
             let scope = self.handle.begin("timestamp")?;
             let mut call = scope.call(budget::TSO_MS);
-            self.handle.cluster.oracle.low_resolution(&mut call).await
+            scope.end(self.handle.cluster.oracle.low_resolution(&mut call).await)
         })
     }
 
@@ -175,7 +175,7 @@ impl Oracle {
         boxed(async move {
             let scope = self.handle.begin("external_timestamp")?;
             let mut call = scope.call(budget::TSO_MS);
-            self.handle.cluster.pd.external_timestamp(&mut call).await
+            scope.end(self.handle.cluster.pd.external_timestamp(&mut call).await)
         })
     }
 
@@ -184,7 +184,7 @@ impl Oracle {
             let scope = self.handle.begin("set_external_timestamp")?;
             let mut call = scope.call(budget::TSO_MS);
             let pd = &self.handle.cluster.pd;
-            pd.set_external_timestamp(&mut call, at).await
+            scope.end(pd.set_external_timestamp(&mut call, at).await)
         })
     }
 
@@ -192,7 +192,7 @@ impl Oracle {
         boxed(async move {
             let scope = self.handle.begin("min_timestamp")?;
             let mut call = scope.call(budget::TSO_MS);
-            self.handle.cluster.pd.min_timestamp(&mut call).await
+            scope.end(self.handle.cluster.pd.min_timestamp(&mut call).await)
         })
     }
 
@@ -201,7 +201,7 @@ impl Oracle {
             let scope = self.handle.begin("safe_timestamp")?;
             let call = scope.call(budget::LOCATE_MS);
             let safe = &self.handle.cluster.safe_timestamps;
-            safe.least(&call, zone).await
+            scope.end(safe.least(&call, zone).await)
         })
     }
 }

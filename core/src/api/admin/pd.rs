@@ -302,7 +302,7 @@ impl Pd {
             let scope = self.handle.begin(command.label())?;
             let mut call = scope.call(budget::LOCATE_MS);
             let pd = &self.handle.cluster.pd;
-            pd.send_checked(&mut call, command).await
+            scope.end(pd.send_checked(&mut call, command).await)
         })
     }
 
@@ -310,16 +310,19 @@ impl Pd {
         boxed(async move {
             let scope = self.handle.begin("keyspaces")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            let all = self.handle.cluster.pd.keyspaces(&mut call).await?;
-            let info = |meta: KeyspaceMeta| {
-                Some(KeyspaceInfo {
-                    id: keyspace_id(&meta)?,
-                    is_enabled: meta.state() == KeyspaceState::Enabled,
-                    name: meta.name,
-                    config: meta.config,
-                })
+            let run = async {
+                let all = self.handle.cluster.pd.keyspaces(&mut call).await?;
+                let info = |meta: KeyspaceMeta| {
+                    Some(KeyspaceInfo {
+                        id: keyspace_id(&meta)?,
+                        is_enabled: meta.state() == KeyspaceState::Enabled,
+                        name: meta.name,
+                        config: meta.config,
+                    })
+                };
+                Ok(all.into_iter().filter_map(info).collect())
             };
-            Ok(all.into_iter().filter_map(info).collect())
+            scope.end(run.await)
         })
     }
 
@@ -327,8 +330,11 @@ impl Pd {
         boxed(async move {
             let scope = self.handle.begin("resource_groups")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            let groups = self.handle.cluster.pd.resource_groups(&mut call).await?;
-            Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
+            let run = async {
+                let groups = self.handle.cluster.pd.resource_groups(&mut call).await?;
+                Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
+            };
+            scope.end(run.await)
         })
     }
 
@@ -346,7 +352,7 @@ impl Pd {
             let scope = self.handle.begin("put_resource_group")?;
             let mut call = scope.call(budget::LOCATE_MS);
             let pd = &self.handle.cluster.pd;
-            pd.put_resource_group(&mut call, group.into_wire()).await
+            scope.end(pd.put_resource_group(&mut call, group.into_wire()).await)
         })
     }
 
@@ -355,7 +361,7 @@ impl Pd {
             let scope = self.handle.begin("delete_resource_group")?;
             let mut call = scope.call(budget::LOCATE_MS);
             let pd = &self.handle.cluster.pd;
-            pd.delete_resource_group(&mut call, name).await
+            scope.end(pd.delete_resource_group(&mut call, name).await)
         })
     }
 }

@@ -264,9 +264,12 @@ impl Regions {
         boxed(async move {
             let scope = self.handle.begin("locate")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            let regions = &self.handle.cluster.regions;
-            let region = regions.locate_with_buckets(&mut call, &key).await?;
-            Ok(Region::of(&region))
+            let run = async {
+                let regions = &self.handle.cluster.regions;
+                let region = regions.locate_with_buckets(&mut call, &key).await?;
+                Ok(Region::of(&region))
+            };
+            scope.end(run.await)
         })
     }
 
@@ -274,8 +277,11 @@ impl Regions {
         boxed(async move {
             let scope = self.handle.begin("locate")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            let found = self.handle.cluster.regions.locate_id(&mut call, id).await?;
-            Ok(found.as_deref().map(Region::of))
+            let run = async {
+                let found = self.handle.cluster.regions.locate_id(&mut call, id).await?;
+                Ok(found.as_deref().map(Region::of))
+            };
+            scope.end(run.await)
         })
     }
 
@@ -283,9 +289,12 @@ impl Regions {
         boxed(async move {
             let scope = self.handle.begin("locate_range")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            let (regions, ranges) = (&self.handle.cluster.regions, in_order(ranges)?);
-            let found = regions.locate_ranges(&mut call, &ranges).await?;
-            Ok(found.iter().map(|region| Region::of(region)).collect())
+            let run = async {
+                let (regions, ranges) = (&self.handle.cluster.regions, in_order(ranges)?);
+                let found = regions.locate_ranges(&mut call, &ranges).await?;
+                Ok(found.iter().map(|region| Region::of(region)).collect())
+            };
+            scope.end(run.await)
         })
     }
 
@@ -293,8 +302,11 @@ impl Regions {
         boxed(async move {
             let scope = self.handle.begin("warm_up")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            let regions = &self.handle.cluster.regions;
-            Ok(regions.cover(&mut call, &[range]).await?.len())
+            let run = async {
+                let regions = &self.handle.cluster.regions;
+                Ok(regions.cover(&mut call, &[range]).await?.len())
+            };
+            scope.end(run.await)
         })
     }
 
@@ -302,12 +314,15 @@ impl Regions {
         boxed(async move {
             let scope = self.handle.begin("stores")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            let stores = &self.handle.cluster.stores;
-            let listed = stores.list(&mut call).await?;
-            let mut ids: Vec<u64> = listed.iter().map(|store| store.id).collect();
-            ids.sort_unstable();
-            let known = ids.into_iter().filter_map(|id| stores.table.get(id));
-            Ok(known.map(|store| Store::of(&store)).collect())
+            let run = async {
+                let stores = &self.handle.cluster.stores;
+                let listed = stores.list(&mut call).await?;
+                let mut ids: Vec<u64> = listed.iter().map(|store| store.id).collect();
+                ids.sort_unstable();
+                let known = ids.into_iter().filter_map(|id| stores.table.get(id));
+                Ok(known.map(|store| Store::of(&store)).collect())
+            };
+            scope.end(run.await)
         })
     }
 
@@ -316,7 +331,7 @@ impl Regions {
             let scope = self.handle.begin("is_scattering")?;
             let mut call = scope.call(budget::LOCATE_MS);
             let pd = &self.handle.cluster.pd;
-            pd.is_scattering(&mut call, region).await
+            scope.end(pd.is_scattering(&mut call, region).await)
         })
     }
 }

@@ -23,7 +23,8 @@ pub(crate) fn get<'a>(
     async move {
         let (io, _pending) = (Io::new(driver, "get"), call_options.enter());
         let mut call = Call::new(&io, call_options, budget::READ_MS);
-        reads.get(&mut call, &key, wanted).await
+        let found = reads.get(&mut call, &key, wanted).await;
+        io.end(found)
     }
 }
 
@@ -39,7 +40,7 @@ pub(crate) fn batch_get<'a>(
         let _pending = call_options.enter();
         let mut call = Call::new(&io, call_options, budget::READ_MS);
         let (distinct, indexes) = keys.into_distinct();
-        let found = reads.batch_get(&mut call, &distinct, wanted).await?;
+        let found = io.end(reads.batch_get(&mut call, &distinct, wanted).await)?;
         Ok(in_caller_order(found, indexes))
     })
 }

@@ -209,7 +209,11 @@ impl TransactionClient {
         let mut conflicts = Conflicts::new(io.now());
         let ended = client.run_attempts(&io, &options, &mut body, &mut conflicts);
         let ended = ended.await;
-        ended.map_err(|error| conflicts.add_to_timeout(error))?
+        match ended.map_err(|error| conflicts.add_to_timeout(error)) {
+            // The attempt has recorded the result.
+            Ok(Err(failed)) => Err(failed),
+            ended => io.end(ended)?,
+        }
     }
 
     /// Runs attempts until one ends without a conflict. The inner result is that of `body`.
@@ -238,7 +242,10 @@ impl TransactionClient {
                 }
                 Err(failed) => match end_failed(&txn, io.now()).await? {
                     Some(cause) => cause,
-                    None => return Ok(Err(failed)),
+                    None => {
+                        io.end_as(txn.errors().result_of_closure());
+                        return Ok(Err(failed));
+                    }
                 },
             };
             let key = match &cause {

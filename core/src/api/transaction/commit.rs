@@ -104,18 +104,19 @@ impl Transaction {
         match input {
             Ok(Some(input)) => {
                 // Only optimistic transactions wait here, which have no locks yet.
-                let latched = self.latch(&io, &input).await?;
-                commit(&io, input, latched).await
+                let latched = self.latch(&io, &input).await;
+                let latched = latched.inspect_err(|error| io.fail(error))?;
+                io.end(commit(&io, input, latched).await)
             }
             Ok(None) => {
                 self.inner.roll_back_later();
-                Ok(Committed::default())
+                io.end(Ok(Committed::default()))
             }
             Err(error) => {
                 // This may be the last handle of a closed client, whose background tasks stop with
                 // it.
                 self.inner.roll_back(&io).await;
-                Err(error)
+                io.end(Err(error))
             }
         }
     }
@@ -254,7 +255,7 @@ impl Transaction {
         }
         let io = Io::new(&self.inner.driver, "rollback");
         self.inner.roll_back(&io).await;
-        Ok(())
+        io.end(Ok(()))
     }
 
     /// Ends the transaction, even if `transact` manages it. Its locks are removed in the

@@ -110,7 +110,7 @@ impl FairLocking {
     pub async fn retry(&self) -> Result<()> {
         let (io, call_options) = (self.io(), self.txn.options());
         let _pending = call_options.enter();
-        boxed(self.locks.retry_statement(&io, &call_options)).await
+        io.end(boxed(self.locks.retry_statement(&io, &call_options)).await)
     }
 
     /// Ends the statement. The keys that its last attempt locked stay locked until the transaction
@@ -128,7 +128,7 @@ impl FairLocking {
     pub async fn finish(mut self) -> Result<()> {
         let (io, call_options) = (self.io(), self.txn.options());
         let _pending = call_options.enter();
-        boxed(self.locks.finish_statement(&io, &call_options)).await?;
+        io.end(boxed(self.locks.finish_statement(&io, &call_options)).await)?;
         drop(io);
         self.is_finished = true;
         Ok(())

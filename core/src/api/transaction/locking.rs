@@ -96,6 +96,7 @@ impl Transaction {
         let (io, call_options) = (Io::new(&self.inner.driver, "lock_keys"), self.options());
         let _pending = call_options.enter();
         let locked = locks.lock(&io, &call_options, keys, options).await;
+        let locked = locked.inspect_err(|error| io.fail(error));
         // If the caller read before the transaction began, a retry would only fail again.
         let is_old = |at: Timestamp| at < self.start_timestamp();
         let mut locked = match options.for_update_ts.is_some_and(is_old) {
@@ -105,9 +106,9 @@ impl Transaction {
         if options.return_values && locked.values().any(|key| key.already_locked) {
             let txn = self.with_deadline(call_options.deadline(io.began()));
             let read = txn.read_locked(&mut locked, locks.for_update_ts()).await;
-            self.errors().note(read)?;
+            self.errors().note(io.end(read))?;
         }
-        Ok(locked)
+        io.end(Ok(locked))
     }
 
     /// Reads the values of keys that were locked before. They are not locked again, which would

@@ -170,7 +170,7 @@ impl Transaction {
         let (io, call_options) = (Io::new(&self.inner.driver, "flush"), self.options());
         let _pending = call_options.enter();
         let flushed = boxed(pipeline.flush_all(&io, &call_options)).await;
-        self.errors().note(flushed)
+        self.errors().note(io.end(flushed))
     }
 
     /// Flushes the writes of a pipelined transaction if the buffer is large enough.

@@ -545,6 +545,11 @@ impl StoreTable {
             .collect()
     }
 
+    /// All stores, also unresolved and removed ones.
+    pub(crate) fn all(&self) -> Vec<Arc<StoreEntry>> {
+        self.stores.read().values().cloned().collect()
+    }
+
     /// All TiKV stores that are not removed.
     pub(crate) fn tikv_stores(&self) -> Vec<Arc<StoreEntry>> {
         let stores = self.stores.read();

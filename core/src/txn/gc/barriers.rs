@@ -112,31 +112,34 @@ impl Collector {
     ) -> Result<QueuePermit> {
         let scope = self.handle.begin("set_gc_barrier")?;
         let mut call = scope.call(budget::TSO_MS);
-        let turn = self.barriers.key_queues.enter(name.into());
-        call.wait(Why::Response, turn.wait()).await?;
-        let pd = &self.handle.cluster.pd;
-        // No version of PD compares a barrier with the GC safe point, which another collector may
-        // have advanced alone.
-        let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;
-        if safe_point > at {
-            return Err(Error::SnapshotTooOld {
-                start_ts: at,
-                safe_point,
-            });
-        }
-        if let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at) {
-            match pd
-                .set_gc_barrier(&mut call, &guard_name(name, from), from, stored_ttl(ttl))
-                .await
-            {
-                // The earlier barrier is lost already.
-                Err(Error::SnapshotTooOld { .. }) => {}
-                set => set?,
+        let run = async {
+            let turn = self.barriers.key_queues.enter(name.into());
+            call.wait(Why::Response, turn.wait()).await?;
+            let pd = &self.handle.cluster.pd;
+            // No version of PD compares a barrier with the GC safe point, which another collector
+            // may have advanced alone.
+            let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;
+            if safe_point > at {
+                return Err(Error::SnapshotTooOld {
+                    start_ts: at,
+                    safe_point,
+                });
             }
-        }
-        pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
-            .await?;
-        Ok(turn)
+            if let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at) {
+                match pd
+                    .set_gc_barrier(&mut call, &guard_name(name, from), from, stored_ttl(ttl))
+                    .await
+                {
+                    // The earlier barrier is lost already.
+                    Err(Error::SnapshotTooOld { .. }) => {}
+                    set => set?,
+                }
+            }
+            pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
+                .await?;
+            Ok(turn)
+        };
+        scope.end(run.await)
     }
 
     /// Renews a barrier. After that, it needs no guard.
@@ -171,8 +174,10 @@ impl Collector {
         let scope = self.handle.begin("set_gc_barrier")?;
         let mut call = scope.call(budget::TSO_MS);
         let pd = &self.handle.cluster.pd;
-        pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
-            .await
+        scope.end(
+            pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
+                .await,
+        )
     }
 
     /// Ends the renewals of a barrier, and removes it unless it is left. Does nothing if another
@@ -205,6 +210,6 @@ impl Collector {
         let handle = &self.handle;
         let scope = handle.scope(Io::new(&handle.driver, "delete_gc_barrier"));
         let mut call = scope.call(budget::TSO_MS);
-        handle.cluster.pd.delete_gc_barrier(&mut call, name).await
+        scope.end(handle.cluster.pd.delete_gc_barrier(&mut call, name).await)
     }
 }

@@ -66,7 +66,7 @@ impl Collector {
 
     pub(crate) async fn current_timestamp(&self) -> Result<Timestamp> {
         let scope = self.handle.begin("timestamp")?;
-        new_timestamp(&self.handle.cluster.oracle, &mut scope.call(budget::TSO_MS)).await
+        scope.end(new_timestamp(&self.handle.cluster.oracle, &mut scope.call(budget::TSO_MS)).await)
     }
 
     /// Resolves the locks of all transactions that began before a safe point, and lets TiKV
@@ -185,14 +185,17 @@ impl Collector {
     pub(crate) async fn ranges(&self) -> Result<Vec<KeyRange>> {
         let scope = self.handle.begin("gc_keyspaces")?;
         let mut call = scope.call(budget::TSO_MS);
-        let left_out = self.handle.cluster.pd.plan_gc_round(&mut call).await?;
-        Ok(ranges_without(&left_out))
+        let run = async {
+            let left_out = self.handle.cluster.pd.plan_gc_round(&mut call).await?;
+            Ok(ranges_without(&left_out))
+        };
+        scope.end(run.await)
     }
 
     pub(crate) async fn state(&self) -> Result<GcState> {
         let scope = self.handle.begin("gc_state")?;
         let mut call = scope.call(budget::TSO_MS);
-        self.handle.cluster.pd.gc_state(&mut call).await
+        scope.end(self.handle.cluster.pd.gc_state(&mut call).await)
     }
 
     /// Advances the transaction safe point toward `target`, as far as barriers allow.
@@ -202,21 +205,24 @@ impl Collector {
         // Closing the client waits for this.
         let running = Arc::new(self.handle.cluster.background.enter());
         let pd = &self.handle.cluster.pd;
-        pd.advance_txn_safe_point(&mut call, target, running).await
+        scope.end(pd.advance_txn_safe_point(&mut call, target, running).await)
     }
 
     /// Lets TiKV remove the versions that are not visible at `safe_point` or later.
     async fn advance_gc_safe_point(&self, safe_point: Timestamp) -> Result<GcAdvance> {
         let scope = self.handle.begin("advance_gc_safe_point")?;
         let mut call = scope.call(budget::TSO_MS);
-        let pd = &self.handle.cluster.pd;
-        match pd.advance_gc_safe_point(&mut call, safe_point).await {
-            // A later round has already finished.
-            Err(Error::Pd { .. }) if self.state().await?.gc_safe_point >= safe_point => {
-                Ok(GcAdvance::Done)
+        let run = async {
+            let pd = &self.handle.cluster.pd;
+            match pd.advance_gc_safe_point(&mut call, safe_point).await {
+                // A later round has already finished.
+                Err(Error::Pd { .. }) if self.state().await?.gc_safe_point >= safe_point => {
+                    Ok(GcAdvance::Done)
+                }
+                other => other,
             }
-            other => other,
-        }
+        };
+        scope.end(run.await)
     }
 }
 

@@ -168,21 +168,26 @@ impl Sender {
             let sender = self.prepare(false)?;
             let scope = sender.handle.begin(sender.label)?;
             let mut call = scope.call(budget::READ_MS);
-            sender.check_store(&call).await?;
-            let exact;
-            let to = match &sender.to {
-                Destination::Key(key) => To::RegionOf(key),
-                Destination::Region(version, start) => {
-                    exact = sender.locate_version(&mut call, *version, start).await?;
-                    To::Region(&exact)
-                }
-                Destination::Store(store) => return sender.send_to_store(&mut call, *store).await,
-                Destination::Missing | Destination::Ranges(_) => {
-                    return Err(Error::invalid_argument("no single destination"));
-                }
+            let run = async {
+                sender.check_store(&call).await?;
+                let exact;
+                let to = match &sender.to {
+                    Destination::Key(key) => To::RegionOf(key),
+                    Destination::Region(version, start) => {
+                        exact = sender.locate_version(&mut call, *version, start).await?;
+                        To::Region(&exact)
+                    }
+                    Destination::Store(store) => {
+                        return sender.send_to_store(&mut call, *store).await;
+                    }
+                    Destination::Missing | Destination::Ranges(_) => {
+                        return Err(Error::invalid_argument("no single destination"));
+                    }
+                };
+                let request = |_: &CachedRegion| sender.command.clone();
+                Ok(sender.send_to_region(&mut call, to, request).await?.1)
             };
-            let request = |_: &CachedRegion| sender.command.clone();
-            Ok(sender.send_to_region(&mut call, to, request).await?.1)
+            scope.end(run.await)
         })
     }
 
@@ -201,16 +206,16 @@ impl Sender {
     fn over(self) -> BoxStream<'static, Result<Reply<Response>>> {
         let (config, concurrency) = (self.handle.call_options.config.clone(), self.concurrency);
         // The call ends with the stream.
-        let call = Io::owned(self.handle.driver.clone(), self.label);
+        let io = Io::owned(self.handle.driver.clone(), self.label);
         let sender = Arc::new(self);
         let parts = stream::once(sender.clone().parts());
         let parts = parts.map_ok(|parts| stream::iter(parts).map(Ok));
         let replies = run_parts(&config, concurrency, parts.try_flatten(), move |part| {
-            let (sender, _call) = (sender.clone(), &call);
+            let sender = sender.clone();
             async move { sender.send_part(part).await }
         });
         let replies = replies.map_ok(|replies| stream::iter(replies).map(Ok));
-        replies.try_flatten().boxed()
+        io.end_with(replies.try_flatten().boxed()).boxed()
     }
 
     /// Cuts the ranges at region boundaries.
@@ -412,27 +417,37 @@ impl Sender {
         sender.handle.check_open()?;
         let io = Io::owned(sender.handle.driver.clone(), sender.label);
         let mut call = Call::new(&io, &sender.handle.call_options, budget::READ_MS);
-        sender.check_reached(&mut call).await?;
-        let to = sender.handle.cluster.stores.endpoint(&call, id).await?;
-        sender.preflight(&call, id, &to).await?;
         let timeout = call.config().requests.range_timeout;
-        let deadline = call.request_deadline(call.now(), timeout)?;
-        let stores = &sender.handle.cluster.stores;
-        let responses = stores.open(&mut call, &to, sender.command.clone(), deadline);
-        let responses = responses.await.map_err(|error| to.failure(error))?;
+        let open = async {
+            sender.check_reached(&mut call).await?;
+            let to = sender.handle.cluster.stores.endpoint(&call, id).await?;
+            sender.preflight(&call, id, &to).await?;
+            let deadline = call.request_deadline(call.now(), timeout)?;
+            let stores = &sender.handle.cluster.stores;
+            let responses = stores.open(&mut call, &to, sender.command.clone(), deadline);
+            let responses = responses.await.map_err(|error| to.failure(error))?;
+            Ok((to, responses))
+        };
+        let (to, responses) = open.await.inspect_err(|error| io.fail(error))?;
         let attempts = call.attempts();
         drop(call);
         let responses = stream::try_unfold(
             (sender, io, responses),
             move |(sender, io, mut responses)| async move {
-                let deadline = Some(io.now() + timeout);
-                let next = until(&io, deadline, Why::Response, responses.next());
-                let next = next.await?.transpose();
-                let next = next.map_err(|error| error.at(Some(id)))?;
-                let call = Call::new(&io, &sender.handle.call_options, budget::READ_MS)
-                    .with_deadline(None);
-                sender.check_safe_point(&call).await?;
-                drop(call);
+                let read = async {
+                    let deadline = Some(io.now() + timeout);
+                    let next = until(&io, deadline, Why::Response, responses.next());
+                    let next = next.await?.transpose();
+                    let next = next.map_err(|error| error.at(Some(id)))?;
+                    let call = Call::new(&io, &sender.handle.call_options, budget::READ_MS)
+                        .with_deadline(None);
+                    sender.check_safe_point(&call).await?;
+                    Ok(next)
+                };
+                let next = read.await.inspect_err(|error| io.fail(error))?;
+                if next.is_none() {
+                    io.end(Ok(()))?;
+                }
                 Ok(next.map(|message| (message, (sender, io, responses))))
             },
         );

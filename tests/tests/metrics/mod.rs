@@ -1,5 +1,12 @@
 //! What the recorder of an application gets.
 
+#[macro_use]
+#[allow(dead_code, reason = "not every scenario needs all of it")]
+mod scene;
+
+mod calls;
+mod liveness;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
