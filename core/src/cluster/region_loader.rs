@@ -126,6 +126,11 @@ impl RegionLoader {
         self.codec
     }
 
+    #[cfg(test)]
+    pub(crate) fn cache(&self) -> &RegionCache {
+        &self.cache
+    }
+
     /// Locates the region of a key.
     pub(crate) async fn locate(
         self: &Arc<Self>,

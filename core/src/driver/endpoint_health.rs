@@ -212,6 +212,10 @@ mod tests {
         stores.iter().map(|store| store.is_slow(now)).collect()
     }
 
+    fn score(store: &StoreHealth) -> Option<u8> {
+        store.signals.lock().score.map(|(score, _)| score)
+    }
+
     #[test]
     fn a_store_is_late_by_comparison() {
         for (ms, slow) in [
@@ -275,10 +279,15 @@ mod tests {
     #[test]
     fn tikv_side_slow_score() {
         let store = StoreHealth::default();
+        compare([&store].into_iter(), NOW);
+        assert_eq!(score(&store), None);
         assert!(!store.is_slow(NOW) && !store.needs_probe(NOW));
         store.on_slow_score(50, NOW);
-        assert!(!store.is_slow(NOW));
+        assert_eq!((score(&store), store.is_slow(NOW)), (Some(50), false));
         store.on_slow_score(100, secs(1));
+        assert_eq!(score(&store), Some(100));
+        // The score is not lowered in steps, as in client-go: the time of its fall is computed.
+        assert_eq!([121, 301, 361].map(|s| store.is_slow(secs(s))), [false; 3]);
         assert!(store.is_slow(secs(1)) && store.needs_probe(secs(1)));
         assert!(store.is_slow(secs(60)) && !store.is_slow(secs(61)));
         store.on_slow_score(80, secs(61));
@@ -288,9 +297,12 @@ mod tests {
     #[test]
     fn store_health_status() {
         let stores = [StoreHealth::default()];
+        assert!(!stores[0].is_slow(NOW));
         assert_eq!(round(&stores, &[60_000], NOW), [true]);
         stores[0].on_slow_score(100, secs(1));
+        assert!(stores[0].is_slow(secs(1)) && score(&stores[0]) == Some(100));
         assert_eq!(round(&stores, &[1], secs(60)), [true], "by its own score");
+        assert!(stores[0].signals.lock().late_until <= secs(60));
         stores[0].on_slow_score(1, secs(60));
         assert!(!stores[0].is_slow(secs(60)));
     }

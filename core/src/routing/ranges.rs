@@ -168,6 +168,11 @@ mod tests {
             ("b-d e-", Some("f"), "f-"),
             ("b-d e-", Some("z"), "z-"),
             ("b-d e-", None, ""),
+            ("b-d", None, ""),
+            ("b-", Some("c"), "c-"),
+            ("b-", None, ""),
+            ("b-d e-g", Some("d1"), "e-g"),
+            ("b-d e-g", Some("e"), "e-g"),
         ] {
             let done = done.map(Key::from);
             assert_eq!(
@@ -199,10 +204,40 @@ mod tests {
             ("a-", "a-b b-c", Some(2), true),
             ("a-", "a-b c-d", Some(2), false),
             ("a-", "a-b b-c", Some(3), false),
-            ("-", "-", None, true),
+            ("-b", "-a", None, false),
+            ("-b", "-a", Some(1), true),
+            ("-b", "-a", Some(2), false),
+            ("a-", "b-", None, false),
+            ("a-", "b-", Some(1), false),
+            ("a-", "b-c", Some(1), false),
+            ("a-", "a-", None, true),
         ] {
             let got = covers(&ranges(wanted), &ranges(regions), limit);
             assert_eq!(got, covered, "{wanted} by {regions}, limit {limit:?}");
+        }
+        // The same keys, cut in several ways; regions that cover them; regions that do not.
+        for (cuts, whole, with_gap) in [
+            (
+                "a-c, a-b b-c, a-a1 a1-b b-b1 b1-c",
+                "a-c, a-, -c, a-b b-c, -b b-c, a-b b-, -b b-",
+                "a-b, b-c, b-, -b, a-b b1-c, -b b1-c, a-b b1-, -b b1-,",
+            ),
+            (
+                "a-b c-d, a-b1 b1-b c-d, a-b c-c1 c1-d, a-b1 b1-b c-c1 c1-d",
+                "a-d, -d, a-, -",
+                "a-b, b-c, c-d, -b, c-",
+            ),
+            (
+                "-, -b b-, -a1 a1-b b-b1 b1-",
+                "-, -b b-",
+                "a-c, a-, -c, -b b1-, a-b b-, -b b-c,",
+            ),
+        ] {
+            for wanted in cuts.split(',') {
+                let is_covered = |regions| covers(&ranges(wanted), &ranges(regions), None);
+                assert!(whole.split(',').all(is_covered), "{wanted}");
+                assert!(!with_gap.split(',').any(is_covered), "{wanted}");
+            }
         }
     }
 }

@@ -57,37 +57,36 @@ fn key(key: &str) -> &[u8] {
     key.as_bytes()
 }
 
+/// (client-go: `TestContains`)
 #[test]
 fn contains() {
     let stores = stores();
-    let bounded = build(data(1, "b", "d", 1, 1), &stores);
-    let all = build(data(2, "", "", 1, 1), &stores);
-    for (k, inside) in [
-        ("", false),
-        ("a", false),
-        ("b", true),
-        ("c", true),
-        ("d", false),
+    for (start, end, inside) in [
+        ("", "", [true; 6]),
+        ("b", "", [false, false, true, true, true, true]),
+        ("", "b", [true, true, false, false, false, false]),
+        ("b", "d", [false, false, true, true, false, false]),
     ] {
-        assert_eq!(bounded.contains(key(k)), inside, "{k}");
-        assert!(all.contains(key(k)));
+        let region = build(data(1, start, end, 1, 1), &stores);
+        let found = ["", "a", "b", "c", "d", "e"].map(|k| region.contains(key(k)));
+        assert_eq!(found, inside, "{start}-{end}");
     }
 }
 
+/// (client-go: `TestContainsByEnd`)
 #[test]
 fn contains_by_end() {
     let stores = stores();
-    let bounded = build(data(1, "b", "d", 1, 1), &stores);
-    let last = build(data(2, "b", "", 1, 1), &stores);
-    for (end, in_bounded, in_last) in [
-        (Some("b"), false, false),
-        (Some("c"), true, true),
-        (Some("d"), true, true),
-        (Some("e"), false, true),
-        (None, false, true),
+    let ends = [Some("a"), Some("b"), Some("c"), Some("d"), Some("e"), None];
+    for (start, end, inside) in [
+        ("", "", [true; 6]),
+        ("b", "", [false, false, true, true, true, true]),
+        ("", "b", [true, true, false, false, false, false]),
+        ("b", "d", [false, false, true, true, false, false]),
     ] {
-        assert_eq!(bounded.contains_by_end(end.map(key)), in_bounded, "{end:?}");
-        assert_eq!(last.contains_by_end(end.map(key)), in_last, "{end:?}");
+        let region = build(data(1, start, end, 1, 1), &stores);
+        let found = ends.map(|end| region.contains_by_end(end.map(key)));
+        assert_eq!(found, inside, "{start}-{end}");
     }
 }
 
@@ -565,6 +564,16 @@ fn batch_scan_regions_merger() {
         ("c-", "a-b b-c", "a-b b-c c-"),
         ("c-e e-", "a-b b-c", "a-b b-c c-e e-"),
         ("c-d", "a-b b-", "a-b b-"),
+        ("b-c", "a-b c-d", "a-b b-c c-d"),
+        ("a-b b-c", "-b", "-b b-c"),
+        ("a-b b-c", "b-", "a-b b-"),
+        ("a-b c-d", "b-", "a-b b-"),
+        ("a-b c-d", "b-e", "a-b b-e"),
+        ("a-b c-d e-f g-h i-j", "b-i", "a-b b-i i-j"),
+        ("a-b c-e", "b-d", "a-b b-d c-e"),
+        ("a-b c-e", "b-d d-f", "a-b b-d d-f"),
+        ("a-b c-f", "b-d d-e e-g", "a-b b-d d-e e-g"),
+        ("a-b c-g", "b-d d-e f-h", "a-b b-d d-e c-g f-h"),
     ] {
         let got = merge(regions(cached), regions(loaded));
         let got: Vec<_> = got.iter().map(|region| region.range().clone()).collect();

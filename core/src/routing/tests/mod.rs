@@ -3,6 +3,7 @@
 mod cache;
 mod model;
 mod region_error;
+mod with_pd;
 
 use std::sync::Arc;
 use std::time::Duration;
