@@ -72,12 +72,13 @@ pub use base::time::Timestamp;
 pub use base::{codec, config, error};
 pub use call::{RequestSource, TraceContext};
 pub use dispatch::{Page, PageIter};
+pub use pd::MinResolved;
 pub use raw::{Checksum, ColumnFamily, Swap, Ttl};
 pub use replica::{Isolation, ReplicaRead};
 pub use routing::store::{Engine, Liveness};
 pub use telemetry::stats;
 pub use txn::pessimistic::LockedKey;
-pub use wire::{batch_commands, tso};
+pub use wire::{HttpRequest, HttpResponse, batch_commands, tso};
 
 /// Hooks that observe each request to TiKV.
 pub mod interceptor {

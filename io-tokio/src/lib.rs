@@ -87,12 +87,13 @@ pub use telemetry::stats;
 
 pub use tikv_core::{
     AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, Committed,
-    DiskFullPolicy, Endpoints, Error, ErrorKind, FairLocking, Isolation, JoinHandle, Key, KeyMode,
-    KeyRange, Keyspace, KeyspaceInfo, KvPair, Lock, LockKeys, LockScan, LockedKey, LockedKeys,
-    Locks, Mode, Oracle, Page, PageIter, Pd, Priority, RawClient, ReplicaRead, RequestSource,
-    ResolveLocks, ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime, Savepoint, Scan,
-    ScanForUpdate, Snapshot, Swap, Timestamp, TraceContext, Transaction, TransactionClient,
-    TransactionOptions, Ttl, TxnStatus, Value, redact_keys,
+    DiskFullPolicy, Endpoints, Error, ErrorKind, FairLocking, HttpRequest, HttpResponse, Isolation,
+    JoinHandle, Key, KeyMode, KeyRange, Keyspace, KeyspaceInfo, KvPair, Lock, LockKeys, LockScan,
+    LockedKey, LockedKeys, Locks, MinResolved, Mode, Oracle, Page, PageIter, Pd, Priority,
+    RawClient, ReplicaRead, RequestSource, ResolveLocks, ResolvedLocks, ResolvingLock,
+    ResourceGroup, Result, Runtime, Savepoint, Scan, ScanForUpdate, Snapshot, Swap, Timestamp,
+    TraceContext, Transaction, TransactionClient, TransactionOptions, Ttl, TxnStatus, Value,
+    redact_keys,
 };
 
 pub use tikv_core::codec;

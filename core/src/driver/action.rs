@@ -14,7 +14,7 @@ use super::endpoint_health::StoreHealth;
 use crate::base::{Advertiser, Error, Instant, RwLock, Timestamp, TransportError, Why};
 use crate::wire::batch_commands::frame::Answer;
 use crate::wire::context::RequestContext;
-use crate::wire::{Command, Response};
+use crate::wire::{Command, HttpRequest, HttpResponse, Response};
 
 /// An operation for the driver to perform. The driver replies once, through the
 /// [`Responder`](crate::driver::Responder) that comes with it.
@@ -52,6 +52,24 @@ pub enum Action<'a> {
         /// The URL of the member that forwards it.
         via: &'a Arc<str>,
     },
+    /// Sends one request to PD's HTTP API, and follows no redirect. Reply with [`Reply::Http`], at
+    /// the latest when [`HttpCall::deadline`] passes. Once the body of the response exceeds
+    /// [`HttpRequest::max_response_bytes`], stop reading and reply with what has arrived.
+    ///
+    /// If the driver drops the responder, the call fails with [`Error::Unsupported`].
+    Http(HttpCall<'a>),
+}
+
+/// One attempt of an HTTP request.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct HttpCall<'a> {
+    /// The client URL of a member of PD. Without TLS, it serves its API over HTTP/1.1 only.
+    pub url: &'a Arc<str>,
+    /// The request. Its method, path and headers have been checked.
+    pub request: &'a HttpRequest,
+    /// The deadline.
+    pub deadline: Instant,
 }
 
 /// One request to one server. A driver copies the parts that it needs after [`Driver::start`] has
@@ -278,6 +296,8 @@ pub enum Reply {
     Timestamp(Result<Timestamp, TransportError>),
     /// The sleep is over.
     Woke,
+    /// The response to an HTTP request, or the transport error. Boxed, so that replies stay small.
+    Http(Result<Box<HttpResponse>, TransportError>),
 }
 
 impl Reply {

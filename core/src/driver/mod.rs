@@ -113,7 +113,7 @@ pub use crate::telemetry::event::Event;
 pub use crate::telemetry::metrics::{EndedRequest, Measure, ReadFrom};
 pub use crate::wire::context::{AttemptContext, RequestContext};
 pub use action::{
-    Action, Endpoint, Payload, Received, Reply, ResponseStream, Rpc, TsoGroup, TsoRequest,
+    Action, Endpoint, HttpCall, Payload, Received, Reply, ResponseStream, Rpc, TsoGroup, TsoRequest,
 };
 pub use contract::{Driver, Span, Task, Ticket};
 pub use io::Io;

@@ -14,6 +14,7 @@
 //! | `region_lookup`, `lookup_batch` | region lookups; their batches |
 //! | `single_lookups`, `lookup_lanes` | lookups without `QueryRegion`; their queues |
 //! | `stores`, `keyspaces`, `resource_groups`, `scatter` | the requests for each of these |
+//! | `http`, `resolved` | the HTTP API; its minimum resolved timestamps |
 //! | `gc` | safe points and barriers |
 //!
 //! A new request also needs a variant in `wire/command`, and an entry in `forwarding` if PD
@@ -28,12 +29,14 @@ mod errors;
 mod external;
 mod forwarding;
 mod gc;
+mod http;
 mod ignored_fields;
 mod keyspaces;
 mod lookup_batch;
 mod lookup_lanes;
 mod members;
 mod region_lookup;
+mod resolved;
 mod resource_groups;
 mod scatter;
 mod single_lookups;
@@ -48,4 +51,5 @@ pub(crate) use errors::{is_final, is_lasting_refusal, is_not_pd};
 pub(crate) use gc::{Advanced, GcAdvance, GcState};
 pub(crate) use keyspaces::keyspace_id;
 pub(crate) use lookup_batch::PdRegion;
+pub use resolved::MinResolved;
 pub(crate) use resource_groups::DEFAULT_GROUP;

@@ -3,12 +3,14 @@
 
 // command/         the table of requests and responses, their encoding, and their keyspace prefixes
 // context          the context of a request to a store
+// http             the requests and responses of PD's HTTP API
 // support          the features of each version of TiKV and PD
 // batch_commands/  the frames and the multiplexer of the BatchCommands stream
 // tso/             batches of timestamp requests
 pub mod batch_commands;
 pub(crate) mod command;
 pub(crate) mod context;
+mod http;
 pub(crate) mod support;
 pub mod tso;
 
@@ -17,4 +19,5 @@ pub use command::{
     HealthCheckResponse, PdRequest, RegionResponse, Response, ServingStatus, TikvRequest,
     encode_request,
 };
+pub use http::{HttpRequest, HttpResponse};
 pub use tikv_proto as proto;

@@ -5,11 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use tikv_core::driver::{Action, Driver, Instant, Responder, Task, Ticket};
+use tikv_core::driver::{Action, Driver, Instant, Reply, Responder, Task, Ticket};
 
 use super::Shared;
 use super::timer_thread::TimerThread;
 use crate::cluster::lock_wait::WaiterId;
+use crate::request::pd_http;
 
 /// Drives one client of a [`Cluster`](crate::Cluster), on any runtime or none.
 ///
@@ -79,6 +80,13 @@ impl Driver for LocalDriver {
             }
             Action::ForwardedTimestamp { request, via } => {
                 reply.complete(shared.timestamp(request, Some(via)));
+                Ticket::default()
+            }
+            Action::Http(call) => {
+                let response = shared.reach(call.url, |inner, now_ms, _| {
+                    Ok(pd_http::call(&mut inner.cluster, now_ms, call.request))
+                });
+                reply.complete(Reply::Http(response.map(Box::new)));
                 Ticket::default()
             }
             Action::Sleep { until, why: _ } => {

@@ -77,6 +77,7 @@ pub(crate) enum Kind {
 pub(crate) enum WaitReason {
     Answer { label: &'static str, from: Node },
     Timestamp,
+    Http,
     Time { until: Instant, why: Why },
 }
 
@@ -87,6 +88,7 @@ impl WaitReason {
         match self {
             WaitReason::Answer { .. } => Reply::Response(Err(closed)),
             WaitReason::Timestamp => Reply::Timestamp(Err(closed)),
+            WaitReason::Http => Reply::Http(Err(closed)),
             WaitReason::Time { .. } => Reply::Woke,
         }
     }
@@ -208,6 +210,7 @@ impl fmt::Display for Pending {
         match self.reason {
             WaitReason::Answer { label, from } => write!(f, "waits for {from} to answer {label}"),
             WaitReason::Timestamp => write!(f, "waits for a timestamp"),
+            WaitReason::Http => write!(f, "waits for an HTTP response"),
             WaitReason::Time { until, why } => {
                 write!(f, "sleeps until {} ms ({why})", until.as_millis())
             }

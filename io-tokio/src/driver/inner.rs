@@ -11,7 +11,8 @@ use futures_util::StreamExt;
 use tikv_core::Result;
 use tikv_core::batch_commands::frame;
 use tikv_core::driver::{
-    Endpoint, Reply, Responder, ResponseStream, Rpc, Ticket, TransportError, TsoGroup, TsoRequest,
+    Endpoint, HttpCall, Reply, Responder, ResponseStream, Rpc, Ticket, TransportError, TsoGroup,
+    TsoRequest,
 };
 use tikv_core::wire::{Command, Response, encode_request};
 use tokio::runtime::Handle;
@@ -22,6 +23,7 @@ use crate::batch::pool::{Pool, Submission};
 use crate::batch::shards::Shards;
 use crate::config::Config;
 use crate::grpc::connect::Dialer;
+use crate::grpc::pd_http::HttpClient;
 use crate::grpc::tso::TsoStream;
 use crate::grpc::unary::{UnaryChannel, UnaryRequest};
 use crate::net::status;
@@ -49,6 +51,7 @@ type OracleKey = (Arc<str>, Arc<str>, u64, Option<TsoGroup>);
 pub(super) struct DriverInner {
     pd_timeout: Duration,
     dialer: Arc<Dialer>,
+    http: Arc<HttpClient>,
     runtime: Handle,
     pub(super) clock: Clock,
     /// Distinguishes its connections from those of other drivers that have used the same endpoint.
@@ -87,8 +90,10 @@ impl DriverInner {
         config.validate()?;
         let io = Tasks::new(runtime.clone());
         let clock = Clock::start();
+        let dialer = Arc::new(Dialer::new(config)?);
         let inner = Arc::new(DriverInner {
-            dialer: Arc::new(Dialer::new(config)?),
+            http: Arc::new(HttpClient::new(dialer.clone())),
+            dialer,
             pd_timeout: config.pd.timeout,
             background: io.child().counted_apart(),
             io,
@@ -190,6 +195,21 @@ impl DriverInner {
                 ResponseStream::new(io.until_stopped(responses, closed))
             });
             reply.complete(Reply::Stream(responses));
+        })
+    }
+
+    /// Sends a request to PD's HTTP API.
+    pub(super) fn http(self: &Arc<Self>, call: HttpCall<'_>, reply: Responder) -> Ticket {
+        if self.closed.load(Ordering::Acquire) {
+            reply.complete(Reply::Http(Err(TransportError::Closed { sent: false })));
+            return Ticket::default();
+        }
+        let (client, url, request) = (self.http.clone(), call.url.clone(), call.request.clone());
+        let deadline = self.clock.to_tokio(call.deadline);
+        let reply = CallReply(Some(reply), |error| Reply::Http(Err(error)));
+        self.run_call(async move {
+            let response = client.send(&url, request, deadline).await;
+            reply.complete(Reply::Http(response.map(Box::new)));
         })
     }
 

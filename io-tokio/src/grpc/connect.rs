@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use http::Uri;
+use http::{HeaderMap, Uri};
 use tikv_core::driver::{Endpoint, TransportError};
 use tokio::time::timeout;
 use tonic::client::Grpc;
@@ -17,9 +17,9 @@ use super::connect_error::{ConnectFailure, ConnectStage};
 use super::connection::Connection;
 use crate::config::{Config, GrpcConfig};
 use crate::net::address::{Address, AddressMap};
-use crate::net::connector::{Connector, Target};
+use crate::net::connector::{BoxStream, Connector, Target};
 use crate::net::tcp::Tcp;
-use crate::net::tls::Tls;
+use crate::net::tls::{HttpVersion, Tls};
 use crate::runtime::tasks::{Tasks, catch_panic};
 
 /// The time without a result after which another attempt to connect begins.
@@ -69,7 +69,9 @@ impl Dialer {
         let mut attempts = FuturesUnordered::new();
         loop {
             if attempts.len() < ATTEMPTS_MAX {
-                attempts.push(self.attempt(address, tasks));
+                let start =
+                    |stream, origin| Connection::handshake(stream, origin, &self.config, tasks);
+                attempts.push(self.attempt(address, HttpVersion::Two, start));
             }
             if let Ok(Some(result)) = timeout(ATTEMPT_INTERVAL, attempts.next()).await {
                 return result;
@@ -77,11 +79,26 @@ impl Dialer {
         }
     }
 
-    async fn attempt(
+    /// Opens a byte stream for HTTP/1.1 to a URL of PD. Returns it with the server's `host:port`.
+    pub(crate) async fn connect_http1(
+        &self,
+        url: &Arc<str>,
+    ) -> Result<(BoxStream, String), TransportError> {
+        let start = |stream, origin: Uri| {
+            let authority = origin.authority().map(ToString::to_string);
+            std::future::ready(Ok((stream, authority.unwrap_or_default())))
+        };
+        self.attempt(url, HttpVersion::One, start).await
+    }
+
+    /// Opens a byte stream, with TLS if that is configured, and lets `start` begin a protocol on
+    /// it.
+    async fn attempt<T, F: Future<Output = io::Result<T>>>(
         &self,
         address: &Arc<str>,
-        tasks: &Tasks,
-    ) -> Result<Connection, TransportError> {
+        version: HttpVersion,
+        start: impl FnOnce(BoxStream, Uri) -> F,
+    ) -> Result<T, TransportError> {
         let (server, origin) = self.parse(address).map_err(|message| {
             let (address, message) = (address.clone(), message.into());
             TransportError::Address { address, message }
@@ -97,12 +114,12 @@ impl Dialer {
             let stream = match &self.tls {
                 Some(tls) => {
                     stage = ConnectStage::Tls;
-                    tls.connect(server.host(), stream).await?
+                    tls.connect(server.host(), version, stream).await?
                 }
                 None => stream,
             };
             stage = ConnectStage::Http2;
-            Connection::handshake(stream, origin, &self.config, tasks).await
+            start(stream, origin).await
         };
         let error = match timeout(limit, catch_panic(connecting)).await {
             Ok(Ok(Ok(connection))) => {
@@ -134,6 +151,11 @@ impl Dialer {
         Ok((server, origin))
     }
 
+    /// The application's headers for a request for `path` to the server at `authority`.
+    pub(crate) fn headers(&self, authority: &str, path: &str) -> tikv_core::Result<HeaderMap> {
+        self.connector.headers(authority, path)
+    }
+
     /// The headers of a call: those of the application, and the server that the call is to be
     /// forwarded to.
     pub(crate) fn metadata(
@@ -142,7 +164,7 @@ impl Dialer {
         path: &str,
         forward_to: Option<&Endpoint>,
     ) -> Result<MetadataMap, TransportError> {
-        let headers = self.connector.headers(connection.authority(), path);
+        let headers = self.headers(connection.authority(), path);
         let mut headers = headers.map_err(|error| TransportError::Refused(Box::new(error)))?;
         if let Some(to) = forward_to {
             let name = match to.store_id() {

@@ -1,9 +1,10 @@
-//! HTTP/2 connections, and the gRPC calls on them other than BatchCommands.
+//! HTTP/2 connections, and the gRPC calls on them other than BatchCommands; PD's HTTP API.
 
 pub(crate) mod connect;
 mod connect_error;
 pub(crate) mod connection;
 mod exchange;
+pub(crate) mod pd_http;
 pub(crate) mod raw_codec;
 pub(crate) mod tso;
 pub(crate) mod unary;

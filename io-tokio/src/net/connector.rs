@@ -56,7 +56,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 impl Connector {
     /// A connector that calls `open` for each connection to PD or to a store. The client runs TLS,
-    /// if [`Config::tls`](crate::Config::tls) is set, and HTTP/2 on the stream.
+    /// if [`Config::tls`](crate::Config::tls) is set, and HTTP/2 on the stream; HTTP/1.1 for
+    /// [`Pd::http`](crate::Pd::http).
     ///
     /// The future is dropped after [`connect_timeout`](crate::config::GrpcConfig::connect_timeout).
     /// Until the server responds, `open` is called again each second, five times at most, and the
@@ -80,9 +81,9 @@ impl Connector {
         }
     }
 
-    /// Calls `add` before each gRPC call, replacing an earlier function. It must not block. If it
-    /// fails, the call is not sent. The client retries as after a failed connection, and its error
-    /// has the cause.
+    /// Calls `add` before each gRPC call and each request to PD's HTTP API, replacing an earlier
+    /// function. It must not block. If it fails, the call is not sent. The client retries as after
+    /// a failed connection, and its error has the cause.
     ///
     /// Most requests share a few long streams, each of which is one call. A new header value, such
     /// as a renewed token, is sent when a stream is opened again.
@@ -221,7 +222,8 @@ impl Headers<'_> {
         self.address
     }
 
-    /// The gRPC method, such as `/pdpb.PD/GetMembers` or `/tikvpb.Tikv/BatchCommands`.
+    /// The gRPC method, such as `/pdpb.PD/GetMembers` or `/tikvpb.Tikv/BatchCommands`. For PD's
+    /// HTTP API, the path without its query.
     pub fn method(&self) -> &str {
         self.method
     }

@@ -8,10 +8,12 @@
 //! | `locks` | listing and resolving locks |
 //! | `oracle` | cached, safe and external timestamps |
 //! | `pd` | keyspaces, resource groups and arbitrary PD requests |
+//! | `pd_http` | PD's HTTP API |
 
 pub(crate) mod locks;
 pub(crate) mod oracle;
 pub(crate) mod pd;
+mod pd_http;
 pub(crate) mod range_task;
 pub(crate) mod regions;
 pub(crate) mod split;

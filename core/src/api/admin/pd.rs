@@ -18,7 +18,7 @@ use crate::wire::{Command, PdRequest, Response};
 /// A handle to PD, the cluster manager, for operators and database builders. From `pd()` of a
 /// client (client-go: `GetPDClient`).
 ///
-/// For PD requests that have no method here, use [`send`](Self::send).
+/// For PD requests that have no method here, use [`send`](Self::send) or [`http`](Self::http).
 ///
 /// Cheap to clone. The client's timeout applies to each call.
 ///

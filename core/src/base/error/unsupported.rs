@@ -75,6 +75,8 @@ pub enum Feature {
     KeyspaceGc,
     /// [Barrier](crate::Barrier) names with an empty, `.` or `..` part between slashes.
     UnrestrictedBarrierNames,
+    /// [PD's HTTP API](crate::Pd::http), which needs support by the client's driver.
+    PdHttp,
 }
 
 impl fmt::Display for Feature {
@@ -93,6 +95,7 @@ impl fmt::Display for Feature {
             Feature::KeyspaceResourceGroups => {
                 "resource groups of a keyspace (all keyspaces share the groups of the cluster)"
             }
+            Feature::PdHttp => "PD's HTTP API",
             Feature::KeyspaceGc => "garbage collection by keyspace",
             Feature::UnrestrictedBarrierNames => {
                 "barrier names with an empty, `.` or `..` part between slashes"

@@ -45,6 +45,7 @@ use crate::sim::state::event_queue::EventQueue;
 use crate::sim::state::faults::effect::FaultEffect;
 use crate::sim::state::faults::state::FaultState;
 use crate::sim::state::transport::batch_stream::{StreamEvent, Streams};
+use crate::sim::state::transport::http_calls::HttpCalls;
 use crate::sim::state::transport::lock_waits::LockWaits;
 use crate::sim::state::transport::network::{Network, Outage};
 use crate::sim::state::transport::reply_route::CallId;
@@ -92,6 +93,7 @@ pub(crate) struct SimState {
     pub(crate) running: (u64, Kind),
     pub(crate) queue: EventQueue<Event>,
     pub(crate) unary_calls: UnaryCalls,
+    pub(crate) http_calls: HttpCalls,
     pub(crate) streams: Streams,
     pub(crate) tso_streams: TsoStreams,
     pub(crate) lock_waits: LockWaits,
@@ -120,6 +122,8 @@ pub(crate) enum Event {
     Answer(CallId),
     /// The deadline of a request passes.
     Expire(CallId),
+    /// An HTTP request, or its result, arrives.
+    Http(Waiter),
     /// An event of a `BatchCommands` stream.
     Stream(StreamEvent),
     /// An event of a TSO stream.
@@ -184,6 +188,7 @@ impl SimState {
             running: (0, Kind::Call),
             queue: EventQueue::default(),
             unary_calls: UnaryCalls::default(),
+            http_calls: HttpCalls::new(),
             streams: Streams::new(&config),
             tso_streams: TsoStreams::new(&config),
             lock_waits: LockWaits::default(),
@@ -356,6 +361,14 @@ impl SimState {
                 self.start_timestamp(client, waiter, request, Some(via));
                 waiter
             }
+            Action::Http(call) => {
+                let waiter = wait(self, WaitReason::Http);
+                match self.resolve_node(client, self.nodes.find(call.url), call.url) {
+                    Ok(node) => self.send_http(client, node, waiter, call),
+                    Err(error) => self.deliver(waiter, Reply::Http(Err(error))),
+                }
+                waiter
+            }
             Action::Sleep { until, why } => {
                 let waiter = wait(self, WaitReason::Time { until, why });
                 if self.clients.open.get(client.0 as usize) == Some(&false) {
@@ -451,6 +464,7 @@ impl SimState {
             Event::Arrive(key) => self.arrive(key),
             Event::Answer(key) => self.receive_reply(key),
             Event::Expire(key) => self.time_out(key),
+            Event::Http(waiter) => self.http_event(waiter),
             Event::Stream(event) => self.stream_event(event),
             Event::Tso(event) => self.tso_event(event),
             Event::EndWaits => self.end_waits(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tikv_core::{Error, KeyMode, ResourceGroup, Result};
+use tikv_core::{Error, HttpRequest, KeyMode, ResourceGroup, Result};
 use tikv_proto::pdpb::AllocIdRequest;
 
 use super::client::Admin;
@@ -23,6 +23,7 @@ pub(super) async fn manage(admin: &mut Admin) -> Result<()> {
             let has = |name| found.iter().any(|it| it.name == name && it.is_enabled);
             let expected = admin.data.layout == Layout::Keyspaces;
             admin.expect("`keyspaces`", [OWN, OTHER].map(has), [expected; 2]);
+            http(admin).await?;
         }
         1 => {
             let id = call!(caller, pd.send(AllocIdRequest::default())).await?.id;
@@ -44,6 +45,30 @@ pub(super) async fn manage(admin: &mut Admin) -> Result<()> {
             }
         }
     }
+    Ok(())
+}
+
+/// Reads the cluster's id and its minimum resolved timestamp from PD's HTTP API.
+async fn http(admin: &mut Admin) -> Result<()> {
+    let (client, caller) = (admin.without_keyspace().await?, admin.caller());
+    let (pd, mut request) = (client.pd(), HttpRequest::get("/pd/api/v1/cluster"));
+    request.attempt_timeout = Duration::from_secs(3);
+    let body = call!(caller, pd.http(request))
+        .await?
+        .error_for_status()?
+        .body;
+    let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let id = admin
+        .sim
+        .with_cluster(|cluster, _| cluster.config().cluster_id);
+    admin.expect("the cluster id over HTTP", json["id"].as_u64(), Some(id));
+    let resolved = call!(caller, pd.min_resolved_timestamp(&[]))
+        .await?
+        .timestamp;
+    let now = call!(caller, client.current_timestamp()).await?;
+    admin.require(resolved < Some(now), || {
+        format!("`min_resolved_timestamp` gave {resolved:?} before {now}")
+    });
     Ok(())
 }
 

@@ -45,7 +45,7 @@ const WINDOW_BYTES_MAX: u32 = 0x7FFF_FFFF;
 /// hyper only sends the pings. It would time out on one that waits behind a slow upload, so
 /// [`Keepalive`] decides.
 const PING_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-const AGENT: &str = concat!("tikv-rust/", env!("CARGO_PKG_VERSION"));
+pub(super) const AGENT: &str = concat!("tikv-rust/", env!("CARGO_PKG_VERSION"));
 
 /// A handle of a connection.
 #[derive(Clone)]

@@ -11,7 +11,7 @@ use tokio_rustls::rustls::{
     AlertDescription, CertificateError, ClientConfig, Error, InvalidMessage, RootCertStore,
 };
 
-use super::{Pem, Rejection, Role, Tls};
+use super::{HttpVersion, Pem, Rejection, Role, Tls};
 use crate::net::connector::BoxStream;
 
 const ALPN_HTTP2: &[u8] = b"h2";
@@ -27,14 +27,22 @@ impl Tls {
     }
 
     /// Runs the handshake with `host`.
-    pub(crate) async fn connect(&self, host: &str, stream: BoxStream) -> io::Result<BoxStream> {
+    pub(crate) async fn connect(
+        &self,
+        host: &str,
+        version: HttpVersion,
+        stream: BoxStream,
+    ) -> io::Result<BoxStream> {
         // It was possible when the client was made, so after an error a file is being replaced.
-        let config = self.load().map_err(io::Error::other)?;
+        let mut config = self.load().map_err(io::Error::other)?;
+        // Without ALPN, a server speaks HTTP/1.1.
+        let alpn = (version == HttpVersion::Two).then_some(ALPN_HTTP2);
+        config.alpn_protocols.extend(alpn.map(Vec::from));
         let name = self.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::new(config));
         let stream = connector.connect(name, stream).await?;
-        if stream.get_ref().1.alpn_protocol() != Some(ALPN_HTTP2) {
+        if stream.get_ref().1.alpn_protocol() != alpn {
             return Err(io::Error::other("the server did not negotiate HTTP/2"));
         }
         Ok(Box::new(stream))
@@ -53,7 +61,7 @@ impl Tls {
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots);
-        let mut config = match &self.identity {
+        Ok(match &self.identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let chain = certificate.certificates(Role::Certificate)?;
@@ -62,9 +70,7 @@ impl Tls {
                 let config = builder.with_client_auth_cert(chain, der);
                 config.map_err(|error| identity_error(&error, certificate, key))?
             }
-        };
-        config.alpn_protocols = vec![ALPN_HTTP2.into()];
-        Ok(config)
+        })
     }
 }
 

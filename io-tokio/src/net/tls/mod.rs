@@ -193,9 +193,21 @@ impl Tls {
     }
 
     #[cfg(not(feature = "tls"))]
-    pub(crate) async fn connect(&self, _: &str, stream: BoxStream) -> io::Result<BoxStream> {
+    pub(crate) async fn connect(
+        &self,
+        _: &str,
+        _: HttpVersion,
+        stream: BoxStream,
+    ) -> io::Result<BoxStream> {
         self.check().map(|()| stream).map_err(io::Error::other)
     }
+}
+
+/// The protocol that runs on a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HttpVersion {
+    One,
+    Two,
 }
 
 /// The reason that a handshake cannot succeed with the present options and certificates.

@@ -1,0 +1,84 @@
+//! The calls of PD's HTTP API.
+
+use futures_util::future::BoxFuture;
+
+use super::pd::Pd;
+use crate::backoff::budget;
+use crate::base::{Result, boxed};
+use crate::pd::MinResolved;
+use crate::wire::{HttpRequest, HttpResponse};
+
+impl Pd {
+    /// Sends any request to the HTTP API of PD's leader, which has placement rules, schedulers,
+    /// region labels and the configuration (client-go: `GetPDHTTPClient`). Returns the response,
+    /// whatever its status. Redirects are not followed.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// # use tikv_core::HttpRequest;
+    /// let response = client.pd().http(HttpRequest::get("/pd/api/v1/config/rules")).await?;
+    /// let json = response.error_for_status()?.body;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The request is repeated if it was not sent, or if PD had no leader to execute it. Only an
+    /// [idempotent](HttpRequest::is_idempotent) one is also repeated after its response was lost,
+    /// until three attempts have timed out. Interceptors do not see it.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument): the method, the path or a header
+    /// is not valid. [`Error::Undetermined`](crate::Error::Undetermined): PD may have executed a
+    /// request that is not idempotent. [`Error::Pd`](crate::Error::Pd): PD has responded, with more
+    /// than [`max_response_bytes`](HttpRequest::max_response_bytes).
+    /// [`Error::Unsupported`](crate::Error::Unsupported): the driver has no HTTP. Others: PD did
+    /// not respond in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// The request may or may not be executed.
+    pub async fn http(&self, request: HttpRequest) -> Result<HttpResponse> {
+        self.send_http(request).await
+    }
+
+    /// Returns the minimum resolved timestamp of each of these stores, or that of the whole cluster
+    /// if `stores` is empty (client-go: `GetMinResolvedTSByStoresIDs`).
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// if let Some(resolved) = client.pd().min_resolved_timestamp(&[]).await?.timestamp {
+    ///     let snapshot = client.snapshot_at(resolved).with_stale_read(true);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Pd`](crate::Error::Pd): PD is configured not to update it, or has no stores yet.
+    /// Others as for [`http`](Self::http).
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn min_resolved_timestamp(&self, stores: &[u64]) -> Result<MinResolved> {
+        self.load_min_resolved(stores).await
+    }
+
+    fn send_http(&self, request: HttpRequest) -> BoxFuture<'_, Result<HttpResponse>> {
+        boxed(async move {
+            let scope = self.handle.begin("pd_http")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            self.handle.cluster.pd.http(&mut call, request).await
+        })
+    }
+
+    fn load_min_resolved<'a>(&'a self, stores: &'a [u64]) -> BoxFuture<'a, Result<MinResolved>> {
+        boxed(async move {
+            let scope = self.handle.begin("min_resolved_timestamp")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            self.handle.cluster.pd.min_resolved(&mut call, stores).await
+        })
+    }
+}

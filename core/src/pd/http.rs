@@ -1,0 +1,217 @@
+//! Sends requests to PD's HTTP API, and decides which of them may be repeated.
+//!
+//! A follower passes a request on to the leader and returns its response, so there are no redirects
+//! to follow. (PD Go client: `http/client.go`; PD: `redirector`)
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::PdClient;
+use super::errors::is_final;
+use crate::base::error::{Undetermined, Unsupported};
+use crate::base::{Advertiser, BackoffKind, Error, Feature, Result, Timestamp, TransportError};
+use crate::call::Call;
+use crate::driver::{Action, HttpCall, Reply};
+use crate::wire::{HttpRequest, HttpResponse};
+
+/// The number of attempts that may time out. The backoff budget does not count their time, and PD
+/// may still be working on each of them.
+const TIMEOUTS_MAX: u32 = 3;
+/// Longer timeouts would overflow an instant.
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// An attempt without a response of the leader.
+#[derive(Debug)]
+struct HttpFailure {
+    error: Error,
+    effect: HttpEffect,
+}
+
+/// The effect of a failed attempt on PD.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HttpEffect {
+    None,
+    Unknown,
+    /// As `Unknown`, after the whole timeout.
+    TimedOut,
+}
+
+impl From<Error> for HttpFailure {
+    fn from(error: Error) -> Self {
+        let effect = HttpEffect::None;
+        HttpFailure { error, effect }
+    }
+}
+
+impl PdClient {
+    /// Sends a request to the leader, and repeats it while that is safe and the budget lasts.
+    pub(crate) async fn http(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        request: HttpRequest,
+    ) -> Result<HttpResponse> {
+        let (request, mut timeouts) = (self.prepare(request)?, 0);
+        loop {
+            let failure = match self.attempt_http(call, &request).await {
+                Ok(response) => return within_limit(&request, response),
+                Err(failure) => failure,
+            };
+            timeouts += u32::from(failure.effect == HttpEffect::TimedOut);
+            let cause = match cause_of_retry(failure, request.is_idempotent) {
+                Ok(cause) => cause,
+                Err(error) => {
+                    if error.is_undetermined() {
+                        // The caller's next request should go to the new leader.
+                        let _ = self.refresh_for(call).await;
+                    }
+                    return Err(error);
+                }
+            };
+            if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = self.refresh_for(call).await {
+                return Err(mismatch);
+            }
+            if timeouts == TIMEOUTS_MAX {
+                call.check(&cause)?;
+                return Err(cause);
+            }
+            call.back_off(BackoffKind::PdRpc, cause).await?;
+        }
+    }
+
+    /// As [`http`](Self::http) with one attempt, for a caller that has another source.
+    pub(super) async fn http_once(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        request: HttpRequest,
+    ) -> Result<HttpResponse> {
+        let request = self.prepare(request)?;
+        let response = self.attempt_http(call, &request).await;
+        within_limit(&request, response.map_err(|failure| failure.error)?)
+    }
+
+    fn prepare(&self, request: HttpRequest) -> Result<HttpRequest> {
+        request.check()?;
+        // PD's audit log names the caller by this header.
+        let request = request.or_header("x-caller-id", &self.header(0).caller_component);
+        Ok(match request.body.is_empty() {
+            true => request,
+            false => request.or_header("content-type", "application/json"),
+        })
+    }
+
+    async fn attempt_http(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        request: &HttpRequest,
+    ) -> Result<HttpResponse, HttpFailure> {
+        let (leader, via) = (self.leader(call).await?, self.forwarder());
+        let url = via.as_ref().unwrap_or(&leader);
+        let timeout = request.attempt_timeout.min(TIMEOUT_MAX);
+        let deadline = call.request_deadline(call.now(), timeout)?;
+        call.count_attempt();
+        let action = Action::Http(HttpCall {
+            url,
+            request,
+            deadline,
+        });
+        match call.io().perform(action).await {
+            Some(Reply::Http(Ok(response))) => {
+                self.on_reached(url);
+                match effect_of_unserved(&response) {
+                    None => Ok(*response),
+                    Some(effect) => Err(HttpFailure {
+                        error: response.to_error(),
+                        effect,
+                    }),
+                }
+            }
+            Some(Reply::Http(Err(error))) => Err(HttpFailure {
+                effect: effect_of(&error),
+                error: self.failure(error, (&leader, via.as_ref()), Advertiser::Pd),
+            }),
+            _ => Err(unsupported_by_driver().into()),
+        }
+    }
+}
+
+fn effect_of(error: &TransportError) -> HttpEffect {
+    match error {
+        _ if !error.may_have_been_sent() => HttpEffect::None,
+        TransportError::Deadline { .. } => HttpEffect::TimedOut,
+        _ => HttpEffect::Unknown,
+    }
+}
+
+/// The effect of a request, if the response says that the member could not get it served by the
+/// leader. `None` for any other response.
+fn effect_of_unserved(response: &HttpResponse) -> Option<HttpEffect> {
+    // Version 2 of the API returns the text as a JSON string.
+    let text = response.body.strip_prefix(b"\"").unwrap_or(&response.body);
+    let code = text.split_inclusive(|byte| *byte == b']').next()?;
+    match (response.status, code) {
+        (503, b"[PD:apiutil:ErrRedirectNoLeader]" | b"[PD:server:ErrLeaderNil]")
+        | (500, b"[PD:apiutil:ErrRedirectToNotLeader]" | b"[PD:server:ErrServerNotStarted]") => {
+            Some(HttpEffect::None)
+        }
+        // The follower's own request to the leader has failed.
+        (500, b"[PD:apiutil:ErrRedirect]") => Some(HttpEffect::Unknown),
+        _ => None,
+    }
+}
+
+/// The cause of the next attempt, or the error of the call if there must be none.
+fn cause_of_retry(failure: HttpFailure, is_idempotent: bool) -> Result<Error> {
+    let HttpFailure { error, effect } = failure;
+    if effect != HttpEffect::None && !is_idempotent {
+        let unknown = Undetermined::new(Timestamp::ZERO, Timestamp::ZERO, error);
+        return Err(Error::Undetermined(Box::new(unknown)));
+    }
+    match is_final(&error) {
+        true => Err(error),
+        false => Ok(error),
+    }
+}
+
+fn within_limit(request: &HttpRequest, response: HttpResponse) -> Result<HttpResponse> {
+    let (status, limit) = (response.status, request.max_response_bytes);
+    if response.body.len() <= limit {
+        return Ok(response);
+    }
+    let message = format!(
+        "the response with status {status} is larger than {limit} bytes (HttpRequest::max_response_bytes)"
+    );
+    Err(Error::pd("HTTP", message))
+}
+
+fn unsupported_by_driver() -> Error {
+    Error::Unsupported(Box::new(Unsupported {
+        feature: Feature::PdHttp,
+        server: "the client's driver".into(),
+        version: None,
+        needed: "a driver that performs `Action::Http`",
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_errors_of_the_redirector_mean_that_an_http_request_was_not_served() {
+        let (none, unknown) = (Some(HttpEffect::None), Some(HttpEffect::Unknown));
+        for (status, body, expected) in [
+            (503, "[PD:apiutil:ErrRedirectNoLeader]redirect finds", none),
+            (503, "\"[PD:server:ErrLeaderNil]leader is nil\"", none),
+            (500, "[PD:apiutil:ErrRedirectToNotLeader]redirect to", none),
+            (500, "[PD:server:ErrServerNotStarted]server not", none),
+            (500, "[PD:apiutil:ErrRedirect]redirect failed", unknown),
+            (200, "[PD:apiutil:ErrRedirect]", None),
+            (500, "\"[PD:cluster:ErrNotBootstrapped]TiKV\"", None),
+            (500, "failed to save: not leader", None),
+            (503, "", None),
+        ] {
+            let response = HttpResponse::new(status, Vec::new(), body);
+            assert_eq!(effect_of_unserved(&response), expected, "{body}");
+        }
+    }
+}

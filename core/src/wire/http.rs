@@ -1,0 +1,258 @@
+//! The requests and responses of PD's HTTP API, and the checks of a request. Plain data.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::base::{Error, Result};
+
+const PATH_BYTES_MAX: usize = 32 << 10;
+/// The headers that frame a message or control its connection. The driver sets them.
+const RESERVED: [&str; 10] = [
+    "connection",
+    "content-length",
+    "expect",
+    "host",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
+
+/// A request to PD's HTTP API, for [`Pd::http`](crate::Pd::http).
+///
+/// ```
+/// # use tikv_core::HttpRequest;
+/// let mut request = HttpRequest::new("POST", "/pd/api/v1/config")
+///     .with_header("x-caller-id", "shop")
+///     .with_body(r#"{"leader-schedule-limit": 8}"#);
+/// // Setting the same value twice does no harm.
+/// request.is_idempotent = true;
+/// ```
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HttpRequest {
+    /// The method, in upper case.
+    pub method: String,
+    /// The path and the query, percent-encoded, such as `/pd/api/v1/stores?state=0`.
+    pub path: String,
+    /// The names and values of headers. A body is sent as `application/json` unless they have a
+    /// `content-type`.
+    pub headers: Vec<(String, String)>,
+    /// The body. Default empty.
+    pub body: Bytes,
+    /// Whether the request may be sent again although PD may have executed it. Default true for
+    /// `GET`, `HEAD` and `OPTIONS` only.
+    pub is_idempotent: bool,
+    /// The timeout of one attempt, up to the end of the response. Default 30 s.
+    pub attempt_timeout: Duration,
+    /// The maximum size of the response's body. Default 64 MiB.
+    pub max_response_bytes: usize,
+}
+
+/// A response of PD's HTTP API, of any status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HttpResponse {
+    /// The status code, such as 200.
+    pub status: u16,
+    /// The names of the headers, in lower case, and their values.
+    pub headers: Vec<(String, String)>,
+    /// The body, which is JSON for most paths.
+    pub body: Bytes,
+}
+
+impl HttpRequest {
+    /// Creates a request without headers and body.
+    pub fn new(method: impl Into<String>, path: impl Into<String>) -> Self {
+        let method = method.into();
+        HttpRequest {
+            is_idempotent: matches!(&*method, "GET" | "HEAD" | "OPTIONS"),
+            method,
+            path: path.into(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+            attempt_timeout: Duration::from_secs(30),
+            max_response_bytes: 64 << 20,
+        }
+    }
+
+    /// Creates a `GET` request.
+    pub fn get(path: impl Into<String>) -> Self {
+        HttpRequest::new("GET", path)
+    }
+
+    /// Adds a header.
+    #[must_use]
+    pub fn with_header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.headers.push((name.into(), value.into()));
+        self
+    }
+
+    /// Sets the body.
+    #[must_use]
+    pub fn with_body(mut self, body: impl Into<Bytes>) -> Self {
+        self.body = body.into();
+        self
+    }
+
+    /// Adds a header, unless there is one of that name.
+    pub(crate) fn or_header(self, name: &str, value: &str) -> Self {
+        match find(&self.headers, name) {
+            Some(_) => self,
+            None => self.with_header(name, value),
+        }
+    }
+
+    /// Checks that a driver can write the request as it is. An error shows no header value.
+    pub(crate) fn check(&self) -> Result<()> {
+        let HttpRequest { method, path, .. } = self;
+        let refused = |message: String| Err(Error::invalid_argument(message));
+        let is_word = !method.is_empty() && method.bytes().all(|byte| byte.is_ascii_uppercase());
+        if !is_word || method == "CONNECT" {
+            return refused(format!(
+                "{method:?} is not a method of PD's HTTP API; use one such as GET or POST"
+            ));
+        }
+        if path.len() > PATH_BYTES_MAX {
+            let size = path.len();
+            return refused(format!(
+                "the HTTP path is {size} bytes, the limit is {PATH_BYTES_MAX}"
+            ));
+        }
+        if let Some(problem) = path_problem(path) {
+            return refused(format!("the HTTP path {problem}"));
+        }
+        for (name, value) in &self.headers {
+            if let Some(problem) = header_problem(name, value) {
+                return refused(format!("the header {name:?} {problem}"));
+            }
+        }
+        match self.attempt_timeout.is_zero() {
+            true => refused("HttpRequest::attempt_timeout is 0".into()),
+            false => Ok(()),
+        }
+    }
+}
+
+impl fmt::Debug for HttpRequest {
+    /// Omits the values of headers and the body, which may hold secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HttpRequest")
+            .field("method", &self.method)
+            .field("path", &self.path)
+            .finish_non_exhaustive()
+    }
+}
+
+impl HttpResponse {
+    /// Creates a response. For drivers.
+    pub fn new(status: u16, headers: Vec<(String, String)>, body: impl Into<Bytes>) -> Self {
+        HttpResponse {
+            status,
+            headers,
+            body: body.into(),
+        }
+    }
+
+    /// Returns the first value of a header. Letter case is ignored.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        find(&self.headers, name)
+    }
+
+    /// Returns the response if its status is 200 to 299.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Pd`] with the status and the start of the body.
+    pub fn error_for_status(self) -> Result<Self> {
+        match self.status {
+            200..=299 => Ok(self),
+            _ => Err(self.to_error()),
+        }
+    }
+
+    pub(crate) fn to_error(&self) -> Error {
+        let start = String::from_utf8_lossy(&self.body[..self.body.len().min(512)]);
+        Error::Pd {
+            call: "HTTP",
+            message: format!("status {}: {}", self.status, start.trim()).into(),
+        }
+    }
+}
+
+fn find<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    let found = headers.iter().find(|it| it.0.eq_ignore_ascii_case(name));
+    found.map(|(_, value)| value.as_str())
+}
+
+fn path_problem(path: &str) -> Option<&'static str> {
+    let is_allowed =
+        |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/?%[]".contains(&byte);
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let mut segments = path.split('?').next().unwrap_or_default().split('/');
+    if !path.starts_with('/') || path.starts_with("//") {
+        Some("must begin with one slash and name no host, as in /pd/api/v1/stores")
+    } else if !path.bytes().all(is_allowed) {
+        Some("has a character that must be percent-encoded, such as a space or #")
+    } else if !path.split('%').skip(1).all(is_escape) {
+        Some("has a % without two hexadecimal digits; write it as %25")
+    } else if segments.any(|segment| matches!(segment, "." | "..")) {
+        Some("must not have the segments . and ..")
+    } else {
+        None
+    }
+}
+
+fn header_problem(name: &str, value: &str) -> Option<&'static str> {
+    let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
+    if !(1..=256).contains(&name.len()) || !name.bytes().all(is_token) {
+        Some("has an invalid name")
+    } else if RESERVED.iter().any(|it| it.eq_ignore_ascii_case(name)) {
+        Some("is reserved by the protocol")
+    } else if !value.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
+        Some("has a value that is not printable ASCII")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_http_request_is_refused_with_its_cause() {
+        let get = |path: &str| HttpRequest::get(path);
+        let header = |name: &str, value: &str| get("/").with_header(name, value);
+        for (request, part) in [
+            (get(""), "one slash"),
+            (get("pd/api/v1/stores"), "one slash"),
+            (get("http://other/pd"), "no host"),
+            (get("//other/pd"), "no host"),
+            (get("/a b"), "percent-encoded"),
+            (get("/a\r\nx: 1"), "percent-encoded"),
+            (get("/a#b"), "percent-encoded"),
+            (get("/ü"), "percent-encoded"),
+            (get("/a%2"), "%25"),
+            (get("/a/../b"), "segments"),
+            (HttpRequest::get("/a".repeat(20_000)), "40000 bytes"),
+            (HttpRequest::new("get", "/"), "not a method"),
+            (HttpRequest::new("CONNECT", "/"), "not a method"),
+            (header("a b", "hunter2"), "invalid name"),
+            (header("Host", "hunter2"), "reserved"),
+            (header("x", "hunter2\n"), "ASCII"),
+        ] {
+            let error = format!("{} {request:?}", request.check().unwrap_err());
+            assert!(
+                error.contains(part) && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
+        let valid = get("/pd/api/v1/region/key/a%FF?format=hex&up=..");
+        assert_eq!(valid.with_header("X-Caller-ID", "a b").check(), Ok(()));
+    }
+}
