@@ -146,6 +146,11 @@ pub struct OracleConfig {
     /// The maximum age of the cached timestamp that is used to check lock expiry. Default 2 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub low_resolution_interval: Duration,
+    /// Whether [`Oracle::safe_timestamp`](crate::Oracle::safe_timestamp) first requests PD's
+    /// minimum resolved timestamps over HTTP, and queries only the stores for which PD has none.
+    /// PD's values come from the leaders of regions, so a follower may still be behind them.
+    /// Default false (client-go: `WithPDHTTPClient`).
+    pub safe_timestamps_from_pd: bool,
 }
 
 /// The region cache.
@@ -351,6 +356,7 @@ impl Default for OracleConfig {
     fn default() -> Self {
         OracleConfig {
             low_resolution_interval: Duration::from_secs(2),
+            safe_timestamps_from_pd: false,
         }
     }
 }

@@ -59,7 +59,7 @@ impl Cluster {
     /// Creates the cluster of `pd`, which must have loaded the client's keyspace.
     pub(crate) fn new(pd: Arc<PdClient>, call_options: Arc<CallOptions>) -> Self {
         let stores = Arc::new(StoreMonitor::new(pd.clone(), call_options.clone()));
-        let safe_timestamps = SafeTimestamps::new(stores.clone(), call_options.clone());
+        let safe_timestamps = SafeTimestamps::new(pd.clone(), stores.clone(), call_options.clone());
         Cluster {
             safe_timestamps: Arc::new(safe_timestamps),
             oracle: Arc::new(TimestampSource::new(pd.clone())),

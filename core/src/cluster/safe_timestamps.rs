@@ -1,13 +1,14 @@
 //! The safe timestamp of each store, up to which its replicas are complete, and their minimum.
 //! (client-go: `KVStore.updateSafeTS`)
 //!
-//! PD collects the same values, but serves them over HTTP only, which drivers do not support.
+//! With `oracle.safe_timestamps_from_pd`, the first source that has a value is used: PD's minimum
+//! of the cluster, PD's value for a store, the store itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, ready};
 use tikv_proto::{kvrpcpb, metapb};
 
 use super::StoreMonitor;
@@ -15,6 +16,7 @@ use crate::backoff::budget;
 use crate::base::{Advertiser, Error, Instant, Mutex, Result, Timestamp, Why};
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Io};
+use crate::pd::{MinResolved, PdClient};
 use crate::routing::{Engine, StoreEntry};
 use crate::task::Loads;
 use crate::wire::{Command, Response};
@@ -23,15 +25,20 @@ use crate::wire::{Command, Response};
 const TTL: Duration = Duration::from_secs(2);
 /// The timeout of the request to a store.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a request to PD's HTTP API. It is short, because the stores can be queried
+/// instead.
+const PD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The label with the zone of a store (client-go: `DCLabelKey`).
 const ZONE: &str = "zone";
 
 /// The cached safe timestamps of all stores.
 pub(crate) struct SafeTimestamps {
+    pd: Arc<PdClient>,
     stores: Arc<StoreMonitor>,
     call_options: Arc<CallOptions>,
     known: Mutex<KnownSafeTimestamps>,
     refreshes: Arc<Loads<(), Result<()>>>,
+    cluster_refreshes: Arc<Loads<(), ()>>,
 }
 
 #[derive(Default)]
@@ -41,6 +48,10 @@ struct KnownSafeTimestamps {
     stores: BTreeMap<u64, StoreSafeTs>,
     /// The stores to query while PD is down.
     listed: Vec<metapb::Store>,
+    /// The time of the last request for PD's minimum of the cluster, and whether PD had one.
+    cluster_at: Option<(Instant, bool)>,
+    /// The highest minimum of the cluster that PD has returned, or that a caller has got.
+    cluster: Option<Timestamp>,
 }
 
 /// The safe timestamp of one store.
@@ -52,10 +63,16 @@ struct StoreSafeTs {
 }
 
 impl SafeTimestamps {
-    pub(crate) fn new(stores: Arc<StoreMonitor>, call_options: Arc<CallOptions>) -> Self {
+    pub(crate) fn new(
+        pd: Arc<PdClient>,
+        stores: Arc<StoreMonitor>,
+        call_options: Arc<CallOptions>,
+    ) -> Self {
         SafeTimestamps {
             known: Mutex::default(),
             refreshes: Loads::new(&call_options.config, 1),
+            cluster_refreshes: Loads::new(&call_options.config, 1),
+            pd,
             stores,
             call_options,
         }
@@ -67,6 +84,53 @@ impl SafeTimestamps {
     ///
     /// One of them has never responded, or there is none.
     pub(crate) async fn least(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        zone: Option<&str>,
+    ) -> Result<Timestamp> {
+        if zone.is_some() || !self.call_options.config.oracle.safe_timestamps_from_pd {
+            return self.least_of_stores(call, zone).await;
+        }
+        let of_stores = match self.refresh_cluster(call).await? {
+            true => Ok(Timestamp::ZERO),
+            false => self.least_of_stores(call, None).await,
+        };
+        // A change of the source must not lower the result.
+        let mut known = self.known.lock();
+        let least = newest(known.cluster.map(Ok), of_stores)?;
+        known.cluster = Some(least);
+        Ok(least)
+    }
+
+    /// Requests PD's minimum of the cluster, unless that was done recently. Returns whether PD had
+    /// one.
+    async fn refresh_cluster(self: &Arc<Self>, call: &Call<'_>) -> Result<bool> {
+        let queried = self.known.lock().cluster_at;
+        if queried.is_none_or(|(at, _)| call.now().since(at) >= TTL) {
+            let this = self.clone();
+            let work = move |io: Arc<Io<'static>>| async move {
+                let found = this.query_pd(&io, &[]).await.timestamp;
+                let mut known = this.known.lock();
+                known.cluster = known.cluster.max(found);
+                known.cluster_at = Some((io.now(), found.is_some()));
+            };
+            let refresh = self
+                .cluster_refreshes
+                .join(call.io(), "safe_timestamps", (), work);
+            call.wait(Why::Response, refresh).await??;
+        }
+        Ok(matches!(self.known.lock().cluster_at, Some((_, true))))
+    }
+
+    /// PD's timestamps of these stores or of the cluster; none after any failure.
+    async fn query_pd(&self, io: &Io<'_>, stores: &[u64]) -> MinResolved {
+        let call = Call::new(io, &self.call_options, budget::UNLIMITED);
+        let mut call = call.with_deadline(Some(io.now() + PD_TIMEOUT));
+        let found = self.pd.min_resolved_once(&mut call, stores).await;
+        found.unwrap_or_default()
+    }
+
+    async fn least_of_stores(
         self: &Arc<Self>,
         call: &Call<'_>,
         zone: Option<&str>,
@@ -98,7 +162,16 @@ impl SafeTimestamps {
         };
         // These have no data.
         listed.retain(|store| self.store(store).engine() != Engine::TiflashCompute);
-        let responses = join_all(listed.iter().map(|store| self.query_store(io, store))).await;
+        let mut from_pd = BTreeMap::new();
+        if self.call_options.config.oracle.safe_timestamps_from_pd {
+            let ids: Vec<u64> = listed.iter().map(|store| store.id).collect();
+            from_pd = self.query_pd(io, &ids).await.stores;
+        }
+        let queries = listed.iter().map(|store| match from_pd.get(&store.id) {
+            Some(safe_ts) => Either::Left(ready(Ok(*safe_ts))),
+            None => Either::Right(self.query_store(io, store)),
+        });
+        let responses = join_all(queries).await;
 
         let mut known = self.known.lock();
         let mut before = std::mem::take(&mut known.stores);

@@ -13,6 +13,7 @@ mod next_gen;
 mod overload;
 mod pd;
 mod pd_access;
+mod pd_http;
 mod raw;
 mod reads;
 mod refusals;
