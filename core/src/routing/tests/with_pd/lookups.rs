@@ -288,8 +288,10 @@ fn get_keyspace_id_rejects_v3_identity() {
         }),
         other => one_region(other),
     });
-    let mut config = ProtocolConfig::default();
-    config.keyspace = Some(crate::base::Keyspace::Name("foo".into()));
+    let config = ProtocolConfig {
+        keyspace: Some(crate::base::Keyspace::Name("foo".into())),
+        ..Default::default()
+    };
     let client = TransactionClient::connect_on(driver.clone(), "pd:1", config);
     let error = driver.block_on(client).unwrap_err();
     assert!(error.to_string().contains("API v3"), "{error}");
