@@ -1,4 +1,5 @@
-//! The cost of finding the region of a key, with a `BTreeMap` as the baseline, and of a split.
+//! The cost of finding the region of a key, with a `BTreeMap` as the baseline, of a split, and of
+//! the encoding of keys in a keyspace.
 //!
 //! Keys are those of a SQL table (`t`, table id, `_r`, row id), in few large tables and in many
 //! small ones, and short ones. Every lookup is of another key, drawn evenly from the whole cache.
@@ -11,8 +12,10 @@ use std::sync::{Arc, RwLock};
 use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, criterion_group, criterion_main};
 use oorandom::Rand64;
-use tikv_core::Key;
-use tikv_core::internal::RegionTable;
+use tikv_core::internal::{RegionTable, add_prefixes};
+use tikv_core::wire::Command;
+use tikv_core::wire::proto::kvrpcpb::BatchGetRequest;
+use tikv_core::{Key, KeyMode, KeyspaceCodec};
 
 const SIZES: [u64; 4] = [1_000, 10_000, 100_000, 1_000_000];
 const ROWS_PER_REGION: u64 = 1_000;
@@ -130,5 +133,32 @@ fn split(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, lookup, split);
+fn keyspace(c: &mut Criterion) {
+    let mut group = c.benchmark_group("keyspace");
+    let codec = KeyspaceCodec::new(KeyMode::Txn, Some(4242)).unwrap();
+    let keys = Shape::LargeTables.cuts(1_000);
+    let (key, region_key) = (&keys[7], codec.encode_region_key(&keys[7]));
+    group.bench_function("encode_key", |b| {
+        b.iter(|| codec.encode_key(black_box(key)))
+    });
+    group.bench_function("encode_region_key", |b| {
+        b.iter(|| codec.encode_region_key(black_box(key)));
+    });
+    group.bench_function("decode_region_key", |b| {
+        b.iter(|| codec.decode_region_key(black_box(&region_key)).unwrap());
+    });
+    for count in [1, 1_000] {
+        let request = Command::from(BatchGetRequest {
+            keys: keys[..count].iter().cloned().map(Key::into_bytes).collect(),
+            ..Default::default()
+        });
+        group.bench_function(BenchmarkId::new("encode_request", count), |b| {
+            let encode = |request: &mut Command| add_prefixes(request, codec);
+            b.iter_batched_ref(|| request.clone(), encode, BatchSize::SmallInput);
+        });
+    }
+    group.finish();
+}
+
+criterion_group!(benches, lookup, split, keyspace);
 criterion_main!(benches);

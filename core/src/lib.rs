@@ -66,6 +66,7 @@ pub use base::config::{CircuitBreaker, Priority, ProtocolConfig};
 pub use base::error::{Error, ErrorKind, Result};
 pub use base::key::{Key, KeyRange, KvPair, Value, redact_keys};
 pub use base::keyspace::{KeyMode, Keyspace};
+pub use base::keyspace_codec::KeyspaceCodec;
 #[doc(hidden)] // For the tests of this workspace.
 pub use base::planted_bug;
 pub use base::time::Timestamp;
@@ -89,4 +90,9 @@ pub mod interceptor {
 #[doc(hidden)] // For benchmarks. Not a stable API.
 pub mod internal {
     pub use crate::routing::RegionTable;
+
+    /// Adds the prefix of a keyspace to the keys of a request, as the client does before sending.
+    pub fn add_prefixes(command: &mut crate::wire::Command, codec: crate::KeyspaceCodec) {
+        command.add_prefixes(codec.0);
+    }
 }

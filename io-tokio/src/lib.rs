@@ -88,12 +88,12 @@ pub use telemetry::stats;
 pub use tikv_core::{
     AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, Committed,
     DiskFullPolicy, Endpoints, Error, ErrorKind, FairLocking, HttpRequest, HttpResponse, Isolation,
-    JoinHandle, Key, KeyMode, KeyRange, Keyspace, KeyspaceInfo, KvPair, Lock, LockKeys, LockScan,
-    LockedKey, LockedKeys, Locks, MinResolved, Mode, Oracle, Page, PageIter, Pd, Priority,
-    RawClient, ReplicaRead, RequestSource, ResolveLocks, ResolvedLocks, ResolvingLock,
-    ResourceGroup, Result, Runtime, Savepoint, Scan, ScanForUpdate, Snapshot, Swap, Timestamp,
-    TraceContext, Transaction, TransactionClient, TransactionOptions, Ttl, TxnStatus, Value,
-    redact_keys,
+    JoinHandle, Key, KeyMode, KeyRange, Keyspace, KeyspaceCodec, KeyspaceInfo, KvPair, Lock,
+    LockKeys, LockScan, LockedKey, LockedKeys, Locks, MinResolved, Mode, Oracle, Page, PageIter,
+    Pd, Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks, ResolvedLocks,
+    ResolvingLock, ResourceGroup, Result, Runtime, Savepoint, Scan, ScanForUpdate, Snapshot, Swap,
+    Timestamp, TraceContext, Transaction, TransactionClient, TransactionOptions, Ttl, TxnStatus,
+    Value, redact_keys,
 };
 
 pub use tikv_core::codec;

@@ -50,6 +50,17 @@ macro_rules! call_options {
                 std::sync::Arc::make_mut(&mut call_options.config).backoff_weight = weight;
             };
 
+            /// retries after a backoff turned on or off. Default on (client-go: `NewNoopBackoff`).
+            ///
+            /// Without them, a call fails with [`Error::Unavailable`](crate::Error::Unavailable) or
+            /// [`Error::Locked`](crate::Error::Locked) where it would back off, and a commit whose
+            /// response is lost is [undetermined](crate::Error::is_undetermined). It still follows
+            /// a new leader or a split, and tries other replicas, if that needs no backoff.
+            /// Background work, pessimistic lock waits and the attempts of `transact` are not
+            /// affected.
+            with_retries set_retries retries
+            (on: bool) call_options => call_options.retries = on;
+
             /// an additional [`Interceptor`](crate::interceptor::Interceptor) of its requests. It
             /// is the innermost: it sees requests after the existing interceptors, and responses
             /// before them (client-go: `AddRPCInterceptor`).
@@ -111,6 +122,41 @@ macro_rules! call_options {
                 self
             }
         )*}
+    };
+}
+
+/// The methods that both clients have, and no other handle.
+macro_rules! client_methods {
+    ($Client:ident) => {
+        impl $Client {
+            /// Returns the id of the cluster, which PD reported when the client connected
+            /// (client-go: `ClusterID`, `GetClusterID`).
+            pub fn cluster_id(&self) -> u64 {
+                self.handle.cluster.pd.cluster_id()
+            }
+
+            /// Returns the conversion between this client's keys and those that TiKV and PD have
+            /// (client-go: `GetCodec`).
+            pub fn codec(&self) -> crate::base::KeyspaceCodec {
+                crate::base::KeyspaceCodec(self.handle.cluster.regions.codec())
+            }
+
+            /// Returns a clone with a policy for its writes while TiKV's disks are almost full. A
+            /// transaction may set its own. Raw requests carry it too, but TiKV 8.5 allows raw
+            /// writes with either policy (client-go: `SetDiskFullOpt`).
+            pub fn with_disk_full(&self, policy: crate::api::DiskFullPolicy) -> Self {
+                self.with(|call_options| {
+                    call_options.set_context(|it| it.set_disk_full_opt(policy.to_wire()));
+                })
+            }
+
+            /// Returns a clone whose requests carry this source. TiKV stores it with the writes of
+            /// transactions, for TiCDC, but not with raw writes. A transaction may set its own
+            /// (client-go: `SetTxnSource`).
+            pub fn with_txn_source(&self, source: u64) -> Self {
+                self.with(|call_options| call_options.set_context(|it| it.txn_source = source))
+            }
+        }
     };
 }
 

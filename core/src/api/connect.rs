@@ -61,6 +61,8 @@ pub(super) fn connect(
                 }
             };
             cluster.stores.keep_current(&io, &cluster.background, sweep);
+            boxed(cluster.preload_regions(&io, until)).await;
+            cluster.keep_regions_current(&io);
             Ok(ClientHandle {
                 driver: driver.clone(),
                 call_options: cluster.call_options.clone(),

@@ -14,7 +14,7 @@
 //! | a call of a transaction | `transaction/` |
 //! | the retry loop of transactions | `transact/`, `call_errors.rs` |
 //! | the start of a transaction or a snapshot | `transaction_client.rs`, `shared.rs` |
-//! | a raw call | `raw_client.rs`, with its request in `crate::raw` |
+//! | a raw call | `raw_client.rs`, `raw_batch_scan.rs`, with its request in `crate::raw` |
 //! | arbitrary requests to TiKV | `send.rs`, sent by `txn::send` |
 //! | garbage collection | `gc/`, with its protocol in `txn::gc` |
 //! | connecting, readiness, closing | `connect.rs`, `endpoints/` |
@@ -31,6 +31,7 @@ mod endpoints;
 mod gc;
 #[cfg(test)]
 mod hot_path_tests;
+mod raw_batch_scan;
 mod raw_client;
 mod read;
 mod runtime;

@@ -55,7 +55,7 @@ use crate::wire::TikvRequest;
 /// ```
 #[derive(Clone)]
 pub struct RawClient {
-    handle: ClientHandle,
+    pub(super) handle: ClientHandle,
     options: RawOptions,
 }
 
@@ -584,6 +584,7 @@ impl RawClient {
 }
 
 call_options!(clone RawClient);
+client_methods!(RawClient);
 
 /// The non-generic parts of the calls, which are compiled once.
 impl RawClient {
@@ -716,7 +717,7 @@ impl RawClient {
     }
 
     /// Returns a client whose calls share one timeout, which begins now.
-    fn with_one_deadline(&self) -> Self {
+    pub(super) fn with_one_deadline(&self) -> Self {
         let until = self.handle.call_options.deadline(self.handle.driver.now());
         self.with(|call_options| call_options.until = until)
     }

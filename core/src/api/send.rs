@@ -11,13 +11,13 @@ use futures_core::Stream;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
-use tikv_proto::metapb;
+use tikv_proto::{coprocessor, metapb};
 
 use super::admin::regions::{Peer, Region};
 use crate::base::{Key, KeyRange, Result, boxed};
 use crate::dispatch::ClientHandle;
 use crate::replica::{ReadOptions, ReplicaChoice, ReplicaRead};
-use crate::txn::send::{Destination, Reply, Sender};
+use crate::txn::send::{Destination, Reply, ScanOrder, Sender};
 use crate::txn::snapshot::ReadServices;
 use crate::wire::{Response, TikvRequest};
 
@@ -202,8 +202,9 @@ impl<M: TikvRequest> Request<M> {
     /// [`stream`](Self::stream).
     ///
     /// For messages that have ranges: coprocessor requests, checksums, deletions of ranges and
-    /// flashbacks. A coprocessor request with paging or `max_keys_read` is refused, since its
-    /// response may cover only a part of the ranges.
+    /// flashbacks. A coprocessor request with `max_keys_read` is refused, since its
+    /// response may cover only a part of the ranges. One with a page size must be
+    /// [`paged`](Request::paged).
     ///
     /// These ranges replace those in the message. If it has any, reaching beyond them is
     /// [invalid](crate::Error::InvalidArgument). Before a deletion, read the warning at
@@ -250,6 +251,40 @@ impl<M: TikvRequest> Request<M> {
 
     fn to(mut self, destination: Destination) -> Self {
         self.sender.to = destination;
+        self
+    }
+}
+
+impl Request<coprocessor::Request> {
+    /// Reads the ranges of [`over`](Self::over) page by page, for a plan that scans in ascending
+    /// order. The message sets the size of a page, by `paging_size` or `paging_size_bytes`.
+    ///
+    /// Each page is one response, and has the [`timeout`](Self::timeout). The next page of a region
+    /// is requested when the stream is polled, and begins where the `range` of the last one ends.
+    /// With a [`concurrency`](Self::concurrency) of one, all pages come in the order of the scan.
+    ///
+    /// ```
+    /// # use tikv_core::wire::proto::coprocessor;
+    /// # use tikv_core::{Result, TransactionClient};
+    /// # async fn example(client: TransactionClient, plan: coprocessor::Request) -> Result<()> {
+    /// let request = coprocessor::Request { paging_size: 1024, ..plan };
+    /// let mut pages = client.send(request).over(["t7/".."t70"]).paged().stream();
+    /// while let Some(page) = pages.try_next().await? {
+    ///     page.refusal.map_or(Ok(()), Err)?;
+    ///     println!("{} bytes of rows", page.message.data.len());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn paged(mut self) -> Self {
+        self.sender.paging = Some(ScanOrder::Ascending);
+        self
+    }
+
+    /// Reads like [`paged`](Self::paged), for a plan that scans in descending order. The client
+    /// does not read the plan: **with the wrong direction, rows are missing**.
+    pub fn paged_in_reverse(mut self) -> Self {
+        self.sender.paging = Some(ScanOrder::Descending);
         self
     }
 }

@@ -403,6 +403,7 @@ impl TransactionClient {
 }
 
 call_options!(clone TransactionClient);
+client_methods!(TransactionClient);
 
 impl fmt::Debug for TransactionClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

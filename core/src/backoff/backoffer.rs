@@ -108,6 +108,15 @@ impl Backoffer {
         Ok(delay)
     }
 
+    /// The error of a call that does not retry after the failure `cause`.
+    pub(crate) fn give_up(&mut self, kind: BackoffKind, cause: Error, now: Instant) -> Error {
+        if matches!(cause, Error::ClusterIdMismatch { .. }) {
+            return cause;
+        }
+        self.remember(cause.clone(), now);
+        self.exhausted(kind, cause)
+    }
+
     /// Limits a delay to `cap`, the remaining TTL of a lock by PD's clock. After a jump, PD's clock
     /// can stand still, and the remaining TTL with it. So after several short caps in a row, the
     /// delay grows.

@@ -65,3 +65,9 @@ enum Jitter {
     /// Half of the delay is fixed, the other half is random.
     Equal,
 }
+
+/// Whether it is part of a wait that has an option of its own, so that turning retries off does not
+/// end it: for a pessimistic lock, or for a commit timestamp.
+pub(crate) fn is_requested_wait(kind: BackoffKind) -> bool {
+    matches!(kind, BackoffKind::LockTaken | BackoffKind::CommitTsLag)
+}

@@ -166,6 +166,14 @@ pub struct RegionConfig {
     /// The maximum random addition to `ttl`. Default 60 s.
     #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
     pub ttl_jitter: Duration,
+    /// Whether connecting loads all regions of the client's keys into the cache. If that does not
+    /// end within `connect_timeout`, the client connects with those that it has. Default off
+    /// (client-go: `EnablePreload`).
+    pub preload: bool,
+    /// The pause between background reloads of all regions of the client's keys. Default none
+    /// (client-go: `RegionsRefreshInterval`).
+    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    pub refresh_interval: Option<Duration>,
 }
 
 /// Stores.
@@ -308,6 +316,10 @@ pub struct TxnConfig {
     /// progress for 2 s, and with a request at a store that does not respond. Further ones stop,
     /// and other transactions resolve their locks. No call fails because of this limit. Default 64.
     pub max_stalled_tasks: usize,
+    /// The number of keys in one region from which all locks of an ended transaction there are
+    /// removed at once. Of a smaller transaction, only the locks that a request meets are removed,
+    /// which saves TiKV a scan. Default 512 (client-go: `ResolveLockLiteThreshold`).
+    pub resolve_lock_lite_threshold: u64,
 }
 
 impl Default for ProtocolConfig {
@@ -366,6 +378,8 @@ impl Default for RegionConfig {
         RegionConfig {
             ttl: Duration::from_secs(600),
             ttl_jitter: Duration::from_secs(60),
+            preload: false,
+            refresh_interval: None,
         }
     }
 }
@@ -408,6 +422,7 @@ impl Default for TxnConfig {
             flush_max_bytes: 128 * 1024 * 1024,
             max_background_tasks: 100_000,
             max_stalled_tasks: 64,
+            resolve_lock_lite_threshold: 512,
         }
     }
 }
@@ -458,6 +473,9 @@ impl ProtocolConfig {
             ("txn.max_age", txn.max_age),
         ] {
             at_least_1_ms(name, value)?;
+        }
+        if let Some(interval) = self.regions.refresh_interval {
+            at_least_1_ms("regions.refresh_interval", interval)?;
         }
         // TiKV adds these to timestamps.
         for (name, value) in [
@@ -538,6 +556,9 @@ mod tests {
         };
         assert_refused("write_execution_limit", |it| {
             it.requests.write_execution_limit = it.requests.timeout;
+        });
+        assert_refused("regions.refresh_interval", |it| {
+            it.regions.refresh_interval = Some(Duration::ZERO);
         });
         assert_refused("raw_concurrency", |it| it.requests.raw_concurrency = 0);
         assert_refused("max_queued_bytes", |it| it.requests.max_queued_bytes = 0);

@@ -5,6 +5,7 @@
 //! | `key`, `keyspace` | keys, values and ranges; keyspace prefixes |
 //! | `codec/` | the memcomparable encodings of bytes and numbers |
 //! | `time`, `wait_reason` | instants and timestamps; the reasons for waits and backoffs |
+//! | `keyspace_codec` | the public conversion between a client's keys and stored keys |
 //! | `config` | the options of a client |
 //! | `error/`, `committed` | the public error; the result of a commit |
 //! | `boxed`, `random`, `sync` | boxed futures, seeded random numbers, locks and a counter |
@@ -19,6 +20,7 @@ pub mod error;
 pub(crate) mod grpc_code;
 pub(crate) mod key;
 pub(crate) mod keyspace;
+pub(crate) mod keyspace_codec;
 #[doc(hidden)] // For the tests of this workspace.
 pub mod planted_bug;
 pub(crate) mod random;
@@ -36,6 +38,7 @@ pub(crate) use error::{
 };
 pub(crate) use key::{Key, KeyRange, KvPair, Value};
 pub(crate) use keyspace::{KeyCodec, KeyMode, Keyspace};
+pub(crate) use keyspace_codec::KeyspaceCodec;
 pub(crate) use random::Random;
 pub(crate) use sync::{Counted, Gauge, Mutex, MutexGuard, RwLock};
 pub(crate) use time::{Instant, Timestamp};

@@ -119,6 +119,8 @@ pub enum Why {
     /// Waiting for an earlier lock call of the transaction, which continues after its future is
     /// dropped.
     EarlierLockCall,
+    /// The pause between reloads of all regions from PD.
+    RegionRefresh,
 }
 
 impl fmt::Display for Why {
@@ -141,6 +143,7 @@ impl fmt::Display for Why {
             Why::Broadcast => "broadcast",
             Why::MemberRefresh => "PD's leader",
             Why::StoreProbe => "store probe",
+            Why::RegionRefresh => "region refresh",
             Why::StoreList => "store list",
             Why::RangeTask => "the tasks over a range",
             Why::Response => "a response",

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either};
 
-use crate::backoff::Backoffer;
+use crate::backoff::{Backoffer, is_requested_wait};
 use crate::base::{
     BackoffKind, Error, Instant, ProtocolConfig, Result, Timestamp, TransportError, Unavailable,
     Why, boxed,
@@ -358,6 +358,11 @@ impl<'a> Call<'a> {
         self.io.report_if_slow(0, attempts, target, queued, cause);
     }
 
+    /// Whether a failure is retried after a backoff. Background work has no caller who could retry.
+    pub(crate) fn may_back_off(&self) -> bool {
+        self.call_options.retries || self.is_background
+    }
+
     /// Backs off before a retry because of `cause`.
     ///
     /// # Errors
@@ -385,6 +390,9 @@ impl<'a> Call<'a> {
     ) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let (io, now) = (self.io, self.now());
+            if !self.may_back_off() && !is_requested_wait(kind) {
+                return Err(self.backoff.give_up(kind, cause, now));
+            }
             let target = cause.region_and_store();
             let random = self.call_options.random();
             let delay = self.backoff.next(kind, cause, cap, now, random)?;

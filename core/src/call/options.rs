@@ -23,6 +23,8 @@ pub(crate) struct CallOptions {
     pub(crate) timeout: Option<Duration>,
     /// A deadline for all calls.
     pub(crate) until: Option<Instant>,
+    /// Whether calls back off and retry, instead of failing.
+    pub(crate) retries: bool,
     /// Set by `transact`, which waits for these calls at `until`.
     pub(crate) pending: Option<Gauge>,
     /// Options that only reads use.
@@ -46,6 +48,7 @@ impl CallOptions {
             random: Arc::new(Random::new(seed)),
             timeout: None,
             until: None,
+            retries: true,
             pending: None,
             reads: ReadOptions::default(),
             source: None,

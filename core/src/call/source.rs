@@ -11,6 +11,7 @@ use std::fmt;
 /// assert_eq!(RequestSource::from("ddl").to_string(), "external_ddl");
 /// let analyze = RequestSource::internal("stats").task("background");
 /// assert_eq!(analyze.to_string(), "internal_stats_background");
+/// assert!(analyze.is_internal() && !RequestSource::from("ddl").is_internal());
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RequestSource {
@@ -43,6 +44,12 @@ impl RequestSource {
     pub fn task(mut self, task: impl Into<String>) -> Self {
         self.task = task.into();
         self
+    }
+
+    /// Whether its label marks requests as [internal](Self::internal) (client-go:
+    /// `IsRequestSourceInternal`).
+    pub fn is_internal(&self) -> bool {
+        is_internal(&self.to_string())
     }
 }
 

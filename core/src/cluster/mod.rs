@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `region_loader` | locating regions, from the cache or from PD |
+//! | `region_refresh` | reloading all regions of a range |
 //! | `store_monitor` | resolving and probing stores |
 //! | `features` | the check that all stores have a feature |
 //! | `preflight` | the checks before each request to a store |
@@ -18,6 +19,7 @@ mod features;
 mod oracle;
 mod preflight;
 mod region_loader;
+mod region_refresh;
 mod resource_control;
 mod safe_timestamps;
 mod store_monitor;

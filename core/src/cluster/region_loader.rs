@@ -26,7 +26,7 @@ use crate::task::{Dropped, Loads, grace_period};
 use crate::telemetry::metrics::Measure;
 
 /// The most regions per request (client-go: `defaultRegionsPerBatch`).
-const PAGE: usize = 128;
+pub(super) const PAGE: usize = 128;
 /// The most keys whose regions are requested at once. Several may be in one region.
 const KEYS_PER_SCAN: usize = 1024;
 /// The most keys that are searched for those. Otherwise all would be searched after each load.
@@ -242,6 +242,10 @@ impl RegionLoader {
         of: LoadOf,
         wanted: RegionQuery,
     ) -> Result<Arc<CachedRegion>> {
+        if !call.may_back_off() {
+            // A shared load would retry.
+            return boxed(self.load_now(call, &wanted, true)).await;
+        }
         loop {
             let began = call.now();
             match self.join_load(call, of.clone(), wanted.clone()).await {
@@ -469,6 +473,11 @@ impl RegionLoader {
     /// The region of `key` if it is cached, usable or not.
     pub(crate) fn cached(&self, key: &Key) -> Option<Arc<CachedRegion>> {
         self.cache.covering(key)
+    }
+
+    /// The region of `key` if it is cached and usable as it is.
+    pub(crate) fn peek(&self, key: &Key, now: Instant) -> Option<Arc<CachedRegion>> {
+        self.cache.peek(key, now)
     }
 
     /// Sweeps more regions than a load does. Called periodically, which advances pending reloads.

@@ -155,6 +155,10 @@ impl RegionPart {
         parts.filter(|part| !part.is_empty()).map(Self).collect()
     }
 
+    pub(crate) fn into_ranges(self) -> VecDeque<KeyRange> {
+        self.0
+    }
+
     /// The key whose region gets the next request, or `None` if the part is done.
     pub(crate) fn next_key(&self) -> Option<Key> {
         self.0.front().map(|range| range.start().clone())

@@ -34,6 +34,11 @@ impl StoreHealth {
         now.as_nanos() < self.slow_until.load(Ordering::Relaxed)
     }
 
+    /// The last slow score that the store has reported.
+    pub(crate) fn slow_score(&self) -> Option<u8> {
+        self.signals.lock().score.map(|(score, _)| score)
+    }
+
     /// The store has responded to work that no caller waits for.
     pub(crate) fn on_unattended_response(&self, now: Instant) {
         // Written rarely, since all threads read this cache line.

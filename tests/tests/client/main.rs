@@ -1,6 +1,7 @@
 //! What clients do in situations that are made on purpose, one subject a file. Nearly all of it
 //! happens in the simulator, in virtual time.
 
+mod client_options;
 mod closing;
 mod commits;
 mod composite_deadlines;
@@ -11,6 +12,7 @@ mod keyspaces;
 mod locking;
 mod next_gen;
 mod overload;
+mod paging;
 mod pd;
 mod pd_access;
 mod pd_http;

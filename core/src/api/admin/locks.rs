@@ -15,6 +15,7 @@ use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{LockKind, TxnLock};
 use crate::txn::lock_scan::LockScanner;
+use crate::txn::resolver::Resolved;
 use crate::txn::snapshot::ReadServices;
 
 /// Lists and resolves locks, from
@@ -111,6 +112,34 @@ impl Lock {
         self.0.kind == LockKind::Pessimistic
     }
 
+    /// Whether several transactions share the lock on this key. It has no holder then: convert the
+    /// `shared_lock_infos` of its message instead. [`Locks::scan`] returns only those.
+    pub fn is_shared(&self) -> bool {
+        self.0.is_shared
+    }
+
+    /// Whether its transaction uses async commit.
+    pub fn is_async_commit(&self) -> bool {
+        self.0.use_async_commit
+    }
+
+    /// Whether its transaction is file-based, as those of the next-generation engine can be. This
+    /// client resolves such locks, but does not write them.
+    pub fn is_txn_file(&self) -> bool {
+        self.0.is_txn_file
+    }
+
+    /// The timestamp at which a pessimistic transaction locked the key; `None` for other
+    /// transactions.
+    pub fn for_update_ts(&self) -> Option<Timestamp> {
+        self.0.for_update_ts
+    }
+
+    /// The number of keys that its transaction has reported to write in this region.
+    pub fn txn_size(&self) -> u64 {
+        self.0.txn_size
+    }
+
     /// The lowest commit timestamp that this lock allows.
     pub fn min_commit_ts(&self) -> Timestamp {
         self.0.min_commit_ts
@@ -178,7 +207,57 @@ impl Locks {
     ///
     /// Expired locks may still be removed.
     pub async fn status(&self, lock: &Lock) -> Result<TxnStatus> {
+        Ok(self.status_of(&lock.0).await?.0)
+    }
+
+    /// Returns the [`status`](Self::status) of a transaction, and its time to live if it still has
+    /// a lock that others must wait for. Like [`Lock::ttl`], it counts from the start timestamp. It
+    /// is that of the primary lock, which is the only one that heartbeats extend. (client-go:
+    /// `TxnStatus.TTL`)
+    ///
+    /// # Errors
+    ///
+    /// As [`status`](Self::status).
+    ///
+    /// # Dropping the future
+    ///
+    /// Expired locks may still be removed.
+    pub async fn status_with_ttl(&self, lock: &Lock) -> Result<(TxnStatus, Option<Duration>)> {
         self.status_of(&lock.0).await
+    }
+
+    /// Resolves the locks that a write of the transaction `start_ts` has met: removes those of
+    /// transactions that have ended or expired. Returns `None` if all are removed, or else the time
+    /// until the first of the other transactions expires. (client-go: `ResolveLocks`)
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use tikv_core::{Lock, Result, Timestamp, TransactionClient};
+    /// # async fn example(client: TransactionClient, start_ts: Timestamp, met: Lock) -> Result<()> {
+    /// while let Some(left) = client.locks().resolve_for_write(start_ts, [met.clone()]).await? {
+    ///     // Most locks are gone long before they expire.
+    ///     client.runtime().sleep(left.min(Duration::from_millis(100))).await;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`resolve_for_read`](Self::resolve_for_read).
+    ///
+    /// # Dropping the future
+    ///
+    /// Some of the locks may have been removed.
+    pub async fn resolve_for_write(
+        &self,
+        start_ts: Timestamp,
+        locks: impl IntoIterator<Item = Lock>,
+    ) -> Result<Option<Duration>> {
+        let locks = locks.into_iter().map(|lock| lock.0).collect();
+        let caller = LockCaller::Writer { start_ts };
+        let resolved = self.resolve_blocking(caller, locks).await?;
+        Ok(resolved.expiry_ms.map(Duration::from_millis))
     }
 
     /// Resolves the locks that a read at `version` has met, so that you can retry the read.
@@ -221,22 +300,39 @@ impl Locks {
         locks: impl IntoIterator<Item = Lock>,
     ) -> Result<ResolvedLocks> {
         let locks = locks.into_iter().map(|lock| lock.0).collect();
-        self.resolve_blocking(version, locks).await
+        let caller = LockCaller::Reader {
+            ts: version,
+            lite: false,
+        };
+        let resolved = self.resolve_blocking(caller, locks).await?;
+        Ok(ResolvedLocks {
+            wait: resolved.wait_ms.map(Duration::from_millis),
+            ignore: resolved.ignore,
+            access: resolved.access,
+        })
     }
 }
 
 /// Implementations without type parameters, so that they are compiled once.
 impl Locks {
-    fn status_of<'a>(&'a self, lock: &'a TxnLock) -> BoxFuture<'a, Result<TxnStatus>> {
+    fn status_of<'a>(
+        &'a self,
+        lock: &'a TxnLock,
+    ) -> BoxFuture<'a, Result<(TxnStatus, Option<Duration>)>> {
         boxed(async move {
             let scope = self.handle.begin("txn_status")?;
             let mut call = scope.call(budget::CLEANUP_MS);
             let run = async {
                 let resolver = &self.services.resolver;
                 Ok(match resolver.current_status(&mut call, lock).await? {
-                    LockHolderStatus::Committed(commit_ts) => TxnStatus::Committed(commit_ts),
-                    LockHolderStatus::RolledBack => TxnStatus::RolledBack,
-                    LockHolderStatus::Alive { .. } | LockHolderStatus::Unknown => TxnStatus::Open,
+                    LockHolderStatus::Committed(commit_ts) => {
+                        (TxnStatus::Committed(commit_ts), None)
+                    }
+                    LockHolderStatus::RolledBack => (TxnStatus::RolledBack, None),
+                    LockHolderStatus::Alive { ttl_ms, .. } => {
+                        (TxnStatus::Open, Some(Duration::from_millis(ttl_ms)))
+                    }
+                    LockHolderStatus::Unknown => (TxnStatus::Open, None),
                 })
             };
             scope.end(run.await)
@@ -245,24 +341,19 @@ impl Locks {
 
     fn resolve_blocking(
         &self,
-        ts: Timestamp,
+        caller: LockCaller,
         locks: Vec<TxnLock>,
-    ) -> BoxFuture<'_, Result<ResolvedLocks>> {
+    ) -> BoxFuture<'_, Result<Resolved>> {
         boxed(async move {
             let scope = self.handle.begin("resolve_locks")?;
             let mut call = scope.call(budget::CLEANUP_MS);
             let run = async {
+                let ts = caller.start_ts();
                 if ts != Timestamp::MAX {
                     self.services.check_reached(&mut call, ts).await?;
                 }
-                let caller = LockCaller::Reader { ts, lite: false };
                 let resolver = &self.services.resolver;
-                let resolved = resolver.resolve(&mut call, caller, locks).await?;
-                Ok(ResolvedLocks {
-                    wait: resolved.wait_ms.map(Duration::from_millis),
-                    ignore: resolved.ignore,
-                    access: resolved.access,
-                })
+                resolver.resolve(&mut call, caller, locks).await
             };
             scope.end(run.await)
         })

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tikv_proto::metapb;
 
 use crate::backoff::budget;
-use crate::base::{Key, KeyRange, Result, boxed};
+use crate::base::{Error, Instant, Key, KeyRange, Result, boxed};
+use crate::cluster::LookupKey;
 use crate::dispatch::ClientHandle;
 use crate::routing::{self, Engine, Liveness, RegionVerId, in_order, store};
 
@@ -96,6 +98,18 @@ pub struct Store {
     pub engine: Engine,
     /// The liveness of the store, as last seen by this client.
     pub liveness: Liveness,
+    /// The address at which other stores reach it; empty if it has reported none (client-go:
+    /// `GetPeerAddr`).
+    pub peer_address: Arc<str>,
+    /// Whether this client's replica reads avoid the store, because of its slow score, its latency
+    /// or a recent failure (client-go: `StoreHealthStatus.IsSlow`).
+    pub is_slow: bool,
+    /// The slow score that the store has last reported to this client, from 1 (healthy) to 100
+    /// (client-go: `TiKVSideSlowScore`).
+    pub slow_score: Option<u8>,
+    /// The remaining part of the queueing time that the store reported when it last refused a read
+    /// of this client as busy (client-go: `EstimatedWaitTime`).
+    pub estimated_wait: Duration,
 }
 
 impl Regions {
@@ -119,6 +133,63 @@ impl Regions {
     /// Harmless, as for every lookup.
     pub async fn locate(&self, key: impl Into<Key>) -> Result<Region> {
         self.locate_key(key.into()).await
+    }
+
+    /// Returns the region that holds the last keys of a range, where a reverse scan begins. A
+    /// region that begins at the range's exclusive end is not that region. (client-go:
+    /// `LocateEndKey`)
+    ///
+    /// ```
+    /// # async fn example(regions: tikv_core::Regions) -> tikv_core::Result<()> {
+    /// let last_of_users = regions.locate_end(.."user0").await?;
+    /// let last_of_all = regions.locate_end(..).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The range is empty, or PD did not respond in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn locate_end(&self, range: impl Into<KeyRange>) -> Result<Region> {
+        self.locate_last(range.into()).await
+    }
+
+    /// Returns the region that holds a key if it is cached, and neither invalid nor due for a
+    /// reload. Sends no request. (client-go: `TryLocateKey`)
+    pub fn cached(&self, key: impl Into<Key>) -> Option<Region> {
+        let now = self.handle.driver.now();
+        let found = self.handle.cluster.regions.peek(&key.into(), now);
+        found.as_deref().map(Region::of)
+    }
+
+    /// Groups keys by region. Regions and keys are in order, and each key comes once. Regions that
+    /// are not cached are looked up together. (client-go: `GroupKeysByRegion`)
+    ///
+    /// ```
+    /// # async fn example(regions: tikv_core::Regions) -> tikv_core::Result<()> {
+    /// for (region, keys) in regions.group_keys(["user/7", "order/1", "user/9"]).await? {
+    ///     println!("region {} holds {keys:?}", region.id);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// PD did not respond in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn group_keys<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<(Region, Vec<Key>)>> {
+        self.group(keys.into_iter().map(Into::into).collect()).await
     }
 
     /// Returns the regions that hold the keys of a range, in order. Each begins where the one
@@ -210,6 +281,21 @@ impl Regions {
         self.load(range.into()).await
     }
 
+    /// Loads the regions of a range from PD even if they are cached, and returns their number.
+    /// Lookups continue meanwhile. A cached region that is newer than PD's stays. (client-go:
+    /// `LoadRegionsInKeyRange`)
+    ///
+    /// # Errors
+    ///
+    /// PD did not respond in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// The regions loaded so far stay in the cache.
+    pub async fn reload(&self, range: impl Into<KeyRange>) -> Result<usize> {
+        self.load_again(range.into()).await
+    }
+
     /// Removes a region from the cache, unless a different epoch of it is cached. The next request
     /// for its keys queries PD. The client does this automatically after a region error.
     /// (client-go: `InvalidateCachedRegion`)
@@ -230,6 +316,21 @@ impl Regions {
     /// Harmless.
     pub async fn stores(&self) -> Result<Vec<Store>> {
         self.list_stores().await
+    }
+
+    /// Returns a store as this client knows it now, without a request; `None` if it is unknown or
+    /// removed. Use it to choose among the [replicas](Region::peers) of a region.
+    ///
+    /// ```
+    /// # fn example(regions: tikv_core::Regions, region: tikv_core::Region) {
+    /// let stores = region.peers.iter().filter_map(|peer| regions.cached_store(peer.store));
+    /// let least_busy = stores.min_by_key(|store| (store.is_slow, store.estimated_wait));
+    /// # }
+    /// ```
+    pub fn cached_store(&self, id: u64) -> Option<Store> {
+        let store = self.handle.cluster.stores.table.get(id)?;
+        store.endpoint()?;
+        Some(Store::of(&store, self.handle.driver.now()))
     }
 
     /// Whether PD is still moving the replicas of a region that was scattered
@@ -270,6 +371,42 @@ impl Regions {
                 Ok(Region::of(&region))
             };
             scope.end(run.await)
+        })
+    }
+
+    fn locate_last(&self, range: KeyRange) -> BoxFuture<'_, Result<Region>> {
+        boxed(async move {
+            if range.is_empty() {
+                let message = "the range is empty, so no region holds its last keys";
+                return Err(Error::invalid_argument(message));
+            }
+            let scope = self.handle.begin("locate")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let (regions, end) = (&self.handle.cluster.regions, LookupKey::Before(range.end()));
+            let region = scope.end(regions.locate(&mut call, end).await)?;
+            Ok(Region::of(&region))
+        })
+    }
+
+    fn group(&self, mut keys: Vec<Key>) -> BoxFuture<'_, Result<Vec<(Region, Vec<Key>)>>> {
+        boxed(async move {
+            let scope = self.handle.begin("locate_range")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            keys.sort_unstable();
+            keys.dedup();
+            let groups = self.handle.cluster.regions.group(&mut call, &keys).await;
+            let groups = scope.end(groups)?.into_iter();
+            Ok(groups
+                .map(|(region, indexes)| (Region::of(&region), keys[indexes].to_vec()))
+                .collect())
+        })
+    }
+
+    fn load_again(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
+        boxed(async move {
+            let scope = self.handle.begin("warm_up")?;
+            let call = scope.call(budget::LOCATE_MS);
+            scope.end(self.handle.cluster.reload_regions(&call, range).await)
         })
     }
 
@@ -320,7 +457,7 @@ impl Regions {
                 let mut ids: Vec<u64> = listed.iter().map(|store| store.id).collect();
                 ids.sort_unstable();
                 let known = ids.into_iter().filter_map(|id| stores.table.get(id));
-                Ok(known.map(|store| Store::of(&store)).collect())
+                Ok(known.map(|store| Store::of(&store, call.now())).collect())
             };
             scope.end(run.await)
         })
@@ -380,7 +517,7 @@ impl Peer {
 }
 
 impl Store {
-    fn of(store: &store::StoreEntry) -> Self {
+    fn of(store: &store::StoreEntry, now: Instant) -> Self {
         let meta = store.meta();
         let labels = meta.labels.iter();
         Store {
@@ -391,6 +528,10 @@ impl Store {
                 .collect(),
             engine: meta.engine,
             liveness: store.liveness(),
+            peer_address: meta.peer_address.clone(),
+            is_slow: store.health().is_slow(now),
+            slow_score: store.health().slow_score(),
+            estimated_wait: store.estimated_wait(now),
         }
     }
 }

@@ -39,8 +39,9 @@ pub struct TransactionOptions {
     pub(super) pipeline: PipelineOptions,
     /// Whether a commit treats another transaction's lock as a write conflict.
     pub(super) locks_conflict: bool,
-    disk_full: DiskFullPolicy,
-    txn_source: u64,
+    /// `None` for that of the client, as for `txn_source`.
+    disk_full: Option<DiskFullPolicy>,
+    txn_source: Option<u64>,
     pub(super) hooks: Hooks,
 }
 
@@ -53,6 +54,15 @@ pub enum DiskFullPolicy {
     NotAllowedOnFull,
     /// Writes are allowed, up to the limit at which TiKV rejects all writes.
     AllowedOnAlmostFull,
+}
+
+impl DiskFullPolicy {
+    pub(crate) fn to_wire(self) -> kvrpcpb::DiskFullOpt {
+        match self {
+            DiskFullPolicy::NotAllowedOnFull => kvrpcpb::DiskFullOpt::NotAllowedOnFull,
+            DiskFullPolicy::AllowedOnAlmostFull => kvrpcpb::DiskFullOpt::AllowedOnAlmostFull,
+        }
+    }
 }
 
 /// The mode of a transaction, which determines when it locks the keys that it writes.
@@ -225,7 +235,7 @@ impl TransactionOptions {
     /// Sets whether the transaction may write while TiKV's disks are almost full. For transactions
     /// that free space. Default [`DiskFullPolicy::NotAllowedOnFull`] (client-go: `SetDiskFullOpt`).
     pub fn disk_full(mut self, policy: DiskFullPolicy) -> Self {
-        self.disk_full = policy;
+        self.disk_full = Some(policy);
         self
     }
 
@@ -233,7 +243,7 @@ impl TransactionOptions {
     /// that writes replicated from another cluster are not sent back. Its bits are defined by TiKV.
     /// Default 0 (client-go: `SetTxnSource`).
     pub fn txn_source(mut self, source: u64) -> Self {
-        self.txn_source = source;
+        self.txn_source = Some(source);
         self
     }
 
@@ -359,16 +369,14 @@ impl TransactionOptions {
 
     /// Sets the context fields that all requests of the transaction carry.
     pub(crate) fn set_context(&self, call_options: &mut Arc<CallOptions>) {
-        let disk_full = match self.disk_full {
-            DiskFullPolicy::NotAllowedOnFull => kvrpcpb::DiskFullOpt::NotAllowedOnFull,
-            DiskFullPolicy::AllowedOnAlmostFull => kvrpcpb::DiskFullOpt::AllowedOnAlmostFull,
-        };
-        if self.txn_source == 0 && disk_full == kvrpcpb::DiskFullOpt::default() {
+        if self.txn_source.is_none() && self.disk_full.is_none() {
             return;
         }
         Arc::make_mut(call_options).set_context(|context| {
-            context.txn_source = self.txn_source;
-            context.disk_full_opt = disk_full.into();
+            context.txn_source = self.txn_source.unwrap_or(context.txn_source);
+            if let Some(policy) = self.disk_full {
+                context.set_disk_full_opt(policy.to_wire());
+            }
         });
     }
 }

@@ -8,6 +8,7 @@
 //! marker: `0xFF` minus the number of padding bytes.
 
 mod number;
+mod varint;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -16,6 +17,7 @@ pub use self::number::{
     decode_uint_desc, encode_comparable_uvarint, encode_comparable_varint, encode_int,
     encode_int_desc, encode_uint, encode_uint_desc,
 };
+pub use self::varint::{decode_uvarint, decode_varint, encode_uvarint, encode_varint};
 
 const GROUP: usize = 8;
 const MARKER_FULL: u8 = 0xFF;

@@ -74,6 +74,8 @@ pub(crate) enum Probed {
 pub(crate) struct StoreMeta {
     /// The gRPC address.
     pub(crate) address: Arc<str>,
+    /// The address for other stores.
+    pub(crate) peer_address: Arc<str>,
     /// Labels, as PD orders them.
     pub(crate) labels: Vec<Label>,
     pub(crate) engine: Engine,
@@ -411,6 +413,7 @@ impl StoreMeta {
         let engine = Engine::of(&labels);
         StoreMeta {
             address: store.address.as_str().into(),
+            peer_address: store.peer_address.as_str().into(),
             engine,
             missing: match engine {
                 Engine::Tikv => Missing::in_version(&store.version),

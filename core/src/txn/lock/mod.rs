@@ -34,6 +34,10 @@ pub(crate) struct TxnLock {
     pub(crate) txn_size: u64,
     pub(crate) kind: LockKind,
     pub(crate) use_async_commit: bool,
+    /// Whether its transaction is file-based. The store needs the flag to find its locks.
+    pub(crate) is_txn_file: bool,
+    /// Whether it only stands for the locks of several transactions on one key.
+    pub(crate) is_shared: bool,
     /// `None` for a lock of an optimistic transaction.
     pub(crate) for_update_ts: Option<Timestamp>,
     pub(crate) min_commit_ts: Timestamp,
@@ -77,6 +81,8 @@ impl From<kvrpcpb::LockInfo> for TxnLock {
             _ => LockKind::Prewrite,
         };
         TxnLock {
+            is_shared: info.lock_type() == kvrpcpb::Op::SharedLock,
+            is_txn_file: info.is_txn_file,
             key: info.key.into(),
             primary: info.primary_lock.into(),
             txn: info.lock_version.into(),

@@ -7,10 +7,6 @@ use super::{LockKind, TxnLock, planted};
 use crate::base::Timestamp;
 use crate::plant;
 
-/// The number of keys in one region from which a transaction is cleaned up by region instead of by
-/// key (client-go: `bigTxnThreshold`, `liteResolveLocksThreshold`).
-const LITE_THRESHOLD: u64 = 512;
-
 /// The kind of operation that encountered the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockCaller {
@@ -119,13 +115,15 @@ impl LowResolution {
 }
 
 /// Decides on a lock whose transaction has `status`. `async_commit_ended` means that its
-/// secondaries have been checked, so that an async-commit primary counts like any other.
+/// secondaries have been checked, so that an async-commit primary counts like any other. A
+/// transaction with `lite_threshold` keys in the region is cleaned up by region instead of by key.
 pub(crate) fn judge(
     lock: &TxnLock,
     status: &LockHolderStatus,
     caller: LockCaller,
     now: LowResolution,
     async_commit_ended: bool,
+    lite_threshold: u64,
 ) -> (LockCleanup, LockAction) {
     plant!(
         planted::skips_resolution(caller.is_reader())
@@ -156,7 +154,11 @@ pub(crate) fn judge(
         LockHolderStatus::Committed(ts) => TxnOutcome::Committed(*ts),
         LockHolderStatus::RolledBack => TxnOutcome::RolledBack,
     };
-    (cleanup(lock, ending, caller), action(ending, caller))
+    let is_small = lock.txn_size < lite_threshold;
+    (
+        cleanup(lock, ending, caller, is_small),
+        action(ending, caller),
+    )
 }
 
 /// The cleanup of an expired async commit, whose primary alone does not decide the outcome.
@@ -165,12 +167,12 @@ fn async_commit_cleanup() -> LockCleanup {
     LockCleanup::CheckSecondaries
 }
 
-fn cleanup(lock: &TxnLock, ending: TxnOutcome, caller: LockCaller) -> LockCleanup {
+fn cleanup(lock: &TxnLock, ending: TxnOutcome, caller: LockCaller, is_small: bool) -> LockCleanup {
     plant!(planted::skips_cleanup(caller.is_reader()).then_some(LockCleanup::Nothing));
     let lite = matches!(caller, LockCaller::Reader { lite: true, .. }) || caller.resolves_by_key();
     match lock.kind {
         LockKind::Pessimistic => LockCleanup::PessimisticRollback,
-        LockKind::Prewrite if lite || lock.txn_size < LITE_THRESHOLD => LockCleanup::Key(ending),
+        LockKind::Prewrite if lite || is_small => LockCleanup::Key(ending),
         LockKind::Prewrite => LockCleanup::Region(ending),
     }
 }
@@ -200,6 +202,8 @@ mod tests {
     use tikv_proto::kvrpcpb::LockInfo;
 
     use super::*;
+
+    const LITE_THRESHOLD: u64 = 512;
 
     fn lock(kind: LockKind, txn_size: u64) -> TxnLock {
         TxnLock {
@@ -265,10 +269,24 @@ mod tests {
             (&without_ttl, &live_async, writer, 1000, (Nothing, Wait(50))),
             (&small, &live_async, gc, 1000, (CheckSecondaries, Cleared)),
         ] {
-            let got = judge(lock, status, caller, LowResolution(now), false);
+            let got = judge(
+                lock,
+                status,
+                caller,
+                LowResolution(now),
+                false,
+                LITE_THRESHOLD,
+            );
             assert_eq!(got, expected, "{lock:?} {status:?} {caller:?} at {now}");
         }
-        let checked = judge(&small, &live_async, writer, LowResolution(1050), true);
+        let checked = judge(
+            &small,
+            &live_async,
+            writer,
+            LowResolution(1050),
+            true,
+            LITE_THRESHOLD,
+        );
         assert_eq!(checked, (Nothing, Wait(0)));
 
         let undone = TxnOutcome::RolledBack;
@@ -291,7 +309,14 @@ mod tests {
             ),
             (&pessimistic, Unknown, writer, PessimisticRollback, Cleared),
         ] {
-            let got = judge(lock, &status, caller, LowResolution(0), false);
+            let got = judge(
+                lock,
+                &status,
+                caller,
+                LowResolution(0),
+                false,
+                LITE_THRESHOLD,
+            );
             assert_eq!(got, (cleanup, action), "{lock:?} {status:?} {caller:?}");
         }
     }
@@ -308,7 +333,10 @@ mod tests {
         let lock = lock(LockKind::Prewrite, LITE_THRESHOLD);
         let ending = TxnOutcome::RolledBack;
         for caller in [LockCaller::Inspector, LockCaller::RollBackOpen] {
-            assert_eq!(cleanup(&lock, ending, caller), LockCleanup::Key(ending));
+            assert_eq!(
+                cleanup(&lock, ending, caller, false),
+                LockCleanup::Key(ending)
+            );
         }
     }
 }

@@ -50,6 +50,7 @@ impl LockResolver {
                 return Ok(status.clone());
             }
             let (resolver, mut primary) = (self.clone(), TxnLock::clone(primary));
+            primary.is_txn_file |= lock.is_txn_file;
             let work = move |io: Io<'static>| async move {
                 copy_keys(&mut primary);
                 // By then the last caller has stopped waiting. Later ones may still use the result.
@@ -111,7 +112,8 @@ impl LockResolver {
         if ending == TxnOutcome::RolledBack {
             // A secondary also has no record after GC has collected it. Then the primary is no
             // longer locked.
-            let record = self.primary_record(&mut call, &primary.key, primary.txn);
+            let record =
+                self.primary_record(&mut call, &primary.key, primary.txn, primary.is_txn_file);
             match record.await? {
                 PrimaryRecord::Committed(commit_ts) => ending = TxnOutcome::Committed(commit_ts),
                 PrimaryRecord::NotCommitted => {}
@@ -121,6 +123,9 @@ impl LockResolver {
         let status = ending.status();
         self.ended.lock().put(primary.txn, &status)?;
         let mut cleanups = Cleanups::default();
+        if primary.is_txn_file {
+            cleanups.txn_files.insert(primary.txn);
+        }
         for key in keys.into_iter().chain([primary.key.clone()]) {
             cleanups.add_key(primary.txn, ending, key);
         }

@@ -72,6 +72,8 @@ type SecondaryChecks = Flights<(Timestamp, u64), Result<Option<LockHolderStatus>
 pub(crate) struct Resolved {
     /// The milliseconds to wait before a retry; `None` to retry at once.
     pub(crate) wait_ms: Option<u64>,
+    /// The milliseconds until the first of the live transactions expires.
+    pub(crate) expiry_ms: Option<u64>,
     /// Transactions whose locks the read ignores (`resolved_locks`).
     pub(crate) ignore: Vec<Timestamp>,
     /// Committed transactions whose locked values it reads (`committed_locks`).
@@ -85,8 +87,9 @@ impl Resolved {
             LockAction::Ignore => self.ignore.push(txn),
             LockAction::Access => self.access.push(txn),
             LockAction::Wait(ms) => {
-                let ms = ms.min(RECHECK_MS);
-                self.wait_ms = Some(self.wait_ms.map_or(ms, |least| least.min(ms)));
+                let least = self.expiry_ms.map_or(ms, |least| least.min(ms));
+                self.expiry_ms = Some(least);
+                self.wait_ms = Some(least.min(RECHECK_MS));
             }
         }
     }
@@ -143,6 +146,8 @@ struct Cleanups {
     pessimistic: Vec<TxnLock>,
     /// Pessimistic locks to remove by key, by transaction and `for_update_ts`.
     pessimistic_keys: BTreeMap<(Timestamp, Option<Timestamp>), Vec<Key>>,
+    /// The transactions among these that are file-based.
+    txn_files: BTreeSet<Timestamp>,
 }
 
 /// A live transaction may end long before its locks expire, so its status is checked again at this
@@ -366,16 +371,20 @@ impl LockResolver {
         let now = self.cluster.oracle.low_resolution(call).await?;
         let (mut is_known, mut status) = (checked.is_known, checked.status.clone());
         let low = LowResolution(now.physical_ms());
-        let mut judged = judge(lock, &status, caller, low, false);
+        let lite_threshold = call.config().txn.resolve_lock_lite_threshold;
+        let mut judged = judge(lock, &status, caller, low, false, lite_threshold);
         if judged.0 == LockCleanup::CheckSecondaries {
             status = self.end_async_commit(call, lock, &status, caller).await?;
             is_known = true;
-            judged = judge(lock, &status, caller, low, true);
+            judged = judge(lock, &status, caller, low, true, lite_threshold);
         }
         let (cleanup, mut lock_action) = judged;
         if let LockAction::Wait(ms) = &mut lock_action {
             // The lock's age was judged by a timestamp that lags behind PD's clock.
             *ms = ms.saturating_sub(millis(self.cluster.oracle.lag(call.now())));
+        }
+        if lock.is_txn_file {
+            cleanups.txn_files.insert(lock.txn);
         }
         match cleanup {
             LockCleanup::Nothing | LockCleanup::CheckSecondaries => {}
@@ -447,9 +456,12 @@ impl LockResolver {
         for (txn, (ending, mut keys)) in cleanups.keys {
             keys.sort();
             keys.dedup();
-            let mut call = call.split();
+            let (mut call, is_txn_file) = (call.split(), cleanups.txn_files.contains(&txn));
             work.push(boxed(async move {
-                let request = |keys: Vec<&Key>| resolve_request(txn, ending, to_bytes(keys));
+                let request = |keys: Vec<&Key>| kvrpcpb::ResolveLockRequest {
+                    is_txn_file,
+                    ..resolve_request(txn, ending, to_bytes(keys))
+                };
                 let on_response = |_, reply: ResolveLockResponse| check_key_error(reply.error);
                 self.for_each_region(&mut call, &keys, request, on_response)
                     .await
@@ -471,9 +483,9 @@ impl LockResolver {
         for (txn, ending, key) in cleanups.regions {
             let region = regions.locate(call, LookupKey::At(&key)).await?;
             if done.insert((txn, region.ver_id())) {
-                let call = call.split();
+                let (call, is_txn_file) = (call.split(), cleanups.txn_files.contains(&txn));
                 work.push(boxed(async move {
-                    self.end_in_region(&call, region.id(), txn, ending, key)
+                    self.end_in_region(&call, region.id(), txn, ending, key, is_txn_file)
                         .await
                 }));
             }
@@ -514,6 +526,7 @@ impl LockResolver {
         txn: Timestamp,
         ending: TxnOutcome,
         key: Key,
+        is_txn_file: bool,
     ) -> Result<()> {
         let resolver = self.clone();
         // Such a store can respond at once, and remove the locks later.
@@ -524,6 +537,7 @@ impl LockResolver {
             let mut call = Call::new(&io, call_options, budget::ASYNC_RESOLVE_MS);
             let request = |_: &CachedRegion| kvrpcpb::ResolveLockRequest {
                 is_async,
+                is_txn_file,
                 ..resolve_request(txn, ending, Vec::new())
             };
             check_key_error(resolver.send(&mut call, &key, request).await?.error)

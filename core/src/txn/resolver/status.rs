@@ -98,7 +98,8 @@ impl LockResolver {
         let caller = LockCaller::Inspector;
         let now = self.cluster.oracle.low_resolution(call).await?;
         let low = LowResolution(now.physical_ms());
-        match judge(lock, &status, caller, low, false).0 {
+        let lite_threshold = call.config().txn.resolve_lock_lite_threshold;
+        match judge(lock, &status, caller, low, false, lite_threshold).0 {
             LockCleanup::CheckSecondaries => {
                 self.end_async_commit(call, lock, &status, caller).await
             }
@@ -140,6 +141,7 @@ impl LockResolver {
                 force_sync_commit,
                 resolving_pessimistic_lock: lock.kind == LockKind::Pessimistic,
                 verify_is_primary: true,
+                is_txn_file: lock.is_txn_file,
                 ..Default::default()
             };
             let mut reply = self.send(call, &lock.primary, request).await?;
@@ -196,7 +198,7 @@ impl LockResolver {
         primary: &Key,
         txn: Timestamp,
     ) -> Result<Option<Timestamp>> {
-        match self.primary_record(call, primary, txn).await? {
+        match self.primary_record(call, primary, txn, false).await? {
             PrimaryRecord::Committed(commit_ts) => Ok(Some(commit_ts)),
             PrimaryRecord::NotCommitted => Ok(None),
             PrimaryRecord::Missing => Err(status_error(KeyFailure::TxnNotFound, txn, primary)),
@@ -209,10 +211,12 @@ impl LockResolver {
         call: &mut Call<'_>,
         primary: &Key,
         txn: Timestamp,
+        is_txn_file: bool,
     ) -> Result<PrimaryRecord> {
         let request = |_: &CachedRegion| kvrpcpb::CheckTxnStatusRequest {
             primary_key: primary.as_bytes().clone(),
             lock_ts: txn.as_u64(),
+            is_txn_file,
             ..Default::default()
         };
         let reply = self.send(call, primary, request).await?;

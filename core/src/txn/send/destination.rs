@@ -50,11 +50,25 @@ pub(super) fn check(command: &Command, to: &Destination, as_stream: bool) -> Res
         Destination::Ranges(_) if !as_stream => {
             "returns one response per region: read them by `stream`"
         }
-        Destination::Ranges(_) if is_paged(command) => {
-            "can't have `paging_size`, `paging_size_bytes` or `max_keys_read` over ranges"
-        }
         Destination::Ranges(ranges) if would_widen(command, ranges) => {
             "has bounds of its own, which `over` would widen: remove them, or pass them to `over`"
+        }
+        _ => return Ok(()),
+    };
+    let message = format!("{} {problem}", command.label());
+    Err(Error::invalid_argument(message))
+}
+
+/// Checks that no keys of the ranges are skipped because a store stops early.
+pub(super) fn check_paging(command: &Command, to: &Destination, follows_pages: bool) -> Result<()> {
+    let is_over_ranges = matches!(to, Destination::Ranges(_));
+    let problem = match command {
+        _ if follows_pages && !is_over_ranges => "is `paged`, which needs `over`",
+        Command::Coprocessor(request) if is_over_ranges && request.max_keys_read != 0 => {
+            "can't have `max_keys_read` over ranges"
+        }
+        _ if is_over_ranges && is_paged(command) && !follows_pages => {
+            "can't have `paging_size` or `paging_size_bytes` over ranges, unless it is `paged`"
         }
         _ => return Ok(()),
     };
@@ -99,7 +113,8 @@ mod tests {
             (cancel(), key(), false, "can only go to a store"),
             (old, store(), true, "is not supported"),
         ] {
-            let refused = check(&command, &to, as_stream).err();
+            let checked = check(&command, &to, as_stream);
+            let refused = checked.and(check_paging(&command, &to, false)).err();
             let refused = refused.map(|error| error.to_string()).unwrap_or_default();
             let what = format!("{} {to:?} {as_stream}: {refused:?}", command.label());
             assert_eq!(refused.is_empty(), problem.is_empty(), "{what}");

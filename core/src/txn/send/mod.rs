@@ -5,26 +5,31 @@
 //! |---|---|
 //! | `destination` | the destinations, and the messages that each supports |
 //! | `hazards` | checks for messages that crash TiKV or destroy the data of other clients |
+//! | `pages` | the position of a paged coprocessor request |
 //! | `properties` | the timestamps of a message, and whether it may be retried |
 //! | `ranges` | the key ranges in a message |
 
 mod destination;
 mod hazards;
+mod pages;
 mod properties;
 mod ranges;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 use tikv_proto::kvrpcpb;
 
 pub(crate) use self::destination::Destination;
-use self::destination::check;
+use self::destination::{check, check_paging};
 use self::hazards::{check_content, check_engine, need_of};
+use self::pages::Pages;
+pub(crate) use self::pages::ScanOrder;
 use self::properties::{kind_of, newest_of, undetermined_of, version_of};
 use self::ranges::{ranges_max, with_ranges};
 use super::lock::TxnLock;
@@ -37,7 +42,8 @@ use crate::base::{Error, Key, Result, Timestamp, Undetermined, Why, boxed};
 use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{
-    ClientHandle, Failed, RegionPart, SendOptions, SendOutcome, require, run_parts, send, send_to,
+    ClientHandle, Failed, RegionPart, SendOptions, SendOutcome, concurrency, require, run_parts,
+    send, send_to,
 };
 use crate::driver::{Endpoint, Io};
 use crate::routing::{CachedRegion, RegionError, RegionVerId, in_order};
@@ -93,6 +99,8 @@ pub(crate) struct Sender {
     command: Command,
     pub(crate) to: Destination,
     pub(crate) concurrency: usize,
+    /// Set if a request over ranges continues after each page.
+    pub(crate) paging: Option<ScanOrder>,
     /// The name of the call in logs and metrics.
     pub(crate) label: &'static str,
 }
@@ -105,6 +113,7 @@ impl Sender {
             command,
             to: Destination::Missing,
             concurrency: CONCURRENCY,
+            paging: None,
             label: "send",
         }
     }
@@ -128,6 +137,7 @@ impl Sender {
     /// Checks the request, and moves the fields of its context to the call options.
     fn prepare(mut self, as_stream: bool) -> Result<Self> {
         check(&self.command, &self.to, as_stream)?;
+        check_paging(&self.command, &self.to, self.paging.is_some())?;
         let has_keyspace = self.has_keyspace();
         check_content(&self.command, has_keyspace)?;
         self.check_read_options()?;
@@ -172,7 +182,7 @@ impl Sender {
                 sender.check_store(&call).await?;
                 let exact;
                 let to = match &sender.to {
-                    Destination::Key(key) => To::RegionOf(key),
+                    Destination::Key(key) => To::RegionOf(LookupKey::At(key)),
                     Destination::Region(version, start) => {
                         exact = sender.locate_version(&mut call, *version, start).await?;
                         To::Region(&exact)
@@ -194,7 +204,10 @@ impl Sender {
     pub(crate) fn stream(self) -> BoxStream<'static, Result<Reply<Response>>> {
         match (&self.to, self.command.is_streamed()) {
             (Destination::Ranges(_), _) => match self.prepare(true) {
-                Ok(sender) => sender.over(),
+                Ok(sender) => match sender.paging {
+                    Some(order) => sender.over_in_pages(order),
+                    None => sender.over(),
+                },
                 Err(error) => stream::once(async { Err(error) }).boxed(),
             },
             (_, true) => stream::once(self.open()).try_flatten().boxed(),
@@ -216,6 +229,74 @@ impl Sender {
         });
         let replies = replies.map_ok(|replies| stream::iter(replies).map(Ok));
         io.end_with(replies.try_flatten().boxed()).boxed()
+    }
+
+    /// As [`over`](Self::over), with a response for each page. Only polling the stream starts
+    /// requests, so it holds at most one page for each request in flight.
+    fn over_in_pages(self, order: ScanOrder) -> BoxStream<'static, Result<Reply<Response>>> {
+        // The call ends with the stream.
+        let io = Io::owned(self.handle.driver.clone(), self.label);
+        let sender = Arc::new(self);
+        let parts = stream::once(sender.clone().parts());
+        let replies = parts.map_ok(move |parts| sender.clone().pages_of(parts, order));
+        io.end_with(replies.try_flatten().boxed()).boxed()
+    }
+
+    /// Reads several parts at once, and the pages of each one after the other.
+    fn pages_of(
+        self: Arc<Self>,
+        mut parts: Vec<RegionPart>,
+        order: ScanOrder,
+    ) -> impl Stream<Item = Result<Reply<Response>>> {
+        if order == ScanOrder::Descending {
+            parts.reverse();
+        }
+        let pages = |part: RegionPart| Pages::new(part.into_ranges(), order);
+        let waiting: VecDeque<Pages> = parts.into_iter().map(pages).collect();
+        let at_once = concurrency(&self.handle.call_options.config, self.concurrency);
+        let state = (self, waiting, FuturesUnordered::new());
+        stream::try_unfold(
+            state,
+            move |(sender, mut waiting, mut running)| async move {
+                while running.len() < at_once
+                    && let Some(pages) = waiting.pop_front()
+                {
+                    running.push(sender.clone().send_page(pages));
+                }
+                let Some((reply, pages)) = running.try_next().await? else {
+                    return Ok(None);
+                };
+                if pages.lookup_key().is_some() {
+                    waiting.push_front(pages);
+                }
+                Ok(Some((reply, (sender, waiting, running))))
+            },
+        )
+    }
+
+    /// Requests the next page, with its own timeout and backoff budget. Returns it with the rest.
+    fn send_page(
+        self: Arc<Self>,
+        mut pages: Pages,
+    ) -> BoxFuture<'static, Result<(Reply<Response>, Pages)>> {
+        boxed(async move {
+            let Some(at) = pages.lookup_key() else {
+                return Err(Error::invalid_argument("no range is left to read"));
+            };
+            let scope = self.handle.begin_step(self.label)?;
+            let mut call = scope.call(budget::READ_MS);
+            let request = |region: &CachedRegion| {
+                with_ranges(self.command.clone(), &pages.within(region.range()))
+            };
+            let sent = self.send_to_region(&mut call, To::RegionOf(at), request);
+            let (region, reply) = sent.await?;
+            let scanned = match &reply.message {
+                Response::Coprocessor(response) => response.range.as_ref(),
+                _ => None,
+            };
+            pages.advance(region.range(), scanned)?;
+            Ok((reply, pages))
+        })
     }
 
     /// Cuts the ranges at region boundaries.
@@ -242,7 +323,7 @@ impl Sender {
             let request = |region: &CachedRegion| {
                 with_ranges(self.command.clone(), &part.ranges_in(region, max))
             };
-            let sent = self.send_to_region(&mut call, To::RegionOf(&start), request);
+            let sent = self.send_to_region(&mut call, To::RegionOf(LookupKey::At(&start)), request);
             let (region, reply) = sent.await?;
             part.advance(&region, max);
             replies.push(reply);
@@ -265,9 +346,7 @@ impl Sender {
         self.check_reached(call).await?;
         loop {
             let result = match to {
-                To::RegionOf(key) => {
-                    send_to(cluster, call, LookupKey::At(key), &options, &request).await
-                }
+                To::RegionOf(at) => send_to(cluster, call, at, &options, &request).await,
                 To::Region(region) => {
                     let sent = send(cluster, call, region, request(region), &options).await;
                     let may_be_applied = sent.may_be_applied;
@@ -489,8 +568,8 @@ fn add_new(known: &mut Vec<u64>, found: Vec<Timestamp>) -> bool {
 /// The target region of a request.
 #[derive(Clone, Copy)]
 enum To<'a> {
-    /// The region that holds the key.
-    RegionOf(&'a Key),
+    /// The region that holds a key, or the end of a range.
+    RegionOf(LookupKey<'a>),
     /// Exactly this region.
     Region(&'a Arc<CachedRegion>),
 }

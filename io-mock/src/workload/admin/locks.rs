@@ -1,5 +1,7 @@
 //! Inspects and resolves the locks of a transaction that the client runs itself, by `send`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use tikv_core::{Key, Lock, Result, Timestamp, TransactionClient, TxnStatus};
 use tikv_proto::kvrpcpb::{CommitRequest, Mutation, Op, PrewriteRequest};
@@ -47,7 +49,14 @@ pub(super) async fn inspect(admin: &mut Admin) -> Result<()> {
     admin.expect("the primary of a lock", last.primary(), &keys[0]);
     let status = call!(caller, locks.status(last)).await?;
     admin.expect("`status` of an open transaction", status, TxnStatus::Open);
+    let status = call!(caller, locks.status_with_ttl(last)).await?;
+    let ttl = Duration::from_millis(TTL_MS);
+    admin.expect("`status_with_ttl`", status, (TxnStatus::Open, Some(ttl)));
     let now = call!(caller, client.current_timestamp()).await?;
+    let left = call!(caller, locks.resolve_for_write(now, found.clone())).await?;
+    admin.require(left.is_some_and(|left| ttl / 2 < left), || {
+        format!("`resolve_for_write` of an open transaction gave {left:?}")
+    });
     let open = call!(caller, locks.resolve_for_read(now, found.clone())).await?;
     let is_handled = open.wait.is_some() || open.ignore.contains(&start_ts);
     admin.require(is_handled && open.access.is_empty(), || {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Key, KeyMode, KeyRange, RawClient, Result, Ttl, Value};
+use tikv_core::{Key, KeyMode, KeyRange, KvPair, RawClient, Result, Ttl, Value};
 use tikv_proto::kvrpcpb::{RawChecksumRequest, RawGetRequest};
 
 use super::client::Admin;
@@ -225,6 +225,9 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
             let expected = keys.iter().map(|key| before.value(key)).collect();
             expect_if_current(admin, &before, "`batch_get`", found, expected);
         }
+        2 if keys.len() % 2 == 0 => {
+            return scan_ranges(admin, &raw, &before, range, keys.len()).await;
+        }
         1 | 2 => {
             let scan = start!(admin.sim, raw.scan(range));
             let (found, expected) = scan_rows(admin, scan, rows).await?;
@@ -258,6 +261,41 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
         }
         _ => return read_ttl(admin, &raw, &before, &keys[0]).await,
     }
+    Ok(())
+}
+
+/// Reads the first rows of a range and of the whole table.
+async fn scan_ranges(
+    admin: &Admin,
+    raw: &RawClient,
+    before: &Moment,
+    range: KeyRange,
+    limit: usize,
+) -> Result<()> {
+    let (caller, ranges) = (admin.caller(), [range, table(admin).range()]);
+    let first_rows = |range| before.rows_in(range).into_iter().take(limit);
+    let rows = |range| {
+        first_rows(range)
+            .map(|(key, value)| KvPair::new(key, value))
+            .collect()
+    };
+    let found = call!(caller, raw.batch_scan(ranges.clone(), limit)).await?;
+    expect_if_current(
+        admin,
+        before,
+        "`batch_scan`",
+        found,
+        ranges.iter().map(rows).collect(),
+    );
+    let keys = |range| first_rows(range).map(|(key, _)| key).collect();
+    let found = call!(caller, raw.batch_scan_keys(ranges.clone(), limit)).await?;
+    expect_if_current(
+        admin,
+        before,
+        "`batch_scan_keys`",
+        found,
+        ranges.iter().map(keys).collect(),
+    );
     Ok(())
 }
 

@@ -39,6 +39,11 @@ pub(super) async fn locate(admin: &mut Admin) -> Result<()> {
             }
         }
         1 => {
+            let last = call!(caller, regions.locate_end(range.clone())).await?;
+            let tail = last.range.intersect(&range);
+            admin.require(!tail.is_empty() && tail.end() == range.end(), || {
+                format!("`locate_end` of {range:?} gave {last:?}")
+            });
             let found = call!(caller, regions.locate_range(range.clone())).await?;
             let parts = found.into_iter().map(|region| region.range).collect();
             check_cover(admin, "`locate_range`", &range, parts);
@@ -53,8 +58,20 @@ pub(super) async fn locate(admin: &mut Admin) -> Result<()> {
             }
         }
         3 => {
-            let count = call!(caller, regions.warm_up(range)).await?;
+            let count = call!(caller, regions.warm_up(range.clone())).await?;
             admin.require(count > 0, || "`warm_up` has loaded no region".to_owned());
+            let count = call!(caller, regions.reload(range)).await?;
+            admin.require(count > 0, || "`reload` has loaded no region".to_owned());
+            let keys: BTreeSet<Key> = table(admin, mode).keys().collect();
+            let mut grouped = Vec::new();
+            for (region, keys) in call!(caller, regions.group_keys(keys.iter().rev())).await? {
+                let holds_all = keys.iter().all(|key| region.range.contains(key));
+                admin.require(holds_all, || {
+                    format!("`group_keys` gave {region:?} for {keys:?}")
+                });
+                grouped.extend(keys);
+            }
+            admin.expect("`group_keys`", grouped, Vec::from_iter(keys));
         }
         4 => return list_stores(admin, &regions).await,
         _ => {

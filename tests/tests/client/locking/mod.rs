@@ -4,6 +4,7 @@ mod abandoned_locks;
 mod abandoned_pessimistic_locks;
 mod dropped_statements;
 mod fair_locking;
+mod given_locks;
 mod late_requests;
 mod lock_keys;
 mod lock_waits;

@@ -1,5 +1,6 @@
 //! Raw key-value.
 
+mod batch_scans;
 mod batches;
 mod compare_and_swap;
 mod ranges;

@@ -1,5 +1,6 @@
 //! Regions and stores: how requests find them.
 
+mod cache_access;
 mod concurrency;
 mod look_ups;
 mod range_tasks;
@@ -7,6 +8,7 @@ mod raw_bounds;
 mod readiness;
 mod recorded_responses;
 mod recovery;
+mod refresh;
 mod regions;
 mod splits;
 pub(crate) mod stores;

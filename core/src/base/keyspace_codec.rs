@@ -1,0 +1,226 @@
+//! The conversion between a client's keys and stored keys, for applications.
+
+use bytes::Bytes;
+
+use super::codec;
+use super::error::{Error, Result};
+use super::key::{Key, KeyRange};
+use super::keyspace::{ID_MAX, KeyCodec, KeyMode, PREFIX_LEN};
+
+/// Converts between the keys of a client and the two forms that the cluster has, from `codec()` of
+/// a client (client-go: `tikv.Codec`).
+///
+/// | form | found in | encoding |
+/// |---|---|---|
+/// | key | messages of TiKV, coprocessor plans, change feeds | the prefix of the keyspace, if any, and the client's key |
+/// | region key | messages of PD, placement rules | the key, [memcomparable](crate::codec::encode) unless it is raw and without a keyspace |
+///
+/// Calls of a client convert their keys themselves, also `send`. Use this for keys that the client
+/// does not see, such as those inside a plan or in PD's messages.
+///
+/// ```
+/// use tikv_core::{KeyMode, KeyspaceCodec};
+///
+/// let codec = KeyspaceCodec::new(KeyMode::Txn, Some(7))?;
+/// let stored = codec.encode_key(b"apple");
+/// assert_eq!(&stored[..], b"x\0\0\x07apple");
+/// assert_eq!(&codec.decode_key(&stored)?[..], b"apple");
+/// # Ok::<(), tikv_core::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyspaceCodec(pub(crate) KeyCodec);
+
+impl KeyspaceCodec {
+    /// Creates the codec of the keyspace with this id, or that of API v1 for `None` (client-go:
+    /// `NewCodecV2`, `NewCodecV1`).
+    ///
+    /// # Errors
+    ///
+    /// The id has more than 24 bits.
+    pub fn new(mode: KeyMode, keyspace: Option<u32>) -> Result<Self> {
+        match keyspace {
+            Some(id) if id > ID_MAX => Err(Error::invalid_argument(format!(
+                "keyspace {id} can't exist: ids have 24 bits"
+            ))),
+            _ => Ok(KeyspaceCodec(KeyCodec::new(mode, keyspace))),
+        }
+    }
+
+    /// The API that the keys belong to.
+    pub fn mode(&self) -> KeyMode {
+        self.0.mode()
+    }
+
+    /// The id of the keyspace; `None` with API v1.
+    pub fn keyspace_id(&self) -> Option<u32> {
+        self.0.keyspace()
+    }
+
+    /// Adds the prefix of the keyspace to a key.
+    pub fn encode_key(&self, key: &[u8]) -> Key {
+        match self.0.prefix() {
+            Some(prefix) => [&prefix[..], key].concat().into(),
+            None => key.into(),
+        }
+    }
+
+    /// Removes the prefix of the keyspace from a key.
+    ///
+    /// # Errors
+    ///
+    /// The key is outside of the keyspace.
+    pub fn decode_key(&self, stored: &[u8]) -> Result<Key> {
+        match self.0.prefix() {
+            Some(prefix) if stored.starts_with(&prefix) => Ok(stored[PREFIX_LEN..].into()),
+            Some(_) => Err(self.outside(format_args!("key {}", Key::from(stored)))),
+            None => Ok(stored.into()),
+        }
+    }
+
+    /// Adds the prefix of the keyspace to the bounds of a range. One without an end gets the end of
+    /// the keyspace.
+    pub fn encode_range(&self, range: &KeyRange) -> KeyRange {
+        let end = range.end().map(|end| self.encode_key(end));
+        let end = end.or_else(|| self.0.end().map(Key::from));
+        KeyRange::new(self.encode_key(range.start()), end)
+    }
+
+    /// Returns the client's keys between two prefixed keys. An empty `end` means no end, as in
+    /// messages. Bounds beyond the keyspace are cut to it.
+    ///
+    /// # Errors
+    ///
+    /// The range is outside of the keyspace.
+    pub fn decode_range(&self, start: &[u8], end: &[u8]) -> Result<KeyRange> {
+        let stored =
+            KeyRange::from_wire(Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        let all = self.encode_range(&KeyRange::all());
+        let is_before = stored.end().is_some_and(|end| end <= all.start());
+        if is_before || all.end().is_some_and(|end| end <= stored.start()) {
+            return Err(self.outside(format_args!("range {stored:?}")));
+        }
+        let end = stored.end().and_then(|end| self.decode_key(end).ok());
+        Ok(KeyRange::new(
+            self.decode_key(start).unwrap_or(Key::EMPTY),
+            end,
+        ))
+    }
+
+    /// Converts a key to a region key.
+    pub fn encode_region_key(&self, key: &[u8]) -> Key {
+        self.0.encode_key(&key.into()).into()
+    }
+
+    /// Converts a region key to the client's key.
+    ///
+    /// # Errors
+    ///
+    /// The encoding is invalid, or the key is outside of the keyspace.
+    pub fn decode_region_key(&self, encoded: &[u8]) -> Result<Key> {
+        if self.0.is_plain() {
+            return Ok(encoded.into());
+        }
+        let stored = codec::decode(encoded).map_err(|error| {
+            Error::invalid_argument(format!("{} is no region key: {error}", Key::from(encoded)))
+        })?;
+        self.decode_key(&stored)
+    }
+
+    /// Converts the bounds of a range to region keys.
+    pub fn encode_region_range(&self, range: &KeyRange) -> KeyRange {
+        let (start, end) = self.0.encode_range(range);
+        let has_end = range.end().is_some() || !end.is_empty();
+        KeyRange::new(start, has_end.then(|| end.into()))
+    }
+
+    /// Returns the client's keys between two region keys, such as the bounds of a region or of a
+    /// bucket. An empty `end` means no end. Bounds beyond the keyspace are cut to it. A bound that
+    /// is no valid encoding, as raw data causes with API v1, is rounded up to the next key.
+    ///
+    /// # Errors
+    ///
+    /// The range is outside of the keyspace.
+    pub fn decode_region_range(&self, start: &[u8], end: &[u8]) -> Result<KeyRange> {
+        let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        let range = self.0.decode_range(&start, &end);
+        range.ok_or_else(|| {
+            self.outside(format_args!("range {:?}", KeyRange::from_wire(start, end)))
+        })
+    }
+
+    fn outside(&self, what: std::fmt::Arguments<'_>) -> Error {
+        let (mode, id) = (self.mode(), self.keyspace_id().unwrap_or_default());
+        Error::invalid_argument(format!("{what} is outside of keyspace {id} ({mode:?})"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_form_decodes_to_what_was_encoded() {
+        for mode in [KeyMode::Txn, KeyMode::Raw] {
+            for id in [None, Some(0), Some(4242), Some(ID_MAX)] {
+                let codec = KeyspaceCodec::new(mode, id).unwrap();
+                assert_eq!((codec.mode(), codec.keyspace_id()), (mode, id));
+                for key in ["", "a", "more than eight bytes"].map(Key::from) {
+                    assert_eq!(codec.decode_key(&codec.encode_key(&key)), Ok(key.clone()));
+                    let encoded = codec.encode_region_key(&key);
+                    assert_eq!(codec.decode_region_key(&encoded), Ok(key));
+                }
+                for (start, end) in [("", ""), ("", "b"), ("a", ""), ("a", "b")] {
+                    let range = KeyRange::from_wire(start.into(), end.into());
+                    let it = codec.encode_range(&range);
+                    assert_eq!(
+                        codec.decode_range(it.start(), &it.wire_end()),
+                        Ok(range.clone())
+                    );
+                    let it = codec.encode_region_range(&range);
+                    assert_eq!(
+                        codec.decode_region_range(it.start(), &it.wire_end()),
+                        Ok(range)
+                    );
+                }
+                assert!(codec.encode_range(&KeyRange::empty()).is_empty());
+                assert!(codec.encode_region_range(&KeyRange::empty()).is_empty());
+            }
+        }
+    }
+
+    #[test]
+    fn ranges_are_cut_to_the_keyspace_and_other_keys_are_refused() {
+        assert!(KeyspaceCodec::new(KeyMode::Raw, Some(ID_MAX + 1)).is_err());
+        let codec = KeyspaceCodec::new(KeyMode::Raw, Some(7)).unwrap();
+        let (before, start, inside, end) = ("r\0\0\x06k", "r\0\0\x07", "r\0\0\x07k", "r\0\0\x08");
+        assert_eq!(codec.encode_range(&("k"..).into()), (inside..end).into());
+        assert_eq!(
+            codec.encode_region_key(b"k"),
+            codec::encode(inside.as_bytes()).into()
+        );
+        for (from, to, range) in [
+            ("", "", Some(KeyRange::all())),
+            (before, inside, Some((.."k").into())),
+            (inside, "s", Some(("k"..).into())),
+            (before, start, None),
+            (end, "", None),
+        ] {
+            assert_eq!(
+                codec.decode_range(from.as_bytes(), to.as_bytes()).ok(),
+                range
+            );
+        }
+        let error = codec.decode_key(before.as_bytes()).unwrap_err().to_string();
+        assert!(error.contains("outside of keyspace 7"), "{error}");
+        let error = codec
+            .decode_region_key(inside.as_bytes())
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("no region key"), "{error}");
+        assert!(
+            codec
+                .decode_region_range(&codec::encode(end.as_bytes()), b"")
+                .is_err()
+        );
+    }
+}

@@ -1,0 +1,192 @@
+//! The options and properties of a whole client: its cluster, its write policies, and retries.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tikv_core::wire::Command;
+use tikv_core::{DiskFullPolicy, Error, KeyMode, Keyspace, TransactionOptions};
+use tikv_mock::Failure;
+use tikv_mock::cluster::store::DiskUsage;
+use tikv_mock::sim::Sim;
+use tikv_proto::kvrpcpb::DiskFullOpt;
+use tikv_proto::pdpb;
+
+use crate::raw::calm_raw;
+use crate::{WAY, calm, fail_once, keep_busy, lock_on, split_at, two_phase, until_locked, writing};
+
+#[test]
+fn both_clients_know_their_cluster_and_their_codec() {
+    calm(&[]).run(async |sim| {
+        let (client, raw) = (sim.client().await?, sim.raw_client().await?);
+        let members = client.pd().send(pdpb::GetMembersRequest::default()).await?;
+        let id = members.header.expect("it has a header").cluster_id;
+        assert_ne!(id, 0);
+        assert_eq!((client.cluster_id(), raw.cluster_id()), (id, id));
+        assert_eq!(client.codec().mode(), KeyMode::Txn);
+        assert_eq!(raw.codec().mode(), KeyMode::Raw);
+        assert_eq!(client.codec().keyspace_id(), None);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_codec_of_a_client_gives_the_keys_that_the_cluster_has() {
+    let cluster = tikv_mock::Cluster::builder().keyspace("shop").start();
+    pollster::block_on(async {
+        let client = cluster.client().await.unwrap();
+        client.regions().split_at(["m"]).await.unwrap();
+        let codec = client.codec();
+        let id = codec.keyspace_id().expect("it has a keyspace");
+        let owner = Keyspace::of_key(&codec.encode_key(b"m"));
+        assert_eq!(owner, Some((Keyspace::Id(id), KeyMode::Txn)));
+        let bound = codec.encode_region_key(b"m");
+        let region = cluster.with(|it, _| it.regions().find(&bound).unwrap().meta.clone());
+        assert_eq!(region.start_key, bound.into_bytes());
+        let range = codec.decode_region_range(&region.start_key, &region.end_key);
+        assert_eq!(range, Ok(("m"..).into()));
+    });
+}
+
+fn almost_fill_disks(sim: &Sim) {
+    sim.with_cluster(|cluster, _| {
+        for id in cluster.store_ids().collect::<Vec<_>>() {
+            cluster.store_mut(id).expect("it exists").disk = DiskUsage::AlmostFull;
+        }
+    });
+}
+
+/// TiKV allows raw writes on an almost full disk with either policy.
+#[test]
+fn the_requests_of_a_raw_client_carry_its_write_options() {
+    calm_raw(&["m"]).run(async |sim| {
+        let raw = sim.raw_client().await?;
+        almost_fill_disks(&sim);
+        let sent = Arc::new(Mutex::new(Vec::new()));
+        let seen = sent.clone();
+        sim.cluster().on_request(move |request| {
+            let context = match request.message {
+                Command::RawPut(put) => put.context.as_ref()?,
+                Command::RawBatchPut(put) => put.context.as_ref()?,
+                _ => return None,
+            };
+            let options = (context.disk_full_opt(), context.txn_source);
+            seen.lock().expect("nobody panics").push(options);
+            None
+        });
+        let changed = raw
+            .with_disk_full(DiskFullPolicy::AllowedOnAlmostFull)
+            .with_txn_source(7);
+        changed.put("a", "1").await?;
+        changed.batch_put([("b", "2"), ("x", "3")]).await?;
+        raw.put("c", "4").await?;
+        let (set, default) = ((DiskFullOpt::AllowedOnAlmostFull, 7), Default::default());
+        assert_eq!(
+            *sent.lock().expect("nobody panics"),
+            [set, set, set, default]
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn transactions_have_the_write_options_of_their_client_unless_they_set_their_own() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?.with_retries(false).with_txn_source(7);
+        let client = client.with_disk_full(DiskFullPolicy::AllowedOnAlmostFull);
+        almost_fill_disks(&sim);
+        let allowed = two_phase().disk_full(DiskFullPolicy::AllowedOnAlmostFull);
+        for (key, options, source) in [
+            ("a", two_phase(), 7),
+            ("b", allowed, 7),
+            ("c", two_phase().txn_source(9), 9),
+            ("d", two_phase().txn_source(0), 0),
+        ] {
+            let txn = client.begin_with(options).await?;
+            txn.put(key, "1").await?;
+            let commit = sim.spawn(txn.commit());
+            assert_eq!(until_locked(&sim, key).await.txn_source, source, "{key}");
+            commit.await?;
+        }
+        let options = TransactionOptions::optimistic().disk_full(DiskFullPolicy::NotAllowedOnFull);
+        let txn = client.begin_with(options).await?;
+        txn.put("e", "1").await?;
+        let refused = txn.commit().await.unwrap_err();
+        assert!(refused.to_string().contains("disk"), "{refused}");
+        Ok(())
+    });
+}
+
+#[test]
+fn without_retries_a_call_fails_where_it_would_back_off() {
+    calm(&["m"]).run(async |sim| {
+        let client = sim.client().await?;
+        let patient = client.snapshot().await?;
+        let hasty = patient.with_retries(false);
+        hasty.get("a").await?;
+
+        keep_busy(&sim, "a", "Get", 2);
+        let began = sim.now();
+        let error = hasty.get("b").await.unwrap_err();
+        assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
+        assert!(error.to_string().contains("busy"), "{error}");
+        assert!(sim.now() - began <= WAY * 6);
+        assert_eq!(patient.get("b").await?, None);
+
+        // The store names the new regions, so this needs no backoff.
+        split_at(&sim, &["c"]);
+        assert_eq!(hasty.get("d").await?, None);
+
+        let _outage = sim.cluster().stop_pd();
+        let began = sim.now();
+        let error = hasty.get("x").await.unwrap_err();
+        assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
+        let error = client.with_retries(false).begin().await.unwrap_err();
+        assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
+        assert!(sim.now() - began < Duration::from_secs(7));
+        Ok(())
+    });
+}
+
+#[test]
+fn without_retries_a_commit_does_not_wait_for_a_lock_or_repeat_a_lost_request() {
+    calm(&["m"]).run(async |sim| {
+        let client = sim.client().await?;
+        sim.cluster().leave_lock("k", Duration::from_secs(60));
+        let txn = writing(&client, &["k"]).await?;
+        txn.set_retries(false);
+        let began = sim.now();
+        let error = txn.commit().await.unwrap_err();
+        assert!(
+            matches!(&error, Error::Locked(lock) if lock.key == "k".into()),
+            "{error:?}"
+        );
+        assert!(sim.now() - began < Duration::from_secs(1));
+
+        let txn = writing(&client.with_retries(false), &["a"]).await?;
+        fail_once(&sim, "Commit", Failure::LoseReply);
+        let error = txn.commit().await.unwrap_err();
+        assert!(error.is_undetermined(), "{error}");
+        assert_eq!(sim.cluster().get("a"), Some("1".into()));
+        Ok(())
+    });
+}
+
+#[test]
+fn background_work_retries_although_calls_do_not() {
+    calm(&["m"]).run(async |sim| {
+        let client = sim.client().await?.with_retries(false);
+        let commits = Arc::new(Mutex::new(0));
+        let seen = commits.clone();
+        sim.cluster().on_request(move |request| {
+            let is_secondary = request.command == "Commit" && request.keys() == ["x".into()];
+            let mut seen = seen.lock().expect("nobody panics");
+            *seen += u32::from(is_secondary);
+            (is_secondary && *seen <= 2).then_some(Failure::ServerIsBusy)
+        });
+        writing(&client, &["a", "x"]).await?.commit().await?;
+        sim.sleep(Duration::from_secs(15)).await;
+        assert!(lock_on(&sim, "x").is_none());
+        assert!(*commits.lock().expect("nobody panics") > 2);
+        Ok(())
+    });
+}
