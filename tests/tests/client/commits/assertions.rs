@@ -38,11 +38,20 @@ enum Locks {
     All,
 }
 
-async fn begin(client: &TransactionClient, locks: Locks, keys: &[&str]) -> Result<Transaction> {
+async fn begin(
+    client: &TransactionClient,
+    level: AssertionLevel,
+    locks: Locks,
+    keys: &[&str],
+) -> Result<Transaction> {
     if matches!(locks, Locks::None) {
-        return client.begin_with(TransactionOptions::optimistic()).await;
+        return client
+            .begin_with(TransactionOptions::optimistic().assertions(level))
+            .await;
     }
-    let txn = client.begin_pessimistic().await?;
+    let txn = client
+        .begin_with(TransactionOptions::pessimistic().assertions(level))
+        .await?;
     match locks {
         Locks::All => txn.lock_keys(keys.iter().copied()).await?,
         _ => txn.lock_keys(["primary"]).await?,
@@ -69,7 +78,7 @@ fn prewrite_assertion() {
                 (&["k5", "k6", "k7"], false, Some(there)),
                 (&["k8", "k9", "ka"], true, Some(nothing)),
             ] {
-                let txn = begin(&client, locks, keys).await?;
+                let txn = begin(&client, AssertionLevel::Strict, locks, keys).await?;
                 let last = keys[keys.len() - 1];
                 let mut expected = AssertionFailed::new(last.into(), txn.start_timestamp(), exists);
                 let expected = found.map_or(Ok(()), |(start_ts, commit_ts)| {
@@ -91,35 +100,39 @@ fn prewrite_assertion() {
 // client-go: testAssertionSuite/TestFastAssertion
 #[test]
 fn fast_assertion() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        writing(&client, &["k1", "k3", "k7"])
-            .await?
-            .commit()
-            .await?;
-        for (keys, exists, holds) in [
-            (&["k1"][..], true, true),
-            (&["k2"], false, true),
-            (&["k3"], false, false),
-            (&["k4"], true, false),
-            (&["k5", "k6", "k7"], false, false),
-            (&["k8", "k9", "ka"], true, false),
-        ] {
-            let options = TransactionOptions::pessimistic().assertions(AssertionLevel::Fast);
-            let txn = client.begin_with(options).await?;
-            txn.lock_keys(keys.iter().copied()).await?;
-            let last = keys[keys.len() - 1];
-            let failed = AssertionFailed::new(last.into(), txn.start_timestamp(), exists);
-            let expected = match holds {
-                true => Ok(()),
-                false => Err(Error::AssertionFailed(Box::new(failed))),
-            };
-            assert_eq!(assert_last(txn, keys, exists).await, expected);
-            sim.sleep(Duration::from_secs(1)).await;
-            assert!(keys.iter().all(|key| lock_on(&sim, key).is_none()));
-        }
-        Ok(())
-    });
+    for locks in [Locks::None, Locks::Other, Locks::All] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let before = writing(&client, &["k1", "k3", "k7"]).await?;
+            let start_ts = before.start_timestamp();
+            let commit_ts = before.commit().await?.commit_ts.expect("it has written");
+            for (keys, exists, holds) in [
+                (&["k1"][..], true, true),
+                (&["k2"], false, true),
+                (&["k3"], false, false),
+                (&["k4"], true, false),
+                (&["k5", "k6", "k7"], false, false),
+                (&["k8", "k9", "ka"], true, false),
+            ] {
+                let txn = begin(&client, AssertionLevel::Fast, locks, keys).await?;
+                let last = keys[keys.len() - 1];
+                let mut failed = AssertionFailed::new(last.into(), txn.start_timestamp(), exists);
+                // An optimistic prewrite reads the newest version anyway, so the store checks it.
+                // client-go's test turns that off with a failpoint.
+                if matches!(locks, Locks::None) && !exists {
+                    (failed.existing_start_ts, failed.existing_commit_ts) = (start_ts, commit_ts);
+                }
+                let expected = match holds || matches!(locks, Locks::Other) {
+                    true => Ok(()),
+                    false => Err(Error::AssertionFailed(Box::new(failed))),
+                };
+                assert_eq!(assert_last(txn, keys, exists).await, expected, "{locks:?}");
+                sim.sleep(Duration::from_secs(1)).await;
+                assert!(keys.iter().all(|key| lock_on(&sim, key).is_none()));
+            }
+            Ok(())
+        });
+    }
 }
 
 /// It locks no key before it commits, so it does not know which exist.
@@ -135,8 +148,8 @@ fn an_optimistic_transaction_may_assert_of_a_key_that_it_is_to_lock() {
     });
 }
 
-/// A transaction has lost its lock on `a`, and another one has written both keys. So `b` is not what the first
-/// one asserts, but that one has to begin again anyway.
+/// A transaction has lost its lock on `a`, and another one has written both keys. So `b` is not
+/// what the first one asserts, but that one has to begin again anyway.
 // client-go: testAssertionSuite/TestAssertionErrorLessPriorToOtherError
 #[test]
 fn assertion_error_less_prior_to_other_error() {
@@ -172,6 +185,10 @@ fn assertion_error_less_prior_to_other_error() {
             });
             let error = txn.commit().await.unwrap_err();
             assert!(error.is_retryable(), "{late:?}: {error}");
+            assert!(
+                !error.to_string().to_lowercase().contains("assertion"),
+                "{error}"
+            );
             Ok(())
         });
     }

@@ -1,19 +1,24 @@
 //! Commits that meet other transactions, stores that fail, and callers that leave.
 
+use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use tikv_core::error::ConflictReason;
 use tikv_core::txn::buffer::{FlagOp, KeyFlags};
-use tikv_core::wire::Command;
+use tikv_core::wire::{Command, Response};
 use tikv_core::{Error, ErrorKind, Result, Timestamp, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::sim::Sim;
 use tikv_proto::{errorpb, kvrpcpb};
 
-use crate::{Requests, WAY, calm, keep_busy, lock_on, split_at, two_phase, until_locked, writing};
+use crate::{
+    Requests, WAY, calm, client_with, keep_busy, lock_on, split_at, two_phase, until_locked,
+    writing,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -120,12 +125,24 @@ fn prewrite_rollback() {
         writing(&client, &["a", "b"]).await?.commit().await?;
         let txn = client.begin_with(two_phase()).await?;
         txn.batch_put([("a", "2"), ("b", "2")]).await?;
-        keep_busy(&sim, "a", "Commit", 1);
+        // The primary is prewritten again after the read.
+        let prewrites = Arc::new(AtomicUsize::new(0));
+        let count = prewrites.clone();
+        sim.cluster().on_request(move |request| {
+            if request.command != "Prewrite" || request.keys() != ["a".into()] {
+                return None;
+            }
+            Some(match count.fetch_add(1, Ordering::Relaxed) {
+                0 => Failure::LoseReply,
+                _ => Failure::Delay(SECOND),
+            })
+        });
         let commit = sim.spawn(txn.commit());
         until_locked(&sim, "a").await;
         assert_eq!(read(&client, &["a", "b"]).await?, "1 1");
         assert!(lock_on(&sim, "a").is_some());
         commit.await?;
+        assert_eq!(prewrites.load(Ordering::Relaxed), 2);
         assert_eq!(read(&client, &["a", "b"]).await?, "2 2");
         Ok(())
     });
@@ -160,26 +177,29 @@ fn prewrite_cancel() {
 // client-go: testCommitterSuite/TestContextCancelRetryable
 #[test]
 fn context_cancel_retryable() {
-    calm(&["b", "c"]).run(async |sim| {
-        let client = sim.client().await?;
-        client.regions().warm_up(..).await?;
-        let owner = writing(&client, &["b"]).await?;
-        let txn = writing(&client, &["a", "b", "c"]).await?;
-        put(&client, "c", "new").await?;
-        keep_busy(&sim, "b", "Commit", 3);
-        let owner = sim.spawn(owner.commit());
-        until_locked(&sim, "b").await;
-        let began = sim.now();
-        let error = txn.commit().await.unwrap_err();
-        let Error::WriteConflict(conflict) = error else {
-            panic!("{error}");
-        };
-        assert_eq!(conflict.key, "c".into());
-        assert_eq!(sim.now() - began, 2 * WAY);
-        owner.await?;
-        assert_eq!(read(&client, &["a", "b", "c"]).await?, "- 1 new");
-        Ok(())
-    });
+    // Local latches, as in client-go's test, find the conflict without a request.
+    for (latches, took) in [(NonZeroUsize::new(8096), Duration::ZERO), (None, 2 * WAY)] {
+        calm(&["b", "c"]).run(async |sim| {
+            let client = client_with(&sim, |config| config.txn.local_latches = latches).await?;
+            client.regions().warm_up(..).await?;
+            let owner = writing(&sim.client().await?, &["b"]).await?;
+            let txn = writing(&client, &["a", "b", "c"]).await?;
+            put(&client, "c", "new").await?;
+            keep_busy(&sim, "b", "Commit", 3);
+            let owner = sim.spawn(owner.commit());
+            until_locked(&sim, "b").await;
+            let began = sim.now();
+            let error = txn.commit().await.unwrap_err();
+            let Error::WriteConflict(conflict) = error else {
+                panic!("{error}");
+            };
+            assert_eq!(conflict.key, "c".into());
+            assert_eq!(sim.now() - began, took);
+            owner.await?;
+            assert_eq!(read(&client, &["a", "b", "c"]).await?, "- 1 new");
+            Ok(())
+        });
+    }
 }
 
 /// A read may meet a lock that a failed commit has written, but does not wait until it expires.
@@ -271,7 +291,8 @@ fn delete_your_writes_ttl() {
     }
 }
 
-/// A flag that is taken back during the commit changes nothing of what the store is asked, or answers.
+/// A flag that is taken back during the commit changes nothing of what the store is asked, or
+/// answers.
 // client-go: testCommitterSuite/TestExtractKeyExistsErr
 #[test]
 fn extract_key_exists_err() {
@@ -296,29 +317,33 @@ fn extract_key_exists_err() {
 // client-go: testCommitterSuite/TestNewlyInsertedMemDBFlag
 #[test]
 fn newly_inserted_mem_db_flag() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        put(&client, "a", "old").await?;
-        let txn = client.begin_pessimistic().await?;
-        txn.delete("a").await?;
-        txn.put("a", "1").await?;
-        txn.lock_keys(["b", "c"]).await?;
-        let ops = [FlagOp::SetNewlyInserted];
-        txn.buffer().put_with_flags(b"b", b"1", &ops)?;
-        txn.delete("c").await?;
-        txn.put("c", "1").await?;
-        let is_new = |key: &[u8]| {
-            let flags = txn.buffer().flags(key);
-            flags.is_some_and(|flags| flags.contains(KeyFlags::NEWLY_INSERTED))
-        };
-        assert_eq!(
-            [b"a", b"b", b"c"].map(|key| is_new(key)),
-            [false, true, false]
-        );
-        txn.commit().await?;
-        assert_eq!(read(&client, &["a", "b", "c"]).await?, "1 1 1");
-        Ok(())
-    });
+    for options in [two_phase(), TransactionOptions::pessimistic()] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            put(&client, "a", "old").await?;
+            let txn = client.begin_with(options).await?;
+            txn.delete("a").await?;
+            txn.put("a", "1").await?;
+            txn.lock_keys(["b", "c"]).await?;
+            let ops = [FlagOp::SetNewlyInserted];
+            txn.buffer().put_with_flags(b"b", b"1", &ops)?;
+            txn.delete("c").await?;
+            let flags = txn.buffer().flags(b"c").expect("it is deleted");
+            assert!(!flags.contains(KeyFlags::NEWLY_INSERTED));
+            txn.put("c", "1").await?;
+            let is_new = |key: &[u8]| {
+                let flags = txn.buffer().flags(key);
+                flags.is_some_and(|flags| flags.contains(KeyFlags::NEWLY_INSERTED))
+            };
+            assert_eq!(
+                [b"a", b"b", b"c"].map(|key| is_new(key)),
+                [false, true, false]
+            );
+            txn.commit().await?;
+            assert_eq!(read(&client, &["a", "b", "c"]).await?, "1 1 1");
+            Ok(())
+        });
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -337,6 +362,118 @@ async fn outcome(sim: &Sim) -> Result<(Outcome, String)> {
         Err(_) => Outcome::NotCommitted,
     };
     Ok((outcome, read(&client, &["a"]).await?))
+}
+
+/// The response to a commit with this key error.
+fn key_error(error: kvrpcpb::KeyError) -> Failure {
+    Failure::Reply(Box::new(Response::Commit(kvrpcpb::CommitResponse {
+        error: Some(error.into()),
+        ..Default::default()
+    })))
+}
+
+/// A request that is not executed before the client gives it up.
+const TIMEOUT: Failure = Failure::Delay(Duration::from_secs(3_600));
+
+// client-go: testCommitterSuite/TestFailCommitPrimaryRpcErrors
+#[test]
+fn fail_commit_primary_rpc_errors() {
+    calm(&[]).run(async |sim| {
+        let txn = writing(&sim.client().await?, &["a"]).await?;
+        fail_commits(&sim, TIMEOUT, Some(TIMEOUT));
+        let error = txn.clone().commit().await.unwrap_err();
+        assert!(error.is_undetermined(), "{error}");
+        assert_eq!(txn.rollback().await, Err(Error::TransactionEnded));
+        Ok(())
+    });
+}
+
+// client-go: testCommitterSuite/TestFailCommitPrimaryKeyError
+#[test]
+fn fail_commit_primary_key_error() {
+    calm(&[]).run(async |sim| {
+        let refusal = key_error(Default::default());
+        fail_commits(&sim, refusal.clone(), Some(refusal));
+        let expected = (Outcome::NotCommitted, "-".to_owned());
+        assert_eq!(outcome(&sim).await?, expected);
+        Ok(())
+    });
+}
+
+/// The response to the commit of the primary has not come when the caller's time is over.
+// client-go: testCommitterSuite/TestContextCancelCausingUndetermined
+#[test]
+fn context_cancel_causing_undetermined() {
+    calm(&[]).run(async |sim| {
+        let txn = writing(&sim.client().await?, &["a"]).await?;
+        txn.set_timeout(SECOND);
+        fail_commits(&sim, Failure::Delay(2 * SECOND), None);
+        let began = sim.now();
+        let error = txn.commit().await.unwrap_err();
+        assert!(error.is_undetermined(), "{error}");
+        assert!(error.to_string().contains("deadline"), "{error}");
+        assert_eq!(sim.now() - began, SECOND);
+        sim.sleep(2 * SECOND).await;
+        assert_eq!(sim.cluster().get("a"), Some("1".into()));
+        Ok(())
+    });
+}
+
+/// A reader raises the lock's `min_commit_ts` above the timestamp of a commit that is on its way.
+// client-go: testCommitterSuite/TestRejectCommitTS
+#[test]
+fn reject_commit_ts() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = writing(&client, &["x"]).await?;
+        let attempts = Arc::new(Mutex::new(Vec::new()));
+        let seen = attempts.clone();
+        sim.cluster().on_request(move |request| {
+            let Command::Commit(commit) = request.message else {
+                return None;
+            };
+            let mut seen = seen.lock().expect("nobody panics");
+            seen.push(Timestamp::from(commit.commit_version));
+            (seen.len() == 1).then_some(Failure::Delay(SECOND))
+        });
+        let commit = sim.spawn(txn.commit());
+        sim.sleep(SECOND / 2).await;
+        assert_eq!(read(&client, &["x"]).await?, "-");
+        let min_commit_ts = Timestamp::from(until_locked(&sim, "x").await.min_commit_ts);
+        let commit_ts = commit.await?.commit_ts.expect("it has written");
+
+        let attempts = attempts.lock().expect("nobody panics").clone();
+        assert_eq!(attempts[1..], [commit_ts]);
+        assert!(attempts[0] < min_commit_ts && min_commit_ts <= commit_ts);
+        assert_eq!(client.snapshot_at(attempts[0]).get("x").await?, None);
+        let latest = client.snapshot_at(Timestamp::MAX).get("x").await?;
+        assert_eq!(latest, Some("1".into()));
+        Ok(())
+    });
+}
+
+/// In place of client-go's kill flag, the caller selects between its signal and the call. A signal
+/// that is there before the commit prevents it.
+// client-go: testCommitterSuite/TestKillSignal
+#[test]
+fn kill_signal() {
+    for options in [two_phase(), TransactionOptions::pessimistic()] {
+        let seen = Requests::default();
+        calm(&[]).event_log(seen.clone()).run(async |sim| {
+            let client = sim.client().await?;
+            let txn = client.begin_with(options).await?;
+            txn.put("key", "value").await?;
+            let killed = std::future::ready("query interrupted");
+            let ended = select(killed, Box::pin(txn.commit())).await;
+            assert!(matches!(ended, Either::Left(_)));
+            drop(ended);
+            sim.sleep(SECOND).await;
+            assert_eq!(seen.count(&[" Prewrite "]), 0);
+            assert!(lock_on(&sim, "key").is_none());
+            assert_eq!(read(&client, &["key"]).await?, "-");
+            Ok(())
+        });
+    }
 }
 
 // client-go: testCommitterSuite/TestFailCommitPrimaryRegionError
@@ -365,6 +502,23 @@ fn fail_commit_primary_rpc_error_then_region_error() {
 // client-go: testCommitterSuite/TestFailCommitPrimaryRPCErrorThenKeyError
 #[test]
 fn fail_commit_primary_rpc_error_then_key_error() {
+    // client-go takes any key error as proof. One without a cause says nothing of the first
+    // attempt.
+    let no_lock = kvrpcpb::KeyError {
+        txn_lock_not_found: Some(Default::default()),
+        ..Default::default()
+    };
+    for (error, expected) in [
+        (no_lock, Outcome::NotCommitted),
+        (Default::default(), Outcome::Undetermined),
+    ] {
+        calm(&[]).run(async |sim| {
+            fail_commits(&sim, TIMEOUT, Some(key_error(error)));
+            assert_eq!(outcome(&sim).await?, (expected, "-".to_owned()));
+            Ok(())
+        });
+    }
+    // The key error of a real store, after another client has rolled the transaction back.
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = writing(&client, &["a"]).await?;
@@ -395,8 +549,8 @@ fn fail_commit_timeout() {
     });
 }
 
-/// A store that can't say whether it has executed a request is asked again. (client-go reports a commit as
-/// undetermined at once.)
+/// A store that can't say whether it has executed a request is asked again. (client-go reports a
+/// commit as undetermined at once.)
 // client-go: testCommitterSuite/TestFailWithUndeterminedResult
 #[test]
 fn fail_with_undetermined_result() {
@@ -476,7 +630,8 @@ fn context_cancel2() {
     });
 }
 
-/// A commit, the removal of its locks after a failure, and a rollback go on when their caller has left.
+/// A commit, the removal of its locks after a failure, and a rollback go on when their caller has
+/// left.
 // client-go: testCommitterSuite/TestUninterruptibleAction
 #[test]
 fn uninterruptible_action() {
@@ -541,7 +696,8 @@ fn is_retry_request_flag_with_region_error() {
     });
 }
 
-/// The heartbeats of a long transaction raise its lowest commit timestamp, until it begins to commit.
+/// The heartbeats of a long transaction raise its lowest commit timestamp, until it begins to
+/// commit.
 // client-go: TestMinCommitTsManager
 #[test]
 fn min_commit_ts_manager() {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tikv_core::wire::Command;
 use tikv_core::{
-    CommitMode, Committed, Error, ErrorKind, Result, Timestamp, TransactionClient,
-    TransactionOptions,
+    CommitMode, Committed, Error, ErrorKind, KeyRange, Result, Timestamp, TransactionClient,
+    TransactionOptions, TxnStatus,
 };
 use tikv_mock::Failure;
 use tikv_mock::cluster::inject::InjectedError;
@@ -35,7 +35,10 @@ async fn commit(
     for (key, value) in writes {
         txn.put(*key, *value).await?;
     }
-    txn.commit().await
+    let start_ts = txn.start_timestamp();
+    let committed = txn.commit().await?;
+    assert!(committed.commit_ts > Some(start_ts));
+    Ok(committed)
 }
 
 async fn assert_value(client: &TransactionClient, at: Timestamp, key: &str, value: Option<&str>) {
@@ -108,6 +111,7 @@ fn each_mode_takes_its_round_trips() {
     }
 }
 
+// client-go: testOnePCSuite/Test1PC
 #[test]
 fn one_pc_test() {
     let requests = Requests::default();
@@ -123,16 +127,22 @@ fn one_pc_test() {
 
         let writes = [("k3", "v3"), ("k4", "v4"), ("k5", "v5")];
         let all = commit(&client, one_pc(), &writes).await?;
+        assert_eq!(all.mode, CommitMode::OnePhase);
         let all = all.commit_ts.expect("it has written");
         for (key, value) in writes {
             assert_value(&client, all, key, Some(value)).await;
             assert_value(&client, before(all), key, None).await;
         }
         let again = commit(&client, one_pc(), &[("k5", "v5new")]).await?;
+        assert_eq!(again.mode, CommitMode::OnePhase);
         let again = again.commit_ts.expect("it has written");
         assert_value(&client, again, "k5", Some("v5new")).await;
         assert_value(&client, before(again), "k5", Some("v5")).await;
-        sim.sleep(Duration::from_secs(1)).await;
+        let rows = client.snapshot().await?.scan(..).into_vec().await?;
+        let values: Vec<_> = rows.iter().map(|row| row.value().clone()).collect();
+        assert_eq!(values, ["v1", "v2", "v3", "v4", "v5new"]);
+        sim.sleep(Duration::from_secs(30)).await;
+        assert_eq!(seen.count(&[" TxnHeartBeat "]), 0);
         assert_eq!(
             seen.count(&[" Commit "]),
             commits,
@@ -142,31 +152,65 @@ fn one_pc_test() {
     });
 }
 
+// client-go: testCommitterSuite/TestAsyncCommit
+#[test]
+fn async_commit_test() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let writes = [("tpk", "pkVal"), ("tk1", "k1Val")];
+        let committed = commit(&client, async_commit(), &writes).await?;
+        assert_eq!(committed.mode, CommitMode::Async);
+        let reader = client.begin().await?;
+        for (key, value) in writes {
+            assert_eq!(reader.get(key).await?, Some(value.into()));
+        }
+        Ok(())
+    });
+}
+
 /// A snapshot does not change because a transaction that began before it commits after it.
+// client-go: testOnePCSuite/Test1PCIsolation
+// client-go: testAsyncCommitSuite/TestRepeatableRead
 #[test]
 fn repeatable_read() {
-    for options in [async_commit(), one_pc()] {
+    for (options, mode) in [
+        (async_commit(), CommitMode::Async),
+        (
+            TransactionOptions::pessimistic().one_pc(false),
+            CommitMode::Async,
+        ),
+        (one_pc(), CommitMode::OnePhase),
+    ] {
         calm(&[]).run(async move |sim| {
             let client = sim.client().await?;
             commit(&client, options.clone(), &[("k", "v1")]).await?;
             let writer = client.begin_with(options.clone()).await?;
+            assert_eq!(writer.get("k").await?, Some("v1".into()));
             writer.put("k", "v2").await?;
+            // A commit timestamp that followed from the start alone would be below the reader's.
+            for _ in 0..20 {
+                client.current_timestamp().await?;
+            }
             let reader = client.begin().await?;
-            assert_eq!(reader.get("k").await?.as_deref(), Some(&b"v1"[..]));
+            assert_eq!(reader.get("k").await?, Some("v1".into()));
             let committed = writer.commit().await?;
-            assert_ne!(committed.mode, CommitMode::TwoPhase);
+            assert_eq!(committed.mode, mode);
+            assert_eq!(reader.get("k").await?, Some("v1".into()));
             // Not from what the reader has seen already.
             let start = reader.start_timestamp();
             assert_value(&client, start, "k", Some("v1")).await;
+            reader.rollback().await?;
             let at = committed.commit_ts.expect("it has written");
             assert!(at > start);
             assert_value(&client, at, "k", Some("v2")).await;
             assert_value(&client, before(at), "k", Some("v1")).await;
+            assert_eq!(client.begin().await?.get("k").await?, Some("v2".into()));
             Ok(())
         });
     }
 }
 
+// client-go: testOnePCSuite/Test1PCDisallowMultiRegion
 #[test]
 fn one_pc_disallow_multi_region() {
     calm(&[]).run(async |sim| {
@@ -184,10 +228,13 @@ fn one_pc_disallow_multi_region() {
     });
 }
 
-/// A commit that begins after another one was acknowledged has the higher timestamp, also on other keys.
+/// A commit that begins after another one was acknowledged has the higher timestamp, also on other
+/// keys.
+// client-go: testOnePCSuite/Test1PCLinearizability
+// client-go: testAsyncCommitSuite/TestAsyncCommitLinearizability
 #[test]
 fn linearizability() {
-    for options in [async_commit(), one_pc()] {
+    for options in [two_phase(), async_commit(), one_pc()] {
         calm(&["b"]).run(async move |sim| {
             let (one, other) = (sim.client().await?, sim.client().await?);
             let first = one.begin_with(options.clone()).await?;
@@ -204,7 +251,10 @@ fn linearizability() {
     }
 }
 
-/// A prewrite is repeated, whatever became of the first one. Only without any answer the outcome is open.
+/// A prewrite is repeated, whatever became of the first one. Only without any answer the outcome is
+/// open.
+// client-go: testOnePCSuite/TestFailWithUndeterminedResult
+// client-go: testAsyncCommitFailSuite/TestPrewriteFailWithUndeterminedResult
 #[test]
 fn prewrite_fail_with_undetermined_result() {
     for (options, is_undetermined) in [
@@ -215,6 +265,7 @@ fn prewrite_fail_with_undetermined_result() {
     ] {
         calm(&[]).run(async |sim| {
             let client = sim.client().await?;
+            // client-go reports the commit as undetermined after this one response.
             lose(&sim, "Prewrite", 1);
             commit(&client, options.clone(), &[("k", "v")]).await?;
             lose(&sim, "Prewrite", u32::MAX);
@@ -226,7 +277,8 @@ fn prewrite_fail_with_undetermined_result() {
     }
 }
 
-/// Stores answer so when a region has moved away, which is common. A later conflict must still be one.
+/// Stores answer so when a region has moved away, which is common. A later conflict must still be
+/// one.
 #[test]
 fn a_conflict_settles_a_prewrite_that_may_have_been_executed() {
     for options in [async_commit(), one_pc()] {
@@ -249,8 +301,8 @@ fn a_conflict_settles_a_prewrite_that_may_have_been_executed() {
     }
 }
 
-/// One store can't commit by prewrites, and the other one refuses the first. From then on, all depends on the
-/// commit of the primary.
+/// One store can't commit by prewrites, and the other one refuses the first. From then on, all
+/// depends on the commit of the primary.
 #[test]
 fn a_lost_commit_after_a_fallback_is_undetermined() {
     calm(&["b"]).run(async |sim| {
@@ -286,8 +338,8 @@ fn async_commit_context_cancel_causing_undetermined() {
     }
 }
 
-/// The answer to a one-phase commit is lost. When it is repeated, the deletion of the primary has been collected
-/// as garbage, and only another key says that the transaction is committed.
+/// The answer to a one-phase commit is lost. When it is repeated, the deletion of the primary has
+/// been collected as garbage, and only another key says that the transaction is committed.
 #[test]
 fn a_repeated_one_phase_commit_is_not_taken_for_a_failure() {
     calm(&[]).run(async |sim| {
@@ -309,7 +361,8 @@ fn a_repeated_one_phase_commit_is_not_taken_for_a_failure() {
     });
 }
 
-/// The answer to the prewrite is lost. Before it is repeated, others find its locks, and commit the transaction.
+/// The answer to the prewrite is lost. Before it is repeated, others find its locks, and commit the
+/// transaction.
 #[test]
 fn a_prewrite_may_be_repeated_after_others_have_committed_its_transaction() {
     calm(&[]).run(async |sim| {
@@ -357,7 +410,8 @@ fn async_commit_prewrite_cancelled() {
     });
 }
 
-/// The lock of a key in the way bounds the wait, and its owner does not decide whether this one commits.
+/// The lock of a key in the way bounds the wait, and its owner does not decide whether this one
+/// commits.
 #[test]
 fn a_timeout_at_the_lock_of_another_transaction_is_a_plain_failure() {
     for options in [async_commit(), one_pc()] {
@@ -378,11 +432,14 @@ fn a_timeout_at_the_lock_of_another_transaction_is_a_plain_failure() {
 }
 
 /// The client is gone right after its prewrites. Its locks have committed the transaction.
+// client-go: testAsyncCommitFailSuite/TestPointGetWithAsyncCommit
 #[test]
 fn point_get_with_async_commit() {
     calm(&["b"]).run(async |sim| {
         let client = sim.client().await?;
         commit(&client, async_commit(), &[("a", "a"), ("b", "b")]).await?;
+        assert_value(&client, Timestamp::MAX, "a", Some("a")).await;
+        assert_value(&client, Timestamp::MAX, "b", Some("b")).await;
         let driver = sim.driver();
         let gone = sim.client_on(&driver).await?;
         for key in ["a", "b"] {
@@ -394,11 +451,19 @@ fn point_get_with_async_commit() {
         assert!(lock_on(&sim, "a").is_some() && lock_on(&sim, "b").is_some());
         assert_value(&client, Timestamp::MAX, "a", Some("v1")).await;
         assert_value(&client, Timestamp::MAX, "b", Some("v2")).await;
+        // Those reads have not raised the stores' `max_ts` to their own version.
+        let txn = client.begin_with(async_commit()).await?;
+        assert_eq!(txn.get("a").await?, Some("v1".into()));
+        assert_eq!(txn.get("b").await?, Some("v2".into()));
+        txn.rollback().await?;
+        let later = commit(&client, async_commit(), &[("a", "v3"), ("b", "v3")]).await?;
+        assert_eq!(later.mode, CommitMode::Async);
         Ok(())
     });
 }
 
-/// Each region of a later transaction meets the locks of an earlier one, whose secondaries are asked once.
+/// Each region of a later transaction meets the locks of an earlier one, whose secondaries are
+/// asked once.
 #[test]
 fn the_end_of_an_async_commit_is_found_out_once() {
     let requests = Requests::default();
@@ -421,6 +486,7 @@ fn the_end_of_an_async_commit_is_found_out_once() {
     });
 }
 
+// client-go: testAsyncCommitFailSuite/TestSecondaryListInPrimaryLock
 #[test]
 fn secondary_list_in_primary_lock() {
     for keys in [
@@ -428,6 +494,7 @@ fn secondary_list_in_primary_lock() {
         &["a", "b"],
         &["a", "b", "d"],
         &["a", "b", "h", "i", "u"],
+        &["i", "a", "z", "u", "b"],
     ] {
         calm(&["h", "o", "u"]).run(async |sim| {
             let client = sim.client().await?;
@@ -436,6 +503,11 @@ fn secondary_list_in_primary_lock() {
             }
             let writes: Vec<_> = keys.iter().map(|key| (*key, "v")).collect();
             commit(&client, async_commit(), &writes).await?;
+            let mut locks = client.locks().scan(KeyRange::prefix("a"));
+            let primary = locks.try_next().await?.expect("it is not committed yet");
+            assert_eq!(client.locks().status(&primary).await?, TxnStatus::Open);
+            let mut keys = keys.to_vec();
+            keys.sort_unstable();
             let lock = lock_on(&sim, "a").expect("it is not committed yet");
             let secondaries: Vec<_> = lock.secondaries.iter().map(|key| key.to_vec()).collect();
             let others: Vec<_> = keys[1..]
@@ -574,41 +646,8 @@ fn a_lost_one_phase_commit_stays_undetermined_after_a_split() {
     });
 }
 
-#[test]
-fn set_commit_wait_until_tso() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let second = Duration::from_secs(1);
-        let plain = TransactionOptions::optimistic;
-        for options in [two_phase(), plain(), plain().causal_consistency(true)] {
-            for (ahead_ms, max_lag, waits) in [
-                (0, Duration::ZERO, true),
-                (500, second, true),
-                (500, Duration::ZERO, false),
-                (3_000, second, false),
-            ] {
-                let txn = client.begin_with(options.clone()).await?;
-                let (began, start_ts) = (sim.now(), txn.start_timestamp());
-                let after = Timestamp::new(start_ts.physical_ms() + ahead_ms, 0);
-                txn.set_commit_after(after, max_lag);
-                txn.put("k", "1").await?;
-                let committed = txn.commit().await;
-                let waited = sim.now() - began;
-                match committed {
-                    Ok(committed) => assert!(waits && committed.commit_ts > Some(after)),
-                    Err(error) => assert!(
-                        !waits && matches!(error, Error::CommitTsLag { .. }),
-                        "{error}"
-                    ),
-                }
-                assert!(waited < Duration::from_secs(1), "{waited:?}");
-            }
-        }
-        Ok(())
-    });
-}
-
-/// While one of its prewrites is delayed, others find the transaction's lock, and read later versions.
+/// While one of its prewrites is delayed, others find the transaction's lock, and read later
+/// versions.
 #[test]
 fn rollback_async_commit_enforces_fallback() {
     calm(&["b"]).run(async |sim| {
@@ -659,8 +698,8 @@ fn a_prewritten_async_commit_is_not_rolled_back_when_its_repetition_is_refused()
     });
 }
 
-/// Another client commits the lost prewrites, and the records become garbage. Of the repeated prewrites, one falls
-/// back to two phases, and the other one meets a conflict.
+/// Another client commits the lost prewrites, and the records become garbage. Of the repeated
+/// prewrites, one falls back to two phases, and the other one meets a conflict.
 #[test]
 fn a_conflict_after_a_fallback_does_not_hide_a_commit() {
     calm(&["b"]).run(async |sim| {
@@ -710,7 +749,8 @@ fn a_one_phase_commit_is_one_request_after_its_timestamp() {
     });
 }
 
-/// The locks demand a commit timestamp above that version, and a secondary comes first in the request.
+/// The locks demand a commit timestamp above that version, and a secondary comes first in the
+/// request.
 #[test]
 fn two_phases_commit_above_a_version_ahead_of_pd() {
     calm(&[]).run(async |sim| {

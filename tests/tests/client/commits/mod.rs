@@ -1,13 +1,19 @@
 //! Optimistic and pipelined transactions, and how they commit.
 
 mod assertions;
+mod async_recovery;
+mod background_work;
+mod commit_after;
 mod commit_failures;
 mod commit_modes;
 mod contention;
+mod isolation;
 mod latches;
+mod mutations;
 mod options;
 mod pipelined;
 pub(crate) mod safe_point;
+pub(crate) mod sent;
 mod slow_commits;
 mod stale_command;
 mod waiting_commits;

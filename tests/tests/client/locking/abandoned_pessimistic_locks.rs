@@ -96,8 +96,8 @@ fn commit_dead_lock() {
     });
 }
 
-/// The client of a transaction has crashed, and its primary has expired. That does not forbid the transaction to go
-/// on, so a lock that it takes again stays.
+/// The client of a transaction has crashed, and its primary has expired. That does not forbid the
+/// transaction to go on, so a lock that it takes again stays.
 // client-go: testCommitterSuite/TestPkNotFound
 #[test]
 fn pk_not_found() {
@@ -115,6 +115,22 @@ fn pk_not_found() {
             lock_ttl: 100,
             ..Default::default()
         });
+        // The first check removes the expired primary, and the next one finds nothing to do.
+        // Neither leaves a rollback record.
+        let assert_open = async |lock: &Lock| -> Result<()> {
+            assert_eq!(
+                client.locks().status(lock).await?,
+                tikv_core::TxnStatus::Open
+            );
+            assert!(lock_on(&sim, "k1").is_none());
+            let all = Bytes::new();
+            let records =
+                sim.with_cluster(|cluster, _| cluster.engine().histories(&all, &all).count());
+            assert_eq!(records, 0);
+            Ok(())
+        };
+        assert_open(&old).await?;
+        assert_open(&old).await?;
         let began = sim.now();
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(["k2"]).await?;
@@ -137,12 +153,16 @@ fn pk_not_found() {
         let reply = client.send(again).to_key("k3").await?.message;
         assert!(reply.errors.is_empty(), "{reply:?}");
         // Somebody who has met the lock before removes no more than that.
-        client.locks().resolve_for_read(later, [old]).await?;
+        client
+            .locks()
+            .resolve_for_read(later, [old.clone()])
+            .await?;
         sim.sleep(Duration::from_secs(1)).await;
         assert!(lock_on(&sim, "k3").is_some());
         assert!(!is_free(&client, "k3").await?);
         sim.sleep(Duration::from_secs(10)).await;
         assert!(is_free(&client, "k3").await?);
+        assert_open(&old).await?;
         Ok(())
     });
 }
@@ -153,9 +173,20 @@ fn pk_not_found() {
 fn push_pessimistic_lock() {
     calm(&["b"]).run(async |sim| {
         let client = sim.client().await?;
-        let start_ts = client.current_timestamp().await?;
-        lock(&client, start_ts, "a", &["a"], LONG_MS).await?;
-        send(&client, prewrite(start_ts, "a", &["b"])).await?;
+        let options = TransactionOptions::pessimistic().async_commit(false);
+        let txn = client.begin_with(options).await?;
+        txn.lock_keys(["a", "b"]).await?;
+        txn.put("b", "v2").await?;
+        keep_busy(&sim, "a", "Prewrite", u32::MAX);
+        let _commit = sim.spawn(txn.commit());
+        sim.sleep(10 * WAY).await;
+        for (key, is_pessimistic) in [("a", true), ("b", false)] {
+            let lock = lock_on(&sim, key).expect("it is locked");
+            assert_eq!(
+                (lock.is_pessimistic(), lock.primary),
+                (is_pessimistic, "a".into())
+            );
+        }
         let snapshot = client.snapshot().await?;
         let began = sim.now();
         assert_eq!(snapshot.get("b").await?, None);
@@ -179,12 +210,20 @@ fn resolve_mixed() {
         (left.txn_size, left.lock_ttl) = (keys.len() as u64, 100);
         send(&client, left).await?;
         lock(&client, start_ts, "absent", &["pessimistic"], LONG_MS).await?;
+        for (key, is_pessimistic) in [("pessimistic", true), ("z000", false)] {
+            let lock = lock_on(&sim, key).expect("it is locked");
+            assert_eq!(
+                (lock.is_pessimistic(), lock.primary),
+                (is_pessimistic, "absent".into())
+            );
+        }
         // The old leader had the pessimistic lock in memory only, and now writes it down.
         assert!(sim.cluster().move_leader_of("pessimistic"));
         sim.sleep(Duration::from_secs(3)).await;
         crate::writing(&client, &["z000"]).await?.commit().await?;
         assert!(lock_on(&sim, "z599").is_none());
         assert!(lock_on(&sim, "pessimistic").is_none());
+        assert!(is_free(&client, "pessimistic").await?);
         Ok(())
     });
 }
@@ -252,8 +291,8 @@ fn pessimistic_lock_max_execution_time() {
     });
 }
 
-/// The pessimistic locks of a transaction in a region are removed by one request, however many there are. What it
-/// has prewritten stays.
+/// The pessimistic locks of a transaction in a region are removed by one request, however many
+/// there are. What it has prewritten stays.
 // client-go: testLockWithTiKVSuite/TestPessimisticRollbackWithRead
 #[test]
 fn pessimistic_rollback_with_read() {
@@ -281,8 +320,8 @@ fn pessimistic_rollback_with_read() {
     });
 }
 
-/// The lock of a transaction is lost, the key is written by another one, and then a late copy of the request locks it
-/// again. The first transaction must not overwrite what it has not seen.
+/// The lock of a transaction is lost, the key is written by another one, and then a late copy of
+/// the request locks it again. The first transaction must not overwrite what it has not seen.
 // client-go: testLockWithTiKVSuite/TestPrewriteCheckForUpdateTS
 #[test]
 fn prewrite_check_for_update_ts() {
@@ -457,7 +496,8 @@ fn check_txn_status_sent_to_secondary() {
     });
 }
 
-/// A transaction that was committed has left a lock with its primary, and one with a primary that it had given up.
+/// A transaction that was committed has left a lock with its primary, and one with a primary that
+/// it had given up.
 // client-go: testLockWithTiKVSuite/TestBatchResolveLocks
 #[test]
 fn batch_resolve_locks_with_tikv() {

@@ -1,8 +1,14 @@
-//! Lock calls of a statement that end after the next statement has begun.
+//! Lock calls of a statement that are dropped, or end after their statement was dropped.
 
+use std::future::IntoFuture;
 use std::time::Duration;
 
-use crate::{calm, client_with};
+use futures_util::future::select;
+
+use super::fair_locking::{lock_each, write};
+use crate::{WAY, calm, client_with};
+
+const MS: Duration = Duration::from_millis(1);
 
 #[test]
 fn the_next_statement_learns_of_a_conflict_that_a_dropped_one_has_met() {
@@ -37,4 +43,100 @@ fn the_next_statement_learns_of_a_conflict_that_a_dropped_one_has_met() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_conflict_of_a_dropped_call_for_two_keys_is_reported_by_the_next_one() {
+    for ways in 1..12 {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let txn = client.begin_pessimistic().await?;
+            let statement = txn.fair_locking()?;
+            let written_at = write(&client, &["k"], "1").await?;
+            let dropped = txn.lock_keys(["k", "l"]).into_future();
+            let _ = sim.within(WAY * ways, dropped).await;
+            let found = txn.lock_keys(["k", "l"]).return_values().await?;
+            assert_eq!(found.max_conflict_ts(), Some(written_at), "{ways}");
+            statement.retry().await?;
+            let found = txn.lock_keys(["k", "l"]).return_values().await?;
+            assert_eq!(found.max_conflict_ts(), None, "{ways}");
+            statement.finish().await?;
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_conflict_of_a_dropped_call_is_reported_by_the_next_one() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_pessimistic().await?;
+        let written_at = write(&client, &["k"], "1").await?;
+        let statement = txn.fair_locking()?;
+        let dropped = txn.lock_keys(["k"]).into_future();
+        assert!(sim.within(WAY, dropped).await.is_none());
+        for is_known in [false, true] {
+            if is_known {
+                sim.sleep(WAY * 4).await;
+            }
+            let found = txn.lock_keys(["k"]).return_values().await?;
+            assert_eq!(found.max_conflict_ts(), Some(written_at));
+            assert_eq!(found.into_value("k").as_deref(), Some(&b"1"[..]));
+        }
+        statement.finish().await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn dropped_statements_do_not_raise_for_update_ts_above_the_next_timestamp() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_pessimistic().await?;
+        let statement = txn.fair_locking()?;
+        lock_each(&txn, &["a", "b"]).await?;
+        drop(statement);
+        drop(txn.fair_locking()?);
+        assert_eq!(txn.for_update_timestamp(), txn.start_timestamp().next());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_call_that_fails_after_its_statement_was_dropped_does_not_raise_for_update_ts_again() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["b"]).await?;
+        let txn = client.begin_pessimistic().await?;
+        let statement = txn.fair_locking()?;
+        txn.lock_keys(["a"]).await?;
+        statement.retry().await?;
+        let latest = txn.for_update_timestamp();
+        let call = Box::pin(txn.lock_keys(["b", "c"]).no_wait().into_future());
+        drop(select(call, Box::pin(sim.sleep(MS))).await);
+        drop(statement);
+        sim.sleep(WAY * 6).await;
+        assert_eq!(txn.for_update_timestamp(), latest.next());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_timeout_behind_a_dropped_lock_call_names_that_call() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["held"]).await?;
+        let txn = client.with_timeout(MS * 300).begin_pessimistic().await?;
+        let call = Box::pin(txn.lock_keys(["held"]).into_future());
+        drop(select(call, Box::pin(sim.sleep(MS))).await);
+        txn.set_timeout(MS * 100);
+        let error = txn.lock_keys(["free"]).await.unwrap_err();
+        assert!(
+            error.to_string().contains("an earlier lock call"),
+            "{error}"
+        );
+        Ok(())
+    });
 }

@@ -1,9 +1,7 @@
 //! Statements that are run again after a conflict, with their locks kept.
 
-use std::future::IntoFuture;
 use std::time::Duration;
 
-use futures_util::future::select;
 use tikv_core::txn::buffer::FlagOp;
 use tikv_core::{Error, Key, LockedKeys, Result, Timestamp, Transaction, TransactionClient};
 use tikv_mock::sim::Sim;
@@ -14,7 +12,11 @@ use crate::{Requests, WAY, calm, keep_busy, lock_on};
 const MS: Duration = Duration::from_millis(1);
 
 /// Writes keys in a transaction of their own, and returns its commit timestamp.
-async fn write(client: &TransactionClient, keys: &[&str], value: &str) -> Result<Timestamp> {
+pub(super) async fn write(
+    client: &TransactionClient,
+    keys: &[&str],
+    value: &str,
+) -> Result<Timestamp> {
     let txn = client.begin().await?;
     txn.batch_put(keys.iter().map(|key| (*key, value))).await?;
     Ok(txn.commit().await?.commit_ts.expect("it wrote something"))
@@ -31,7 +33,7 @@ async fn locked<const N: usize>(sim: &Sim, keys: [&str; N]) -> [bool; N] {
 }
 
 /// Locks keys, each by its own call.
-async fn lock_each(txn: &Transaction, keys: &[&str]) -> Result<()> {
+pub(super) async fn lock_each(txn: &Transaction, keys: &[&str]) -> Result<()> {
     for key in keys {
         txn.lock_keys([*key]).await?;
     }
@@ -83,6 +85,7 @@ fn a_statement_that_has_read_an_old_row_is_run_again() {
     });
 }
 
+// client-go: testCommitterSuite/TestAggressiveLocking
 #[test]
 fn aggressive_locking() {
     calm(&["k3"]).run(async |sim| {
@@ -134,6 +137,7 @@ fn aggressive_locking() {
     });
 }
 
+// client-go: testCommitterSuite/TestAggressiveLockingInsert
 #[test]
 fn aggressive_locking_insert() {
     calm(&[]).run(async |sim| {
@@ -144,7 +148,12 @@ fn aggressive_locking_insert() {
         let insert = async |key: &str| -> Result<Option<Timestamp>> {
             let presume = [FlagOp::SetPresumeKeyNotExists];
             txn.buffer().update_flags(key.as_bytes(), &presume)?;
-            Ok(txn.lock_keys([key]).await?.max_conflict_ts())
+            let locked = txn.lock_keys([key]).await?;
+            assert_eq!(
+                locked.get(key).and_then(|found| found.conflict_ts),
+                locked.max_conflict_ts()
+            );
+            Ok(locked.max_conflict_ts())
         };
         let exists = |key: &str| Err(Error::KeyExists { key: key.into() });
         let statement = txn.fair_locking()?;
@@ -156,6 +165,7 @@ fn aggressive_locking_insert() {
         let other = client.begin().await?;
         other.delete("k6").await?;
         let deleted_at = other.commit().await?.commit_ts;
+        // client-go reports a write conflict here, and that the key exists only after the retry.
         assert_eq!(insert("k5").await, exists("k5"));
         assert_eq!(insert("k6").await, Ok(deleted_at));
         statement.retry().await?;
@@ -197,6 +207,7 @@ fn an_unlocked_key_that_must_be_absent_is_checked_by_the_commit() {
     });
 }
 
+// client-go: testCommitterSuite/TestAggressiveLockingLockOnlyIfExists
 #[test]
 fn aggressive_locking_lock_only_if_exists() {
     calm(&[]).run(async |sim| {
@@ -206,10 +217,18 @@ fn aggressive_locking_lock_only_if_exists() {
         let statement = txn.fair_locking()?;
         let found = txn.lock_keys(["k"]).only_if_exists().await?;
         assert_eq!(found.max_conflict_ts(), Some(written_at));
+        let key = found.get("k").expect("it was locked");
+        assert_eq!(
+            (key.exists, key.already_locked, key.conflict_ts),
+            (true, false, Some(written_at))
+        );
+        assert_eq!(locked(&sim, ["k"]).await, [true]);
         assert_eq!(found.into_value("k").as_deref(), Some(&b"1"[..]));
         drop(statement);
+        assert_eq!(locked(&sim, ["k"]).await, [false]);
 
         // The key was deleted since. There is nothing to lock, and the statement learns that, too.
+        // In client-go it is a write conflict.
         let txn = client.begin_pessimistic().await?;
         let other = client.begin().await?;
         other.delete("k").await?;
@@ -227,6 +246,7 @@ fn aggressive_locking_lock_only_if_exists() {
     });
 }
 
+// client-go: testCommitterSuite/TestAggressiveLockingSwitchPrimary
 #[test]
 fn aggressive_locking_switch_primary() {
     calm(&[]).run(async |sim| {
@@ -236,6 +256,7 @@ fn aggressive_locking_switch_primary() {
         let statement = txn.fair_locking()?;
         lock_each(&txn, &["k1", "k2"]).await?;
         assert_eq!(primaries(&sim, ["k1", "k2"]).await, ["k1", "k1"].map(name));
+        assert!(lock_on(&sim, "k2").is_some_and(|lock| lock.is_pessimistic()));
 
         statement.retry().await?;
         lock_each(&txn, &["k1", "k3"]).await?;
@@ -282,6 +303,7 @@ fn aggressive_locking_switch_primary() {
     });
 }
 
+// client-go: testCommitterSuite/TestAggressiveLockingLoadValueOptionChanges
 #[test]
 fn aggressive_locking_load_value_option_changes() {
     calm(&[]).run(async |sim| {
@@ -306,6 +328,9 @@ fn aggressive_locking_load_value_option_changes() {
                 Ok([lock("k1").await?, lock("k2").await?])
             };
             let found = lock(false).await?;
+            for (found, key) in found.iter().zip(["k1", "k2"]) {
+                assert_eq!(found.get(key).map(|key| key.conflict_ts), Some(written_at));
+            }
             assert_eq!(found.map(|found| found.max_conflict_ts()), [written_at; 2]);
             for with_values in [false, true] {
                 statement.retry().await?;
@@ -325,6 +350,7 @@ fn aggressive_locking_load_value_option_changes() {
 }
 
 /// Several keys at once are locked for the transaction.
+// client-go: testCommitterSuite/TestAggressiveLockingExitIfInapplicable
 #[test]
 fn aggressive_locking_exit_if_inapplicable() {
     calm(&[]).run(async |sim| {
@@ -337,7 +363,15 @@ fn aggressive_locking_exit_if_inapplicable() {
         let written_at = write(&client, &["k4"], "1").await?;
         let both = txn.lock_keys(["k3", "k4"]).await?;
         assert_eq!(both.max_conflict_ts(), Some(written_at));
+
+        // In client-go that call ends fair locking, and releases `k1`. Here the statement goes on,
+        // and its next step does.
+        assert_eq!(locked(&sim, ["k1", "k2", "k3", "k4"]).await, [true; 4]);
         statement.retry().await?;
+        assert_eq!(
+            locked(&sim, ["k1", "k2", "k3", "k4"]).await,
+            [false, true, true, true]
+        );
         let both = txn.lock_keys(["k3", "k4"]).await?;
         assert_eq!(both.max_conflict_ts(), None);
         drop(statement);
@@ -351,9 +385,16 @@ fn aggressive_locking_exit_if_inapplicable() {
     });
 }
 
+// client-go: testCommitterSuite/TestAggressiveLockingResetTTLManager
 #[test]
 fn aggressive_locking_reset_ttl_manager() {
-    calm(&[]).run(async |sim| {
+    let seen = Requests::default();
+    calm(&[]).event_log(seen.clone()).run(async |sim| {
+        let has_heartbeats = async || {
+            let before = seen.count(&[" TxnHeartBeat "]);
+            sim.sleep(Duration::from_secs(15)).await;
+            seen.count(&[" TxnHeartBeat "]) > before
+        };
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
         let statement = txn.fair_locking()?;
@@ -361,15 +402,18 @@ fn aggressive_locking_reset_ttl_manager() {
         assert!(is_kept_alive(&sim, "k1").await);
         drop(statement);
         assert_eq!(locked(&sim, ["k1"]).await, [false]);
+        assert!(!has_heartbeats().await);
+        txn.rollback().await?;
 
+        let txn = client.begin_pessimistic().await?;
         let owner = client.begin_pessimistic().await?;
         owner.put("k1", "1").await?;
         let statement = txn.fair_locking()?;
-        let waiting = {
+        let mut waiting = {
             let txn = txn.clone();
             sim.spawn(async move { txn.lock_keys(["k1"]).await })
         };
-        sim.sleep(100 * MS).await;
+        assert!(sim.within(100 * MS, &mut waiting).await.is_none());
         let committed_at = owner.commit().await?.commit_ts;
         assert_eq!(waiting.await?.max_conflict_ts(), committed_at);
         assert!(is_kept_alive(&sim, "k1").await);
@@ -381,10 +425,13 @@ fn aggressive_locking_reset_ttl_manager() {
         assert!(is_kept_alive(&sim, "k1").await);
         drop(statement);
         assert_eq!(locked(&sim, ["k1"]).await, [false]);
+        assert!(!has_heartbeats().await);
+        txn.rollback().await?;
         Ok(())
     });
 }
 
+// client-go: testCommitterSuite/TestAggressiveLockingKeepAliveAfterMultiLockKeysOperation
 #[test]
 fn aggressive_locking_keep_alive_after_multi_lock_keys_operation() {
     calm(&[]).run(async |sim| {
@@ -413,6 +460,7 @@ fn aggressive_locking_keep_alive_after_multi_lock_keys_operation() {
     });
 }
 
+// client-go: testCommitterSuite/TestAggressiveLockingResetPrimaryAndTTLManagerAfterExit
 #[test]
 fn aggressive_locking_reset_primary_and_ttl_manager_after_exit() {
     let requests = Requests::default();
@@ -436,6 +484,10 @@ fn aggressive_locking_reset_primary_and_ttl_manager_after_exit() {
                     }
                     if let Some(key) = key {
                         lock_each(&txn, &[*key]).await?;
+                        assert!(is_kept_alive(&sim, key).await);
+                        assert_eq!(primaries(&sim, [*key]).await, [Some((*key).to_owned())]);
+                        // Also while a later attempt has locked another key.
+                        assert_eq!(locked(&sim, ["k1"]).await, [true]);
                     }
                 }
                 match is_finished {
@@ -461,6 +513,7 @@ fn aggressive_locking_reset_primary_and_ttl_manager_after_exit() {
     });
 }
 
+// client-go: testCommitterSuite/TestPessimisticLockAllowLockWithConflict
 #[test]
 fn pessimistic_lock_allow_lock_with_conflict() {
     calm(&[]).run(async |sim| {
@@ -497,28 +550,38 @@ fn pessimistic_lock_allow_lock_with_conflict() {
     });
 }
 
+// client-go: testCommitterSuite/TestPessimisticLockAllowLockWithConflictError
 #[test]
 fn pessimistic_lock_allow_lock_with_conflict_error() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
-        let owner = client.begin_pessimistic().await?;
-        lock_each(&owner, &["k"]).await?;
-        let txn = client.begin_pessimistic().await?;
-        let statement = txn.fair_locking()?;
-        let taken = txn.lock_keys(["k"]).lock_timeout(10 * MS).await;
-        assert!(matches!(taken, Err(Error::Locked(_))), "{taken:?}");
-        owner.rollback().await?;
-        assert_eq!(locked(&sim, ["k"]).await, [false]);
-        keep_busy(&sim, "k", "PessimisticLock", 1);
-        lock_each(&txn, &["k"]).await?;
-        assert_eq!(locked(&sim, ["k"]).await, [true]);
-        drop(statement);
-        assert_eq!(locked(&sim, ["k"]).await, [false]);
+        // Each lock request also checks whether its key exists.
+        for with_values in [false, true] {
+            let owner = client.begin_pessimistic().await?;
+            lock_each(&owner, &["k"]).await?;
+            let txn = client.begin_pessimistic().await?;
+            let statement = txn.fair_locking()?;
+            let lock = || match with_values {
+                true => txn.lock_keys(["k"]).return_values(),
+                false => txn.lock_keys(["k"]),
+            };
+            let taken = lock().lock_timeout(10 * MS).await;
+            assert!(matches!(taken, Err(Error::Locked(_))), "{taken:?}");
+            owner.rollback().await?;
+            assert_eq!(locked(&sim, ["k"]).await, [false]);
+            sim.cluster().fail_next("k", tikv_mock::Failure::NotLeader);
+            lock().await?;
+            assert_eq!(locked(&sim, ["k"]).await, [true]);
+            drop(statement);
+            assert_eq!(locked(&sim, ["k"]).await, [false]);
+            txn.rollback().await?;
+        }
         Ok(())
     });
 }
 
-/// The lock is lost, somebody else writes the key, and a request for the lock arrives a second time.
+/// The lock is lost, somebody else writes the key, and a request for the lock arrives a second
+/// time.
 #[test]
 fn a_commit_fails_if_a_lock_taken_despite_a_conflict_was_replaced() {
     calm(&[]).run(async |sim| {
@@ -615,7 +678,8 @@ fn updates_by_statements_are_not_lost() {
     });
 }
 
-/// What the transaction writes does not belong to the statement, and neither does the primary that its lock names.
+/// What the transaction writes does not belong to the statement, and neither does the primary that
+/// its lock names.
 #[test]
 fn written_keys_stay_locked_when_a_statement_is_cancelled() {
     calm(&[]).run(async |sim| {
@@ -732,49 +796,6 @@ fn a_key_of_the_attempt_before_is_shared_by_keeping_its_exclusive_lock() {
 }
 
 #[test]
-fn a_conflict_of_a_dropped_call_for_two_keys_is_reported_by_the_next_one() {
-    for ways in 1..12 {
-        calm(&[]).run(async |sim| {
-            let client = sim.client().await?;
-            let txn = client.begin_pessimistic().await?;
-            let statement = txn.fair_locking()?;
-            let written_at = write(&client, &["k"], "1").await?;
-            let dropped = txn.lock_keys(["k", "l"]).into_future();
-            let _ = sim.within(WAY * ways, dropped).await;
-            let found = txn.lock_keys(["k", "l"]).return_values().await?;
-            assert_eq!(found.max_conflict_ts(), Some(written_at), "{ways}");
-            statement.retry().await?;
-            let found = txn.lock_keys(["k", "l"]).return_values().await?;
-            assert_eq!(found.max_conflict_ts(), None, "{ways}");
-            statement.finish().await?;
-            Ok(())
-        });
-    }
-}
-
-#[test]
-fn a_conflict_of_a_dropped_call_is_reported_by_the_next_one() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let txn = client.begin_pessimistic().await?;
-        let written_at = write(&client, &["k"], "1").await?;
-        let statement = txn.fair_locking()?;
-        let dropped = txn.lock_keys(["k"]).into_future();
-        assert!(sim.within(WAY, dropped).await.is_none());
-        for is_known in [false, true] {
-            if is_known {
-                sim.sleep(WAY * 4).await;
-            }
-            let found = txn.lock_keys(["k"]).return_values().await?;
-            assert_eq!(found.max_conflict_ts(), Some(written_at));
-            assert_eq!(found.into_value("k").as_deref(), Some(&b"1"[..]));
-        }
-        statement.finish().await?;
-        Ok(())
-    });
-}
-
-#[test]
 fn a_lock_that_may_have_expired_is_asked_for_again() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
@@ -831,59 +852,6 @@ fn a_deadlock_with_the_attempt_before_is_found() {
         assert!(matches!(deadlock, Err(Error::Deadlock(_))), "{deadlock:?}");
         drop(statement);
         waiting.await?;
-        Ok(())
-    });
-}
-
-#[test]
-fn dropped_statements_do_not_raise_for_update_ts_above_the_next_timestamp() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let txn = client.begin_pessimistic().await?;
-        let statement = txn.fair_locking()?;
-        lock_each(&txn, &["a", "b"]).await?;
-        drop(statement);
-        drop(txn.fair_locking()?);
-        assert_eq!(txn.for_update_timestamp(), txn.start_timestamp().next());
-        Ok(())
-    });
-}
-
-#[test]
-fn a_call_that_fails_after_its_statement_was_dropped_does_not_raise_for_update_ts_again() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let holder = client.begin_pessimistic().await?;
-        holder.lock_keys(["b"]).await?;
-        let txn = client.begin_pessimistic().await?;
-        let statement = txn.fair_locking()?;
-        txn.lock_keys(["a"]).await?;
-        statement.retry().await?;
-        let latest = txn.for_update_timestamp();
-        let call = Box::pin(txn.lock_keys(["b", "c"]).no_wait().into_future());
-        drop(select(call, Box::pin(sim.sleep(MS))).await);
-        drop(statement);
-        sim.sleep(WAY * 6).await;
-        assert_eq!(txn.for_update_timestamp(), latest.next());
-        Ok(())
-    });
-}
-
-#[test]
-fn a_timeout_behind_a_dropped_lock_call_names_that_call() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let holder = client.begin_pessimistic().await?;
-        holder.lock_keys(["held"]).await?;
-        let txn = client.with_timeout(MS * 300).begin_pessimistic().await?;
-        let call = Box::pin(txn.lock_keys(["held"]).into_future());
-        drop(select(call, Box::pin(sim.sleep(MS))).await);
-        txn.set_timeout(MS * 100);
-        let error = txn.lock_keys(["free"]).await.unwrap_err();
-        assert!(
-            error.to_string().contains("an earlier lock call"),
-            "{error}"
-        );
         Ok(())
     });
 }

@@ -3,9 +3,13 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
+use tikv_core::txn::buffer::{FlagOp, KeyFlags};
+use tikv_core::wire::Command;
 use tikv_core::{Error, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::sim::Sim;
+use tikv_proto::kvrpcpb::Op;
 
+use crate::commits::sent::Sent;
 use crate::{Requests, WAY, calm, lock_on};
 
 const MS: Duration = Duration::from_millis(1);
@@ -17,30 +21,77 @@ async fn holding(client: &TransactionClient, keys: &[&str]) -> tikv_core::Result
     Ok(txn)
 }
 
+/// The keys that a transaction has recorded as locked.
+fn locked_keys(txn: &Transaction) -> Vec<String> {
+    let buffer = txn.buffer();
+    let locked = buffer
+        .iter_with_flags(..)
+        .filter(|entry| entry.flags().is_locked());
+    locked.map(|entry| entry.to_key().to_string()).collect()
+}
+
 /// Only pessimistic transactions ask TiKV for locks.
+// client-go: TestLockKeys
 #[test]
 fn lock_keys() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
         let client = sim.client().await?;
-        for (options, expected) in [
-            (TransactionOptions::optimistic(), 0),
-            (TransactionOptions::pessimistic(), 1),
-        ] {
-            let txn = client.begin_with(options).await?;
-            txn.lock_keys(["k"]).await?;
-            let flags = txn.buffer().flags(b"k").expect("it has some");
-            assert!(flags.is_locked() && !flags.is_locked_in_share_mode());
-            assert_eq!(seen.count(&[" PessimisticLock "]), expected);
-            assert_eq!(lock_on(&sim, "k").is_some(), expected == 1);
-        }
-        let pipelined = client.begin_with(TransactionOptions::pipelined()).await?;
-        let error = pipelined.lock_keys(["k"]).await;
-        assert!(
-            matches!(error, Err(Error::InvalidArgument { .. })),
-            "{error:?}"
+        let sent = Sent::record(&sim);
+        let ops = || -> Vec<Op> {
+            let mutations = sent.take().into_iter().flat_map(|command| match command {
+                Command::PessimisticLock(lock) => lock.mutations,
+                other => panic!("{other:?}"),
+            });
+            mutations.map(|mutation| mutation.op()).collect()
+        };
+        let is_shared = |txn: &Transaction, key: &[u8]| {
+            let flags = txn.buffer().flags(key).expect("it has some");
+            assert!(flags.is_locked());
+            flags.is_locked_in_share_mode()
+        };
+        let assert_refused = |error: Error, cause: &str| {
+            assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+            assert!(error.to_string().contains(cause), "{error}");
+        };
+
+        // client-go ignores share mode in an optimistic transaction.
+        let optimistic = client.begin().await?;
+        optimistic.lock_keys(["k1"]).await?;
+        assert_refused(
+            optimistic.lock_keys(["k2"]).shared().await.unwrap_err(),
+            "pessimistic",
         );
+        assert!(!is_shared(&optimistic, b"k1"));
+        let pipelined = client.begin_with(TransactionOptions::pipelined()).await?;
+        assert_refused(pipelined.lock_keys(["k"]).await.unwrap_err(), "pipelined");
+        assert_refused(
+            pipelined.lock_keys(["k"]).shared().await.unwrap_err(),
+            "pessimistic",
+        );
+        let txn = client.begin_pessimistic().await?;
+        assert_refused(
+            txn.lock_keys(["k1"]).shared().await.unwrap_err(),
+            "first lock",
+        );
+        assert_eq!(ops(), []);
+
+        txn.lock_keys(["k2"]).await?;
+        assert_eq!(ops(), [Op::PessimisticLock]);
+        assert!(!is_shared(&txn, b"k2"));
+        txn.lock_keys(["k1"]).shared().await?;
+        assert_eq!(ops(), [Op::SharedPessimisticLock]);
+        assert!(is_shared(&txn, b"k1"));
+
+        // client-go refuses a shared lock during fair locking.
+        let statement = txn.fair_locking()?;
+        txn.lock_keys(["k3"]).shared().await?;
+        assert_eq!(ops(), [Op::SharedPessimisticLock]);
+        statement.finish().await?;
+
+        assert_refused(txn.lock_keys(["k1"]).await.unwrap_err(), "share");
+        assert_eq!(ops(), []);
+        // The refusal has left the buffer usable.
+        txn.buffer().delete(b"k1")?;
         Ok(())
     });
 }
@@ -118,23 +169,25 @@ fn a_lock_is_taken_as_soon_as_it_is_free() {
     });
 }
 
+// client-go: testCommitterSuite/TestPessimisticLockReturnValues
 #[test]
 fn pessimistic_lock_return_values() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client
-            .transact(async |txn| txn.put("a", "old").await)
+            .transact(async |txn| txn.batch_put([("a", "old"), ("d", "d")]).await)
             .await?;
         let txn = client.begin_pessimistic().await?;
         client
             .transact(async |txn| txn.put("a", "new").await)
             .await?;
-        let locked = txn.lock_keys(["a", "b"]).return_values().await?;
+        let locked = txn.lock_keys(["a", "b", "d"]).return_values().await?;
         let found = |key| {
             let found = locked.get(key).expect("it was locked");
             (found.value.as_deref(), found.exists, found.already_locked)
         };
         assert_eq!(found("a"), (Some(&b"new"[..]), true, false));
+        assert_eq!(found("d"), (Some(&b"d"[..]), true, false));
         assert_eq!(found("b"), (None, false, false));
         assert!(locked.get("c").is_none());
         // Again, for the values of keys that are locked.
@@ -145,6 +198,7 @@ fn pessimistic_lock_return_values() {
     });
 }
 
+// client-go: testCommitterSuite/TestPessimisticLockCheckExistence
 #[test]
 fn pessimistic_lock_check_existence() {
     calm(&[]).run(async |sim| {
@@ -162,12 +216,24 @@ fn pessimistic_lock_check_existence() {
                 assert_eq!(found.value, None);
             }
         }
+        txn.rollback().await?;
+
+        let txn = client.begin_pessimistic().await?;
+        let locked = txn.lock_keys(["a", "b"]).return_values().await?;
+        let found = |key| {
+            locked
+                .get(key)
+                .map(|found| (found.exists, found.value.clone()))
+        };
+        assert_eq!(found("a"), Some((true, Some("1".into()))));
+        assert_eq!(found("b"), Some((false, None)));
+        txn.rollback().await?;
         Ok(())
     });
 }
 
 #[test]
-fn pessimistic_lock_if_exists() {
+fn the_first_key_that_exists_becomes_the_primary() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let write = async |txn: Transaction| txn.batch_put([("a", "1"), ("c", "1")]).await;
@@ -198,6 +264,65 @@ fn pessimistic_lock_if_exists() {
     });
 }
 
+/// `only_if_exists` always returns values, so client-go's error for a call without them has no
+/// counterpart.
+// client-go: testCommitterSuite/TestPessimisticLockIfExists
+#[test]
+fn pessimistic_lock_if_exists() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let exists = |key: &str| ["key", "key3"].contains(&key);
+        for key in ["key", "key3"] {
+            sim.cluster().put(key, key);
+        }
+        // The primary, the calls after it, and the keys that are locked in the end.
+        let all = &["jkey", "key", "key3"][..];
+        let cases: [(&[&str], &[&[&str]], &[&str]); 9] = [
+            (&["jkey"], &[&["key"]], &["jkey", "key"]),
+            (&["jkey"], &[&["key2"]], &["jkey"]),
+            (&["jkey"], &[&["key", "key2", "key3"]], all),
+            (&["jkey"], &[&["key2", "key", "key3"]], all),
+            (&["jkey"], &[&["key2"], &["key3", "key"]], all),
+            (&["jkey"], &[&["jkey", "key", "key3"]], all),
+            (&[], &[&["key"]], &["key"]),
+            (&[], &[&["key2"]], &[]),
+            (&["key"], &[&[]], &["key"]),
+        ];
+        for (primary, calls, expected) in cases {
+            let txn = holding(&client, primary).await?;
+            for keys in calls {
+                let locked = txn.lock_keys(keys.iter().copied()).only_if_exists().await?;
+                for key in *keys {
+                    let found = locked.get(*key).expect("each key has a result");
+                    assert_eq!(found.exists, exists(key), "{key}");
+                    assert_eq!(found.value, exists(key).then(|| (*key).into()));
+                    assert_eq!(found.already_locked, primary.contains(key));
+                }
+            }
+            assert_eq!(locked_keys(&txn), expected);
+            for key in ["jkey", "key", "key2", "key3"] {
+                let is_locked = expected.contains(&key);
+                let flags = txn.buffer().flags(key.as_bytes());
+                let has_value = flags.map(|flags| flags.contains(KeyFlags::LOCKED_VALUE_EXISTS));
+                assert_eq!(has_value, is_locked.then(|| exists(key)), "{key}");
+                let named = lock_on(&sim, key).map(|lock| lock.primary);
+                assert_eq!(named, is_locked.then(|| expected[0].into()), "{key}");
+            }
+            txn.commit().await?;
+            sim.sleep(10 * WAY).await;
+        }
+        let txn = client.begin_pessimistic().await?;
+        let error = txn.lock_keys(["key", "key2"]).only_if_exists().await;
+        assert!(
+            matches!(error, Err(Error::InvalidArgument { .. })),
+            "{error:?}"
+        );
+        txn.rollback().await?;
+        Ok(())
+    });
+}
+
+// client-go: testCommitterSuite/TestPessimisticLockedKeysDedup
 #[test]
 fn pessimistic_locked_keys_dedup() {
     let requests = Requests::default();
@@ -207,6 +332,7 @@ fn pessimistic_locked_keys_dedup() {
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(["b", "a", "b"]).await?;
         txn.lock_keys(["a", "b"]).await?;
+        assert_eq!(locked_keys(&txn), ["a", "b"]);
         assert_eq!(seen.count(&[" PessimisticLock "]), 1);
         assert!(lock_on(&sim, "b").is_some_and(|lock| lock.primary == "a"));
         Ok(())
@@ -214,23 +340,66 @@ fn pessimistic_locked_keys_dedup() {
 }
 
 /// Other keys are locked only once the primary is.
+// client-go: testCommitterSuite/TestPessimisticLockPrimary
 #[test]
 fn pessimistic_lock_primary() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let _held = holding(&client, &["a"]).await?;
         let txn = client.begin_pessimistic().await?;
-        let error = txn.lock_keys(["z", "a"]).lock_timeout(200 * MS).await;
-        assert!(matches!(error, Err(Error::Locked(_))), "{error:?}");
+        let began = sim.now();
+        let waiting = sim.spawn(
+            txn.lock_keys(["z", "a"])
+                .lock_timeout(200 * MS)
+                .into_future(),
+        );
+        sim.sleep(50 * MS).await;
         let other = client.begin_pessimistic().await?;
         other.lock_keys(["z"]).no_wait().await?;
+        assert!(sim.now() - began < 200 * MS, "the other call still waits");
+        let Err(Error::Locked(lock)) = waiting.await else {
+            panic!("the primary is held");
+        };
+        assert!(
+            lock.key == "a".into() && lock.waited >= 200 * MS,
+            "{lock:?}"
+        );
         Ok(())
     });
 }
 
 /// After a failure the transaction goes on with another primary, and without the locks of the call.
+// client-go: testCommitterSuite/TestUnsetPrimaryKey
 #[test]
 fn unset_primary_key() {
+    // The first key is not locked, because it is to be inserted and exists.
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        sim.cluster().put("key", "key");
+        let exists = Error::KeyExists { key: "key".into() };
+        let presume = [FlagOp::SetPresumeKeyNotExists];
+        for is_buffered in [true, false] {
+            let txn = client.begin_pessimistic().await?;
+            txn.get("key").await?;
+            match is_buffered {
+                true => txn.buffer().put_with_flags(b"key", b"key", &presume)?,
+                false => txn.buffer().update_flags(b"key", &presume)?,
+            }
+            assert_eq!(txn.lock_keys(["key"]).await.unwrap_err(), exists);
+            txn.buffer().delete(b"key")?;
+            txn.buffer().put(b"key2", b"key2")?;
+            // Unlike in client-go, a value in the buffer stays an insertion, which the commit
+            // checks.
+            assert_eq!(
+                txn.commit().await.err(),
+                is_buffered.then(|| exists.clone())
+            );
+        }
+        let found = client.snapshot().await?.batch_get(["key", "key2"]).await?;
+        assert_eq!(found, [None, Some("key2".into())]);
+        Ok(())
+    });
+    // The primary is locked, and another key of the call is not.
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let held = holding(&client, &["z"]).await?;
@@ -257,6 +426,7 @@ fn unset_primary_key() {
 }
 
 /// A lock for which a transaction has waited lives as long as any other.
+// client-go: testCommitterSuite/TestRetryPushTTL
 #[test]
 fn retry_push_ttl() {
     calm(&[]).run(async |sim| {
@@ -265,14 +435,25 @@ fn retry_push_ttl() {
         let waiting = sim.spawn(async move { holding(&client, &["k"]).await });
         sim.sleep(Duration::from_secs(10)).await;
         held.rollback().await?;
-        let _txn = waiting.await?;
+        let txn = waiting.await?;
         let ttl = lock_on(&sim, "k").map(|lock| lock.ttl);
         assert!(ttl.is_some_and(|ttl| ttl >= 29_000), "{ttl:?}");
+        // By the TTL of its first request, the lock would expire during this wait.
+        let third = sim.client().await?;
+        let mut third = sim.spawn(async move { holding(&third, &["k"]).await });
+        assert!(
+            sim.within(Duration::from_secs(15), &mut third)
+                .await
+                .is_none()
+        );
+        txn.rollback().await?;
+        third.await?.rollback().await?;
         Ok(())
     });
 }
 
 /// Only the lock of the primary is extended. Another one that has expired is not free.
+// client-go: testCommitterSuite/TestAcquireFalseTimeoutLock
 #[test]
 fn acquire_false_timeout_lock() {
     calm(&["m"]).run(async |sim| {
@@ -283,7 +464,7 @@ fn acquire_false_timeout_lock() {
         let txn = client.begin_pessimistic().await?;
         for wait in [Duration::ZERO, 300 * MS] {
             let error = txn.lock_keys(["z"]).lock_timeout(wait).await;
-            assert!(matches!(error, Err(Error::Locked(_))), "{error:?}");
+            assert!(matches!(&error, Err(Error::Locked(lock)) if (wait..wait + 200 * MS).contains(&lock.waited)), "{error:?}");
         }
         Ok(())
     });

@@ -1,12 +1,13 @@
 //! Locks: those of pessimistic transactions, and those that others left.
 
-mod abandoned_locks;
+pub(crate) mod abandoned_locks;
 mod abandoned_pessimistic_locks;
 mod dropped_statements;
 mod fair_locking;
 mod given_locks;
 mod late_requests;
 mod lock_keys;
+mod lock_ttls;
 mod lock_waits;
 mod locks;
 mod lost_locks;
