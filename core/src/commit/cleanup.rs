@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::dispatch::{FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes};
 use crate::driver::Io;
 use crate::task::QueuePermit;
+use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::unattended;
@@ -77,7 +78,9 @@ impl RemainingLocks {
                         let primary = self.primary.clone();
                         commit_request(to_bytes(keys), primary, self.start_ts, commit_ts)
                     },
-                    on_response: |_, reply: CommitResponse| check_key_error(reply.error),
+                    on_response: |_, reply: CommitResponse| {
+                        check_outcome_applied(io, self.start_ts, self.outcome, reply.error)
+                    },
                 };
                 let mut call = call(budget::COMMIT_SECONDARIES_MS);
                 fan_out(cluster, &mut call, &work, all, policy).await

@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{RegionPart, RequestKind, SendOptions, run_parts, send_to};
 use crate::driver::Io;
 use crate::routing::CachedRegion;
-use crate::txn::key_error::check_key_error;
+use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::lock::broadcast::broadcast;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::resolve_request;
@@ -94,7 +94,7 @@ impl FlushedLocks {
             let request = |_: &CachedRegion| resolve_request(self.start_ts, ending, Vec::new());
             let sent = send_to(cluster, &mut call, LookupKey::At(&at), &options, request);
             let (region, reply) = sent.await?;
-            check_key_error(reply.error)?;
+            check_outcome_applied(io, self.start_ts, ending, reply.error)?;
             io.advance();
             part.advance(&region, usize::MAX);
         }

@@ -49,6 +49,19 @@ pub enum Event {
         /// The error.
         cause: Error,
     },
+    /// TiKV rejected the commit of a key that must not fail, such as one whose primary is
+    /// committed, and attached the key's records. A write may be lost. Level: error.
+    CommitRejected {
+        /// The start timestamp of the transaction.
+        start_ts: Timestamp,
+        /// The commit timestamp.
+        commit_ts: Timestamp,
+        /// The error.
+        cause: Error,
+        /// The key's lock and its newest versions, as text. Long keys and values are cut, and
+        /// [`redact_keys`](crate::redact_keys) applies.
+        mvcc: String,
+    },
     /// An attempt failed and is retried after a backoff. Level: debug.
     Retry {
         /// The name of the call.

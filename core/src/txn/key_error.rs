@@ -84,7 +84,7 @@ impl KeyFailure {
             KeyFailure::PrimaryMismatch { .. } => {
                 Error::protocol("the lock's primary is not its transaction's")
             }
-            KeyFailure::TxnNotFound => Error::protocol("the lock's transaction was not found"),
+            KeyFailure::TxnNotFound => Error::txn_not_found(),
         }
     }
 }
@@ -170,13 +170,7 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
         };
     }
     if let Some(too_large) = error.commit_ts_too_large {
-        let message = format!(
-            "commit timestamp {} is too large for an async commit; turn `async_commit` off",
-            too_large.commit_ts
-        );
-        return Error::Aborted {
-            message: message.into(),
-        };
+        return Error::commit_ts_too_large(too_large.commit_ts.into());
     }
     Error::protocol("TiKV answered with a key error that this client does not know")
 }

@@ -10,6 +10,7 @@
 //! | `lock` | lock types, decisions about locks, TTLs and heartbeats |
 //! | `resolver` | resolution of other transactions' locks |
 //! | `key_error` | classification of TiKV's key errors |
+//! | `debug_info` | the report of the MVCC records in a rejected commit |
 //! | `safe_point` | the check of reads against the GC safe point |
 //! | `lock_scan` | scanning and resolving the locks of a range |
 //! | `gc` | garbage collection |
@@ -18,6 +19,7 @@
 //! | `unattended` | limits for work without a caller |
 
 pub mod buffer;
+pub(crate) mod debug_info;
 pub(crate) mod gc;
 pub(crate) mod key_error;
 pub(crate) mod lock;

@@ -72,6 +72,14 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
         Event::LocksLeft { start_ts, cause } => {
             warn!(target: "tikv", %start_ts, %cause, "locks were not removed");
         }
+        Event::CommitRejected {
+            start_ts,
+            commit_ts,
+            cause,
+            mvcc,
+        } => {
+            tracing::error!(target: "tikv", %start_ts, %commit_ts, %cause, %mvcc, "commit of a key was rejected");
+        }
         Event::Retry {
             call,
             kind,

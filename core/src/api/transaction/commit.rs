@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 
+use super::read_options::writes_after_inexact_reads;
 use super::{Mode, Transaction, TransactionInner};
 use crate::backoff::budget;
 use crate::base::{Committed, Error, Mutex, Result, Timestamp, Why, boxed};
@@ -52,6 +53,8 @@ impl Transaction {
     ///   committing it;
     /// - [`Error::InvalidArgument`] inside [`transact`](crate::TransactionClient::transact), which
     ///   commits the transaction itself if its closure returns `Ok`;
+    /// - [`Error::InvalidArgument`] if it is optimistic, writes, and has made a
+    ///   [stale read](Self::set_stale_read) or one with [`ReadCommitted`](Self::set_isolation);
     /// - any other: it is not committed, and will not be.
     ///
     /// # Dropping the future
@@ -141,7 +144,9 @@ impl Transaction {
     /// Collects the mutations and settings of the commit. Returns `None` if there is nothing to
     /// commit.
     async fn commit_input(&self, io: &Io<'_>, purpose: Purpose) -> Result<Option<CommitInput>> {
-        let (call_options, options) = (self.options(), &self.inner.options);
+        // First, since a setter that is still running changes the call options under this lock.
+        let options = self.inner.options.lock().clone();
+        let call_options = self.options();
         let flushed = match self.inner.written.pipeline() {
             Some(pipeline) => pipeline.finish(io, &call_options).await?,
             None => None,
@@ -177,6 +182,13 @@ impl Transaction {
                 "a transaction that begins at `Timestamp::MAX` can only read",
             ));
         }
+        let (reads, has_moved) = {
+            let state = self.inner.reads.lock();
+            if state.has_inexact_reads {
+                return Err(writes_after_inexact_reads());
+            }
+            (state.reader.clone(), state.has_moved)
+        };
         if self.inner.shared.cluster.background.is_closed() {
             return Err(Error::Closed);
         }
@@ -215,12 +227,13 @@ impl Transaction {
             heartbeats: Mutex::new(heartbeats),
             late_rollback_permit: Mutex::new(late_rollback_permit),
             modes,
-            causal_consistency: options.causal_consistency,
+            // Only a new timestamp is certain to be above the versions that it has read.
+            causal_consistency: options.causal_consistency && !has_moved,
             locks_conflict: options.locks_conflict,
-            check: options.hooks.commit_check.clone(),
+            check: options.hooks.commit_check,
             commit_after: *self.inner.commit_after.lock(),
             call_options,
-            reads: self.inner.reads.clone(),
+            reads,
             began: self.inner.began,
         }))
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::lock_keys::LockedKeys;
+use super::read_options::ReadPurpose;
 use super::{Mode, Transaction};
 use crate::api::read::point::batch_get;
 use crate::api::read::scan::Scan;
@@ -18,6 +19,7 @@ use crate::driver::Io;
 use crate::plant;
 use crate::txn::buffer::FlagOp;
 use crate::txn::buffer::merge::{Overlay, unwritten};
+use crate::txn::lock::heartbeat::lost_locks;
 use crate::txn::pessimistic::{LockOptions, LockedKey};
 use crate::txn::snapshot::{LockedRows, ValueRequest};
 
@@ -59,11 +61,11 @@ impl Transaction {
         Ok(keys.iter().zip(own).map(visible).collect())
     }
 
-    /// Scans the rows that can be locked: at the newest version, or at the start timestamp if the
+    /// Scans the rows that can be locked: at the newest version, or at the read timestamp if the
     /// transaction is optimistic.
     pub(crate) async fn scan_newest(&self, range: KeyRange) -> Result<Scan> {
         let Some(locks) = self.inner.written.locks() else {
-            return Ok(self.scan(range));
+            return Ok(self.scan_for(ReadPurpose::ForUpdate, range));
         };
         let io = Io::unmeasured(&self.inner.driver, "scan_for_update");
         let call_options = self.options();
@@ -75,7 +77,8 @@ impl Transaction {
         locks.raise_for_update_ts(newest);
         let reads = Arc::new(self.inner.shared.reads(newest));
         // Lock requests do the waiting: `lock_timeout` and the deadlock detector apply to them.
-        Ok(self.scan_of(reads, range, LockedRows::ReturnKeys))
+        let without_deadline = self.inner.call_options.lock().clone();
+        Ok(self.scan_of(reads, without_deadline, range, LockedRows::ReturnKeys))
     }
 
     /// Locks keys: now if the transaction is pessimistic, else when it commits.
@@ -89,6 +92,10 @@ impl Transaction {
             return Ok(BTreeMap::new());
         };
         self.check_open()?;
+        let fails_early = self.inner.options.lock().fail_on_expired_locks;
+        if fails_early && locks.have_expired() {
+            return self.errors().note(Err(lost_locks()));
+        }
         {
             let buffer = self.lock();
             keys.iter().try_for_each(|key| buffer.check_key(key))?;

@@ -3,16 +3,21 @@
 //! | File | Contents |
 //! |---|---|
 //! | `options` | `TransactionOptions` and its enums |
+//! | `read_options`, `commit_options` | the options that change while it runs |
+//! | `reads` | the steps that its reads share |
 //! | `commit` | `commit` and `rollback` |
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
 //! | `locking` | the steps that those share |
 //! | `written` | the pessimistic locks or flushed writes of an open transaction |
 
 mod commit;
+mod commit_options;
 mod fair_locking;
 pub(crate) mod lock_keys;
 mod locking;
 mod options;
+mod read_options;
+mod reads;
 pub(crate) mod scan_for_update;
 mod written;
 
@@ -27,24 +32,25 @@ use bytes::Bytes;
 
 pub use self::fair_locking::FairLocking;
 pub use self::options::{AssertionLevel, DiskFullPolicy, Mode, TransactionOptions};
+use self::read_options::{ReadPurpose, ReadState};
 use self::written::WrittenState;
 use super::call_errors::CallErrors;
-use super::read::point::{batch_get, get};
-use super::read::scan::{Scan, ScanSource};
+use super::read::scan::Scan;
 use super::read::snapshot::Snapshot;
 use super::shared::Shared;
 use crate::base::{Error, Instant, Key, KeyRange, Mutex, MutexGuard, Result, Timestamp, Value};
 use crate::call::CallOptions;
 use crate::commit::CommitAfter;
 use crate::dispatch::ClientHandle;
-use crate::driver::{Driver, Io};
+use crate::driver::Driver;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{Checkpoint, MemBuffer};
-use crate::txn::snapshot::{LockedRows, SnapshotReader, ValueRequest};
+use crate::txn::snapshot::{ReadValue, ValueRequest};
 
 /// A transaction (client-go: `KVTxn`).
 ///
-/// Reads see the data at the transaction's start timestamp, and its own writes. Writes become
+/// Reads see the data at the transaction's start timestamp, unless they are
+/// [moved](Self::set_read_timestamp), and its own writes. Writes become
 /// visible to other transactions at the [`commit`](Self::commit). Reads of one transaction may run
 /// concurrently.
 ///
@@ -109,11 +115,14 @@ pub struct Transaction {
 struct TransactionInner {
     driver: Arc<dyn Driver>,
     shared: Arc<Shared>,
-    reads: Arc<SnapshotReader>,
+    start_ts: Timestamp,
+    mode: Mode,
+    reads: Mutex<ReadState>,
     buffer: Arc<Mutex<MemBuffer>>,
     began: Instant,
     call_options: Mutex<Arc<CallOptions>>,
-    options: TransactionOptions,
+    /// Locked before `call_options`, if both are.
+    options: Mutex<TransactionOptions>,
     written: WrittenState,
     commit_after: Mutex<CommitAfter>,
     ended: AtomicBool,
@@ -167,10 +176,12 @@ impl Transaction {
             began,
             driver,
             shared,
-            reads: Arc::new(reads),
+            start_ts,
+            mode: options.mode,
+            reads: Mutex::new(ReadState::new(reads)),
             buffer,
             call_options: Mutex::new(call_options),
-            options,
+            options: Mutex::new(options),
             commit_after: Mutex::default(),
             ended: AtomicBool::new(false),
             errors: Arc::default(),
@@ -188,14 +199,15 @@ impl Transaction {
         self
     }
 
-    /// Returns the start timestamp: the transaction's id, and the version that it reads.
+    /// Returns the start timestamp: the transaction's id, and its initial
+    /// [read timestamp](Self::read_timestamp).
     pub fn start_timestamp(&self) -> Timestamp {
-        self.inner.reads.version()
+        self.inner.start_ts
     }
 
     /// Returns the mode: optimistic, pessimistic or pipelined (client-go: `IsPessimistic`).
     pub fn mode(&self) -> Mode {
-        self.inner.options.mode
+        self.inner.mode
     }
 
     /// Returns the `for_update_ts` of a pessimistic transaction: the newest version that its locks
@@ -214,7 +226,7 @@ impl Transaction {
 
     /// The time that each call may wait for the locks of other transactions.
     pub(super) fn lock_timeout(&self) -> Duration {
-        let own = self.inner.options.lock_timeout;
+        let own = self.inner.options.lock().lock_timeout;
         own.unwrap_or_else(|| self.options().config.txn.lock_timeout)
     }
 
@@ -265,13 +277,6 @@ impl Transaction {
         self.with_deadline(self.inner.written.pipeline().and_then(|_| self.deadline()))
     }
 
-    async fn read(&self, key: Key) -> Result<Option<Bytes>> {
-        let call_options = self.options();
-        let (driver, reads) = (&self.inner.driver, &self.inner.reads);
-        let found = get(driver, reads, &call_options, key, ValueRequest::Value).await?;
-        Ok(found.map(|found| found.value))
-    }
-
     /// The errors that its calls have returned.
     pub(super) fn errors(&self) -> &CallErrors {
         &self.inner.errors
@@ -286,13 +291,17 @@ impl Transaction {
         self.inner.buffer.lock()
     }
 
-    /// Returns a snapshot at the start timestamp, without the transaction's own writes. Use it for
-    /// reads with other options, such as replica reads (client-go: `GetSnapshot`).
+    /// Returns a snapshot with the transaction's current [read timestamp](Self::read_timestamp) and
+    /// read options, but without its writes. Options that are set on one do not change the other
+    /// (client-go: `GetSnapshot`).
     pub fn snapshot(&self) -> Snapshot {
+        let mut call_options = self.options();
+        let state = self.inner.reads.lock();
+        state.apply(&mut call_options);
         Snapshot {
             driver: self.inner.driver.clone(),
-            reads: self.inner.reads.clone(),
-            call_options: self.options(),
+            reads: state.reader.clone(),
+            call_options,
         }
     }
 
@@ -319,20 +328,42 @@ impl Transaction {
     ///
     /// Safe at any time: the call changes no data.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
-        let key = key.into();
-        let txn = self.with_deadline_if_pipelined();
-        match txn.own_write(&key).await? {
-            Overlay::Value(value) => Ok(Some(value)),
-            Overlay::Deleted => Ok(None),
-            Overlay::Unknown => self.errors().note(txn.read(key).await),
-        }
+        let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::Value);
+        Ok(found.await?.map(value))
+    }
+
+    /// Reads the value of a key and its commit timestamp, which is `None` for the transaction's own
+    /// write (client-go: `WithReturnCommitTS`).
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// txn.put("price/7", "12").await?;
+    /// assert_eq!(txn.get_with_commit_ts("price/7").await?, Some(("12".into(), None)));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get); [`Error::Unsupported`] if TiKV is too old to return commit
+    /// timestamps.
+    ///
+    /// # Dropping the future
+    ///
+    /// Safe at any time: the call changes no data.
+    pub async fn get_with_commit_ts(
+        &self,
+        key: impl Into<Key>,
+    ) -> Result<Option<(Bytes, Option<Timestamp>)>> {
+        let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::CommitTs);
+        Ok(found.await?.map(value_and_commit_ts))
     }
 
     /// Reads a key and protects it against concurrent writes, like `SELECT FOR UPDATE`.
     ///
     /// A pessimistic transaction locks the key, and reads its newest version in the same request.
-    /// An optimistic one reads at its start timestamp, and its commit fails if another transaction
-    /// has written the key since.
+    /// An optimistic one reads at its read timestamp, and its commit fails if another transaction
+    /// has written the key since its start. Both read from the leader, whatever the read options.
     ///
     /// # Errors
     ///
@@ -347,7 +378,8 @@ impl Transaction {
             true => Ok(self.lock_and_read(vec![key]).await?.pop().flatten()),
             false => {
                 self.lock_at_commit(std::slice::from_ref(&key))?;
-                self.get(key).await
+                let found = self.read(key, ReadPurpose::ForUpdate, ValueRequest::Value);
+                Ok(found.await?.map(value))
             }
         }
     }
@@ -382,7 +414,8 @@ impl Transaction {
             true => self.lock_and_read(keys).await,
             false => {
                 self.lock_at_commit(&keys)?;
-                self.batch_get(keys).await
+                self.read_many(keys, ReadPurpose::ForUpdate, ValueRequest::Value, value)
+                    .await
             }
         }
     }
@@ -403,7 +436,8 @@ impl Transaction {
     /// Reads the values of many keys, in the order of `keys`, which may contain duplicates.
     ///
     /// The values of one region share a buffer, and each keeps the whole buffer in memory. Copy
-    /// values that you keep for a long time.
+    /// values that you keep for a long time. A pipelined transaction caches up to 32 MiB of the
+    /// flushed writes that this call reads, until its next flush.
     ///
     /// # Errors
     ///
@@ -417,23 +451,28 @@ impl Transaction {
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Bytes>>> {
         let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
-        let txn = self.with_deadline_if_pipelined();
-        let own = txn.own_writes(&keys).await?;
-        let unknown = keys.into_iter().zip(&own);
-        let unknown = unknown.filter_map(|(key, own)| (*own == Overlay::Unknown).then_some(key));
-        let unknown = unknown.collect();
-        let (inner, call_options) = (&self.inner, txn.options());
-        let io = Io::new(&inner.driver, "batch_get");
-        let wanted = ValueRequest::Value;
-        let read = batch_get(io, &inner.reads, &call_options, unknown, wanted).await;
-        // `read` is in the caller's order, including duplicates.
-        let mut read = self.errors().note(read)?.into_iter();
-        let visible = |own| match own {
-            Overlay::Value(value) => Some(value),
-            Overlay::Deleted => None,
-            Overlay::Unknown => read.next().flatten().map(|found| found.value),
-        };
-        Ok(own.into_iter().map(visible).collect())
+        self.read_many(keys, ReadPurpose::Plain, ValueRequest::Value, value)
+            .await
+    }
+
+    /// Reads many keys like [`get_with_commit_ts`](Self::get_with_commit_ts), in the order of
+    /// `keys`.
+    ///
+    /// # Errors
+    ///
+    /// As [`get_with_commit_ts`](Self::get_with_commit_ts); if one key fails, the whole call fails.
+    ///
+    /// # Dropping the future
+    ///
+    /// Safe at any time: the call changes no data.
+    pub async fn batch_get_with_commit_ts<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<(Bytes, Option<Timestamp>)>>> {
+        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
+        let wanted = ValueRequest::CommitTs;
+        self.read_many(keys, ReadPurpose::Plain, wanted, value_and_commit_ts)
+            .await
     }
 
     /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
@@ -442,27 +481,7 @@ impl Transaction {
     /// been fetched yet. A write that was [undone](Self::rollback_to) is not returned. In a
     /// pipelined transaction the scan fails.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
-        self.scan_of(self.inner.reads.clone(), range.into(), LockedRows::Wait)
-    }
-
-    fn scan_of(
-        &self,
-        reads: Arc<SnapshotReader>,
-        range: KeyRange,
-        locked_rows: LockedRows,
-    ) -> Scan {
-        let source = match self.mode() {
-            Mode::Pipelined => ScanSource::Pipelined,
-            Mode::Optimistic | Mode::Pessimistic => ScanSource::Transaction {
-                reads,
-                buffer: self.inner.buffer.clone(),
-                errors: self.inner.errors.clone(),
-                locked_rows,
-            },
-        };
-        // Not `self.options()`: the scan outlives the call that makes it.
-        let call_options = self.inner.call_options.lock().clone();
-        Scan::new(self.inner.driver.clone(), source, range, call_options)
+        self.scan_for(ReadPurpose::Plain, range.into())
     }
 
     /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it
@@ -618,7 +637,7 @@ impl Transaction {
 
     /// Calls the memory hook, if there is one.
     fn check_memory(&self) -> Result<()> {
-        let Some(hook) = &self.inner.options.hooks.memory else {
+        let Some(hook) = self.inner.options.lock().hooks.memory.clone() else {
             return Ok(());
         };
         let memory = match self.inner.written.pipeline() {
@@ -650,6 +669,15 @@ impl Transaction {
         }
         self.change(|buffer| buffer.revert_to(savepoint.checkpoint))
     }
+}
+
+fn value(found: ReadValue) -> Bytes {
+    found.value
+}
+
+fn value_and_commit_ts(found: ReadValue) -> (Bytes, Option<Timestamp>) {
+    let commit_ts = Some(found.commit_ts).filter(|commit_ts| !commit_ts.is_zero());
+    (found.value, commit_ts)
 }
 
 impl Drop for TransactionInner {

@@ -36,6 +36,7 @@ pub struct TransactionOptions {
     pub(super) one_pc: Option<bool>,
     pub(super) causal_consistency: bool,
     pub(super) lock_timeout: Option<Duration>,
+    pub(super) fail_on_expired_locks: bool,
     pub(super) pipeline: PipelineOptions,
     /// Whether a commit treats another transaction's lock as a write conflict.
     pub(super) locks_conflict: bool,
@@ -172,6 +173,15 @@ impl TransactionOptions {
     /// (client-go: `LockWaitTime`).
     pub fn lock_timeout(mut self, wait: Duration) -> Self {
         self.lock_timeout = Some(wait);
+        self
+    }
+
+    /// Sets whether writes and locking reads fail with [`Error::Restart`] once the transaction's
+    /// [locks have expired](crate::Transaction::locks_expired). For pessimistic transactions.
+    /// Default off: it continues, and its commit succeeds if no other transaction has written or
+    /// locked its keys (client-go: `LockCtx.LockExpired`).
+    pub fn fail_on_expired_locks(mut self, on: bool) -> Self {
+        self.fail_on_expired_locks = on;
         self
     }
 
@@ -336,6 +346,8 @@ impl TransactionOptions {
             "`start_ts` is zero: pass a timestamp from PD"
         } else if mode != Mode::Pessimistic && self.lock_timeout.is_some() {
             "`lock_timeout` has an effect in pessimistic transactions only"
+        } else if mode != Mode::Pessimistic && self.fail_on_expired_locks {
+            "`fail_on_expired_locks` has an effect in pessimistic transactions only"
         } else if mode != Mode::Pipelined && pipeline != PipelineOptions::default() {
             "`flush_concurrency`, `resolve_concurrency` and `write_throttle` have an effect in pipelined \
              transactions only"

@@ -10,7 +10,7 @@ use super::{Mode, Transaction, TransactionOptions};
 use crate::api::shared::Shared;
 use crate::base::{Error, Instant, Key, Mutex, Result, boxed};
 use crate::call::CallOptions;
-use crate::commit::pipelined::Pipeline;
+use crate::commit::pipelined::{FlushedRead, Pipeline, WriteTotals};
 use crate::driver::Io;
 use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
 use crate::txn::buffer::{FlagOp, MemBuffer};
@@ -57,7 +57,7 @@ impl WrittenState {
                     start_ts,
                     began,
                     options: options.pipeline,
-                    assertion_level: options.assertions.into(),
+                    assertion_level: Mutex::new(options.assertions.into()),
                     generation: AtomicU64::new(0),
                     has_deletions: AtomicBool::new(false),
                     progress: Mutex::default(),
@@ -105,12 +105,60 @@ impl WrittenState {
 }
 
 impl Transaction {
+    /// Returns whether the heartbeats of the transaction's locks have ended, so that other
+    /// transactions can take its keys (client-go: `LockCtx.LockExpired`).
+    ///
+    /// They end when it is older than [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl), or
+    /// when one finds the primary lock gone. This call sends no request: it learns of either with
+    /// the next heartbeat, and not of the loss of another lock. Only the commit checks all locks.
+    ///
+    /// A pessimistic transaction can still commit if no other has written or locked its keys; see
+    /// [`fail_on_expired_locks`](TransactionOptions::fail_on_expired_locks). A pipelined one fails.
+    /// The result is `false` for a transaction without locks.
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// if txn.locks_expired() {
+    ///     // More work would probably be lost.
+    ///     txn.rollback().await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn locks_expired(&self) -> bool {
+        match &self.inner.written {
+            WrittenState::Nothing => false,
+            WrittenState::Locks(locks) => locks.have_expired(),
+            WrittenState::Pipeline(pipeline) => pipeline.locks_expired(),
+        }
+    }
+
+    /// Returns the number of keys that the transaction writes or locks, including those that it has
+    /// [flushed](Self::flush). A key counts once in each flush (client-go: `Len`).
+    pub fn key_count(&self) -> u64 {
+        self.totals().keys
+    }
+
+    /// Returns the bytes of the keys and values that [`key_count`](Self::key_count) counts
+    /// (client-go: `Size`).
+    pub fn size(&self) -> u64 {
+        self.totals().bytes
+    }
+
+    fn totals(&self) -> WriteTotals {
+        match self.inner.written.pipeline() {
+            Some(pipeline) => pipeline.totals(),
+            None => WriteTotals::default().plus(&self.lock()),
+        }
+    }
+
     /// Returns the transaction's own write to a key, buffered or flushed.
     pub(super) async fn own_write(&self, key: &Key) -> Result<Overlay> {
         let buffered = self.lock().lookup(key)?;
         match self.inner.written.pipeline() {
             Some(_) if buffered == Overlay::Unknown => {
-                let own = boxed(self.own_writes(std::slice::from_ref(key))).await?;
+                let keys = std::slice::from_ref(key);
+                let own = boxed(self.own_writes(keys, FlushedRead::Once)).await?;
                 Ok(own.into_iter().next().unwrap_or(Overlay::Unknown))
             }
             _ => Ok(buffered),
@@ -118,14 +166,14 @@ impl Transaction {
     }
 
     /// As [`own_write`](Self::own_write), for many keys.
-    pub(super) async fn own_writes(&self, keys: &[Key]) -> Result<Vec<Overlay>> {
+    pub(super) async fn own_writes(&self, keys: &[Key], read: FlushedRead) -> Result<Vec<Overlay>> {
         let buffered = self.buffered(keys)?;
         let Some(pipeline) = self.inner.written.pipeline() else {
             return Ok(buffered);
         };
         let (io, call_options) = (Io::unmeasured(&self.inner.driver, "get"), self.options());
         let _pending = call_options.enter();
-        let flushed = boxed(pipeline.read(&io, &call_options, keys)).await;
+        let flushed = boxed(pipeline.read(&io, &call_options, keys, read)).await;
         let flushed = self.errors().note(flushed)?;
         let merge = |(buffered, flushed)| newest(buffered, overlay_of_flushed(flushed));
         Ok(buffered.into_iter().zip(flushed).map(merge).collect())

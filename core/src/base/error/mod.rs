@@ -7,6 +7,7 @@
 
 mod advertised;
 mod conflict;
+mod key_errors;
 pub(crate) mod limit;
 pub(crate) mod refusal;
 mod unsupported;

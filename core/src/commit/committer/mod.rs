@@ -40,6 +40,7 @@ use crate::plant;
 use crate::routing::CachedRegion;
 use crate::task::{Dropped, QueuePermit, detached, until};
 use crate::telemetry::metrics::Measure;
+use crate::txn::debug_info::report_rejected_commit;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
 use crate::txn::lock::ttl::lock_ttl_ms;
 use crate::txn::lock::verdict::TxnOutcome;
@@ -579,6 +580,7 @@ impl Committer {
             let batch = self.primary_batch(&region, items, limit);
             return (CommitEvent::PrimaryCommitted, batch);
         };
+        report_rejected_commit(io, self.start_ts, commit_ts, &error);
         let proof = phase::proof(&error, self.point.may_be_applied(&part));
         let may_be_collected =
             proof == Proof::NoRecord && boxed(self.may_be_collected(&call, commit_ts)).await;

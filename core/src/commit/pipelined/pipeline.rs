@@ -11,7 +11,7 @@ use tikv_proto::kvrpcpb::{self, Op};
 
 use super::flush::Flush;
 use super::plan::{Next, PipelineOptions, next};
-use super::progress::{FlushProgress, lost_locks, unless_rolled_back};
+use super::progress::{FlushProgress, WriteTotals, unless_rolled_back};
 use crate::backoff::budget;
 use crate::base::{Counted, Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
@@ -28,9 +28,10 @@ use crate::task::{KeyQueues, QueuePermit, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::buffer::MemBuffer;
 use crate::txn::key_error::check_key_error;
-use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock};
+use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, lost_locks};
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::resolver::LockResolver;
+use crate::txn::snapshot::ValueCache;
 use crate::txn::unattended::{self, Abandoned};
 
 /// The flushed writes of one transaction.
@@ -43,7 +44,8 @@ pub(crate) struct Pipeline {
     /// The start of the transaction on the driver's clock.
     pub(crate) began: Instant,
     pub(crate) options: PipelineOptions,
-    pub(crate) assertion_level: kvrpcpb::AssertionLevel,
+    /// Changes only before the first flush.
+    pub(crate) assertion_level: Mutex<kvrpcpb::AssertionLevel>,
     /// The number of flushes begun. Changes only while the buffer is locked.
     pub(crate) generation: AtomicU64,
     /// Whether a deletion was flushed.
@@ -59,6 +61,14 @@ pub(crate) struct Pipeline {
 pub(crate) struct Flushed {
     pub(crate) primary: kvrpcpb::Mutation,
     pub(crate) locks: FlushedLocks,
+}
+
+/// The effect of a read of flushed writes on their cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FlushedRead {
+    Once,
+    /// For a batch get, with which a database prefetches the keys of its next writes.
+    FillCache,
 }
 
 impl Pipeline {
@@ -83,7 +93,10 @@ impl Pipeline {
             match progress.flushing {
                 // Another task has begun a flush meanwhile.
                 Some(_) => {}
-                None if buffer.is_empty() => return Ok(()),
+                None if buffer.is_empty() => {
+                    progress.cache = ValueCache::default();
+                    return Ok(());
+                }
                 None => break self.begin_flush(&mut progress, &mut buffer)?,
             }
         };
@@ -146,6 +159,18 @@ impl Pipeline {
         flushing.map_or(0, |writes| writes.memory()) + self.buffer.lock().memory()
     }
 
+    /// The keys and bytes of all flushes begun, and of the buffer.
+    pub(crate) fn totals(&self) -> WriteTotals {
+        let progress = self.progress.lock();
+        progress.flushed.plus(&self.buffer.lock())
+    }
+
+    /// Whether the heartbeats have ended, although the transaction has not.
+    pub(crate) fn locks_expired(&self) -> bool {
+        let progress = self.progress.lock();
+        (progress.heartbeats.as_ref()).is_some_and(Heartbeats::are_lost)
+    }
+
     /// Whether a key may have been flushed as deleted.
     pub(crate) fn has_deletions(&self) -> bool {
         self.has_deletions.load(Ordering::Acquire)
@@ -164,6 +189,8 @@ impl Pipeline {
         }
         let running = background.begin().ok_or(Error::Closed)?;
         let queued = background.queue(buffer.size());
+        progress.flushed = progress.flushed.plus(buffer);
+        progress.cache = ValueCache::default();
         let mut writes = buffer.take_writes();
         writes.seal();
         self.has_deletions
@@ -206,6 +233,7 @@ impl Pipeline {
         let (began, config) = (io.now(), &call_options.config.txn);
         let oracle = &self.cluster.oracle;
         check_age(oracle.txn_age(self.start_ts, self.began, began), config)?;
+        let assertion_level = *self.assertion_level.lock();
         let work = Flush {
             io,
             cluster: &self.cluster,
@@ -214,7 +242,7 @@ impl Pipeline {
             config,
             start_ts: self.start_ts,
             began: self.began,
-            assertion_level: self.assertion_level,
+            assertion_level,
             mutations: &mutations,
             primary: PrimaryLock {
                 key: primary,
@@ -269,48 +297,51 @@ impl Pipeline {
         Ok(call)
     }
 
-    /// Reads the transaction's own writes to keys that are not in its buffer: `None` for no write,
-    /// empty for a deletion. (client-go: `BufferBatchGetter`)
+    /// Reads the transaction's own writes that are not in its buffer: `None` for no write, empty
+    /// for a deletion. (client-go: `BufferBatchGetter`)
     pub(crate) async fn read(
         &self,
         io: &Io<'_>,
         call_options: &CallOptions,
         keys: &[Key],
+        read: FlushedRead,
     ) -> Result<Vec<Option<Bytes>>> {
-        let (flushing, range) = {
+        let (mut found, mut unknown) = (Vec::with_capacity(keys.len()), Vec::new());
+        let generation = {
             let progress = self.progress.lock();
             progress.check()?;
-            if progress.has_ended && self.generation() > 0 {
+            let generation = self.generation();
+            if progress.has_ended && generation > 0 {
                 return Err(Error::TransactionEnded);
             }
-            let is_first = progress.flushing.is_some() && self.generation() == 1;
-            let range = progress.range.clone().filter(|_| !is_first);
-            (progress.flushing.clone(), range)
+            for key in keys {
+                let known = progress.find(key, generation)?;
+                if known.is_none() {
+                    unknown.push(key.clone());
+                }
+                found.push(known.flatten());
+            }
+            generation
         };
-        let mut found = vec![None; keys.len()];
-        let mut unknown = Vec::new();
-        for (key, found) in keys.iter().zip(&mut found) {
-            if let Some(flushing) = &flushing {
-                *found = flushing.get(key)?;
+        if !unknown.is_empty() {
+            unknown.sort();
+            unknown.dedup();
+            let flushed = self.read_flushed(io, call_options, &unknown).await?;
+            if flushed.len() < unknown.len() {
+                // A missing key was never written, or others removed its lock, after the primary's.
+                self.check_primary(io, call_options).await?;
             }
-            if found.is_none() && range.as_ref().is_some_and(|range| range.contains(key)) {
-                unknown.push(key.clone());
+            for (key, found) in keys.iter().zip(&mut found) {
+                if let Ok(index) = flushed.binary_search_by(|(at, _)| at.cmp(key)) {
+                    *found = Some(flushed[index].1.clone());
+                }
             }
         }
-        drop(flushing);
-        if unknown.is_empty() {
-            return Ok(found);
-        }
-        unknown.sort();
-        unknown.dedup();
-        let flushed = self.read_flushed(io, call_options, &unknown).await?;
-        if flushed.len() < unknown.len() {
-            // A missing key was never written, or others removed its lock, after the primary's.
-            self.check_primary(io, call_options).await?;
-        }
-        for (key, found) in keys.iter().zip(&mut found) {
-            if let Ok(index) = flushed.binary_search_by(|(at, _)| at.cmp(key)) {
-                *found = Some(flushed[index].1.clone());
+        if read == FlushedRead::FillCache && generation > 0 {
+            let mut progress = self.progress.lock();
+            // A flush that has begun during the read may replace these values.
+            if self.generation() == generation && !progress.has_ended {
+                progress.fill_cache(keys, &found);
             }
         }
         Ok(found)
@@ -482,6 +513,7 @@ impl Pipeline {
     fn hand_over(&self, progress: &mut FlushProgress) -> Option<Flushed> {
         progress.has_ended = true;
         progress.heartbeats = None;
+        progress.cache = ValueCache::default();
         let (primary, range) = (progress.primary.take()?, progress.range.take()?);
         let locks = FlushedLocks {
             start_ts: self.start_ts,

@@ -7,11 +7,28 @@ use futures_util::future::{AbortHandle, Abortable};
 use tikv_proto::kvrpcpb;
 
 use super::plan::FlushTime;
-use crate::base::{Error, Key, KeyRange, Mutex, Result};
+use crate::base::{Error, Key, KeyRange, Mutex, Result, Timestamp};
 use crate::commit::Mutations;
 use crate::plant;
 use crate::txn::buffer::MemBuffer;
-use crate::txn::lock::heartbeat::Heartbeats;
+use crate::txn::lock::heartbeat::{Heartbeats, lost_locks};
+use crate::txn::snapshot::{ReadValue, ValueCache, ValueRequest};
+
+/// The number of keys, and the bytes of keys and values, in several buffers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteTotals {
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
+}
+
+impl WriteTotals {
+    pub(crate) fn plus(self, buffer: &MemBuffer) -> Self {
+        WriteTotals {
+            keys: self.keys + buffer.len() as u64,
+            bytes: self.bytes + buffer.size() as u64,
+        }
+    }
+}
 
 /// The progress of a transaction's flushes.
 #[derive(Default)]
@@ -22,6 +39,10 @@ pub(crate) struct FlushProgress {
     pub(super) primary: Option<kvrpcpb::Mutation>,
     /// A range that contains all keys that were sent.
     pub(super) range: Option<KeyRange>,
+    /// The totals of all flushes begun.
+    pub(super) flushed: WriteTotals,
+    /// The flushed writes that batch gets have read since the last flush began.
+    pub(super) cache: ValueCache,
     pub(super) heartbeats: Option<Heartbeats>,
     pub(super) time: FlushTime,
     /// The handles that abort the waits of the running flush.
@@ -49,6 +70,30 @@ impl FlushProgress {
         match self.has_ended {
             true => Err(Error::TransactionEnded),
             false => Ok(()),
+        }
+    }
+
+    /// Returns the flushed write to a key, if it is known without a request after `generation`
+    /// flushes have begun. `Some(None)`: there is none.
+    pub(super) fn find(&self, key: &Key, generation: u64) -> Result<Option<Option<Bytes>>> {
+        if let Some(flushing) = &self.flushing {
+            let write = flushing.get(key)?;
+            if write.is_some() || generation == 1 {
+                return Ok(Some(write));
+            }
+        }
+        if !self.range.as_ref().is_some_and(|range| range.contains(key)) {
+            return Ok(Some(None));
+        }
+        let cached = self.cache.find(key, ValueRequest::Value);
+        Ok(cached.map(|write| write.map(|write| write.value)))
+    }
+
+    pub(super) fn fill_cache(&mut self, keys: &[Key], writes: &[Option<Bytes>]) {
+        let commit_ts = Timestamp::ZERO;
+        for (key, write) in keys.iter().zip(writes) {
+            let write = write.clone().map(|value| ReadValue { value, commit_ts });
+            self.cache.insert(key, write.as_ref());
         }
     }
 
@@ -105,10 +150,4 @@ pub(super) async fn unless_rolled_back<F: Future>(
     }
     let waited = Abortable::new(wait, registration).await;
     waited.map_err(|_| Error::TransactionEnded)
-}
-
-pub(super) fn lost_locks() -> Error {
-    Error::Restart {
-        message: "the transaction has lost its locks, which had expired".into(),
-    }
 }

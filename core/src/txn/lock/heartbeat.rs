@@ -12,7 +12,7 @@ use tikv_proto::kvrpcpb;
 use super::broadcast::broadcast;
 use super::ttl::millis;
 use crate::backoff::budget;
-use crate::base::{Instant, Key, Result, Timestamp, Why, boxed};
+use crate::base::{Error, Instant, Key, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{RequestKind, SendOptions, send_to};
@@ -184,9 +184,16 @@ impl Heartbeats {
         Heartbeats { task, lost }
     }
 
-    /// Whether the lock is gone, so that the transaction can't be committed any more.
+    /// Whether the lock is gone, or has reached its maximum TTL.
     pub(crate) fn are_lost(&self) -> bool {
         self.lost.load(Ordering::Relaxed)
+    }
+}
+
+/// The error of a transaction whose heartbeats [are lost](Heartbeats::are_lost).
+pub(crate) fn lost_locks() -> Error {
+    Error::Restart {
+        message: "the transaction has lost its locks, which had expired".into(),
     }
 }
 

@@ -37,7 +37,8 @@ use crate::driver::Io;
 use crate::routing::CachedRegion;
 use crate::task::{Flights, Loads};
 use crate::telemetry::metrics::Measure;
-use crate::txn::key_error::{KeyFailure, check_key_error};
+use crate::txn::debug_info::check_outcome_applied;
+use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::status::{LockHolderStatus, StatusCache};
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::{
@@ -462,7 +463,10 @@ impl LockResolver {
                     is_txn_file,
                     ..resolve_request(txn, ending, to_bytes(keys))
                 };
-                let on_response = |_, reply: ResolveLockResponse| check_key_error(reply.error);
+                let io = call.io();
+                let on_response = |_, reply: ResolveLockResponse| {
+                    check_outcome_applied(io, txn, ending, reply.error)
+                };
                 self.for_each_region(&mut call, &keys, request, on_response)
                     .await
             }));
@@ -540,7 +544,8 @@ impl LockResolver {
                 is_txn_file,
                 ..resolve_request(txn, ending, Vec::new())
             };
-            check_key_error(resolver.send(&mut call, &key, request).await?.error)
+            let reply = resolver.send(&mut call, &key, request).await?;
+            check_outcome_applied(&io, txn, ending, reply.error)
         };
         let key = (txn, region, is_async);
         let ended = self.regions.join(call.io(), "resolve_region", key, work);

@@ -260,9 +260,7 @@ fn status_error(failure: KeyFailure, txn: Timestamp, primary: &Key) -> Error {
         KeyFailure::PrimaryMismatch { .. } => Error::protocol(format!(
             "cannot check the status of transaction {txn}: the lock on its supposed primary key {primary} names another one"
         )),
-        KeyFailure::TxnNotFound => Error::protocol(format!(
-            "cannot check the status of transaction {txn}: its primary key {primary} has no lock, commit or rollback of it"
-        )),
+        KeyFailure::TxnNotFound => Error::status_not_found(txn, primary),
         failure => failure.into_error(),
     }
 }

@@ -23,8 +23,7 @@ use tikv_proto::kvrpcpb;
 
 use self::services::LockRetry;
 pub(crate) use self::services::ReadServices;
-use self::values::ValueCache;
-pub(crate) use self::values::{ReadValue, ValueRequest};
+pub(crate) use self::values::{ReadValue, ValueCache, ValueRequest};
 use crate::base::{Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::LookupKey;

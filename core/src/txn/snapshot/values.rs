@@ -53,7 +53,7 @@ impl ValueRequest {
 /// The values read at one version, which never change. Most keys are not read again, so inserting
 /// is made cheap: it takes no allocation of its own.
 #[derive(Default)]
-pub(super) struct ValueCache {
+pub(crate) struct ValueCache {
     entries: HashTable<CachedValue>,
     /// Keys and short values.
     copied: Vec<u8>,
@@ -78,7 +78,7 @@ fn hash(key: &[u8]) -> u64 {
 
 impl ValueCache {
     /// Returns the cached entry if it has the wanted data. `Some(None)`: the key has no value.
-    pub(super) fn find(&self, key: &[u8], wanted: ValueRequest) -> Option<Option<ReadValue>> {
+    pub(crate) fn find(&self, key: &[u8], wanted: ValueRequest) -> Option<Option<ReadValue>> {
         let entry = self
             .entries
             .find(hash(key), |entry| self.copied[entry.key.clone()] == *key)?;
@@ -112,7 +112,7 @@ impl ValueCache {
             .reserve(keys, |entry| hash(&self.copied[entry.key.clone()]));
     }
 
-    pub(super) fn insert(&mut self, key: &[u8], found: Option<&ReadValue>) {
+    pub(crate) fn insert(&mut self, key: &[u8], found: Option<&ReadValue>) {
         let (len, commit_ts) = found.map_or((0, Timestamp::ZERO), |found| {
             (found.value.len(), found.commit_ts)
         });

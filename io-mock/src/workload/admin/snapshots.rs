@@ -1,7 +1,7 @@
 //! Reads of rows whose values are known: by snapshots, by `send`, and after a commit.
 
 use bytes::Bytes;
-use tikv_core::{Error, Key, KvPair, Result, Scan};
+use tikv_core::{Error, Key, KvPair, Result, Scan, TransactionOptions};
 use tikv_proto::kvrpcpb::GetRequest;
 
 use super::client::Admin;
@@ -18,8 +18,21 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
     let keys = table.some_keys(&mut admin.rng);
     let snapshot = call!(caller, client.snapshot()).await?;
     let version = |key: &Key| data.constant.get(key).cloned();
+    let in_txn = |key: &Key| version(key).map(|(value, commit_ts)| (value, Some(commit_ts)));
+    let options = TransactionOptions::optimistic().start_ts(snapshot.timestamp());
     let read = async {
         match admin.rng.below(6) {
+            1 if admin.round % 2 == 1 => {
+                let txn = call!(caller, client.begin_with(options)).await?;
+                let found = call!(caller, txn.get_with_commit_ts(&keys[0])).await?;
+                admin.expect("`get_with_commit_ts`", found, in_txn(&keys[0]));
+            }
+            2 if admin.round % 2 == 1 => {
+                let txn = call!(caller, client.begin_with(options)).await?;
+                let found = call!(caller, txn.batch_get_with_commit_ts(&keys)).await?;
+                let expected = keys.iter().map(in_txn).collect();
+                admin.expect("`batch_get_with_commit_ts`", found, expected);
+            }
             0 => {
                 let found = call!(caller, snapshot.key_exists(&keys[0])).await?;
                 admin.expect("`key_exists`", found, version(&keys[0]).is_some());
@@ -149,8 +162,19 @@ pub(super) async fn commit_and_read(admin: &mut Admin) -> Result<()> {
         call!(caller, client.snapshot()).await?,
         client.snapshot_at(commit_ts.previous()),
     );
-    let found = call!(caller, now.batch_get(&keys)).await?;
     let expected = pairs.into_iter().map(|(_, value)| Some(value)).collect();
+    if round % 2 == 1 {
+        // One transaction reads on both sides of the commit.
+        let options = TransactionOptions::optimistic().start_ts(before.timestamp());
+        let txn = call!(caller, client.begin_with(options)).await?;
+        let found = call!(caller, txn.batch_get(&keys)).await?;
+        admin.expect("a read before a commit", found, vec![None; keys.len()]);
+        txn.set_read_timestamp(now.timestamp())?;
+        let found = call!(caller, txn.batch_get(&keys)).await?;
+        admin.expect("a read at a moved timestamp", found, expected);
+        return Ok(());
+    }
+    let found = call!(caller, now.batch_get(&keys)).await?;
     admin.expect("a read after a commit", found, expected);
     let found = call!(caller, before.batch_get(&keys)).await?;
     admin.expect("a read before a commit", found, vec![None; keys.len()]);

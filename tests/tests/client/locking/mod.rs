@@ -3,6 +3,7 @@
 pub(crate) mod abandoned_locks;
 mod abandoned_pessimistic_locks;
 mod dropped_statements;
+mod expired_locks;
 mod fair_locking;
 mod given_locks;
 mod late_requests;

@@ -2,6 +2,7 @@
 
 mod empty_values;
 mod forwarding;
+mod in_transactions;
 mod latest_reads;
 mod outdated_copies;
 pub(crate) mod replica_reads;

@@ -260,6 +260,14 @@ impl TxnLocks {
         self.state.lock().has_ended
     }
 
+    /// Whether the heartbeats of the primary have ended, although the transaction has not.
+    pub(crate) fn have_expired(&self) -> bool {
+        let state = self.state.lock();
+        // Those of an earlier attempt's primary do not count: the statement locks its keys again.
+        (state.heartbeats.as_ref())
+            .is_some_and(|(key, beats)| state.primary.as_ref() == Some(key) && beats.are_lost())
+    }
+
     pub(crate) fn for_update_ts(&self) -> Timestamp {
         self.state.lock().for_update_ts
     }

@@ -1,0 +1,178 @@
+//! The setters of the options that can change until the commit.
+
+use std::sync::Arc;
+
+use super::{AssertionLevel, DiskFullPolicy, Transaction, TransactionOptions};
+use crate::base::{Error, Key, Result, Timestamp};
+use crate::txn::buffer::KeyFlags;
+
+/// Options that can change until the commit. Each replaces the one of [`TransactionOptions`] with
+/// the same name. A callback must not own a clone of its transaction, which would then never be
+/// dropped.
+impl Transaction {
+    /// Sets whether the commit may use [async commit](TransactionOptions::async_commit)
+    /// (client-go: `SetEnableAsyncCommit`).
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// txn.put("schema/7", "v2").await?;
+    /// txn.set_async_commit(false)?;
+    /// txn.set_one_pc(false)?;
+    /// assert_eq!(txn.commit().await?.mode, tikv_core::CommitMode::TwoPhase);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TransactionEnded`] once a commit or a rollback has begun.
+    pub fn set_async_commit(&self, on: bool) -> Result<()> {
+        self.change_options(|options| Ok(options.async_commit(on)))
+    }
+
+    /// Sets whether the commit may use [one-phase commit](TransactionOptions::one_pc)
+    /// (client-go: `SetEnable1PC`).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended.
+    pub fn set_one_pc(&self, on: bool) -> Result<()> {
+        self.change_options(|options| Ok(options.one_pc(on)))
+    }
+
+    /// Sets whether [causal consistency](TransactionOptions::causal_consistency) is enough
+    /// (client-go: `SetCausalConsistency`).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended.
+    pub fn set_causal_consistency(&self, only: bool) -> Result<()> {
+        self.change_options(|options| Ok(options.causal_consistency(only)))
+    }
+
+    /// Sets the level at which [assertions](TransactionOptions::assertions) are checked
+    /// (client-go: `SetAssertionLevel`).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended, or is pipelined and has flushed writes with another level.
+    pub fn set_assertions(&self, level: AssertionLevel) -> Result<()> {
+        self.change_options(|options| {
+            if level != options.assertions {
+                self.check_unflushed("assertions")?;
+            }
+            if let Some(pipeline) = self.inner.written.pipeline() {
+                *pipeline.assertion_level.lock() = level.into();
+            }
+            Ok(options.assertions(level))
+        })
+    }
+
+    /// Sets whether the commit [resolves the locks](TransactionOptions::resolve_locks) that it
+    /// meets (client-go: `SetPrewriteEncounterLockPolicy`).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended. Or `on` is `false`, and it is pipelined or managed by
+    /// [`transact`](crate::TransactionClient::transact).
+    pub fn set_resolve_locks(&self, on: bool) -> Result<()> {
+        self.change_options(|options| Ok(options.resolve_locks(on)))
+    }
+
+    /// Sets whether later requests may write while TiKV's
+    /// [disks are almost full](TransactionOptions::disk_full)
+    /// (client-go: `SetDiskFullOpt`, `ClearDiskFullOpt`).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended.
+    pub fn set_disk_full(&self, policy: DiskFullPolicy) -> Result<()> {
+        self.change_options(|options| {
+            Arc::make_mut(&mut self.inner.call_options.lock())
+                .set_context(|context| context.disk_full_opt = policy.to_wire().into());
+            Ok(options.disk_full(policy))
+        })
+    }
+
+    /// Sets the [source](TransactionOptions::txn_source) that TiKV stores with each write
+    /// (client-go: `SetTxnSource`).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended, or is pipelined and has flushed writes.
+    pub fn set_txn_source(&self, source: u64) -> Result<()> {
+        self.change_options(|options| {
+            self.check_unflushed("txn_source")?;
+            Arc::make_mut(&mut self.inner.call_options.lock())
+                .set_context(|context| context.txn_source = source);
+            Ok(options.txn_source(source))
+        })
+    }
+
+    /// Sets the [check of the commit timestamp](TransactionOptions::commit_check)
+    /// (client-go: `SetSchemaLeaseChecker`, `SetCommitTSUpperBoundCheck`).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended.
+    pub fn set_commit_check(
+        &self,
+        check: impl Fn(Timestamp) -> Result<()> + Send + Sync + 'static,
+    ) -> Result<()> {
+        self.change_options(|options| Ok(options.commit_check(check)))
+    }
+
+    /// Sets the [filter](TransactionOptions::write_filter) that selects the writes to send, earlier
+    /// ones included (client-go: `SetKVFilter`, where `true` means that the write is not sent).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended, or is pipelined.
+    pub fn set_write_filter(
+        &self,
+        is_sent: impl Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync + 'static,
+    ) -> Result<()> {
+        self.change_options(|options| Ok(options.write_filter(is_sent)))
+    }
+
+    /// Sets the [memory hook](TransactionOptions::memory_hook) of later writes
+    /// (client-go: `SetMemoryFootprintChangeHook`).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended.
+    pub fn set_memory_hook(
+        &self,
+        hook: impl Fn(usize) -> Result<()> + Send + Sync + 'static,
+    ) -> Result<()> {
+        self.change_options(|options| Ok(options.memory_hook(hook)))
+    }
+
+    /// Replaces the options, if the new ones are valid.
+    fn change_options(
+        &self,
+        change: impl FnOnce(TransactionOptions) -> Result<TransactionOptions>,
+    ) -> Result<()> {
+        let mut options = self.inner.options.lock();
+        // Checked under the lock: a commit that has begun in the meantime would miss the change.
+        self.check_open()?;
+        let changed = change(options.clone())?;
+        changed.check()?;
+        if self.managed {
+            changed.check_for_transact()?;
+        }
+        *options = changed;
+        Ok(())
+    }
+
+    /// Refuses an option that would apply to only a part of the writes.
+    fn check_unflushed(&self, option: &str) -> Result<()> {
+        match self.inner.written.pipeline() {
+            Some(pipeline) if pipeline.generation() > 0 => Err(Error::invalid_argument(format!(
+                "`{option}` can't change after a pipelined transaction has flushed writes: set it \
+                 before the first write"
+            ))),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! The options and the timestamp of a transaction's plain reads.
+//!
+//! They are kept apart from the transaction's call options, so that they never reach a locking
+//! read, a read of flushed writes or the commit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Mode, Transaction};
+use crate::base::{Error, Result, Timestamp};
+use crate::call::CallOptions;
+use crate::replica::{Isolation, ReadOptions, ReplicaChoice, ReplicaRead};
+use crate::txn::snapshot::SnapshotReader;
+
+/// The reader and the read options of a transaction.
+pub(super) struct ReadState {
+    /// Replaced when the timestamp moves: its cached values and resolved locks hold for one version
+    /// only.
+    pub(super) reader: Arc<SnapshotReader>,
+    /// `None` until an option is set.
+    settings: Option<Box<ReadSettings>>,
+    /// Whether the read timestamp has ever been above the start timestamp.
+    pub(super) has_moved: bool,
+    /// Whether a read of an optimistic transaction [may have missed a commit](may_miss_commits).
+    pub(super) has_inexact_reads: bool,
+}
+
+impl ReadState {
+    pub(super) fn new(reader: SnapshotReader) -> Self {
+        ReadState {
+            reader: Arc::new(reader),
+            settings: None,
+            has_moved: false,
+            has_inexact_reads: false,
+        }
+    }
+
+    /// Adds the read options to those of a call.
+    pub(super) fn apply(&self, call_options: &mut Arc<CallOptions>) {
+        let Some(settings) = &self.settings else {
+            return;
+        };
+        let call_options = Arc::make_mut(call_options);
+        call_options.reads = settings.reads.clone();
+        call_options.set_context(|context| {
+            context.isolation_level = settings.reads.isolation.to_wire().into();
+            context.task_id = settings.task_id;
+            context.not_fill_cache = settings.skips_block_cache;
+        });
+    }
+}
+
+#[derive(Default)]
+struct ReadSettings {
+    reads: ReadOptions,
+    task_id: u64,
+    skips_block_cache: bool,
+}
+
+/// The purpose of a read at the read timestamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReadPurpose {
+    /// The read options apply.
+    Plain,
+    /// The commit protects the value, so it is read from the leader, with snapshot isolation.
+    ForUpdate,
+}
+
+/// Whether a read may miss a commit below the start timestamp, where prewrites look for no
+/// conflict. A stale read does not raise the leader's `max_ts`, so a later async commit can end up
+/// there. `ReadCommitted` skips the locks that a committed transaction has not removed yet.
+fn may_miss_commits(reads: &ReadOptions) -> bool {
+    reads.stale_read || reads.isolation == Isolation::ReadCommitted
+}
+
+/// The error for writes that may depend on such a read.
+pub(super) fn writes_after_inexact_reads() -> Error {
+    Error::invalid_argument(
+        "only a pessimistic transaction can combine writes with stale reads or \
+         Isolation::ReadCommitted: they may miss a commit that is not detected as a conflict; for \
+         values that no write depends on, set these options on `snapshot()`",
+    )
+}
+
+/// Options of later plain reads: [`get`](Self::get), [`batch_get`](Self::batch_get),
+/// [`scan`](Self::scan) and their variants, which still see the transaction's own writes.
+///
+/// Locking reads, such as [`get_for_update`](Self::get_for_update), ignore these options. Options
+/// that contradict each other fail a read as [invalid](Error::InvalidArgument).
+impl Transaction {
+    /// Sets the replicas that serve reads, as [`Snapshot::with_replica_read`] does
+    /// (client-go: `SetReplicaRead`).
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// txn.set_replica_read(tikv_core::ReplicaRead::Mixed);
+    /// txn.set_labels([("zone", "eu-1")]);
+    /// txn.put("a", "1").await?;
+    /// // The transaction's own write, and a value from the local zone.
+    /// let values = txn.batch_get(["a", "b"]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// [`Snapshot::with_replica_read`]: crate::Snapshot::with_replica_read
+    pub fn set_replica_read(&self, replicas: ReplicaRead) {
+        self.set_reads(|settings| settings.reads.replicas = ReplicaChoice::Fixed(replicas));
+    }
+
+    /// Calls `choose` to select the replicas for each request, as
+    /// [`Snapshot::with_replica_read_by`](crate::Snapshot::with_replica_read_by) does
+    /// (client-go: `SetReplicaReadAdjuster`).
+    pub fn set_replica_read_by(
+        &self,
+        choose: impl Fn(usize) -> ReplicaRead + Send + Sync + 'static,
+    ) {
+        let choice = ReplicaChoice::ByKeys(Arc::new(choose));
+        self.set_reads(|settings| settings.reads.replicas = choice);
+    }
+
+    /// Sets the labels of the preferred stores, as
+    /// [`Snapshot::with_labels`](crate::Snapshot::with_labels) does
+    /// (client-go: `SetMatchStoreLabels`).
+    pub fn set_labels<K: Into<Arc<str>>, V: Into<Arc<str>>>(
+        &self,
+        labels: impl IntoIterator<Item = (K, V)>,
+    ) {
+        let labels = Vec::from_iter(labels);
+        self.set_reads(|settings| settings.reads.set_labels(labels));
+    }
+
+    /// Turns [stale reads](crate::Snapshot::with_stale_read) on or off
+    /// (client-go: `SetIsStalenessReadOnly`).
+    ///
+    /// A stale read may miss a commit that is not detected as a conflict. So after one, the commit
+    /// of an optimistic transaction fails as [invalid](Error::InvalidArgument) if it writes or
+    /// locks a key. In a pipelined transaction the read itself fails. A pessimistic transaction
+    /// protects its writes by locking reads, and can commit.
+    pub fn set_stale_read(&self, on: bool) {
+        self.set_reads(|settings| settings.reads.stale_read = on);
+    }
+
+    /// Sets the estimated wait above which a read goes to another replica, as
+    /// [`Snapshot::with_busy_threshold`](crate::Snapshot::with_busy_threshold) does
+    /// (client-go: `SetLoadBasedReplicaReadThreshold`).
+    pub fn set_busy_threshold(&self, threshold: Duration) {
+        self.set_reads(|settings| settings.reads.busy_threshold = threshold);
+    }
+
+    /// Sets the time after which a read goes to another replica, as
+    /// [`Snapshot::with_attempt_timeout`](crate::Snapshot::with_attempt_timeout) does. `None`, the
+    /// default, turns that off (client-go: `SetKVReadTimeout`).
+    pub fn set_attempt_timeout(&self, timeout: impl Into<Option<Duration>>) {
+        let timeout = timeout.into();
+        self.set_reads(|settings| settings.reads.attempt_timeout = timeout);
+    }
+
+    /// Sets the isolation level of reads. Default [`Isolation::Snapshot`]
+    /// (client-go: `SetIsolationLevel`).
+    ///
+    /// [`Isolation::ReadCommitted`] restricts writes as [stale reads](Self::set_stale_read) do. For
+    /// SQL's `READ COMMITTED`, [move the read timestamp](Self::set_read_timestamp) instead.
+    pub fn set_isolation(&self, isolation: Isolation) {
+        self.set_reads(|settings| settings.reads.isolation = isolation);
+    }
+
+    /// Sets the task id of reads, as [`Snapshot::with_task_id`](crate::Snapshot::with_task_id) does
+    /// (client-go: `SetTaskID`).
+    pub fn set_task_id(&self, task: u64) {
+        self.set_reads(|settings| settings.task_id = task);
+    }
+
+    /// Sets whether reads fill TiKV's block cache. Default on (client-go: `SetNotFillCache`).
+    pub fn set_fill_cache(&self, on: bool) {
+        self.set_reads(|settings| settings.skips_block_cache = !on);
+    }
+
+    /// Returns the version that reads see: the start timestamp, unless it was
+    /// [moved](Self::set_read_timestamp).
+    pub fn read_timestamp(&self) -> Timestamp {
+        self.inner.reads.lock().reader.version()
+    }
+
+    /// Makes later reads see the data at `read_ts`, such as a new timestamp for each statement of a
+    /// read-committed transaction (client-go: `SetSnapshotTS`).
+    ///
+    /// Scans and snapshots that exist keep their timestamp. The start timestamp does not change: an
+    /// optimistic or pipelined transaction still conflicts with each write since its start, even
+    /// one that it has read. The commit timestamp is above every version that was read, so
+    /// [`causal_consistency`](crate::TransactionOptions::causal_consistency) saves no request.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let txn = client.begin_pessimistic().await?;
+    /// txn.put("order/7", "paid").await?;
+    /// txn.set_read_timestamp(client.current_timestamp().await?)?;
+    /// // Its own write, and all that others have committed so far.
+    /// let orders = txn.scan("order/".."order0").into_vec().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`] for [`Timestamp::MAX`], and below the start timestamp, where the
+    /// commit looks for no conflicts. Reads fail if `read_ts` is in the future.
+    pub fn set_read_timestamp(&self, read_ts: Timestamp) -> Result<()> {
+        let start_ts = self.start_timestamp();
+        if read_ts == Timestamp::MAX {
+            return Err(Error::invalid_argument(
+                "the read timestamp can't be Timestamp::MAX: pass a timestamp from PD",
+            ));
+        }
+        if read_ts < start_ts {
+            return Err(Error::invalid_argument(format!(
+                "the read timestamp {read_ts} is below the start timestamp {start_ts}; read older \
+                 data with `snapshot_at`"
+            )));
+        }
+        let mut state = self.inner.reads.lock();
+        if read_ts != state.reader.version() {
+            let reader = self.inner.shared.reads(read_ts);
+            if self.mode() == Mode::Pipelined {
+                reader.ignore_locks_of(start_ts);
+            }
+            (state.reader, state.has_moved) = (Arc::new(reader), true);
+        }
+        Ok(())
+    }
+
+    fn set_reads(&self, change: impl FnOnce(&mut ReadSettings)) {
+        change(self.inner.reads.lock().settings.get_or_insert_default());
+    }
+
+    /// Returns the reader for a read that begins now, and adds the read options to `call_options`.
+    ///
+    /// # Errors
+    ///
+    /// The transaction is pipelined, and the read may miss a commit.
+    pub(super) fn begin_read(
+        &self,
+        purpose: ReadPurpose,
+        call_options: &mut Arc<CallOptions>,
+    ) -> Result<Arc<SnapshotReader>> {
+        let mut state = self.inner.reads.lock();
+        if purpose == ReadPurpose::Plain {
+            state.apply(call_options);
+        }
+        if may_miss_commits(&call_options.reads) {
+            match self.mode() {
+                Mode::Optimistic => state.has_inexact_reads = true,
+                // Its commit could fail after hours of work.
+                Mode::Pipelined => return Err(writes_after_inexact_reads()),
+                Mode::Pessimistic => {}
+            }
+        }
+        Ok(state.reader.clone())
+    }
+}

@@ -1,0 +1,73 @@
+//! The details that a caller and the log get when TiKV rejects a commit.
+
+use std::time::Duration;
+
+use tikv_core::wire::Response;
+use tikv_core::{Error, ErrorKind};
+use tikv_mock::Failure;
+use tikv_proto::kvrpcpb::{self, KeyError};
+
+use crate::{Requests, calm, fail_once, writing};
+
+#[test]
+fn key_errors_without_a_variant_can_be_matched() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let commit = async |error: KeyError| {
+            let reply = Response::Prewrite(kvrpcpb::PrewriteResponse {
+                errors: vec![error],
+                ..Default::default()
+            });
+            fail_once(&sim, "Prewrite", Failure::Reply(Box::new(reply)));
+            let error = writing(&client, &["k"]).await?.commit().await.unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Server);
+            Ok::<_, Error>(error)
+        };
+        let flags = |error: &Error| (error.is_commit_ts_too_large(), error.is_txn_not_found());
+        let error = commit(KeyError {
+            commit_ts_too_large: Some(kvrpcpb::CommitTsTooLarge { commit_ts: 7 }),
+            ..Default::default()
+        })
+        .await?;
+        assert!(matches!(error, Error::Aborted { .. }), "{error}");
+        assert_eq!(flags(&error), (true, false));
+        let error = commit(KeyError {
+            txn_not_found: Some(Default::default()),
+            ..Default::default()
+        })
+        .await?;
+        assert!(matches!(error, Error::Protocol { .. }), "{error}");
+        assert_eq!(flags(&error), (false, true));
+        let aborted = KeyError {
+            abort: "another reason".into(),
+            ..Default::default()
+        };
+        for other in [aborted, KeyError::default()] {
+            assert_eq!(flags(&commit(other).await?), (false, false));
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn the_records_of_a_secondary_key_without_its_lock_are_reported() {
+    let seen = Requests::default();
+    calm(&["m"]).event_log(seen.clone()).run(async move |sim| {
+        let client = sim.client().await?;
+        sim.cluster().put("z", "earlier");
+        let txn = writing(&client, &["a", "z"]).await?;
+        let start_ts = format!("start_ts: {:?}", txn.start_timestamp());
+        // A store acknowledges a prewrite that it has not stored.
+        sim.cluster().on_request(|request| {
+            let is_lost = request.command == "Prewrite" && request.keys() == ["z".into()];
+            is_lost.then(|| Failure::Reply(Box::new(Response::Prewrite(Default::default()))))
+        });
+        txn.commit().await?;
+        sim.sleep(Duration::from_secs(1)).await;
+        let records = [r#"key: \"z\", lock: none"#, r#"short_value: \"earlier\""#];
+        let words = ["CommitRejected", &start_ts, records[0], records[1]];
+        assert_eq!(seen.count(&words), 1);
+        assert_eq!(seen.count(&["LocksLeft"]), 1);
+        Ok(())
+    });
+}

@@ -1,0 +1,92 @@
+//! A transaction learns that the heartbeats of its locks have ended.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use tikv_core::{Error, ErrorKind, Result, Transaction, TransactionClient, TransactionOptions};
+use tikv_mock::sim::Sim;
+
+use crate::{calm, client_with};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn short_lived(sim: &Sim) -> Result<TransactionClient> {
+    client_with(sim, |config| {
+        (config.txn.lock_ttl, config.txn.max_lock_ttl) = (SECOND, 3 * SECOND);
+    })
+    .await
+}
+
+#[test]
+fn locks_expire_at_the_maximum_ttl() {
+    for fails_early in [false, true] {
+        calm(&[]).run(async move |sim| {
+            let client = short_lived(&sim).await?;
+            let options = TransactionOptions::pessimistic().fail_on_expired_locks(fails_early);
+            let txn = client.begin_with(options).await?;
+            assert!(!txn.locks_expired());
+            txn.put("a", "1").await?;
+            sim.sleep(2 * SECOND).await;
+            assert!(!txn.locks_expired());
+            txn.put("b", "1").await?;
+            sim.sleep(2 * SECOND).await;
+            assert!(txn.locks_expired());
+            for result in [
+                txn.put("a", "2").await,
+                txn.delete("c").await,
+                txn.get_for_update("d").await.map(drop),
+            ] {
+                let expected = if fails_early { Err(true) } else { Ok(()) };
+                assert_eq!(result.map_err(|error| error.is_retryable()), expected);
+            }
+            // No other transaction has taken its keys.
+            txn.commit().await?;
+            assert_eq!(sim.cluster().get("b"), Some("1".into()));
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_heartbeat_finds_that_the_primary_lock_is_gone() {
+    for options in [
+        TransactionOptions::pessimistic(),
+        TransactionOptions::pipelined(),
+    ] {
+        calm(&[]).run(async move |sim| {
+            let (client, other) = (short_lived(&sim).await?, sim.client().await?);
+            let txn = client.begin_with(options).await?;
+            txn.put("a", "1").await?;
+            txn.flush().await?;
+            assert_eq!(other.locks().resolve(..).roll_back_open().await?, 1);
+            assert!(!txn.locks_expired());
+            sim.sleep(SECOND).await;
+            assert!(txn.locks_expired());
+            txn.rollback().await?;
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn transact_starts_again_after_the_early_error() {
+    calm(&[]).run(async |sim| {
+        let (client, attempts) = (short_lived(&sim).await?, AtomicU32::new(0));
+        let body = async |txn: Transaction| {
+            txn.put("a", "1").await?;
+            if attempts.fetch_add(1, Ordering::Relaxed) == 0 {
+                sim.sleep(4 * SECOND).await;
+            }
+            let replaced = |_| Error::invalid_argument("the application's own error");
+            txn.put("b", "1").await.map_err(replaced)
+        };
+        let options = TransactionOptions::pessimistic().fail_on_expired_locks(true);
+        client.transact_with(options, body).await?;
+        assert_eq!(attempts.into_inner(), 2);
+
+        let optimistic = TransactionOptions::optimistic().fail_on_expired_locks(true);
+        let error = client.begin_with(optimistic).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidArgument);
+        Ok(())
+    });
+}
