@@ -10,10 +10,10 @@ use super::keyspace::{ID_MAX, KeyCodec, KeyMode, PREFIX_LEN};
 /// Converts between the keys of a client and the two forms that the cluster has, from `codec()` of
 /// a client (client-go: `tikv.Codec`).
 ///
-/// | form | found in | encoding |
-/// |---|---|---|
-/// | key | messages of TiKV, coprocessor plans, change feeds | the prefix of the keyspace, if any, and the client's key |
-/// | region key | messages of PD, placement rules | the key, [memcomparable](crate::codec::encode) unless it is raw and without a keyspace |
+/// - A *key* is the prefix of the keyspace, if any, and the client's key. TiKV's messages,
+///   coprocessor plans and change feeds have these.
+/// - A *region key* is such a key in [memcomparable](crate::codec::encode) form, unless it is raw
+///   and without a keyspace. PD's messages and placement rules have these.
 ///
 /// Calls of a client convert their keys themselves, also `send`. Use this for keys that the client
 /// does not see, such as those inside a plan or in PD's messages.

@@ -232,8 +232,8 @@ impl Locks {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use tikv_core::{Lock, Result, Timestamp, TransactionClient};
-    /// # async fn example(client: TransactionClient, start_ts: Timestamp, met: Lock) -> Result<()> {
+    /// # use tikv_core::{Lock, Result, Timestamp, TransactionClient as Client};
+    /// # async fn example(client: Client, start_ts: Timestamp, met: Lock) -> Result<()> {
     /// while let Some(left) = client.locks().resolve_for_write(start_ts, [met.clone()]).await? {
     ///     // Most locks are gone long before they expire.
     ///     client.runtime().sleep(left.min(Duration::from_millis(100))).await;
