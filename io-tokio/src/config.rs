@@ -129,6 +129,11 @@ pub struct GrpcConfig {
     /// of 64.
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).
+    ///
+    /// With 0, batching is off: each request is a unary gRPC call, as some proxies need. That costs
+    /// throughput, and stores report their slow scores only in batches. Requests then wait for
+    /// [`max_in_flight`](Self::max_in_flight) in order of arrival, and a cancelled one leaves its
+    /// slot at once. [`IoStats`](crate::stats::IoStats) counts them as tasks only.
     pub max_batch_size: usize,
     /// The maximum number of requests in flight on a connection. Others wait. Requests with
     /// [`Priority::High`](tikv_core::Priority::High), and those that take or release locks, neither
@@ -305,9 +310,6 @@ impl Config {
                 grpc.connections
             ));
         }
-        if grpc.max_batch_size == 0 {
-            return refused("grpc.max_batch_size is 0, the minimum is 1".into());
-        }
         if grpc.max_in_flight == Some(0) {
             return refused("grpc.max_in_flight is 0, the minimum is 1".into());
         }
@@ -346,7 +348,6 @@ mod tests {
         };
         assert_refused("grpc.connections", |it| it.grpc.connections = 0);
         assert_refused("grpc.window_bytes is 1", |it| it.grpc.window_bytes = 1);
-        assert_refused("grpc.max_batch_size", |it| it.grpc.max_batch_size = 0);
         assert_refused("grpc.max_in_flight", |it| it.grpc.max_in_flight = Some(0));
         assert_refused("pd.timeout", |it| it.pd.timeout = Duration::ZERO);
     }

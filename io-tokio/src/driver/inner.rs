@@ -11,8 +11,8 @@ use futures_util::StreamExt;
 use tikv_core::Result;
 use tikv_core::batch_commands::frame;
 use tikv_core::driver::{
-    Endpoint, HttpCall, Reply, Responder, ResponseStream, Rpc, Ticket, TransportError, TsoGroup,
-    TsoRequest,
+    Endpoint, HttpCall, Payload, Received, Reply, Responder, ResponseStream, Rpc, Ticket,
+    TransportError, TsoGroup, TsoRequest,
 };
 use tikv_core::wire::{Command, Response, encode_request};
 use tokio::runtime::Handle;
@@ -26,6 +26,7 @@ use crate::grpc::connect::Dialer;
 use crate::grpc::pd_http::HttpClient;
 use crate::grpc::tso::TsoStream;
 use crate::grpc::unary::{UnaryChannel, UnaryRequest};
+use crate::grpc::unbatched::{SendClaim, UnaryPool};
 use crate::net::status;
 use crate::runtime::clock::Clock;
 use crate::runtime::sync::{lock, read, write};
@@ -62,10 +63,12 @@ pub(super) struct DriverInner {
     pub(super) background: Tasks,
     pools: Registry<PoolKey, Shards>,
     channels: Registry<Arc<str>, UnaryChannel>,
+    /// The connections to stores while batching is off.
+    unary_pools: Registry<Arc<str>, UnaryPool>,
     oracles: Registry<OracleKey, TsoStream>,
     pub(super) timers: Arc<Timers>,
     /// Unary calls in flight.
-    calls: Mutex<BTreeMap<u64, Option<AbortHandle>>>,
+    calls: Mutex<BTreeMap<u64, RunningCall>>,
     #[cfg(feature = "metrics")]
     pub(super) metrics: Metrics,
     pub(super) warnings: log::Throttle,
@@ -77,6 +80,14 @@ pub(super) struct DriverInner {
 /// The interval at which the gauges of a driver are set.
 #[cfg(feature = "metrics")]
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A call in its own task.
+#[derive(Debug)]
+struct RunningCall {
+    task: Option<AbortHandle>,
+    /// `None` if it can't be withdrawn.
+    claim: Option<Arc<SendClaim>>,
+}
 
 /// The pools of a store, kept with its endpoint.
 struct KeptPools {
@@ -103,6 +114,7 @@ impl DriverInner {
             id: random_seed(),
             pools: Registry::default(),
             channels: Registry::default(),
+            unary_pools: Registry::default(),
             oracles: Registry::default(),
             calls: Mutex::default(),
             #[cfg(feature = "metrics")]
@@ -118,6 +130,9 @@ impl DriverInner {
     /// Sends a request on a BatchCommands stream if it can, else as a unary call.
     pub(super) fn send(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
         let is_batched = rpc.to.accepts_batches();
+        if is_batched && self.dialer.config().max_batch_size == 0 {
+            return self.call_unbatched(rpc, reply);
+        }
         let part = is_batched.then(|| frame::encode_part(rpc.context, rpc.command));
         let Some(part) = part.flatten() else {
             return self.call(rpc, reply);
@@ -160,13 +175,40 @@ impl DriverInner {
         let (request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
         let command = rpc.command.clone();
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
-        self.run_call(async move {
+        self.run_call(None, async move {
             let body = match command.keeps_stream() {
                 true => channel.exchange(request, deadline).await,
                 false => channel.call(request, deadline).await,
             };
             let response = body.and_then(|body| decode(&command, body, channel.address()));
             reply.complete(Reply::response(response));
+        })
+    }
+
+    /// Sends a request to TiKV as a unary call, within the limit of requests in flight.
+    fn call_unbatched(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
+        if rpc.command.batch_arm().is_none() {
+            return self.call(rpc, reply);
+        }
+        let address = rpc.via.unwrap_or(rpc.to).address().clone();
+        let make = || Arc::new(UnaryPool::new(&address, &self.dialer, &self.io));
+        let pool = match self.get_or_make(&self.unary_pools, &address, make) {
+            Ok(pool) => pool,
+            Err(error) => {
+                reply.complete(Reply::Response(Err(error)));
+                return Ticket::default();
+            }
+        };
+        let (request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
+        let (command, priority) = (rpc.command.clone(), rpc.priority);
+        let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
+        let claim = Arc::new(SendClaim::default());
+        self.run_call(Some(claim.clone()), async move {
+            let called = pool.call(request, priority, deadline, &claim).await;
+            reply.complete(Reply::Response(called.and_then(|(body, queued)| {
+                let response = Box::new(decode(&command, body, &address)?);
+                Ok(Received::new(Payload::Decoded(response), queued))
+            })));
         })
     }
 
@@ -183,7 +225,7 @@ impl DriverInner {
         let command = rpc.command.clone();
         let reply = CallReply(Some(reply), |error| Reply::Stream(Err(error)));
         let io = self.io.clone();
-        self.run_call(async move {
+        self.run_call(None, async move {
             let opened = channel.open(request, deadline).await;
             let responses = opened.map(|messages| {
                 let address = channel.address().clone();
@@ -207,18 +249,22 @@ impl DriverInner {
         let (client, url, request) = (self.http.clone(), call.url.clone(), call.request.clone());
         let deadline = self.clock.to_tokio(call.deadline);
         let reply = CallReply(Some(reply), |error| Reply::Http(Err(error)));
-        self.run_call(async move {
+        self.run_call(None, async move {
             let response = client.send(&url, request, deadline).await;
             reply.complete(Reply::Http(response.map(Box::new)));
         })
     }
 
     /// Runs a call in a task of its own, which its ticket names.
-    fn run_call(self: &Arc<Self>, call: impl Future<Output = ()> + Send + 'static) -> Ticket {
+    fn run_call(
+        self: &Arc<Self>,
+        claim: Option<Arc<SendClaim>>,
+        call: impl Future<Output = ()> + Send + 'static,
+    ) -> Ticket {
         let (id, inner) = (self.next_id(), Arc::downgrade(self));
         // In the map before the task exists, so that its end can take it out. Not locked meanwhile:
         // a runtime that has ended drops the task here, which wakes the caller.
-        lock(&self.calls).insert(id, None);
+        lock(&self.calls).insert(id, RunningCall { task: None, claim });
         let task = self.io.spawn(async move {
             call.await;
             if let Some(inner) = inner.upgrade() {
@@ -226,7 +272,7 @@ impl DriverInner {
             }
         });
         if let Some(call) = lock(&self.calls).get_mut(&id) {
-            *call = Some(task);
+            call.task = Some(task);
         }
         Started::Call { id }.into()
     }
@@ -255,7 +301,7 @@ impl DriverInner {
         match started {
             Started::Sleep { number, until } => self.timers.cancel(until, number),
             Started::Call { id } => {
-                let task = lock(&self.calls).remove(&id).flatten();
+                let task = lock(&self.calls).remove(&id).and_then(|call| call.task);
                 if let Some(task) = task {
                     task.abort();
                 }
@@ -274,7 +320,40 @@ impl DriverInner {
         }
     }
 
-    pub(super) fn pool(&self, id: u64) -> Option<Arc<Pool>> {
+    /// Cancels a request if none of it has been sent. Returns whether it did.
+    pub(super) fn withdraw(&self, started: Started) -> bool {
+        match started {
+            Started::Batched { pool, request } => self
+                .pool(pool)
+                .is_some_and(|pool| pool.withdraw(request.into())),
+            Started::Call { id } => {
+                let claim = lock(&self.calls)
+                    .get(&id)
+                    .and_then(|call| call.claim.clone());
+                let is_withdrawn = claim.is_some_and(|claim| claim.take());
+                if is_withdrawn {
+                    self.cancel(started);
+                }
+                is_withdrawn
+            }
+            Started::Sleep { .. } | Started::Timestamp { .. } => false,
+        }
+    }
+
+    /// Makes the next requests to a store open new connections.
+    pub(super) fn reconnect(&self, store: &Endpoint) {
+        if self.dialer.config().max_batch_size > 0 {
+            self.pools(store, None).reconnect();
+        }
+        if let Some(pool) = read(&self.unary_pools).get(store.address()) {
+            pool.reconnect();
+        }
+        if let Ok(channel) = self.channel(store.address()) {
+            channel.reconnect();
+        }
+    }
+
+    fn pool(&self, id: u64) -> Option<Arc<Pool>> {
         let pools = read(&self.pools);
         pools.values().find_map(|shards| shards.find(id)).cloned()
     }
@@ -284,7 +363,7 @@ impl DriverInner {
     }
 
     /// The connections to a store, whose requests it forwards to another one if that is given.
-    pub(super) fn pools(&self, to: &Endpoint, forward_to: Option<&Arc<Endpoint>>) -> Arc<Shards> {
+    fn pools(&self, to: &Endpoint, forward_to: Option<&Arc<Endpoint>>) -> Arc<Shards> {
         let pool = |connections| {
             Pool::new(
                 self.next_id(),
@@ -319,7 +398,7 @@ impl DriverInner {
     }
 
     /// The connection for unary calls to an address.
-    pub(super) fn channel(&self, address: &Arc<str>) -> Result<Arc<UnaryChannel>, TransportError> {
+    fn channel(&self, address: &Arc<str>) -> Result<Arc<UnaryChannel>, TransportError> {
         self.get_or_make(&self.channels, address, || {
             let (dialer, tasks) = (self.dialer.clone(), self.io.clone());
             Arc::new(UnaryChannel::new(address.clone(), dialer, tasks))
@@ -379,6 +458,7 @@ impl DriverInner {
         let pools = std::mem::take(&mut *write(&self.pools));
         let oracles = std::mem::take(&mut *write(&self.oracles));
         write(&self.channels).clear();
+        write(&self.unary_pools).clear();
         // Pending requests fail before their tasks are stopped, and outside of every lock.
         for shards in pools.into_values() {
             shards.close();

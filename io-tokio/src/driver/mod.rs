@@ -158,11 +158,7 @@ impl Driver for TokioDriver {
     }
 
     fn withdraw(&self, ticket: Ticket) -> bool {
-        let Started::Batched { pool, request } = ticket.into() else {
-            return false;
-        };
-        let pool = self.handle.inner.pool(pool);
-        pool.is_some_and(|pool| pool.withdraw(request.into()))
+        self.handle.inner.withdraw(ticket.into())
     }
 
     fn spawn(&self, task: Task) {
@@ -178,11 +174,7 @@ impl Driver for TokioDriver {
     }
 
     fn reconnect(&self, store: &Endpoint) {
-        let inner = &self.handle.inner;
-        inner.pools(store, None).reconnect();
-        if let Ok(channel) = inner.channel(store.address()) {
-            channel.reconnect();
-        }
+        self.handle.inner.reconnect(store);
     }
 
     fn report(&self, event: &Event) {

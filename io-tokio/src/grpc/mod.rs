@@ -8,3 +8,4 @@ pub(crate) mod pd_http;
 pub(crate) mod raw_codec;
 pub(crate) mod tso;
 pub(crate) mod unary;
+pub(crate) mod unbatched;

@@ -1,0 +1,100 @@
+//! The connections to a store while batching is off: each request is a unary call. (client-go:
+//! `connArray`, with `MaxBatchSize = 0`)
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tikv_core::batch_commands::mux::PRIORITY_HIGH;
+use tikv_core::driver::TransportError;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+
+use super::connect::Dialer;
+use super::unary::{UnaryChannel, UnaryRequest};
+use crate::runtime::tasks::Tasks;
+
+/// The connections to one address. There is at least one.
+#[derive(Debug)]
+pub(crate) struct UnaryPool {
+    /// Each connection, and its free slots for requests in flight.
+    channels: Box<[(Arc<UnaryChannel>, Semaphore)]>,
+    turn: AtomicUsize,
+}
+
+/// Decides whether a request is sent or withdrawn, whichever comes first.
+#[derive(Debug, Default)]
+pub(crate) struct SendClaim(AtomicBool);
+
+impl SendClaim {
+    /// Returns whether this is the first claim.
+    pub(crate) fn take(&self) -> bool {
+        !self.0.swap(true, Ordering::AcqRel)
+    }
+}
+
+impl UnaryPool {
+    pub(crate) fn new(address: &Arc<str>, dialer: &Arc<Dialer>, tasks: &Tasks) -> Self {
+        let config = dialer.config();
+        let slots = config.max_in_flight.unwrap_or(usize::MAX);
+        let channel = |_| {
+            let channel = UnaryChannel::new(address.clone(), dialer.clone(), tasks.clone());
+            (
+                Arc::new(channel),
+                Semaphore::new(slots.min(Semaphore::MAX_PERMITS)),
+            )
+        };
+        UnaryPool {
+            channels: (0..config.connections).map(channel).collect(),
+            turn: AtomicUsize::new(0),
+        }
+    }
+
+    /// Waits for a slot and a connection, and sends the request unless it was withdrawn. Returns
+    /// the encoded response, and the time of that wait.
+    pub(crate) async fn call(
+        &self,
+        request: UnaryRequest,
+        priority: u32,
+        deadline: Instant,
+        claim: &SendClaim,
+    ) -> Result<(Bytes, Duration), TransportError> {
+        let (began, (channel, slots)) = (Instant::now(), self.least_loaded());
+        let ready = async {
+            let slot = match priority < PRIORITY_HIGH {
+                true => slots.acquire().await.ok(),
+                false => None,
+            };
+            channel.connection().await.map(|_| slot)
+        };
+        let unsent = || TransportError::Deadline {
+            address: channel.address().clone(),
+            sent: false,
+        };
+        let _slot = timeout_at(deadline, ready).await.map_err(|_| unsent())??;
+        // A slot often becomes free at the deadline, when the request before it times out.
+        if Instant::now() >= deadline || !claim.take() {
+            return Err(unsent());
+        }
+        let queued = began.elapsed();
+        Ok((channel.call(request, deadline).await?, queued))
+    }
+
+    /// The connection with the most free slots. Equal ones take turns.
+    fn least_loaded(&self) -> &(Arc<UnaryChannel>, Semaphore) {
+        let first = self.turn.fetch_add(1, Ordering::Relaxed) % self.channels.len();
+        let (before, rest) = self.channels.split_at(first);
+        let all = rest.iter().chain(before);
+        let least = all.min_by_key(|(_, slots)| Reverse(slots.available_permits()));
+        least.unwrap_or(&self.channels[first])
+    }
+
+    /// Makes the next requests open new connections.
+    pub(crate) fn reconnect(&self) {
+        self.channels
+            .iter()
+            .for_each(|(channel, _)| channel.reconnect());
+    }
+}

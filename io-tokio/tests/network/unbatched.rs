@@ -1,0 +1,139 @@
+//! Requests to stores while batching is off.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::join_all;
+use tikv::driver::{Action, Driver, Endpoint, Io, Responder, Rpc, Task, Ticket, TokioDriver};
+use tikv::request::Command;
+use tikv::{Error, Priority};
+use tokio::time::timeout;
+
+use super::*;
+
+fn unbatched(setup: &Setup) -> Config {
+    let mut config = setup.config();
+    config.grpc.max_batch_size = 0;
+    config
+}
+
+/// Options with one slot for requests in flight.
+fn with_one_slot(setup: &Setup) -> Config {
+    let mut config = unbatched(setup);
+    (config.grpc.connections, config.grpc.max_in_flight) = (1, Some(1));
+    config
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_batching_each_request_is_a_call_of_its_own() {
+    let setup = Setup::new().await;
+    let (mut config, methods) = (unbatched(&setup), Arc::new(Mutex::new(BTreeSet::new())));
+    let seen = methods.clone();
+    config.connector = config.connector.with_headers(move |headers| {
+        let method = headers.method().strip_prefix("/tikvpb.Tikv/");
+        seen.lock().unwrap().extend(method.map(str::to_owned));
+        Ok(())
+    });
+    let client = config.connect(&setup.pd).await.unwrap();
+    client.ready(secs(5)).await.unwrap();
+    client
+        .transact(async |txn| txn.put("k", "v").await)
+        .await
+        .unwrap();
+    for _ in 0..8 {
+        let snapshot = client.snapshot().await.unwrap();
+        assert_eq!(snapshot.get("k").await.unwrap().unwrap(), "v");
+    }
+    let mut rows = client.snapshot().await.unwrap().scan(..);
+    assert!(rows.try_next().await.unwrap().is_some());
+    let methods = methods.lock().unwrap();
+    assert!(
+        ["KvPrewrite", "KvGet", "KvScan"]
+            .iter()
+            .all(|it| methods.contains(*it))
+    );
+    assert!(!methods.contains("BatchCommands"), "{methods:?}");
+    assert!(setup.store_connections().len() >= 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_batching_the_limit_of_requests_in_flight_holds() {
+    let setup = Setup::new().await;
+    let mut config = unbatched(&setup);
+    (config.grpc.connections, config.grpc.max_in_flight) = (2, Some(2));
+    let raw = setup.raw(config).await;
+    setup.cluster.set_store_latency(1, secs(1));
+    for (raw, rounds) in [(raw.clone(), 3), (raw.with_priority(Priority::High), 1)] {
+        let began = Instant::now();
+        let gets = join_all((0..12).map(|_| raw.get("k"))).await;
+        assert!(gets.iter().all(Result::is_ok));
+        assert_eq!(began.elapsed().as_secs(), rounds);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_batching_only_a_write_that_was_sent_is_undetermined() {
+    let setup = Setup::new().await;
+    let raw = setup.raw(with_one_slot(&setup)).await.with_atomic();
+    setup.cluster.pause_store(1);
+    let (slow, quick) = (raw.with_timeout(secs(2)), raw.with_timeout(secs(1)));
+    let (sent, queued) = tokio::join!(slow.put("a", "1"), quick.put("b", "1"));
+    assert!(matches!(sent, Err(Error::Undetermined(_))), "{sent:?}");
+    assert!(
+        matches!(queued, Err(Error::DeadlineExceeded(_))),
+        "{queued:?}"
+    );
+    setup.cluster.resume_store(1);
+    assert_eq!(raw.get("b").await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_batching_a_queued_request_can_be_withdrawn() {
+    let setup = Setup::new().await;
+    let driver = Arc::new(WithTickets(
+        TokioDriver::new(&with_one_slot(&setup)).unwrap(),
+        Mutex::default(),
+    ));
+    let on: Arc<dyn Driver> = driver.clone();
+    let (io, store) = (Io::new(&on, "test"), Endpoint::store(1, &*setup.store));
+    let get = Command::RawGet(Default::default());
+    let rpc = Rpc::new(&store, &get, io.now() + secs(60));
+    setup.cluster.set_store_latency(1, secs(2));
+    let mut both = Box::pin(join_all([io.send(rpc), io.send(rpc)]));
+    assert!(timeout(secs(1), &mut both).await.is_err());
+    let tickets = driver.1.lock().unwrap().clone();
+    assert_eq!(
+        [0, 1].map(|index| driver.0.withdraw(tickets[index])),
+        [false, true]
+    );
+    assert!(both.await[0].is_ok());
+    sleep(secs(5)).await;
+    assert_eq!(setup.cluster.cluster().requests(), 1);
+}
+
+/// Records the tickets of a driver.
+struct WithTickets(TokioDriver, Mutex<Vec<Ticket>>);
+
+impl Driver for WithTickets {
+    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
+        let ticket = self.0.start(action, reply);
+        self.1.lock().unwrap().push(ticket);
+        ticket
+    }
+
+    fn cancel(&self, ticket: Ticket) {
+        self.0.cancel(ticket);
+    }
+
+    fn spawn(&self, task: Task) {
+        self.0.spawn(task);
+    }
+
+    fn now(&self) -> tikv::driver::Instant {
+        self.0.now()
+    }
+
+    fn seed(&self) -> u64 {
+        self.0.seed()
+    }
+}
