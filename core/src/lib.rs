@@ -59,7 +59,7 @@ pub use api::{
     Locks, Mode, Oracle, Pd, Peer, Progress, RangeTask, RawClient, Region, RegionEpoch, Regions,
     Replies, Reply, Request, ResolveLocks, ResolvedLocks, ResolvingLock, ResourceGroup, Runtime,
     Savepoint, Scan, ScanForUpdate, Snapshot, Split, Store, Transaction, TransactionClient,
-    TransactionOptions, TxnStatus,
+    TransactionOptions, TxnStatus, Watch,
 };
 pub use base::committed::{CommitMode, Committed};
 pub use base::config::{CircuitBreaker, Priority, ProtocolConfig};
@@ -73,7 +73,7 @@ pub use base::time::Timestamp;
 pub use base::{codec, config, error};
 pub use call::{RequestSource, TraceContext};
 pub use dispatch::{Page, PageIter};
-pub use pd::MinResolved;
+pub use pd::{MetadataChange, MinResolved, SafePointChange};
 pub use raw::{Checksum, ColumnFamily, Swap, Ttl};
 pub use replica::{Isolation, ReplicaRead};
 pub use routing::store::{Engine, Liveness};

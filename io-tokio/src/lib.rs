@@ -89,11 +89,11 @@ pub use tikv_core::{
     AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, Committed,
     DiskFullPolicy, Endpoints, Error, ErrorKind, FairLocking, HttpRequest, HttpResponse, Isolation,
     JoinHandle, Key, KeyMode, KeyRange, Keyspace, KeyspaceCodec, KeyspaceInfo, KvPair, Lock,
-    LockKeys, LockScan, LockedKey, LockedKeys, Locks, MinResolved, Mode, Oracle, Page, PageIter,
-    Pd, Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks, ResolvedLocks,
-    ResolvingLock, ResourceGroup, Result, Runtime, Savepoint, Scan, ScanForUpdate, Snapshot, Swap,
-    Timestamp, TraceContext, Transaction, TransactionClient, TransactionOptions, Ttl, TxnStatus,
-    Value, redact_keys,
+    LockKeys, LockScan, LockedKey, LockedKeys, Locks, MetadataChange, MinResolved, Mode, Oracle,
+    Page, PageIter, Pd, Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks,
+    ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
+    ScanForUpdate, Snapshot, Swap, Timestamp, TraceContext, Transaction, TransactionClient,
+    TransactionOptions, Ttl, TxnStatus, Value, Watch, redact_keys,
 };
 
 pub use tikv_core::codec;

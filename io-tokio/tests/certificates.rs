@@ -51,12 +51,11 @@ async fn write(ca: &Authority, server: Identity, client: Option<Identity>) -> ti
     if let Some((certificate, key)) = client {
         tls = tls.identity_pem(certificate, key);
     }
-    config_on(&network)
-        .with_tls(tls)
-        .connect_raw(cluster.pd_endpoints())
-        .await?
-        .put("k", "v")
-        .await
+    let config = config_on(&network).with_tls(tls);
+    let raw = config.connect_raw(cluster.pd_endpoints()).await?;
+    let version = tikv::HttpRequest::get("/pd/api/v1/version");
+    raw.pd().http(version).await?.error_for_status()?;
+    raw.put("k", "v").await
 }
 
 #[tokio::test(start_paused = true)]

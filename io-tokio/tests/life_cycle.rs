@@ -178,6 +178,11 @@ async fn error_halfway_in_new_kv_store() {
         config.clone().connect(endpoint).await.unwrap_err();
         eventually("no task of the client is left", || alive() == before).await;
     }
+    // As in client-go's test, this fails after PD has responded.
+    let mut config = config;
+    config.keyspace = Some("missing".into());
+    config.connect(cluster.pd_endpoints()).await.unwrap_err();
+    eventually("no task of the client is left", || alive() == before).await;
 }
 
 #[tokio::test]

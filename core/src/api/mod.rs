@@ -51,6 +51,7 @@ pub use admin::pd::{Burstable, KeyspaceInfo, Pd, ResourceGroup};
 pub use admin::range_task::RangeTask;
 pub use admin::regions::{Peer, Region, RegionEpoch, Regions, Store};
 pub use admin::split::Split;
+pub use admin::watch::Watch;
 pub use endpoints::Endpoints;
 pub use gc::{Barrier, Gc, GcRun, GcWorker};
 pub use raw_client::RawClient;

@@ -1,5 +1,6 @@
 //! Counts background work, so that closing can wait for it and new work can be refused at a limit.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -27,6 +28,20 @@ pub(crate) struct Background {
 struct BackgroundState {
     running: usize,
     waiting: Vec<Waker>,
+    /// The tasks that wait for the client to close, by a number of their own.
+    until_closed: BTreeMap<u64, Waker>,
+    next_number: u64,
+}
+
+/// Removes an entry of `until_closed` when it is dropped.
+struct CloseWaiter<'a>(&'a Mutex<BackgroundState>, u64);
+
+impl Drop for CloseWaiter<'_> {
+    fn drop(&mut self) {
+        let waker = self.0.lock().until_closed.remove(&self.1);
+        // Outside of the lock: it may own a task.
+        drop(waker);
+    }
 }
 
 /// Counts a task as running until it is dropped.
@@ -102,8 +117,30 @@ impl Background {
 
     /// Makes [`begin`](Self::begin) refuse all further tasks.
     pub(crate) fn close(&self) {
-        let _state = self.state.lock();
+        let mut state = self.state.lock();
         self.closed.store(true, Ordering::Release);
+        let waiting = std::mem::take(&mut state.until_closed);
+        drop(state);
+        waiting.into_values().for_each(Waker::wake);
+    }
+
+    /// Waits until the client is closed.
+    pub(crate) async fn closed(&self) {
+        let waiter = {
+            let mut state = self.state.lock();
+            state.next_number += 1;
+            CloseWaiter(&self.state, state.next_number)
+        };
+        poll_fn(|cx| {
+            let mut state = self.state.lock();
+            if self.is_closed() {
+                return Poll::Ready(());
+            }
+            let replaced = state.until_closed.insert(waiter.1, cx.waker().clone());
+            drop((state, replaced));
+            Poll::Pending
+        })
+        .await;
     }
 
     pub(crate) fn is_closed(&self) -> bool {

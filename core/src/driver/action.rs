@@ -29,6 +29,8 @@ pub enum Action<'a> {
     Send(Rpc<'a>),
     /// Sends one request with a streamed response. Reply with [`Reply::Stream`] when the server has
     /// accepted it, at the latest when [`Rpc::deadline`] passes; the stream itself has no deadline.
+    /// Watches of PD have a deadline of [`Instant::FAR_FUTURE`]: PD accepts them only with their
+    /// first change.
     Open(Rpc<'a>),
     /// Gets a timestamp from PD. Reply with [`Reply::Timestamp`], at the latest when
     /// [`TsoRequest::deadline`] passes.

@@ -218,6 +218,9 @@ pub(crate) fn unsupported(feature: Feature, server: String, version: Option<Arc<
             "a next-generation cluster (Config::next_gen). On others, run GC from a client without a keyspace, and \
              archive keyspaces that have gc_management_type=keyspace_level"
         }
+        (None, Feature::PdRequest("WatchGCSafePointV2")) => {
+            "PD 8.5; later versions have removed it"
+        }
         (None, Feature::PdRequest("QueryRegion")) => "PD 8.5.7 or later",
         (None, _) => "a PD newer than 8.5 (master)",
     };

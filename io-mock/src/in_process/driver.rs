@@ -10,7 +10,7 @@ use tikv_core::driver::{Action, Driver, Instant, Reply, Responder, Task, Ticket}
 use super::Shared;
 use super::timer_thread::TimerThread;
 use crate::cluster::lock_wait::WaiterId;
-use crate::request::pd_http;
+use crate::request::{self, pd_http, watch};
 
 /// Drives one client of a [`Cluster`](crate::Cluster), on any runtime or none.
 ///
@@ -80,6 +80,16 @@ impl Driver for LocalDriver {
             }
             Action::ForwardedTimestamp { request, via } => {
                 reply.complete(shared.timestamp(request, Some(via)));
+                Ticket::default()
+            }
+            Action::Open(rpc) if rpc.to.store_id().is_none() => {
+                let (shared, address) = (shared.clone(), rpc.to.address().clone());
+                reply.complete(watch::open(Arc::new(self.clone()), rpc, move |watch| {
+                    shared.reach(&address, |inner, _, node| {
+                        let polled = watch.poll(&inner.cluster, node);
+                        polled.map_err(|error| request::to_transport_error(&address, error))
+                    })
+                }));
                 Ticket::default()
             }
             Action::Http(call) => {

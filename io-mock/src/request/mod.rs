@@ -5,6 +5,7 @@
 
 pub(crate) mod pd_http;
 mod planted;
+pub(crate) mod watch;
 
 use std::sync::Arc;
 

@@ -4,6 +4,9 @@ mod connections;
 mod connector;
 mod overload;
 mod pd;
+mod pd_http;
+mod unbatched;
+mod watches;
 
 use std::time::Duration;
 

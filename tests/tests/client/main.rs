@@ -16,6 +16,7 @@ mod paging;
 mod pd;
 mod pd_access;
 mod pd_http;
+mod pd_watches;
 mod raw;
 mod reads;
 mod refusals;

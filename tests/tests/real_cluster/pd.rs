@@ -126,3 +126,54 @@ async fn regions_are_looked_up_at_followers() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_http_api_responds() -> Result<()> {
+    let target = Target::new().await;
+    let pd = target.client().await?.pd();
+    let get = |path: &str| pd.http(tikv::HttpRequest::get(path));
+    let stores = get("/pd/api/v1/stores").await?.error_for_status()?;
+    assert!(stores.header("content-type").unwrap().contains("json"));
+    assert!(String::from_utf8_lossy(&stores.body).contains("state_name"));
+    assert_eq!(get("/pd/api/v1/no-such-path").await?.status, 404);
+    let malformed = tikv::HttpRequest::new("POST", "/pd/api/v2/keyspaces").with_body("{");
+    assert_eq!(pd.http(malformed).await?.status, 400);
+    let of_unknown_store = pd.min_resolved_timestamp(&[u64::MAX]).await?;
+    assert_eq!(
+        (of_unknown_store.timestamp, of_unknown_store.stores.len()),
+        (None, 0)
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_return_changes() -> Result<()> {
+    let target = Target::new().await;
+    let client = target.client().await?;
+    let (pd, now) = (client.pd(), client.current_timestamp().await?);
+    let key = format!("/global/config/real/{}", now.as_u64());
+    let mut of_config = pd.watch_global_config(&key, None).await?;
+    let put = PutRequest {
+        key: key.clone().into(),
+        value: "1".into(),
+        ..Default::default()
+    };
+    pd.send(put).await?;
+    let created = of_config.try_next().await?.unwrap().remove(0);
+    assert_eq!(created.key, key);
+    assert_eq!(created.value, Some("1".into()));
+
+    let delete = DeleteRequest {
+        key: key.clone().into(),
+        ..Default::default()
+    };
+    pd.send(delete).await?;
+    let (range, after) = (tikv::KeyRange::prefix(key), Some(created.revision + 1));
+    for mut watch in [of_config, pd.watch_metadata(range, after).await?] {
+        let deleted = watch.try_next().await?.unwrap().remove(0);
+        assert_eq!((deleted.previous, deleted.value), (Some("1".into()), None));
+    }
+    let keyspaces = pd.watch_keyspaces().try_next().await?.unwrap();
+    assert!(keyspaces.iter().any(|keyspace| keyspace.name == "DEFAULT"));
+    Ok(())
+}

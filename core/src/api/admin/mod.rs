@@ -9,6 +9,7 @@
 //! | `oracle` | cached, safe and external timestamps |
 //! | `pd` | keyspaces, resource groups and arbitrary PD requests |
 //! | `pd_http` | PD's HTTP API |
+//! | `watch` | PD's watches |
 
 pub(crate) mod locks;
 pub(crate) mod oracle;
@@ -17,3 +18,4 @@ mod pd_http;
 pub(crate) mod range_task;
 pub(crate) mod regions;
 pub(crate) mod split;
+pub(crate) mod watch;

@@ -54,6 +54,17 @@ pub struct KeyspaceInfo {
     pub config: BTreeMap<String, String>,
 }
 
+impl KeyspaceInfo {
+    pub(super) fn from_wire(meta: KeyspaceMeta) -> Option<Self> {
+        Some(KeyspaceInfo {
+            id: keyspace_id(&meta)?,
+            is_enabled: meta.state() == KeyspaceState::Enabled,
+            name: meta.name,
+            config: meta.config,
+        })
+    }
+}
+
 /// A budget of request units, shared by all clients that
 /// [name](crate::api::TransactionClient::with_resource_group) the group.
 ///
@@ -299,6 +310,12 @@ impl Pd {
 
     fn send_command(&self, command: Command) -> BoxFuture<'_, Result<Response>> {
         boxed(async move {
+            if command.is_streamed() {
+                let label = command.label();
+                return Err(Error::invalid_argument(format!(
+                    "{label} has many responses; use one of the `watch_` methods of `Pd`"
+                )));
+            }
             let scope = self.handle.begin(command.label())?;
             let mut call = scope.call(budget::LOCATE_MS);
             let pd = &self.handle.cluster.pd;
@@ -312,15 +329,10 @@ impl Pd {
             let mut call = scope.call(budget::LOCATE_MS);
             let run = async {
                 let all = self.handle.cluster.pd.keyspaces(&mut call).await?;
-                let info = |meta: KeyspaceMeta| {
-                    Some(KeyspaceInfo {
-                        id: keyspace_id(&meta)?,
-                        is_enabled: meta.state() == KeyspaceState::Enabled,
-                        name: meta.name,
-                        config: meta.config,
-                    })
-                };
-                Ok(all.into_iter().filter_map(info).collect())
+                Ok(all
+                    .into_iter()
+                    .filter_map(KeyspaceInfo::from_wire)
+                    .collect())
             };
             scope.end(run.await)
         })

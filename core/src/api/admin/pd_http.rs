@@ -70,7 +70,7 @@ impl Pd {
         boxed(async move {
             let scope = self.handle.begin("pd_http")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            self.handle.cluster.pd.http(&mut call, request).await
+            scope.end(self.handle.cluster.pd.http(&mut call, request).await)
         })
     }
 
@@ -78,7 +78,7 @@ impl Pd {
         boxed(async move {
             let scope = self.handle.begin("min_resolved_timestamp")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            self.handle.cluster.pd.min_resolved(&mut call, stores).await
+            scope.end(self.handle.cluster.pd.min_resolved(&mut call, stores).await)
         })
     }
 }

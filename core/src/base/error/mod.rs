@@ -253,6 +253,13 @@ pub enum Error {
     /// upgraded.
     #[error("{0}")]
     Unsupported(Box<Unsupported>),
+    /// PD has discarded changes that a [`Watch`](crate::Watch) needs. Read the present state, and
+    /// watch from the revision after it.
+    #[error("PD has compacted revision {revision}; read the present state, and begin a new watch")]
+    Compacted {
+        /// The first revision that the watch has not returned.
+        revision: i64,
+    },
 }
 
 fn ms_between(earlier: &Timestamp, later: &Timestamp) -> u64 {
@@ -358,6 +365,7 @@ impl Error {
             Error::Aborted { .. }
             | Error::Region(_)
             | Error::Pd { .. }
+            | Error::Compacted { .. }
             | Error::ClusterIdMismatch { .. }
             | Error::Protocol { .. }
             | Error::Unsupported(_) => ErrorKind::Server,

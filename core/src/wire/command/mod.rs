@@ -454,6 +454,10 @@ catalogue! {
         // A bidirectional stream, used for one request and one response.
         AcquireTokenBuckets: "/resource_manager.ResourceManager/AcquireTokenBuckets", resource_manager::TokenBucketsRequest, resource_manager::TokenBucketsResponse;
         GetResourceGroup: "/resource_manager.ResourceManager/GetResourceGroup", resource_manager::GetResourceGroupRequest, resource_manager::GetResourceGroupResponse;
+        // Streamed responses.
+        WatchMetadata [header]: "/meta_storagepb.MetaStorage/Watch", meta_storagepb::WatchRequest, meta_storagepb::WatchResponse, untyped;
+        WatchKeyspaces [header]: "/keyspacepb.Keyspace/WatchKeyspaces", keyspacepb::WatchKeyspacesRequest, keyspacepb::WatchKeyspacesResponse, untyped;
+        WatchGcSafePointV2 [header]: "/pdpb.PD/WatchGCSafePointV2", pdpb::WatchGcSafePointV2Request, pdpb::WatchGcSafePointV2Response, untyped;
     }
     other {
         FindGroupByKeyspaceId: "/tsopb.TSO/FindGroupByKeyspaceID", tsopb::FindGroupByKeyspaceIdRequest, tsopb::FindGroupByKeyspaceIdResponse;
@@ -506,6 +510,9 @@ impl Command {
             Command::CoprocessorStream(_)
                 | Command::BatchCoprocessor(_)
                 | Command::EstablishMppConnection(_)
+                | Command::WatchMetadata(_)
+                | Command::WatchKeyspaces(_)
+                | Command::WatchGcSafePointV2(_)
         )
     }
 

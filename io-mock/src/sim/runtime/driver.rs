@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tikv_core::driver::{Action, Driver, Endpoint, Event, Instant, Responder, Task, Ticket};
 
+use crate::request::watch;
 use crate::sim::client_id::ClientId;
 use crate::sim::real_driver::RealDriver;
 use crate::sim::state::Shared;
@@ -103,6 +104,17 @@ impl Driver for SimDriver {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
         if let Some(real) = self.real() {
             return real.start(action, reply);
+        }
+        if let Action::Open(rpc) = action
+            && rpc.to.store_id().is_none()
+        {
+            let (shared, id) = (self.client.shared.clone(), self.client.id);
+            let address = rpc.to.address().clone();
+            reply.complete(watch::open(Arc::new(self.clone()), rpc, move |watch| {
+                shared.lock().poll_watch(id, &address, watch)
+            }));
+            // No action has this number.
+            return Ticket::default();
         }
         let started = self
             .client

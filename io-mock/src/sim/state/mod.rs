@@ -428,6 +428,27 @@ impl SimState {
         }
     }
 
+    /// The next response of a watch. It is silent while the client can't reach its server.
+    pub(crate) fn poll_watch(
+        &mut self,
+        client: ClientId,
+        address: &Arc<str>,
+        watch: &mut request::watch::ServedWatch,
+    ) -> Result<Option<Response>, TransportError> {
+        if !self.is_open(client) {
+            return Err(TransportError::Closed { sent: true });
+        }
+        let node = self.nodes.find(address);
+        let Some(node) = node.filter(|node| self.network.is_up(*node)) else {
+            return Err(died(address));
+        };
+        if self.network.is_cut(self.now, client, node) {
+            return Ok(None);
+        }
+        let polled = watch.poll(&self.cluster, node);
+        polled.map_err(|error| request::to_transport_error(address, error))
+    }
+
     /// The node that listens at an address.
     fn resolve_node(
         &mut self,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tikv_core::{Error, HttpRequest, KeyMode, ResourceGroup, Result};
-use tikv_proto::pdpb::AllocIdRequest;
+use tikv_core::{Error, HttpRequest, KeyMode, KeyRange, ResourceGroup, Result};
+use tikv_proto::pdpb::{AllocIdRequest, GlobalConfigItem, StoreGlobalConfigRequest};
 
 use super::client::Admin;
 use super::data::{Layout, OTHER, OWN, Table};
@@ -29,6 +29,7 @@ pub(super) async fn manage(admin: &mut Admin) -> Result<()> {
             let id = call!(caller, pd.send(AllocIdRequest::default())).await?.id;
             let is_new = id != 0 && admin.data.state().ids.insert(id);
             admin.require(is_new, || format!("`AllocID` gave {id}"));
+            watches(admin).await?;
         }
         _ => {
             let name = format!("group-{}-{}", admin.number, admin.round);
@@ -69,6 +70,56 @@ async fn http(admin: &mut Admin) -> Result<()> {
     admin.require(resolved < Some(now), || {
         format!("`min_resolved_timestamp` gave {resolved:?} before {now}")
     });
+    Ok(())
+}
+
+/// Stores an item of the global configuration, and finds it and the keyspaces by watches.
+async fn watches(admin: &mut Admin) -> Result<()> {
+    let (pd, caller) = (admin.without_keyspace().await?.pd(), admin.caller());
+    // The timeout does not apply to the wait for a change.
+    let waiter = admin.caller_of_steps();
+    let path = format!("/global/config/{}.{}/", admin.number, admin.round);
+    let range = KeyRange::prefix(path.clone());
+    let of_metadata = call!(caller, pd.watch_metadata(range, None)).await?;
+    let of_config = call!(caller, pd.watch_global_config(&path, None)).await?;
+    let item = GlobalConfigItem {
+        name: "item".into(),
+        payload: "1".into(),
+        ..Default::default()
+    };
+    let request = StoreGlobalConfigRequest {
+        changes: vec![item],
+        config_path: path.clone(),
+    };
+    call!(caller, pd.send(request)).await?;
+    for mut watch in [of_metadata, of_config] {
+        // `None` if the client was closed.
+        let changes = call!(waiter, watch.try_next())
+            .await?
+            .ok_or(Error::Closed)?;
+        let first = changes
+            .into_iter()
+            .next()
+            .map(|it| (it.key, it.previous, it.value));
+        let expected = (format!("{path}item").into(), None, Some("1".into()));
+        admin.expect("the first change of a watch", first, Some(expected));
+    }
+    let mut watch = start!(admin.sim, pd.watch_keyspaces());
+    let found = call!(waiter, watch.try_next())
+        .await?
+        .ok_or(Error::Closed)?;
+    let has_own = found.iter().any(|it| it.name == OWN);
+    admin.expect(
+        "`watch_keyspaces`",
+        has_own,
+        admin.data.layout == Layout::Keyspaces,
+    );
+    // The simulated PD lacks this watch, as `master` does.
+    let mut watch = call!(caller, pd.watch_gc_safe_points(None)).await?;
+    match call!(waiter, watch.try_next()).await {
+        Err(Error::Unsupported(_)) => {}
+        ended => admin.expect("`watch_gc_safe_points`", ended?, None),
+    }
     Ok(())
 }
 

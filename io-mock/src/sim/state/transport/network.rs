@@ -174,6 +174,12 @@ impl Network {
         }
     }
 
+    /// Whether a partition separates a client from a node.
+    pub(crate) fn is_cut(&self, now: Instant, client: ClientId, node: Node) -> bool {
+        let link = self.links.get(&(client, node));
+        link.is_some_and(|link| now < link.cut_until)
+    }
+
     /// Sends a request.
     pub(crate) fn request(
         &mut self,

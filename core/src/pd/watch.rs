@@ -1,0 +1,318 @@
+//! The position of each kind of watch: the request that resumes it, and the changes of a response
+//! that are new. `api/admin/watch.rs` keeps the stream open.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use tikv_proto::keyspacepb::{KeyspaceMeta, WatchKeyspacesRequest};
+use tikv_proto::meta_storagepb::{self, event};
+use tikv_proto::pdpb;
+
+use super::{PdClient, keyspace_id};
+use crate::base::{Error, Feature, Instant, KeyRange, Result, Timestamp, TransportError};
+use crate::call::Call;
+use crate::driver::{Endpoint, Io, Rpc};
+use crate::wire::support::unsupported_by_pd;
+use crate::wire::{Command, Response};
+
+/// The most revisions in one response. If it has that many, its own revision may be that of changes
+/// that are still to come. (etcd: `watchBatchMaxRevs`)
+const BATCH_REVISIONS_MAX: usize = 1000;
+
+/// A change of an entry in PD's metadata storage or global configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MetadataChange {
+    /// The key. That of a configuration item begins with its path.
+    pub key: Bytes,
+    /// The new value; `None` if the entry was deleted.
+    pub value: Option<Bytes>,
+    /// The value before; `None` if there was none, or if PD has compacted it.
+    pub previous: Option<Bytes>,
+    /// The revision of the change. A watch from the next revision continues after it.
+    pub revision: i64,
+}
+
+/// A new GC safe point of a keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SafePointChange {
+    /// The id of the keyspace.
+    pub keyspace: u32,
+    /// The safe point.
+    pub safe_point: Timestamp,
+}
+
+/// The position of a watch.
+pub(crate) trait WatchPosition: Send + 'static {
+    type Change: Send + 'static;
+
+    /// The request for all changes after this position.
+    fn request(&self) -> Command;
+
+    /// Moves past a response, and returns its changes that are after the old position.
+    fn advance(&mut self, response: Response) -> Result<Vec<Self::Change>>;
+}
+
+pub(crate) struct MetadataPosition {
+    pub(crate) range: KeyRange,
+    /// The first revision that has not been returned.
+    pub(crate) next: i64,
+}
+
+impl WatchPosition for MetadataPosition {
+    type Change = MetadataChange;
+
+    fn request(&self) -> Command {
+        // In etcd, a zero byte stands for no bound.
+        let bound = |key: &[u8]| Bytes::copy_from_slice(if key.is_empty() { &[0] } else { key });
+        Command::WatchMetadata(meta_storagepb::WatchRequest {
+            header: None,
+            key: bound(self.range.start()),
+            range_end: bound(&self.range.wire_end()),
+            start_revision: self.next,
+            prev_kv: true,
+        })
+    }
+
+    fn advance(&mut self, response: Response) -> Result<Vec<MetadataChange>> {
+        let Response::WatchMetadata(response) = response else {
+            return Err(unexpected(&response));
+        };
+        let error = response.header.and_then(|header| header.error);
+        match error.map(|error| (error.r#type(), error.message)) {
+            None | Some((meta_storagepb::ErrorType::Ok, _)) => {}
+            Some((meta_storagepb::ErrorType::DataCompacted, _)) => {
+                return Err(Error::Compacted {
+                    revision: self.next,
+                });
+            }
+            Some((_, message)) => return Err(Error::pd("WatchMetadata", message)),
+        }
+        let mut changes = Vec::with_capacity(response.events.len());
+        for event in response.events {
+            let is_put = event.r#type() == event::EventType::Put;
+            let entry = event.kv.filter(|entry| entry.mod_revision > 0);
+            let entry = entry.ok_or_else(|| Error::protocol("a watched change has no revision"))?;
+            changes.push(MetadataChange {
+                key: entry.key,
+                value: is_put.then_some(entry.value),
+                previous: event.prev_kv.map(|entry| entry.value),
+                revision: entry.mod_revision,
+            });
+        }
+        changes.retain(|change| change.revision >= self.next);
+        // The header's revision may be ahead of the events: see `BATCH_REVISIONS_MAX`.
+        if let Some(last) = changes.last() {
+            self.next = last.revision.saturating_add(1);
+        }
+        Ok(changes)
+    }
+}
+
+/// The keyspaces as they were last returned. PD begins each stream with all of them.
+#[derive(Default)]
+pub(crate) struct KeyspacesPosition(BTreeMap<u32, KeyspaceMeta>);
+
+impl WatchPosition for KeyspacesPosition {
+    type Change = KeyspaceMeta;
+
+    fn request(&self) -> Command {
+        Command::WatchKeyspaces(WatchKeyspacesRequest::default())
+    }
+
+    fn advance(&mut self, response: Response) -> Result<Vec<KeyspaceMeta>> {
+        let mut response = match without_error(response)? {
+            Response::WatchKeyspaces(response) => response,
+            other => return Err(unexpected(&other)),
+        };
+        response.keyspaces.retain(|meta| {
+            keyspace_id(meta)
+                .is_some_and(|id| self.0.insert(id, meta.clone()).as_ref() != Some(meta))
+        });
+        Ok(response.keyspaces)
+    }
+}
+
+pub(crate) struct SafePointsPosition {
+    /// All changes before this revision have been returned, and maybe some later ones.
+    next: i64,
+    /// The last safe point of each keyspace. They only advance, which reveals repeated changes.
+    known: BTreeMap<u32, u64>,
+}
+
+impl SafePointsPosition {
+    pub(crate) fn new(next: i64) -> Self {
+        let known = BTreeMap::new();
+        SafePointsPosition { next, known }
+    }
+}
+
+impl WatchPosition for SafePointsPosition {
+    type Change = SafePointChange;
+
+    fn request(&self) -> Command {
+        Command::WatchGcSafePointV2(pdpb::WatchGcSafePointV2Request {
+            header: None,
+            revision: self.next,
+        })
+    }
+
+    fn advance(&mut self, response: Response) -> Result<Vec<SafePointChange>> {
+        let error = response.header_error();
+        if error.is_some_and(|error| error.r#type() == pdpb::ErrorType::DataCompacted) {
+            return Err(Error::Compacted {
+                revision: self.next,
+            });
+        }
+        let response = match without_error(response)? {
+            Response::WatchGcSafePointV2(response) => response,
+            other => return Err(unexpected(&other)),
+        };
+        if response.events.len() < BATCH_REVISIONS_MAX {
+            self.next = self.next.max(response.revision.saturating_add(1));
+        }
+        let changes = response.events.into_iter().filter_map(|event| {
+            let keyspace = match event.keyspace {
+                Some(pdpb::safe_point_event::Keyspace::KeyspaceId(id)) => id,
+                // PD 8.5 omits the id 0.
+                None => 0,
+                Some(_) => return None,
+            };
+            let known = self.known.entry(keyspace).or_default();
+            (event.safe_point > *known).then(|| {
+                *known = event.safe_point;
+                SafePointChange {
+                    keyspace,
+                    safe_point: event.safe_point.into(),
+                }
+            })
+        });
+        Ok(changes.collect())
+    }
+}
+
+fn without_error(response: Response) -> Result<Response> {
+    match response.header_error() {
+        Some(error) => Err(Error::pd(response.label(), error.message)),
+        None => Ok(response),
+    }
+}
+
+fn unexpected(response: &Response) -> Error {
+    Error::protocol(format!("PD sent {} in another watch", response.label()))
+}
+
+impl PdClient {
+    /// The revision of PD's next change.
+    pub(crate) async fn next_revision(self: &Arc<Self>, call: &mut Call<'_>) -> Result<i64> {
+        // Each response has the revision, whether the key exists or not.
+        let request = meta_storagepb::GetRequest {
+            key: Bytes::from_static(&[0]),
+            ..Default::default()
+        };
+        let header = self.request(call, request).await?.header;
+        Ok(header.unwrap_or_default().revision.saturating_add(1))
+    }
+
+    /// The leader as of the last refresh of the members.
+    pub(crate) fn known_leader(&self) -> Option<Arc<str>> {
+        self.members.read().leader().cloned()
+    }
+
+    /// Opens the stream of a watch. It has no deadline, because PD accepts a watch only with its
+    /// first response.
+    pub(crate) async fn open_watch(
+        &self,
+        io: &Io<'_>,
+        leader: Arc<str>,
+        mut command: Command,
+    ) -> Result<BoxStream<'static, Result<Response>>> {
+        command.set_header(&self.header(self.cluster_id()));
+        let (endpoint, path) = (Endpoint::pd(leader.clone()), command.path());
+        let method = path.rsplit('/').next().unwrap_or(path);
+        let to_error = move |error: TransportError| match error.is_unimplemented() {
+            true => unsupported_by_pd(Feature::PdRequest(method), &leader),
+            false => error.at(None),
+        };
+        let rpc = Rpc::new(&endpoint, &command, Instant::FAR_FUTURE);
+        let responses = io.open(rpc).await.map_err(&to_error)?;
+        Ok(responses
+            .map(move |response| response.map_err(&to_error))
+            .boxed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_metadata_watch_resumes_after_its_last_change() {
+        let event = |mod_revision| meta_storagepb::Event {
+            kv: Some(meta_storagepb::KeyValue {
+                mod_revision,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let response = |revisions: &[i64]| {
+            Response::WatchMetadata(meta_storagepb::WatchResponse {
+                header: Some(meta_storagepb::ResponseHeader {
+                    revision: 5_000,
+                    ..Default::default()
+                }),
+                events: revisions.iter().copied().map(event).collect(),
+                ..Default::default()
+            })
+        };
+        let range = KeyRange::all();
+        let mut position = MetadataPosition { range, next: 5 };
+        let changes = position.advance(response(&[4, 5, 7, 7])).unwrap();
+        let revisions: Vec<i64> = changes.iter().map(|change| change.revision).collect();
+        assert_eq!(revisions, [5, 7, 7]);
+        assert!(position.advance(response(&[9, 0])).is_err());
+        let Command::WatchMetadata(request) = position.request() else {
+            panic!("another request");
+        };
+        assert_eq!(request.start_revision, 8);
+        assert_eq!((&*request.key, &*request.range_end), (&[0][..], &[0][..]));
+    }
+
+    #[test]
+    fn a_safe_point_watch_repeats_a_full_batch_and_drops_the_duplicates() {
+        let event = |safe_point| pdpb::SafePointEvent {
+            keyspace: Some(pdpb::safe_point_event::Keyspace::KeyspaceId(3)),
+            safe_point,
+            ..Default::default()
+        };
+        let response = |safe_points: std::ops::RangeInclusive<u64>| {
+            Response::WatchGcSafePointV2(pdpb::WatchGcSafePointV2Response {
+                header: None,
+                events: safe_points.map(event).collect(),
+                revision: 5_000,
+            })
+        };
+        let mut position = SafePointsPosition::new(5);
+        assert_eq!(position.advance(response(1..=1000)).unwrap().len(), 1000);
+        assert_eq!(position.next, 5);
+        assert_eq!(position.advance(response(1..=1000)), Ok(Vec::new()));
+        let last = SafePointChange {
+            keyspace: 3,
+            safe_point: 1001.into(),
+        };
+        assert_eq!(position.advance(response(1001..=1001)), Ok(vec![last]));
+        assert_eq!(position.next, 5_001);
+
+        let mut compacted = pdpb::WatchGcSafePointV2Response::default();
+        compacted.header.get_or_insert_default().error = Some(pdpb::Error {
+            r#type: pdpb::ErrorType::DataCompacted.into(),
+            message: String::new(),
+        });
+        let result = position.advance(Response::WatchGcSafePointV2(compacted));
+        assert_eq!(result, Err(Error::Compacted { revision: 5_001 }));
+    }
+}
