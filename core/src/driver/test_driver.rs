@@ -144,7 +144,9 @@ impl Driver for TestDriver {
                     Reply::response(Ok((self.respond.lock())(rpc.command)))
                 }
                 // Drops the responder.
-                Action::Open(_) | Action::ForwardedTimestamp { .. } => return Ticket::default(),
+                Action::Open(_) | Action::ForwardedTimestamp { .. } | Action::Http(_) => {
+                    return Ticket::default();
+                }
                 Action::Timestamp(_) => {
                     state.timestamps += 1;
                     Reply::Timestamp(Ok(Timestamp::new(1, state.timestamps)))
