@@ -17,6 +17,7 @@ pub mod codec;
 pub(crate) mod committed;
 pub mod config;
 pub mod error;
+mod gc_time;
 pub(crate) mod grpc_code;
 pub(crate) mod key;
 pub(crate) mod keyspace;

@@ -1,0 +1,121 @@
+//! Parses the times that TiDB's GC worker stores in the table `mysql.tidb`.
+
+use super::error::{Error, Result};
+use super::time::Timestamp;
+
+impl Timestamp {
+    /// Parses a time as TiDB stores it in `tikv_gc_safe_point` and `tikv_gc_last_run_time`, to the
+    /// millisecond. The fraction is optional; a zone name after the offset is ignored. (client-go:
+    /// `CompatibleParseGCTime`)
+    ///
+    /// ```
+    /// let safe_point = tikv_core::Timestamp::from_gc_time("19700101-08:00:01.500 +0800")?;
+    /// assert_eq!(safe_point.physical_ms(), 1500);
+    /// # Ok::<(), tikv_core::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`]: the text has another format, or no timestamp has this time.
+    pub fn from_gc_time(text: &str) -> Result<Self> {
+        let at = unix_ms(text).map(|ms| (ms, Timestamp::new(ms, 0)));
+        match at {
+            Some((ms, at)) if at.physical_ms() == ms => Ok(at),
+            Some(_) | None => Err(Error::invalid_argument(format!(
+                "{text:?} is not a GC time such as \"20181218-19:53:37.000 +0800\""
+            ))),
+        }
+    }
+}
+
+fn unix_ms(text: &str) -> Option<u64> {
+    let mut words = text.split(' ');
+    let (local, offset) = (words.next()?, words.next()?);
+    if words.count() > 1 {
+        return None;
+    }
+    let (local, fraction) = local.split_once('.').unwrap_or((local, "0"));
+    let (date, time) = local.split_once('-')?;
+    let mut parts = time.split(':');
+    let mut part = |max| digits(parts.next()?, 2).filter(|value| *value <= max);
+    let seconds = part(23)? * 3600 + part(59)? * 60 + part(59)?;
+    let is_fraction = !fraction.is_empty() && fraction.bytes().all(|it| it.is_ascii_digit());
+    if parts.next().is_some() || !is_fraction {
+        return None;
+    }
+    let millis = digits(&format!("{fraction:0<3.3}"), 3)?;
+    let (sign, offset) = offset.split_at_checked(1)?;
+    let offset = digits(offset, 4).filter(|it| it / 100 <= 24 && it % 100 < 60)?;
+    let offset = offset / 100 * 3600 + offset % 100 * 60;
+    let local = days_since_1970(digits(date, 8)?)? * 86_400 + seconds;
+    let utc = match sign {
+        "+" => local.checked_sub(offset)?,
+        "-" => local + offset,
+        _ => return None,
+    };
+    Some(utc * 1000 + millis)
+}
+
+/// A number with exactly so many digits.
+fn digits(text: &str, count: usize) -> Option<u64> {
+    let is_number = text.len() == count && text.bytes().all(|it| it.is_ascii_digit());
+    text.parse().ok().filter(|_| is_number)
+}
+
+/// `date` has the decimal digits `YYYYMMDD`.
+fn days_since_1970(date: u64) -> Option<u64> {
+    let (year, month, day) = (date / 10_000, date / 100 % 100, date % 100);
+    let leap_days = |through: u64| through / 4 - through / 100 + through / 400;
+    let years = year.checked_sub(1970)?;
+    let february = 28 + leap_days(year) - leap_days(year - 1);
+    let months = [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+    let (length, before) = months.get(..usize::try_from(month).ok()?)?.split_last()?;
+    let in_years = years * 365 + leap_days(year - 1) - leap_days(1969);
+    let in_months: u64 = before.iter().sum();
+    (1..=*length)
+        .contains(&day)
+        .then(|| in_years + in_months + day - 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// (client-go: TestCompatibleParseGCTime) Only TiDB writes such times, so none is formatted.
+    #[test]
+    fn compatible_parse_gc_time() {
+        // 2018-12-18 11:53:37 UTC.
+        let expected = Timestamp::new(1_545_134_017_000, 0);
+        let zones = [" CST", " MST", " FOO", " +08", "", " "];
+        let in_beijing = zones.map(|zone| format!("20181218-19:53:37 +0800{zone}"));
+        for text in in_beijing.iter().map(String::as_str).chain([
+            "20181218-11:53:37 +0000",
+            "20181218-11:53:37.000 +0000",
+            "20181218-19:53:37.000 +0800 +08",
+            "20181218-08:23:37.0009 -0330",
+        ]) {
+            assert_eq!(Timestamp::from_gc_time(text), Ok(expected), "{text}");
+        }
+        for text in [
+            "",
+            " ",
+            "foo",
+            "20181218-11:53:37",
+            "20181218-19:53:37 +0800CST",
+            "20181218-19:53:37 +0800 FOO BAR",
+            "20181218-19:53:37 +0800FOOOOOOO BAR",
+            "20181218-19:53:37 ",
+        ] {
+            assert!(Timestamp::from_gc_time(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_dates_of_the_calendar_with_a_timestamp_are_accepted() {
+        let parse = |date| Timestamp::from_gc_time(&format!("{date}-00:00:00.5 +0000")).ok();
+        assert_eq!(parse(20000229), Some(Timestamp::new(951_782_400_500, 0)));
+        for date in [21000229, 20181301, 20180001, 20180100, 19691231, 99991231] {
+            assert_eq!(parse(date), None, "{date}");
+        }
+    }
+}
