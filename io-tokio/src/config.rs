@@ -7,6 +7,8 @@ use std::time::Duration;
 pub use tikv_core::config::{
     CircuitBreaker, OracleConfig, PdConfig, RegionConfig, RequestConfig, StoreConfig, TxnConfig,
 };
+#[cfg(feature = "serde")]
+pub use tikv_core::config::{deserialize_duration, deserialize_size};
 use tikv_core::{Error, Keyspace, ProtocolConfig, Result};
 
 use crate::net::address::AddressMap;
@@ -41,8 +43,12 @@ pub struct Config {
     /// An address can name it as well: `tikv://pd0:2379?keyspace=shop`.
     pub keyspace: Option<Keyspace>,
     /// The timeout of connecting to the cluster. Default 10 s.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub connect_timeout: Duration,
+    /// The timeout of each call, with its retries, unless `with_timeout` sets another. Default
+    /// none.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
+    pub timeout: Option<Duration>,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another
@@ -145,7 +151,7 @@ pub struct GrpcConfig {
     /// Whether TiKV compresses its responses is its own setting, `server.grpc-compression-type`.
     pub compression: Compression,
     /// The timeout of one attempt to connect, up to the server's first HTTP/2 frame. Default 5 s.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub connect_timeout: Duration,
     /// The time for which a connection in use may receive nothing before a keepalive ping is sent.
     /// Default 10 s (client-go: `grpc-keepalive-time`). Below 5 s, PD may close a quiet connection
@@ -153,19 +159,20 @@ pub struct GrpcConfig {
     ///
     /// A stream to a store that is silent for this long gets an empty request, too, because a proxy
     /// responds to pings itself.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub keepalive_interval: Duration,
     /// The time for which a connection may make no progress after a ping. On Linux, it also limits
     /// how long sent bytes may stay unacknowledged (`TCP_USER_TIMEOUT`). Default 3 s (client-go:
     /// `grpc-keepalive-timeout`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub keepalive_timeout: Duration,
     /// The time without a request after which connections are closed. They open again with the next
     /// one. Default 3 min.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub idle_timeout: Duration,
     /// The HTTP/2 flow-control window of a stream, in bytes: how much a server may send before it
     /// is read. All streams of a connection share 2 GiB. Default 128 MiB.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub window_bytes: u32,
     /// Replacements for addresses that PD advertises but the client can't reach, as with Docker or
     /// a forwarded port. They apply to the endpoints of PD, too. Default none.
@@ -184,14 +191,9 @@ pub struct GrpcConfig {
     pub address_map: BTreeMap<String, String>,
 }
 
-/// The compression of messages.
+/// The compression of messages. In a file, it is `"none"` or `"gzip"` in any letter case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Deserialize),
-    serde(rename_all = "snake_case")
-)]
 pub enum Compression {
     /// No compression.
     #[default]
@@ -207,6 +209,7 @@ impl Default for Config {
             tls: None,
             keyspace: protocol.keyspace,
             connect_timeout: protocol.connect_timeout,
+            timeout: protocol.timeout,
             backoff_weight: protocol.backoff_weight,
             forwarding: protocol.forwarding,
             resource_control: protocol.resource_control,
@@ -268,6 +271,7 @@ impl Config {
         let mut config = ProtocolConfig::default();
         config.keyspace = self.keyspace;
         config.connect_timeout = self.connect_timeout;
+        config.timeout = self.timeout;
         config.backoff_weight = self.backoff_weight;
         config.pd = self.pd;
         config.oracle = self.oracle;
@@ -333,6 +337,83 @@ impl Config {
     }
 }
 
+/// Reads a [`Compression`] as a derived implementation does, but in any letter case.
+#[cfg(feature = "serde")]
+mod keyword {
+    use std::fmt;
+    use std::sync::LazyLock;
+
+    use serde::de::{
+        Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, VariantAccess, Visitor,
+    };
+
+    use super::Compression;
+
+    const NAMES: [&str; 2] = ["none", "gzip"];
+    const VALUES: [Compression; 2] = [Compression::None, Compression::Gzip];
+
+    /// The names in every letter case, beginning with `NAMES`. The crate `config` refuses a name
+    /// that is not in this list.
+    static SPELLINGS: LazyLock<Vec<&str>> = LazyLock::new(|| {
+        let spell = |name: &str, capitals: u32| -> &'static str {
+            let letter = |(at, letter): (usize, char)| match (capitals >> at) & 1 {
+                0 => letter,
+                _ => letter.to_ascii_uppercase(),
+            };
+            name.char_indices().map(letter).collect::<String>().leak()
+        };
+        let all = (0..16).flat_map(|capitals| NAMES.map(|name| spell(name, capitals)));
+        all.collect()
+    });
+
+    impl<'de> Deserialize<'de> for Compression {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            deserializer.deserialize_enum("Compression", &SPELLINGS, Keyword)
+        }
+    }
+
+    /// Visits the enum, and then the name or the index of its variant.
+    struct Keyword;
+
+    impl<'de> DeserializeSeed<'de> for Keyword {
+        type Value = Compression;
+
+        fn deserialize<D: Deserializer<'de>>(self, name: D) -> Result<Compression, D::Error> {
+            name.deserialize_identifier(self)
+        }
+    }
+
+    impl<'de> Visitor<'de> for Keyword {
+        type Value = Compression;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("`none` or `gzip`")
+        }
+
+        fn visit_enum<A: EnumAccess<'de>>(self, data: A) -> Result<Compression, A::Error> {
+            let (value, variant) = data.variant_seed(self)?;
+            variant.unit_variant().map(|()| value)
+        }
+
+        fn visit_u64<E: Error>(self, index: u64) -> Result<Compression, E> {
+            let value = usize::try_from(index).ok().and_then(|at| VALUES.get(at));
+            let unknown = || E::unknown_variant(&index.to_string(), &NAMES);
+            value.copied().ok_or_else(unknown)
+        }
+
+        fn visit_str<E: Error>(self, text: &str) -> Result<Compression, E> {
+            let mut known = NAMES.into_iter().zip(VALUES);
+            let found = known.find(|(name, _)| name.eq_ignore_ascii_case(text.trim()));
+            let value = found.map(|(_, value)| value);
+            value.ok_or_else(|| E::unknown_variant(text, &NAMES))
+        }
+
+        fn visit_bytes<E: Error>(self, text: &[u8]) -> Result<Compression, E> {
+            self.visit_str(&String::from_utf8_lossy(text))
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -352,11 +433,27 @@ mod tests {
         assert_refused("pd.timeout", |it| it.pd.timeout = Duration::ZERO);
     }
 
+    /// (client-go: TestValidateGRPCKeepAliveTimeout) The minimum is 1 ms here, not 50 ms.
+    #[test]
+    fn validate_grpc_keep_alive_timeout() {
+        let mut config = Config::default();
+        assert_eq!(config.validate(), Ok(()));
+        assert_eq!(config.grpc.keepalive_timeout, Duration::from_secs(3));
+        for millis in [50, 40, 1] {
+            config.grpc.keepalive_timeout = Duration::from_millis(millis);
+            assert_eq!(config.validate(), Ok(()));
+        }
+        config.grpc.keepalive_timeout = Duration::from_micros(999);
+        let message = "grpc.keepalive_timeout is 999µs, the minimum is 1 ms";
+        assert_eq!(config.validate(), Err(Error::invalid_argument(message)));
+    }
+
     #[test]
     fn the_protocol_gets_every_option() {
         let mut config = Config {
             keyspace: Some("shop".into()),
             connect_timeout: Duration::from_secs(1),
+            timeout: Some(Duration::from_secs(7)),
             backoff_weight: NonZeroU32::MIN,
             forwarding: true,
             resource_control: false,
@@ -375,6 +472,7 @@ mod tests {
         assert_eq!(protocol.keyspace, config.keyspace);
         assert_eq!(protocol.zone, config.zone);
         assert_eq!(protocol.connect_timeout, config.connect_timeout);
+        assert_eq!(protocol.timeout, config.timeout);
         assert_eq!(protocol.backoff_weight, config.backoff_weight);
         assert_eq!(protocol.pd, config.pd);
         assert_eq!(protocol.oracle, config.oracle);

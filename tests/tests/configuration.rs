@@ -45,6 +45,10 @@ fn variables_change_what_they_name() -> Result<(), config::ConfigError> {
         ("KV__GRPC__CONNECTIONS", "3"),
         ("KV__FORWARDING", "true"),
         ("KV__KEYSPACE", "shop"),
+        ("KV__TIMEOUT", "5S"),
+        ("KV__GRPC__COMPRESSION", "gZip"),
+        ("KV__TXN__MAX_BYTES", "1.5 GiB"),
+        ("KV__TXN__MAX_ENTRY_BYTES", "1000"),
     ];
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let environment = config::Environment::with_prefix("KV")
@@ -58,6 +62,9 @@ fn variables_change_what_they_name() -> Result<(), config::ConfigError> {
     expected.txn.lock_timeout = Duration::from_secs(2);
     expected.grpc.connections = 3;
     expected.forwarding = true;
+    expected.timeout = Some(Duration::from_secs(5));
+    expected.grpc.compression = Compression::Gzip;
+    (expected.txn.max_bytes, expected.txn.max_entry_bytes) = (3 << 29, 1000);
     expected.keyspace = Some("shop".into());
     assert_eq!(read, expected);
     Ok(())
@@ -74,5 +81,56 @@ fn durations_that_would_overflow_are_refused() {
         let config: Config = toml::from_str(&format!("{name} = '1000 years'")).unwrap();
         let error = config.validate().unwrap_err().to_string();
         assert!(error.contains(name) && error.contains("maximum"), "{error}");
+    }
+}
+
+#[test]
+fn every_option_in_bytes_takes_a_unit() {
+    let page = include_str!("../../docs/src/configuration.md");
+    let names = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    let names: Vec<&str> = names.filter(|name| name.ends_with("_bytes")).collect();
+    assert!(names.len() >= 10, "{names:?}");
+    for name in names {
+        let read = |value: &str| toml::from_str::<Config>(&format!("{name} = {value}")).unwrap();
+        assert_ne!(read("98304"), Config::default());
+        for value in ["'96 KiB'", "'96kb'", "'0.09375 MB'", "'98304'", "98304.0"] {
+            assert_eq!(read(value), read("98304"), "{name} = {value}");
+        }
+    }
+}
+
+#[test]
+fn keywords_have_any_letter_case() {
+    for (text, expected) in [("Gzip", Compression::Gzip), ("NONE", Compression::None)] {
+        let toml: Config = toml::from_str(&format!("grpc.compression = '{text}'")).unwrap();
+        let json = serde_json::json!({ "grpc": { "compression": text }, "timeout": null });
+        assert_eq!(toml.grpc.compression, expected);
+        assert_eq!(serde_json::from_value::<Config>(json).unwrap(), toml);
+    }
+}
+
+#[test]
+fn an_error_names_the_value_and_the_valid_forms() {
+    for (wrong, part) in [
+        (
+            "txn.max_bytes = '1,5 GiB'",
+            "\"1,5 GiB\", expected a number of bytes, or a size",
+        ),
+        ("txn.max_bytes = -1", "`-1`, expected a number of bytes"),
+        ("txn.max_bytes = 1.5", "`1.5`, expected a number of bytes"),
+        (
+            "grpc.window_bytes = '4 GiB'",
+            "4294967296 bytes are too many",
+        ),
+        (
+            "grpc.compression = 'zstd'",
+            "`zstd`, expected `none` or `gzip`",
+        ),
+        ("timeout = 5", "`5`, expected a duration with a unit"),
+    ] {
+        let error = toml::from_str::<Config>(wrong).unwrap_err().to_string();
+        assert!(error.contains(part), "{error}");
     }
 }

@@ -63,11 +63,16 @@ pub(super) fn connect(
             cluster.stores.keep_current(&io, &cluster.background, sweep);
             boxed(cluster.preload_regions(&io, until)).await;
             cluster.keep_regions_current(&io);
-            Ok(ClientHandle {
+            let mut handle = ClientHandle {
                 driver: driver.clone(),
                 call_options: cluster.call_options.clone(),
                 cluster,
-            })
+            };
+            // The cluster's own options stay without it, for work that callers share.
+            if let Some(timeout) = handle.call_options.config.timeout {
+                handle.options_mut().timeout = Some(timeout);
+            }
+            Ok(handle)
         };
         io.end(run.await)
     })

@@ -8,6 +8,8 @@ use tikv_proto::kvrpcpb;
 
 use super::error::{Error, Result};
 use super::keyspace::{ID_MAX, Keyspace};
+#[cfg(feature = "serde")]
+pub use super::units::{deserialize_duration, deserialize_size};
 
 /// The options of the protocol. Applications set them in `tikv::Config`, which has the same
 /// sections.
@@ -29,6 +31,9 @@ pub struct ProtocolConfig {
     pub keyspace: Option<Keyspace>,
     /// The total timeout for connecting. Default 10 s.
     pub connect_timeout: Duration,
+    /// The timeout of each call, with its retries, unless `with_timeout` sets another. Default
+    /// none.
+    pub timeout: Option<Duration>,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another
@@ -97,7 +102,7 @@ impl Priority {
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct PdConfig {
     /// The timeout of one request to PD. Default 3 s.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub timeout: Duration,
     /// Whether the first lookup of a key's region goes to one of PD's followers, which takes load
     /// off its leader. The leader is used if that fails, and for regions that have changed. Default
@@ -126,12 +131,12 @@ pub struct CircuitBreaker {
     /// or `ResourceExhausted`. Default 50.
     pub error_percent: u32,
     /// The time window over which the error rate is measured. Default 30 s.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub window: Duration,
     /// The minimum average request rate at which the breaker can open. Default 10.
     pub min_requests_per_second: u32,
     /// The time for which the breaker stays open. Default 10 s.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub cool_down: Duration,
     /// The number of requests that must then succeed to close the breaker. Default 1.
     pub probes: u32,
@@ -144,7 +149,7 @@ pub struct CircuitBreaker {
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct OracleConfig {
     /// The maximum age of the cached timestamp that is used to check lock expiry. Default 2 s.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub low_resolution_interval: Duration,
     /// Whether [`Oracle::safe_timestamp`](crate::Oracle::safe_timestamp) first requests PD's
     /// minimum resolved timestamps over HTTP, and queries only the stores for which PD has none.
@@ -161,10 +166,10 @@ pub struct OracleConfig {
 pub struct RegionConfig {
     /// The idle time after which a cached region is reloaded. Default 600 s, plus up to
     /// `ttl_jitter` (client-go: `RegionCacheTTL`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub ttl: Duration,
     /// The maximum random addition to `ttl`. Default 60 s.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub ttl_jitter: Duration,
     /// Whether connecting loads all regions of the client's keys into the cache. If that does not
     /// end within `connect_timeout`, the client connects with those that it has. Default off
@@ -172,7 +177,7 @@ pub struct RegionConfig {
     pub preload: bool,
     /// The pause between background reloads of all regions of the client's keys. Default none
     /// (client-go: `RegionsRefreshInterval`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub refresh_interval: Option<Duration>,
 }
 
@@ -189,11 +194,11 @@ pub struct StoreConfig {
     pub max_in_flight: Option<NonZeroU32>,
     /// The timeout of a health check of a store that may be unreachable. Default 1 s
     /// (client-go: `store-liveness-timeout`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub liveness_timeout: Duration,
     /// The interval for reloading all stores, with their addresses and labels, from PD. Default 10
     /// s (client-go: `StoresRefreshInterval`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub refresh_interval: Duration,
 }
 
@@ -214,15 +219,15 @@ impl Default for StoreConfig {
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct RequestConfig {
     /// The timeout of one attempt of a point request. Default 30 s (client-go: `ReadTimeoutShort`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub timeout: Duration,
     /// The timeout of one attempt of a request for many rows. Default 60 s (client-go:
     /// `ReadTimeoutMedium`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub range_timeout: Duration,
     /// The time after which TiKV drops a write. It must be below `timeout`: a write that TiKV
     /// executes after the client's timeout makes an outcome undetermined. Default 20 s.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub write_execution_limit: Duration,
     /// The number of rows in the first page of a scan. Default 256. `into_vec` reads a limit of up
     /// to four times as many at once.
@@ -232,11 +237,13 @@ pub struct RequestConfig {
     /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding
     /// of transactional keys adds one byte to every eight, so with the default of 8 KiB they can
     /// have up to 7279 bytes.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_key_bytes: usize,
     /// The limit on the bytes of keys and values that the client's commits, lock calls, flushes and
     /// raw writes have queued or in flight. At the limit, new ones fail with
     /// [`Error::TooManyRequests`] before anything is sent. Reads, clean-up and transactions that
     /// have locks are not refused, and one write may be larger. Default 1 GiB.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_queued_bytes: usize,
 }
 
@@ -248,14 +255,15 @@ pub struct RequestConfig {
 pub struct TxnConfig {
     /// The TTL of a lock that heartbeats extend. At most 24 h. Default 20 s (client-go:
     /// `ManagedLockTTL`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub lock_ttl: Duration,
     /// The total lock wait timeout of each call of a pessimistic transaction, unless its options
     /// set another; zero does not wait. Default 50 s (client-go: no limit).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub lock_timeout: Duration,
     /// The size of keys and values at which a region's mutations are split into several requests.
     /// Default 16 KiB (client-go: `TxnCommitBatchSize`).
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub commit_batch_bytes: usize,
     /// The maximum number of requests in flight for one commit. Default 128.
     pub commit_concurrency: usize,
@@ -267,6 +275,7 @@ pub struct TxnConfig {
     pub async_commit_max_keys: usize,
     /// The maximum total size of the keys in an async commit, in bytes. Default 4 KiB
     /// (client-go: `AsyncCommit.TotalKeySizeLimit`).
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub async_commit_max_bytes: usize,
     /// Whether a transaction that fits into one request uses one-phase commit (1PC). Default on
     /// (client-go: `SetEnable1PC`, off).
@@ -274,25 +283,28 @@ pub struct TxnConfig {
     /// The maximum lead of an async or one-phase commit timestamp over PD's time. Beyond this, the
     /// commit falls back to two phases. At most 24 h. Default 2 s (client-go:
     /// `AsyncCommit.SafeWindow`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub safe_window: Duration,
     /// The age at which heartbeats end, and the locks of a transaction expire. Pipelined
     /// transactions have 24 h. Default 1 h (client-go: `MaxTxnTTL`).
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub max_lock_ttl: Duration,
     /// The age at which a transaction may no longer commit. Default 24 h.
-    #[cfg_attr(feature = "serde", serde(with = "humantime_serde"))]
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub max_age: Duration,
     /// The maximum size of one key and its value in a transaction, in bytes. Default 6 MiB, below
     /// the 8 MiB that TiKV accepts in one Raft entry.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_entry_bytes: usize,
     /// The maximum size of all keys and values of a transaction, in bytes. Default 100 MiB.
     /// Pipelined transactions have no limit.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_bytes: usize,
     /// A region that is about to get this many keys of one transaction is split before they are
     /// written, so that the load is spread over several stores. Default 100,000.
     pub presplit_keys: usize,
     /// The bytes of keys and values in each part of such a split. Default 32 MiB.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub presplit_bytes: usize,
     /// Optimistic commits of this client that write the same keys run one after the other; one that
     /// is certain to conflict fails without a request. The value is the number of keys whose last
@@ -303,10 +315,12 @@ pub struct TxnConfig {
     /// [`flush_min_bytes`](Self::flush_min_bytes). Default 10,000 (client-go: `MinFlushKeys`).
     pub flush_min_keys: usize,
     /// See [`flush_min_keys`](Self::flush_min_keys). Default 16 MiB (client-go: `MinFlushMemSize`).
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub flush_min_bytes: usize,
     /// At this size, the buffer of a pipelined transaction is flushed whatever its number of keys,
     /// and writes wait while another flush is running. Peak memory is about twice this value.
     /// Default 128 MiB (client-go: `ForceFlushMemSizeThreshold`).
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub flush_max_bytes: usize,
     /// The maximum number of concurrent commits, lock calls, flushes and lock clean-ups. At the
     /// limit, a transaction without locks fails to commit, lock or flush with
@@ -327,6 +341,7 @@ impl Default for ProtocolConfig {
         ProtocolConfig {
             keyspace: None,
             connect_timeout: Duration::from_secs(10),
+            timeout: None,
             backoff_weight: NonZeroU32::new(2).unwrap_or(NonZeroU32::MIN),
             forwarding: false,
             resource_control: true,
@@ -473,6 +488,9 @@ impl ProtocolConfig {
             ("txn.max_age", txn.max_age),
         ] {
             at_least_1_ms(name, value)?;
+        }
+        if let Some(timeout) = self.timeout {
+            at_least_1_ms("timeout", timeout)?;
         }
         if let Some(interval) = self.regions.refresh_interval {
             at_least_1_ms("regions.refresh_interval", interval)?;

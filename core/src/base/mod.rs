@@ -6,7 +6,8 @@
 //! | `codec/` | the memcomparable encodings of bytes and numbers |
 //! | `time`, `wait_reason` | instants and timestamps; the reasons for waits and backoffs |
 //! | `keyspace_codec` | the public conversion between a client's keys and stored keys |
-//! | `config` | the options of a client |
+//! | `gc_time` | TiDB's format of GC times |
+//! | `config`, `units` | the options of a client; their sizes and durations in files |
 //! | `error/`, `committed` | the public error; the result of a commit |
 //! | `boxed`, `random`, `sync` | boxed futures, seeded random numbers, locks and a counter |
 //! | `grpc_code` | gRPC status codes |
@@ -27,6 +28,8 @@ pub mod planted_bug;
 pub(crate) mod random;
 pub(crate) mod sync;
 pub(crate) mod time;
+#[cfg(feature = "serde")]
+mod units;
 pub(crate) mod wait_reason;
 
 pub(crate) use boxed::boxed;
