@@ -61,6 +61,7 @@ pub use api::{
     Savepoint, Scan, ScanForUpdate, Snapshot, Split, Store, Transaction, TransactionClient,
     TransactionOptions, TxnStatus, Watch,
 };
+pub use api::{BarrierInfo, GcStatus, StoreState};
 pub use base::committed::{CommitMode, Committed};
 pub use base::config::{CircuitBreaker, Priority, ProtocolConfig};
 pub use base::error::{Error, ErrorKind, Result};

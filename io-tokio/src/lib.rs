@@ -106,12 +106,13 @@ pub use tikv_core::txn::buffer;
 pub mod regions {
     pub use tikv_core::{
         Engine, Liveness, Peer, Progress, RangeTask, Region, RegionEpoch, Regions, Split, Store,
+        StoreState,
     };
 }
 
 /// Garbage collection. Start with `gc()` of a client.
 pub mod gc {
-    pub use tikv_core::{Barrier, Gc, GcReport, GcRun, GcWorker};
+    pub use tikv_core::{Barrier, BarrierInfo, Gc, GcReport, GcRun, GcStatus, GcWorker};
 }
 
 /// Any request to TiKV, TiFlash or PD, for builders of databases. Start with `send` of a client, or

@@ -43,6 +43,7 @@ mod transact;
 mod transaction;
 mod transaction_client;
 
+pub use admin::health::StoreState;
 pub use admin::locks::{
     Lock, LockScan, Locks, ResolveLocks, ResolvedLocks, ResolvingLock, TxnStatus,
 };
@@ -53,7 +54,7 @@ pub use admin::regions::{Peer, Region, RegionEpoch, Regions, Store};
 pub use admin::split::Split;
 pub use admin::watch::Watch;
 pub use endpoints::Endpoints;
-pub use gc::{Barrier, Gc, GcRun, GcWorker};
+pub use gc::{Barrier, Gc, GcRun, GcStatus, GcWorker};
 pub use raw_client::RawClient;
 pub use read::scan::Scan;
 pub use read::snapshot::Snapshot;
@@ -67,6 +68,7 @@ pub use transaction::{
 pub use transaction_client::TransactionClient;
 
 pub use crate::dispatch::Progress;
+pub use crate::pd::BarrierInfo;
 pub use crate::txn::gc::GcReport;
 pub use crate::txn::send::Reply;
 

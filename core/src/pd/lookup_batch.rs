@@ -19,6 +19,8 @@ pub(crate) struct PdRegion {
     pub(crate) region: metapb::Region,
     pub(crate) leader: Option<metapb::Peer>,
     pub(crate) down: Vec<metapb::Peer>,
+    /// Only scans fill it.
+    pub(crate) pending: Vec<metapb::Peer>,
     pub(crate) buckets: Option<metapb::Buckets>,
 }
 
@@ -34,6 +36,7 @@ impl PdRegion {
             region: *region?,
             leader: leader.filter(|leader| leader.id != 0),
             down: down.into_iter().filter_map(|stats| stats.peer).collect(),
+            pending: Vec::new(),
             buckets: buckets.map(|buckets| *buckets),
         })
     }

@@ -50,6 +50,7 @@ mod watch;
 pub(crate) use client::{KeyspaceFound, PdClient, read};
 use errors::{has_message, is_unimplemented};
 pub(crate) use errors::{is_final, is_lasting_refusal, is_not_pd};
+pub use gc::BarrierInfo;
 pub(crate) use gc::{Advanced, GcAdvance, GcState};
 pub(crate) use keyspaces::keyspace_id;
 pub(crate) use lookup_batch::PdRegion;

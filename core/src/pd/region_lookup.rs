@@ -219,8 +219,11 @@ impl PdClient {
             let (start_key, end_key) = self.codec().encode_range(range);
             pdpb::KeyRange { start_key, end_key }
         };
-        let region =
-            |found: pdpb::Region| PdRegion::new(found.region, found.leader, found.down_peers, None);
+        let region = |found: pdpb::Region| {
+            let mut region = PdRegion::new(found.region, found.leader, found.down_peers, None)?;
+            region.pending = found.pending_peers;
+            Some(region)
+        };
         let request = pdpb::BatchScanRegionsRequest {
             ranges: ranges.iter().map(encode).collect(),
             limit: i32::try_from(limit).unwrap_or(i32::MAX),

@@ -3,6 +3,7 @@
 //! | File | Content |
 //! |---|---|
 //! | `regions` | lookups of regions and stores |
+//! | `health` | the states of stores and replicas |
 //! | `split` | splitting and scattering regions |
 //! | `range_task` | tasks over the regions of a range |
 //! | `locks` | listing and resolving locks |
@@ -11,6 +12,7 @@
 //! | `pd_http` | PD's HTTP API |
 //! | `watch` | PD's watches |
 
+pub(crate) mod health;
 pub(crate) mod locks;
 pub(crate) mod oracle;
 pub(crate) mod pd;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use tikv_proto::metapb;
@@ -52,6 +52,12 @@ pub struct Region {
     pub leader: Option<Peer>,
     /// The replicas, including those on TiFlash and excluding those that are down.
     pub peers: Vec<Peer>,
+    /// The replicas that the leader has not heard from for TiKV's `max-peer-down-duration`. Only
+    /// [`Regions::check_range`] reports them; `None` from other lookups.
+    pub down_peers: Option<Vec<Peer>>,
+    /// The replicas that lag too far to count as working followers. Only [`Regions::check_range`]
+    /// reports them; `None` from other lookups.
+    pub pending_peers: Option<Vec<Peer>>,
     /// Subranges of [`range`](Region::range) of about equal size, in order, for dividing work; the
     /// whole range if no buckets are known. TiKV creates them if `coprocessor.enable-region-bucket`
     /// is on. (client-go: `LocateBucket`)
@@ -96,7 +102,7 @@ pub struct Store {
     pub labels: BTreeMap<String, String>,
     /// The storage engine of the store.
     pub engine: Engine,
-    /// The liveness of the store, as last seen by this client.
+    /// The liveness of the store, as last seen by this client. [`Regions::check_stores`] checks it.
     pub liveness: Liveness,
     /// The address at which other stores reach it; empty if it has reported none (client-go:
     /// `GetPeerAddr`).
@@ -110,6 +116,13 @@ pub struct Store {
     /// The remaining part of the queueing time that the store reported when it last refused a read
     /// of this client as busy (client-go: `EstimatedWaitTime`).
     pub estimated_wait: Duration,
+    /// The version of TiKV or TiFlash, such as `8.5.7`.
+    pub version: Arc<str>,
+    /// The time of the last heartbeat to PD, by PD's clock, as of the client's last list of stores.
+    /// Stores send one every 10 s. See [`state`](Self::state).
+    pub last_heartbeat: Option<SystemTime>,
+    /// Whether an operator is removing the store.
+    pub is_offline: bool,
 }
 
 impl Regions {
@@ -454,10 +467,7 @@ impl Regions {
             let run = async {
                 let stores = &self.handle.cluster.stores;
                 let listed = stores.list(&mut call).await?;
-                let mut ids: Vec<u64> = listed.iter().map(|store| store.id).collect();
-                ids.sort_unstable();
-                let known = ids.into_iter().filter_map(|id| stores.table.get(id));
-                Ok(known.map(|store| Store::of(&store, call.now())).collect())
+                Ok(Store::all_of(listed, &stores.table, call.now()))
             };
             scope.end(run.await)
         })
@@ -488,6 +498,8 @@ impl Region {
             },
             leader: leader.map(|leader| Peer::of(&leader.peer)),
             peers: peers.chain(region.other_peers()).map(Peer::of).collect(),
+            down_peers: None,
+            pending_peers: None,
             buckets_version: buckets.as_ref().map_or(0, |buckets| buckets.version()),
             buckets: match buckets {
                 Some(buckets) => buckets.cut(&range),
@@ -507,7 +519,7 @@ impl Region {
 }
 
 impl Peer {
-    fn of(peer: &metapb::Peer) -> Self {
+    pub(super) fn of(peer: &metapb::Peer) -> Self {
         Peer {
             id: peer.id,
             store: peer.store_id,
@@ -517,6 +529,17 @@ impl Peer {
 }
 
 impl Store {
+    /// The stores that PD has listed, sorted by id.
+    pub(super) fn all_of(
+        mut listed: Vec<metapb::Store>,
+        table: &store::StoreTable,
+        now: Instant,
+    ) -> Vec<Self> {
+        listed.sort_unstable_by_key(|store| store.id);
+        let known = listed.iter().filter_map(|store| table.get(store.id));
+        known.map(|store| Store::of(&store, now)).collect()
+    }
+
     fn of(store: &store::StoreEntry, now: Instant) -> Self {
         let meta = store.meta();
         let labels = meta.labels.iter();
@@ -532,6 +555,11 @@ impl Store {
             is_slow: store.health().is_slow(now),
             slow_score: store.health().slow_score(),
             estimated_wait: store.estimated_wait(now),
+            version: meta.version.clone(),
+            last_heartbeat: store
+                .last_heartbeat()
+                .map(|time| SystemTime::UNIX_EPOCH + time),
+            is_offline: store.is_offline(),
         }
     }
 }

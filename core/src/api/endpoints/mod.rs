@@ -147,6 +147,20 @@ mod tests {
         assert!(error.to_string().contains("a and b"), "{error}");
     }
 
+    /// (client-go: TestParsePath) `disableGC` is accepted and has no effect.
+    #[test]
+    fn parse_path() {
+        let parse = |pd: &str| Endpoints::from(pd).parse();
+        let [one, two] = ["node1:2379", "node2:2379"].map(str::to_owned);
+        let both = vec![one.clone(), two];
+        assert_eq!(parse("tikv://node1:2379,node2:2379"), Ok((both, None)));
+        assert_eq!(parse("tikv://node1:2379"), Ok((vec![one.clone()], None)));
+        assert_eq!(
+            parse("tikv://node1:2379?disableGC=true&keyspaceName=DEFAULT"),
+            Ok((vec![one], Some(Keyspace::from("DEFAULT"))))
+        );
+    }
+
     #[test]
     fn https_needs_tls() {
         let pd = Endpoints::from(["pd0:2379", "pd1:2379, HTTPS://pd2:2379"]);

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `mod` | safe points, single rounds, range deletion |
 //! | `barrier` | barriers and their renewal |
+//! | `status` | the safe points and barriers, for operators |
 //! | `worker` | periodic rounds |
 
 mod barrier;
+mod status;
 mod worker;
 
 use std::fmt;
@@ -18,6 +20,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tikv_proto::kvrpcpb;
 
 pub use self::barrier::Barrier;
+pub use self::status::GcStatus;
 pub use self::worker::GcWorker;
 use super::admin::range_task::RangeTask;
 use super::admin::regions::Regions;

@@ -8,9 +8,11 @@
 //! | file | contents |
 //! |---|---|
 //! | `state` | the safe points, and the results of advancing them |
+//! | `barrier_list` | the list of all barriers |
 //! | `round` | whether a client may run a round, and the keyspaces that it leaves out |
 //! | `service_safe_points` | the protocol for a PD without `GetGCState` |
 
+mod barrier_list;
 mod round;
 mod service_safe_points;
 mod state;
@@ -20,6 +22,7 @@ use std::time::Duration;
 
 use tikv_proto::pdpb;
 
+pub use self::barrier_list::BarrierInfo;
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
 pub(crate) use self::state::{Advanced, GcAdvance, GcState};
 use super::{PdClient, has_message};

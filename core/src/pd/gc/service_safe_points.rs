@@ -19,6 +19,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use futures_util::future::join;
 use tikv_proto::{meta_storagepb, pdpb};
 
@@ -233,10 +234,10 @@ impl ServiceSafePoints<'_> {
         Err(Error::pd("AdvanceTxnSafePoint", message))
     }
 
-    async fn metadata(
+    pub(super) async fn metadata<K: Into<Bytes>>(
         &self,
         call: &mut Call<'_>,
-        (key, range_end): (&'static str, &'static str),
+        (key, range_end): (K, K),
     ) -> Result<Vec<meta_storagepb::KeyValue>> {
         let (key, range_end) = (key.into(), range_end.into());
         // PD does not forward reads of its metadata, but the etcd of each member has it.

@@ -36,6 +36,10 @@ pub(crate) struct StoreEntry {
     first_endpoint: OnceLock<Arc<Endpoint>>,
     /// Whether the store has moved, or was removed, since.
     has_moved: AtomicBool,
+    /// The last heartbeat that PD has reported, in Unix nanoseconds; 0 for none. It is not in
+    /// [`StoreMeta`], which seldom changes.
+    last_heartbeat: AtomicU64,
+    is_offline: AtomicBool,
     record: RwLock<StoreRecord>,
 }
 
@@ -142,6 +146,8 @@ impl StoreEntry {
             busy_until: AtomicU64::new(0),
             first_endpoint: OnceLock::new(),
             has_moved: AtomicBool::new(false),
+            last_heartbeat: AtomicU64::new(0),
+            is_offline: AtomicBool::new(false),
             record: RwLock::new(StoreRecord {
                 state: ResolveState::Unresolved,
                 meta: Arc::default(),
@@ -185,6 +191,17 @@ impl StoreEntry {
     /// The latest metadata from PD.
     pub(crate) fn meta(&self) -> Arc<StoreMeta> {
         self.record.read().meta.clone()
+    }
+
+    /// The Unix time of the last heartbeat that PD has reported.
+    pub(crate) fn last_heartbeat(&self) -> Option<Duration> {
+        let nanos = self.last_heartbeat.load(Ordering::Relaxed);
+        (nanos > 0).then(|| Duration::from_nanos(nanos))
+    }
+
+    /// Whether an operator is removing the store.
+    pub(crate) fn is_offline(&self) -> bool {
+        self.is_offline.load(Ordering::Relaxed)
     }
 
     /// Whether the address is current.
@@ -500,7 +517,14 @@ impl StoreTable {
         // First, so that no request can reach the store with a feature that it lacks.
         self.missing
             .add(meta.iter().map(|meta| meta.missing).collect());
-        self.get_or_add(id).resolve(meta);
+        let entry = self.get_or_add(id);
+        if let Some(store) = alive {
+            let nanos = u64::try_from(store.last_heartbeat).unwrap_or(0);
+            entry.last_heartbeat.store(nanos, Ordering::Relaxed);
+            let is_offline = store.state() == metapb::StoreState::Offline;
+            entry.is_offline.store(is_offline, Ordering::Relaxed);
+        }
+        entry.resolve(meta);
     }
 
     fn recompute_missing(&self, updates: &Updates) {

@@ -221,7 +221,9 @@ impl Pd {
             ..GetResponse::default()
         };
         let mut kvs: Vec<KeyValue> = match request.revision {
-            ..=0 => self.meta.within(&range).cloned().collect(),
+            ..=0 => self
+                .service_entries(&range)
+                .unwrap_or_else(|| self.meta.within(&range).cloned().collect()),
             at if at > self.meta.revision => {
                 let message = "etcdserver: mvcc: required revision is a future revision";
                 return Ok(refused(message));

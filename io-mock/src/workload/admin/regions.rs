@@ -44,7 +44,10 @@ pub(super) async fn locate(admin: &mut Admin) -> Result<()> {
             admin.require(!tail.is_empty() && tail.end() == range.end(), || {
                 format!("`locate_end` of {range:?} gave {last:?}")
             });
-            let found = call!(caller, regions.locate_range(range.clone())).await?;
+            let found = match admin.rng.bool() {
+                true => call!(caller, regions.locate_range(range.clone())).await?,
+                false => call!(caller, regions.check_range(range.clone())).await?,
+            };
             let parts = found.into_iter().map(|region| region.range).collect();
             check_cover(admin, "`locate_range`", &range, parts);
         }
@@ -110,9 +113,12 @@ fn check_cover(admin: &Admin, what: &str, range: &KeyRange, parts: Vec<KeyRange>
     });
 }
 
-async fn list_stores(admin: &Admin, regions: &Regions) -> Result<()> {
+async fn list_stores(admin: &mut Admin, regions: &Regions) -> Result<()> {
     let caller = admin.caller();
-    let stores = call!(caller, regions.stores()).await?;
+    let stores = match admin.rng.bool() {
+        true => call!(caller, regions.stores()).await?,
+        false => call!(caller, regions.check_stores()).await?,
+    };
     let found: Vec<u64> = stores.iter().map(|store| store.id).collect();
     if !has_fault(admin, Fault::AddRemoveStore) {
         let all = admin

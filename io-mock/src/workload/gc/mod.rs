@@ -193,6 +193,11 @@ async fn whole_round(client: &mut RecordedClient) -> CheckResult {
         );
         return Err(Violation::new("garbage is kept for ever", detail));
     }
+    let status = call!(caller, gc.status()).await?;
+    if status.collected < collected || status.safe_point < status.collected {
+        let detail = format!("{status:?} after a round up to {collected}");
+        return Err(Violation::new("a safe point went back", detail));
+    }
     sim.sleep(TIKV_INTERVAL).await;
     let txn = client.begin().await?;
     txn.scan(&KeyRange::all(), usize::MAX, false, 256).await?;

@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::str;
 
 use bytes::Bytes;
+use tikv_proto::meta_storagepb::KeyValue;
 use tikv_proto::pdpb::{GetGcStateRequest, GetGcStateResponse};
 
-use super::NULL_KEYSPACE;
+use super::{GC_WORKER, NULL_KEYSPACE};
 use crate::cluster::error::GrpcError;
 use crate::cluster::pd::Pd;
 use crate::cluster::pd::meta_storage::Range;
@@ -98,6 +99,29 @@ impl Pd {
         }
     }
 
+    /// The entries of the service safe points, for a read that begins in their folder. They are
+    /// built on demand, so they have no revisions and no events.
+    pub(in crate::cluster::pd) fn service_entries(&self, range: &Range) -> Option<Vec<KeyValue>> {
+        let folder = format!("/pd/{}/gc/safe_point/service/", self.cluster_id);
+        if !range.start.starts_with(folder.as_bytes()) {
+            return None;
+        }
+        let mut services = self.service_safe_points();
+        let worker = self.gc.shared.gc_worker;
+        services.extend(worker.map(|ts| (GC_WORKER.to_owned(), ts, i64::MAX)));
+        services.sort();
+        let entries = services.into_iter().map(|(id, ts, until_s)| KeyValue {
+            key: format!("{folder}{id}").into(),
+            value: format!(
+                r#"{{"service_id":{},"expired_at":{until_s},"safe_point":{ts}}}"#,
+                quoted(&id)
+            )
+            .into(),
+            ..KeyValue::default()
+        });
+        Some(entries.filter(|it| range.contains(&it.key)).collect())
+    }
+
     /// Changes the GC state if a client is about to write one of its keys, or to delete it.
     pub(in crate::cluster::pd) fn import_gc_key(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some((keyspace, key)) = str::from_utf8(key).ok().and_then(split_keyspace) else {
@@ -125,6 +149,15 @@ impl Pd {
             }
         }
     }
+}
+
+/// A JSON string. `serde_json` is an optional dependency.
+fn quoted(text: &str) -> String {
+    let escaped = text.chars().map(|c| match c {
+        '"' | '\\' | ..' ' => format!("\\u{:04x}", u32::from(c)),
+        c => c.to_string(),
+    });
+    format!("\"{}\"", escaped.collect::<String>())
 }
 
 fn prefix(keyspace: u32) -> String {

@@ -1,0 +1,210 @@
+//! The health of stores and of the replicas of regions, for operators.
+
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::{BoxFuture, join_all};
+use tikv_proto::metapb;
+
+use super::regions::{Peer, Region, RegionEpoch, Regions, Store};
+use crate::backoff::budget;
+use crate::base::{BackoffKind, Error, KeyRange, Result, Why, boxed};
+use crate::pd::PdRegion;
+use crate::routing::{Engine, RegionVerId, StoreTable, covers, remaining};
+
+/// The time without a heartbeat after which PD shows a store as disconnected.
+const DISCONNECTED_AFTER: Duration = Duration::from_secs(20);
+/// The default of PD's `schedule.max-store-down-time`.
+const DOWN_AFTER: Duration = Duration::from_secs(30 * 60);
+/// The maximum number of regions in one response.
+const PAGE: usize = 1024;
+
+/// The state of a store by PD's rules, as `pd-ctl store` shows it. From [`Store::state`].
+///
+/// Stores in PD's last state, `Tombstone`, have been removed and are not listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum StoreState {
+    /// The last heartbeat is at most 20 s old.
+    Up,
+    /// The last heartbeat is older than 20 s.
+    Disconnected,
+    /// The last heartbeat is older than 30 min, or there was none. This is the default of PD's
+    /// `max-store-down-time`, after which PD replaces the store's replicas.
+    Down,
+    /// An operator is removing the store, whatever its heartbeats.
+    Offline,
+}
+
+impl Store {
+    /// Returns the state at the time `now`, which should come from PD's clock.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let now = client.current_timestamp().await?.to_time();
+    /// for store in client.regions().check_stores().await? {
+    ///     println!("{}: {:?}, {:?}", store.id, store.state(now), store.liveness);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn state(&self, now: SystemTime) -> StoreState {
+        let silence = self.last_heartbeat;
+        let silence = silence.map(|at| now.duration_since(at).unwrap_or_default());
+        state_after(silence, self.is_offline)
+    }
+}
+
+fn state_after(silence: Option<Duration>, is_offline: bool) -> StoreState {
+    match silence {
+        _ if is_offline => StoreState::Offline,
+        Some(time) if time <= DISCONNECTED_AFTER => StoreState::Up,
+        Some(time) if time <= DOWN_AFTER => StoreState::Disconnected,
+        Some(_) | None => StoreState::Down,
+    }
+}
+
+impl Regions {
+    /// As [`stores`](Self::stores), after a health check of each store, so that
+    /// [`liveness`](Store::liveness) is current. The checks run concurrently, for at most
+    /// `stores.liveness_timeout`. See [`Store::state`] for an example.
+    ///
+    /// # Errors
+    ///
+    /// PD did not respond in time, or the client's timeout ended before the checks.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn check_stores(&self) -> Result<Vec<Store>> {
+        let scope = self.handle.begin("stores")?;
+        let mut call = scope.call(budget::LOCATE_MS);
+        let stores = &self.handle.cluster.stores;
+        let run = async {
+            let listed = stores.list(&mut call).await?;
+            let known = listed.iter().filter_map(|store| stores.table.get(store.id));
+            let known: Vec<_> = known.collect();
+            let checks = known.iter().map(|store| stores.probe(call.io(), store));
+            let checks = join_all(checks);
+            call.wait(Why::StoreProbe, checks).await?;
+            Ok(Store::all_of(listed, &stores.table, call.now()))
+        };
+        scope.end(run.await)
+    }
+
+    /// Returns the regions of a range as PD knows them now, with their
+    /// [down](Region::down_peers) and [pending](Region::pending_peers) replicas, and without
+    /// buckets. Unlike [`locate_range`](Self::locate_range), it bypasses the cache, and includes
+    /// regions without an available replica. Regions that merge during the call may overlap.
+    ///
+    /// ```
+    /// # async fn example(regions: tikv_core::Regions) -> tikv_core::Result<()> {
+    /// for region in regions.check_range("user/".."user0").await? {
+    ///     for peer in region.down_peers.iter().flatten() {
+    ///         println!("region {} is down on store {}", region.id, peer.store);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// PD did not respond in time.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn check_range(&self, range: impl Into<KeyRange>) -> Result<Vec<Region>> {
+        self.scan_pd(range.into()).await
+    }
+
+    /// Has no type parameters, so it is compiled once.
+    fn scan_pd(&self, range: KeyRange) -> BoxFuture<'_, Result<Vec<Region>>> {
+        boxed(async move {
+            let scope = self.handle.begin("locate_range")?;
+            let mut call = scope.call(budget::LOCATE_MS);
+            let (pd, stores) = (&self.handle.cluster.pd, &self.handle.cluster.stores);
+            let run = async {
+                stores.list(&mut call).await?;
+                let (mut regions, mut left) = (Vec::new(), vec![range]);
+                left.retain(|range| !range.is_empty());
+                while let Some(next) = left.first() {
+                    let found = pd.scan_regions(&mut call, &left, PAGE).await?;
+                    let page = found.iter().filter_map(|found| {
+                        let (start, end) = (&found.region.start_key, &found.region.end_key);
+                        let range = pd.codec().decode_range(start, end)?;
+                        Some(Region::reported(found, range, &stores.table))
+                    });
+                    let page: Vec<Region> = page.collect();
+                    let ranges: Vec<KeyRange> = page.iter().map(|it| it.range.clone()).collect();
+                    let end = ranges.last().and_then(KeyRange::end);
+                    if end.is_some_and(|end| end <= next.start())
+                        || !covers(&left, &ranges, Some(PAGE))
+                    {
+                        // A region that was split or merged has sent PD no heartbeat since.
+                        let cause = Error::pd("BatchScanRegions", "a gap between the regions");
+                        call.back_off(BackoffKind::PdRpc, cause).await?;
+                        continue;
+                    }
+                    left = remaining(&left, end);
+                    regions.extend(page.into_iter().filter(|it| !it.range.is_empty()));
+                }
+                Ok(regions)
+            };
+            scope.end(run.await)
+        })
+    }
+}
+
+impl Region {
+    /// Selects and orders the replicas as the cache does.
+    fn reported(found: &PdRegion, range: KeyRange, stores: &StoreTable) -> Self {
+        let RegionVerId { id, conf_ver, ver } = RegionVerId::of(&found.region);
+        let leads = |id: u64| found.leader.is_some_and(|leader| leader.id == id);
+        let is_usable = |peer: &&metapb::Peer| {
+            let is_down = found.down.iter().any(|down| down.id == peer.id);
+            let is_listed = stores
+                .get(peer.store_id)
+                .is_some_and(|it| it.endpoint().is_some());
+            is_listed && !is_down && (!peer.is_witness || leads(peer.id))
+        };
+        let usable = found.region.peers.iter().filter(is_usable);
+        let mut peers: Vec<Peer> = usable.map(Peer::of).collect();
+        peers
+            .sort_by_key(|peer| stores.get(peer.store).map(|it| it.engine()) != Some(Engine::Tikv));
+        Region {
+            id,
+            epoch: RegionEpoch {
+                version: ver,
+                conf_version: conf_ver,
+            },
+            leader: peers.iter().copied().find(|peer| leads(peer.id)),
+            peers,
+            down_peers: Some(found.down.iter().map(Peer::of).collect()),
+            pending_peers: Some(found.pending.iter().map(Peer::of).collect()),
+            buckets: vec![range.clone()],
+            buckets_version: 0,
+            range,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_follows_the_age_of_the_last_heartbeat() {
+        for (seconds, expected) in [
+            (Some(20), StoreState::Up),
+            (Some(21), StoreState::Disconnected),
+            (Some(1800), StoreState::Disconnected),
+            (Some(1801), StoreState::Down),
+            (None, StoreState::Down),
+        ] {
+            let silence = seconds.map(Duration::from_secs);
+            assert_eq!(state_after(silence, false), expected, "{seconds:?}");
+            assert_eq!(state_after(silence, true), StoreState::Offline);
+        }
+    }
+}

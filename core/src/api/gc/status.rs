@@ -1,0 +1,58 @@
+//! The state of garbage collection, for operators.
+
+use super::Gc;
+use crate::backoff::budget;
+use crate::base::{Result, Timestamp};
+use crate::pd::BarrierInfo;
+
+/// The safe points and barriers in PD, from [`Gc::status`]. (client-go: `GCState`)
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GcStatus {
+    /// PD's time, from which the age of the other timestamps follows.
+    pub now: Timestamp,
+    /// The [safe point for transactions](Gc::safe_point); zero before the first round.
+    pub safe_point: Timestamp,
+    /// The [safe point of the last complete round](Gc::collected_safe_point). If it is below
+    /// `safe_point`, a round is running or has failed.
+    pub collected: Timestamp,
+    /// The barriers of all processes, the lowest first. The open transactions of TiDB hold the safe
+    /// point back, too, and are not listed.
+    pub barriers: Vec<BarrierInfo>,
+}
+
+impl Gc {
+    /// Returns the safe points and the barriers. It changes nothing in the cluster. (client-go:
+    /// `GetGCState`)
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// for barrier in client.gc().status().await?.barriers {
+    ///     println!("{} holds the safe point at {}", barrier.name, barrier.at);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// PD did not respond.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    pub async fn status(&self) -> Result<GcStatus> {
+        let gc = self.collector.with_one_deadline();
+        let state = gc.state().await?;
+        let now = gc.current_timestamp().await?;
+        let scope = gc.handle.begin("gc_state")?;
+        let mut call = scope.call(budget::TSO_MS);
+        let barriers = scope.end(gc.handle.cluster.pd.gc_barriers(&mut call, now).await)?;
+        Ok(GcStatus {
+            now,
+            safe_point: state.txn_safe_point,
+            collected: state.gc_safe_point,
+            barriers,
+        })
+    }
+}
