@@ -82,12 +82,22 @@ pub(crate) enum Command {
     /// Print the rows of a range.
     #[command(after_long_help = ESCAPES)]
     Scan(ScanArgs),
-    /// Print the stores of the cluster.
-    Stores,
-    /// Print the regions of a range.
+    /// Print the stores of the cluster, and check whether they respond.
+    Stores {
+        /// Print the state, last heartbeat and version of healthy stores, too. The default on a terminal.
+        #[arg(long, short)]
+        long: bool,
+        /// Fail if a store does not respond, or sends PD no heartbeats.
+        #[arg(long)]
+        check: bool,
+    },
+    /// Print the regions of a range, and mark replicas that are down, pending or on a store that does not respond.
     Regions {
         #[command(flatten)]
         range: RangeArgs,
+        /// Fail if a region has no leader, or a replica that is down or does not respond.
+        #[arg(long)]
+        check: bool,
     },
     /// Print the locks of transactions, or remove those of transactions that have ended.
     Locks {
@@ -100,7 +110,7 @@ pub(crate) enum Command {
         #[arg(long)]
         resolve: bool,
     },
-    /// Remove old versions, once. Takes at least 100 s.
+    /// Remove old versions, once. Takes at least 100 s. `--status` only shows the state.
     ///
     /// Irreversible: the safe point of the whole cluster advances at once, and an interruption undoes nothing.
     /// Transactions older than --keep are rolled back. Do not use it on a cluster of TiDB.
@@ -138,6 +148,9 @@ pub(crate) struct GcArgs {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     pub(crate) yes: bool,
+    /// Print the safe points and barriers, and change nothing.
+    #[arg(long, conflicts_with_all = ["keep", "yes"])]
+    pub(crate) status: bool,
 }
 
 /// Which keys a command is about. All, if nothing is given.
@@ -276,8 +289,19 @@ impl Args {
         written
     }
 
+    /// The time that `stores` and `regions` wait for a store. It includes connecting, so it is longer than the default.
+    pub(crate) fn probe_timeout(&self) -> Duration {
+        (self.timeout / 2).clamp(Duration::from_millis(1), Duration::from_secs(2))
+    }
+
     fn config(&self) -> Config {
         let mut config = Config::default();
+        if matches!(
+            self.command,
+            Command::Stores { .. } | Command::Regions { .. }
+        ) {
+            config.stores.liveness_timeout = self.probe_timeout();
+        }
         config.connect_timeout = self.timeout;
         config.grpc.address_map = self.address_map.iter().cloned().collect();
         config.keyspace = self.keyspace.as_deref().map(Into::into);

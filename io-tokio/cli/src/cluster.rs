@@ -1,72 +1,14 @@
-//! Shows stores, regions and locks.
+//! Shows and resolves locks.
 
 use std::time::{Duration, SystemTime};
 
 use serde_json::json;
-use tikv::{KeyRange, Timestamp};
+use tikv::Timestamp;
 
 use crate::args::{Args, RangeArgs};
 use crate::failure::Failure;
 use crate::key::word;
 use crate::output::{Output, with_strings};
-
-pub(crate) async fn stores(args: &Args, out: Output) -> Result<(), Failure> {
-    for store in args.client().await?.regions().stores().await? {
-        let labels: Vec<String> = store
-            .labels
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
-        let text = format!(
-            "{}  {:?}  {}",
-            store.address,
-            store.engine,
-            labels.join(" ")
-        );
-        let json = json!({
-            "id": store.id,
-            "address": &*store.address,
-            "engine": format!("{:?}", store.engine),
-            "labels": store.labels,
-        });
-        out.line(store.id, text, &with_strings(json, &["id"]))?;
-    }
-    Ok(())
-}
-
-pub(crate) async fn regions(args: &Args, out: Output, range: &RangeArgs) -> Result<(), Failure> {
-    // Regions of raw data have other limits.
-    let regions = match args.raw {
-        true => args.raw_client().await?.regions(),
-        false => args.client().await?.regions(),
-    };
-    for region in regions.locate_range(range.range()).await? {
-        let leader = region.leader.map(|peer| peer.store);
-        let stores: Vec<u64> = region.peers.iter().map(|peer| peer.store).collect();
-        let leads = leader.map_or_else(|| "none".to_owned(), |store| store.to_string());
-        let text = format!(
-            "{}  leader on store {leads}, replicas on {stores:?}",
-            show(&region.range)
-        );
-        let json = json!({
-            "id": region.id,
-            "start": region.range.start().to_string(),
-            "end": region.range.end().map(ToString::to_string),
-            "leader": leader,
-            "stores": stores,
-        });
-        let json = with_strings(json, &["id", "leader", "stores"]);
-        out.line(region.id, text, &json)?;
-    }
-    Ok(())
-}
-
-fn show(range: &KeyRange) -> String {
-    let end = range
-        .end()
-        .map_or_else(|| "end".to_owned(), |end| format!("{end:?}"));
-    format!("{:?}..{end}", range.start())
-}
 
 pub(crate) async fn locks(
     args: &Args,

@@ -1,10 +1,11 @@
-//! Runs one round of garbage collection.
+//! Runs one round of garbage collection, or shows its state.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use serde_json::json;
+use serde_json::{Value, json};
+use tikv::gc::{BarrierInfo, GcStatus};
 use tikv::{Timestamp, TransactionClient};
 
 use crate::args::{Args, GcArgs};
@@ -72,4 +73,67 @@ async fn confirm(client: &TransactionClient) -> Result<Duration, Failure> {
     let now_ms = client.current_timestamp().await?.physical_ms();
     let keep_ms = now_ms.saturating_sub(safe_point.physical_ms());
     Ok(Duration::from_millis(keep_ms))
+}
+
+pub(crate) async fn status(args: &Args, out: Output) -> Result<(), Failure> {
+    let status = args.client().await?.gc().status().await?;
+    if out.json {
+        return Ok(out.name("", &status_json(&status))?);
+    }
+    let line = |name: &str, text: String| out.line(name, text, &Value::Null);
+    line("safe point", with_age(status.safe_point, status.now))?;
+    let mut collected = with_age(status.collected, status.now);
+    if status.collected < status.safe_point {
+        collected += "; a later round is running, or has failed";
+    }
+    line("last complete round", collected)?;
+    if status.barriers.is_empty() {
+        line("barriers", "none".to_owned())?;
+    }
+    for barrier in &status.barriers {
+        let end = match barrier.ttl {
+            None => "never expires".to_owned(),
+            Some(Duration::ZERO) => "expired".to_owned(),
+            Some(ttl) => format!("expires in {}", humantime::format_duration(ttl)),
+        };
+        let scope = if barrier.is_global { ", global" } else { "" };
+        let at = with_age(barrier.at, status.now);
+        line("barrier", format!("{at}  {:?}{scope}, {end}", barrier.name))?;
+    }
+    Ok(())
+}
+
+fn status_json(status: &GcStatus) -> Value {
+    let barrier = |barrier: &BarrierInfo| {
+        let json = json!({
+            "name": barrier.name,
+            "at": barrier.at.as_u64(),
+            "at_age_seconds": age_seconds(barrier.at, status.now),
+            "ttl_seconds": barrier.ttl.map(|ttl| ttl.as_secs()),
+            "global": barrier.is_global,
+        });
+        with_strings(json, &["at"])
+    };
+    let json = json!({
+        "safe_point": status.safe_point.as_u64(),
+        "safe_point_age_seconds": age_seconds(status.safe_point, status.now),
+        "collected": status.collected.as_u64(),
+        "collected_age_seconds": age_seconds(status.collected, status.now),
+        "barriers": status.barriers.iter().map(barrier).collect::<Value>(),
+    });
+    with_strings(json, &["safe_point", "collected"])
+}
+
+/// `None` for a timestamp that was never set.
+fn age_seconds(at: Timestamp, now: Timestamp) -> Option<u64> {
+    (!at.is_zero()).then(|| now.physical_ms().saturating_sub(at.physical_ms()) / 1000)
+}
+
+fn with_age(at: Timestamp, now: Timestamp) -> String {
+    let Some(age) = age_seconds(at, now) else {
+        return "none".to_owned();
+    };
+    let time = humantime::format_rfc3339_seconds(at.to_time());
+    let age = humantime::format_duration(Duration::from_secs(age));
+    format!("{at} ({time}, {age} ago)")
 }

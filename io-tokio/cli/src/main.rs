@@ -7,7 +7,8 @@
 //! | `output` | text with colours, or JSON |
 //! | `failure` | messages on standard error, and exit statuses |
 //! | `data` | `get`, `put`, `delete`, `scan` |
-//! | `cluster` | `stores`, `regions`, `locks` |
+//! | `health` | `stores`, `regions` |
+//! | `cluster` | `locks` |
 //! | `gc` | `gc` |
 //! | `bench` | `bench` |
 
@@ -17,6 +18,7 @@ mod cluster;
 mod data;
 mod failure;
 mod gc;
+mod health;
 mod key;
 mod output;
 
@@ -43,8 +45,8 @@ async fn run(args: Args) -> Result<(), Failure> {
         Command::Put(put) => data::put(&args, put).await,
         Command::Delete { keys } => data::delete(&args, keys).await,
         Command::Scan(scan) => data::scan(&args, out, scan).await,
-        Command::Stores => cluster::stores(&args, out).await,
-        Command::Regions { range } => cluster::regions(&args, out, range).await,
+        Command::Stores { long, check } => health::stores(&args, out, *long, *check).await,
+        Command::Regions { range, check } => health::regions(&args, out, range, *check).await,
         Command::Locks { .. } | Command::Gc(_) if args.raw => {
             Err("raw data has neither locks nor old versions; leave out `--raw`".into())
         }
@@ -53,6 +55,7 @@ async fn run(args: Args) -> Result<(), Failure> {
             older_than,
             resolve,
         } => cluster::locks(&args, out, range, *older_than, *resolve).await,
+        Command::Gc(gc) if gc.status => gc::status(&args, out).await,
         Command::Gc(gc) => gc::run(&args, out, gc).await,
         Command::Bench(bench) => bench::run(&args, out, bench).await,
     }

@@ -27,6 +27,26 @@ impl Output {
         }
     }
 
+    /// As [`line`](Self::line), with one JSON object that has the fields of all `parts`, in their order. A `Value` would
+    /// sort them, and move the fields that scripts know.
+    pub(crate) fn joined_line(
+        self,
+        name: impl std::fmt::Display,
+        rest: impl std::fmt::Display,
+        parts: &[Value],
+    ) -> io::Result<()> {
+        if !self.json {
+            return self.line(name, rest, &Value::Null);
+        }
+        let fields = parts.iter().filter_map(Value::as_object).flatten();
+        let fields = fields.map(|(name, value)| format!("{}:{value}", Value::from(&**name)));
+        writeln!(
+            anstream::stdout(),
+            "{{{}}}",
+            fields.collect::<Vec<_>>().join(",")
+        )
+    }
+
     /// Prints one line: only its name, or the JSON.
     pub(crate) fn name(self, name: impl std::fmt::Display, json: &Value) -> io::Result<()> {
         match self.json {
