@@ -2,6 +2,7 @@
 
 mod connections;
 mod connector;
+mod options;
 mod overload;
 mod pd;
 mod pd_http;

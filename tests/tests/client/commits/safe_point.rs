@@ -212,3 +212,39 @@ fn a_repeated_prewrite_does_not_restore_a_collected_key() {
         Ok(())
     });
 }
+
+/// (client-go: TestSafePoint) It puts the safe point into the client's cache; here the client reads
+/// it from PD, which it does for transactions that are older than a second.
+#[test]
+fn transactions_below_the_safe_point_cannot_read() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let keys: Vec<String> = (0..10).map(|n| format!("seek/{n:08}")).collect();
+        let txn = client.begin().await?;
+        txn.batch_put(keys.iter().map(|key| (key, "1"))).await?;
+        txn.commit().await?;
+        for read in ["get", "scan", "batch_get"] {
+            let txn = client.begin().await?;
+            // Another key than below, where the transaction's cache would respond.
+            assert_eq!(txn.get(&keys[9]).await?, Some("1".into()));
+            sim.sleep(Duration::from_secs(5)).await;
+            let start_ts = txn.start_timestamp();
+            let safe_point = Timestamp::from(start_ts.as_u64() + 10);
+            collect_garbage(&sim, safe_point);
+            let error = match read {
+                "get" => txn.get(&keys[0]).await.unwrap_err(),
+                "scan" => txn.scan("seek/"..).try_next().await.unwrap_err(),
+                _ => txn.batch_get(&keys).await.unwrap_err(),
+            };
+            assert_eq!(
+                error,
+                Error::SnapshotTooOld {
+                    start_ts,
+                    safe_point
+                },
+                "{read}"
+            );
+        }
+        Ok(())
+    });
+}

@@ -15,7 +15,7 @@ use tikv_proto::{meta_storagepb, pdpb};
 use super::{Arrivals, MINUTE, SECOND, VERSIONS, put, refusal};
 use crate::{Requests, WAY, calm, client_with, lock_on};
 
-const SAVED: &str = "/tidb/store/gcworker/saved_safe_point";
+pub(super) const SAVED: &str = "/tidb/store/gcworker/saved_safe_point";
 
 /// The safe points in PD: for transactions, and for TiKV.
 pub(super) fn safe_points(sim: &Sim) -> (Timestamp, Timestamp) {

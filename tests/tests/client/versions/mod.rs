@@ -2,6 +2,7 @@
 
 mod features;
 mod gc;
+mod gc_status;
 mod keyspace_gc;
 mod pd;
 mod store_errors;
