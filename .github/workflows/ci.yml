@@ -183,7 +183,7 @@ jobs:
           # It names the version that TiUP has chosen, or the reason why no cluster has started.
           cat playground.log
           grep -q 'PD answers' playground.log
-          cargo test --locked -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture ${{ matrix.tests }}
+          cargo test --locked -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture ${{ matrix.disposable && '--include-ignored' || '' }} ${{ matrix.tests }}
         env:
           PD_ADDRS: 127.0.0.1:2379
           KEYSPACE: ${{ matrix.keyspace }}

@@ -150,6 +150,8 @@ async fn swaps(client: &RawClient) -> Result<()> {
     }
     assert_eq!(client.get(key).await?.as_deref(), Some(&b"world"[..]));
     let Some(swap) = if_supported(atomic.compare_and_delete(key, "hello").await)? else {
+        // An older store would take the request for a swap.
+        assert_eq!(client.get(key).await?.as_deref(), Some(&b"world"[..]));
         return Ok(());
     };
     assert!(!swap.swapped);
@@ -188,12 +190,18 @@ async fn times_to_live(client: &RawClient) -> Result<()> {
             );
         }
         // TiKV keeps none. Asked for one all the same, it would panic.
-        Err(_) => {
-            assert!(client.ttl("raw/ttl").await.is_err());
-            client.get("raw/ttl").await?;
+        Err(error) if is_ttl_off(&error) => {
+            let refusal = client.ttl("raw/ttl").await;
+            assert!(refusal.as_ref().is_err_and(is_ttl_off), "{refusal:?}");
+            assert_eq!(client.get("raw/ttl").await?, None);
         }
+        Err(error) => return Err(error),
     }
     Ok(())
+}
+
+fn is_ttl_off(error: &Error) -> bool {
+    matches!(error, Error::Aborted { .. }) && error.to_string().contains("ttl is not enabled")
 }
 
 async fn reads_and_writes(client: &TransactionClient) -> Result<()> {

@@ -9,10 +9,18 @@ use crate::{MINUTE, Prefix, Target, eventually, has_no_locks, if_supported, writ
 const KEEP: Duration = Duration::from_millis(1);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "each round of GC takes 100 s of real time"]
 async fn gc_stops_at_a_barrier_and_then_removes_old_locks() -> Result<()> {
-    let Some(target) = Target::disposable().await else {
-        return Ok(());
-    };
+    collect_past_a_barrier(&Target::disposable().await).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn gc_stops_at_a_barrier_on_the_mock_in_virtual_time() -> Result<()> {
+    let (target, _served) = Target::in_virtual_time().await;
+    collect_past_a_barrier(&target).await
+}
+
+async fn collect_past_a_barrier(target: &Target) -> Result<()> {
     let client = target.client().await?;
     let prefix = Prefix::new(&client).await?;
     let keys = prefix.keys(["a", "b", "c"]);
@@ -80,9 +88,7 @@ async fn a_transaction_that_has_to_check_the_safe_point_reads_and_commits() -> R
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_advances_the_safe_point() -> Result<()> {
-    let Some(target) = Target::disposable().await else {
-        return Ok(());
-    };
+    let target = Target::disposable().await;
     let client = target.client().await?;
     let before = client.gc().safe_point().await?;
     let _worker = target.outside_keyspace().await?.gc().worker(KEEP);
@@ -90,6 +96,27 @@ async fn a_worker_advances_the_safe_point() -> Result<()> {
         Ok(client.gc().safe_point().await? > before)
     })
     .await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_status_lists_a_barrier() -> Result<()> {
+    let target = Target::new().await;
+    let client = target.client().await?;
+    let at = client.current_timestamp().await?;
+    let name = format!("real at {at}");
+    let barrier = client.gc().barrier(&name, at, MINUTE).await?;
+    let status = client.gc().status().await?;
+    let listed = status.barriers.iter().find(|it| it.name.starts_with(&name));
+    let listed = listed.unwrap_or_else(|| panic!("{status:?}"));
+    assert_eq!(listed.at, at.previous());
+    assert!(
+        listed
+            .ttl
+            .is_some_and(|ttl| ttl > MINUTE / 2 && ttl < 2 * MINUTE)
+    );
+    drop(barrier);
+    assert_eq!(client.close(MINUTE).await.left, 0);
     Ok(())
 }
 

@@ -145,12 +145,18 @@ async fn shared_locks_block_writers_but_not_readers() -> Result<()> {
         client.begin_pessimistic().await?,
         client.begin_pessimistic().await?,
     );
-    for (txn, primary) in [&first, &second].into_iter().zip(&keys) {
-        txn.put(primary, "1").await?;
-        if if_supported(txn.lock_keys(&keys[2..]).shared().await)?.is_none() {
-            return Ok(());
-        }
+    first.put(&keys[0], "1").await?;
+    if if_supported(first.lock_keys(&keys[2..]).shared().await)?.is_none() {
+        // This version is tested for its refusal: it leaves no lock, and the transaction continues.
+        second.lock_keys(&keys[2..]).no_wait().await?;
+        second.rollback().await?;
+        first.commit().await?;
+        let value = client.snapshot().await?.get(&keys[0]).await?;
+        assert_eq!(value, Some("1".into()));
+        return Ok(());
     }
+    second.put(&keys[1], "1").await?;
+    second.lock_keys(&keys[2..]).shared().await?;
     assert_eq!(
         client
             .snapshot()

@@ -5,7 +5,7 @@
 //! | `PD_ADDRS` | `host:port`, several separated by commas. Without it, each test serves a `tikv-mock` cluster |
 //! | `SERVER_VERSION` | the version of that `tikv-mock` cluster, such as `8.5.0`; default `master` |
 //! | `KEYSPACE` | the keyspace, in a cluster with API v2 |
-//! | `DISPOSABLE_CLUSTER` | `1` adds the tests that advance the GC safe point or the external timestamp; a GC round takes 100 s |
+//! | `DISPOSABLE_CLUSTER` | `1` lets tests advance the GC safe point and the external timestamp of that cluster. Otherwise they serve their own. `--include-ignored` adds GC rounds, of 100 s each |
 //! | `TRANSFERS` | how many transfers each caller of `transfers` attempts |
 //!
 //! The tests leave keys and regions behind, mostly under `real/`.
@@ -22,14 +22,23 @@ mod writes;
 
 use std::time::Duration;
 
-use tikv::{Config, KeyRange, RawClient, Result, Timestamp, TransactionClient, TransactionOptions};
+use tikv::{
+    Config, Connector, KeyRange, RawClient, Result, Timestamp, TransactionClient,
+    TransactionOptions,
+};
 use tikv_mock::Cluster;
+use tikv_mock::network::Network;
+use tikv_mock::server::GrpcCluster;
 use tikv_tests::conformance::if_supported;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|it| !it.trim().is_empty())
+}
+
+fn mock_version() -> String {
+    variable("SERVER_VERSION").unwrap_or_else(|| "master".to_owned())
 }
 
 /// The cluster under test.
@@ -55,25 +64,40 @@ impl Target {
                 _mock: None,
             };
         }
-        let version = variable("SERVER_VERSION");
-        let cluster = Cluster::builder()
-            .server_version(version.as_deref().unwrap_or("master"))
-            .start();
+        Self::mock().await
+    }
+
+    async fn mock() -> Self {
+        let cluster = Cluster::builder().server_version(&*mock_version()).start();
         let pd = cluster.serve().await.expect("loopback ports are free");
         Target {
             pd,
-            config,
+            config: Config::default(),
             _mock: Some(cluster),
         }
     }
 
-    /// The cluster, if a test may make changes that affect all its users and cannot be undone.
-    async fn disposable() -> Option<Self> {
-        if variable("DISPOSABLE_CLUSTER").as_deref() != Some("1") {
-            println!("skipped: DISPOSABLE_CLUSTER is not 1");
-            return None;
+    /// A cluster for changes that affect all its users and cannot be undone.
+    async fn disposable() -> Self {
+        if variable("DISPOSABLE_CLUSTER").as_deref() == Some("1") {
+            return Self::new().await;
         }
-        Some(Self::new().await)
+        println!("running on tikv-mock: DISPOSABLE_CLUSTER is not 1");
+        Self::mock().await
+    }
+
+    /// A `tikv-mock` cluster on a simulated network, for a test with a paused clock.
+    async fn in_virtual_time() -> (Self, GrpcCluster) {
+        let network = Network::new();
+        let builder = GrpcCluster::builder().server_version(&*mock_version());
+        let served = builder.network(&network).start().await.expect("it starts");
+        let connector = Connector::new(move |to| network.connect(to.address(), None));
+        let target = Target {
+            pd: served.pd_endpoints().into(),
+            config: Config::default().with_connector(connector),
+            _mock: None,
+        };
+        (target, served)
     }
 
     async fn client(&self) -> Result<TransactionClient> {

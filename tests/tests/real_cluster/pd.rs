@@ -21,9 +21,7 @@ async fn timestamps_are_unique() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_external_timestamp_only_advances() -> Result<()> {
-    let Some(target) = Target::disposable().await else {
-        return Ok(());
-    };
+    let target = Target::disposable().await;
     let client = target.client().await?;
     let now = client.current_timestamp().await?;
     client.oracle().set_external(now).await?;
