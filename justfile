@@ -80,6 +80,22 @@ doc:
 playground version="latest" api="v1":
     .ci/playground {{ version }} {{ api }}
 
+# The same in the background; it returns when the stores are up
+playground-start version="latest" api="v1":
+    .ci/playground-control start {{ version }} {{ api }}
+
+# Checks the stores of that playground, and writes, reads and deletes a key
+playground-smoke:
+    .ci/playground-control smoke
+
+# Stops that playground, and keeps its data
+playground-stop:
+    .ci/playground-control stop
+
+# Stops that playground, and removes its data
+playground-clean:
+    .ci/playground-control clean
+
 # The suite for a real cluster; PD_ADDRS says where, as host:port separated by commas
-integration $PD_ADDRS=env("PD_ADDRS", "127.0.0.1:2379"):
-    cargo test -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture
+integration $PD_ADDRS=env("PD_ADDRS", "127.0.0.1:2379") *args:
+    cargo test -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture {{ args }}
