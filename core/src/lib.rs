@@ -72,7 +72,7 @@ pub use base::keyspace_codec::KeyspaceCodec;
 pub use base::planted_bug;
 pub use base::time::Timestamp;
 pub use base::{codec, config, error};
-pub use call::{RequestSource, TraceContext};
+pub use call::{RequestSource, TraceContext, TraceFlags};
 pub use dispatch::{Page, PageIter};
 pub use pd::{MetadataChange, MinResolved, SafePointChange};
 pub use raw::{Checksum, ColumnFamily, Swap, Ttl};
@@ -84,7 +84,7 @@ pub use wire::{HttpRequest, HttpResponse, batch_commands, tso};
 
 /// Hooks that observe each request to TiKV.
 pub mod interceptor {
-    pub use crate::call::Interceptor;
+    pub use crate::call::{InterceptedRequest, Interceptor};
     pub use crate::telemetry::metrics::{RequestInfo, ResponseInfo};
 }
 

@@ -92,8 +92,8 @@ pub use tikv_core::{
     LockKeys, LockScan, LockedKey, LockedKeys, Locks, MetadataChange, MinResolved, Mode, Oracle,
     Page, PageIter, Pd, Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks,
     ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
-    ScanForUpdate, Snapshot, Swap, Timestamp, TraceContext, Transaction, TransactionClient,
-    TransactionOptions, Ttl, TxnStatus, Value, Watch, redact_keys,
+    ScanForUpdate, Snapshot, Swap, Timestamp, TraceContext, TraceFlags, Transaction,
+    TransactionClient, TransactionOptions, Ttl, TxnStatus, Value, Watch, redact_keys,
 };
 
 pub use tikv_core::codec;

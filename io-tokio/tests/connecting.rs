@@ -2,6 +2,7 @@
 
 mod common;
 
+use std::cell::Cell;
 use std::fmt::{self, Write};
 use std::io;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -15,6 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
+use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber};
 
 /// The time to connect, exchange HTTP/2 settings and make one request.
@@ -114,7 +116,8 @@ fn a_tls_error_names_the_wrong_part_and_no_secret() {
     }
 }
 
-/// Where clients and servers start together, names are often known only after the server has started.
+/// Where clients and servers start together, names are often known only after the server has
+/// started.
 #[tokio::test(start_paused = true)]
 async fn an_unknown_host_is_looked_up_until_the_timeout() {
     let network = Network::new();
@@ -224,9 +227,18 @@ impl Visit for Text {
     }
 }
 
+thread_local! {
+    /// The target of the trace events that the test of this thread wants.
+    static TRACED: Cell<&'static str> = const { Cell::new("") };
+}
+
 impl Subscriber for Log {
+    fn register_callsite(&self, _: &'static Metadata<'static>) -> Interest {
+        Interest::sometimes()
+    }
+
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() == "tikv"
+        metadata.target() == "tikv" || metadata.target() == TRACED.get()
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -303,4 +315,40 @@ async fn lost_stores_are_named_by_errors_and_in_the_log() {
     cluster.start_pd().await.unwrap();
     drop(client.begin().await.unwrap());
     assert!(log.has(&["INFO", "PD is available again"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_target_selects_a_category_of_trace_events() {
+    let (network, log) = (Network::new(), &*LOG);
+    let cluster = serve_on(&network).await;
+    let categories = [
+        (
+            "tikv::commit",
+            ["prewrite.batch.start", "is_primary=true", "keys=1"],
+        ),
+        (
+            "tikv::lock_resolution",
+            ["resolve_locks.start", "locks=1", "for_read=false"],
+        ),
+        (
+            "tikv::request",
+            ["kv.request.send", "command=\"Prewrite\"", "store="],
+        ),
+        (
+            "tikv::region_cache",
+            ["region_cache.locate", "reason=\"Missing\"", "region="],
+        ),
+        ("tikv::execution", ["tikv.RPC", "start=0ns", "time="]),
+    ];
+    for (index, (target, _)) in categories.iter().enumerate() {
+        TRACED.set(target);
+        cluster.cluster().leave_lock("k", ROUND_TRIP);
+        let client = config_on(&network).connect(cluster.pd_endpoints());
+        let txn = client.await.unwrap().begin().await.unwrap();
+        txn.put("k", "v").await.unwrap();
+        txn.commit().await.unwrap();
+        for (other, (target, words)) in categories.iter().enumerate() {
+            assert_eq!(log.has(words), other <= index, "{target}");
+        }
+    }
 }

@@ -1,5 +1,5 @@
-//! The tests of the driver over gRPC. They are one program, since linking one takes longer than compiling most of
-//! these files.
+//! The tests of the driver over gRPC. They are one program, since linking one takes longer than
+//! compiling most of these files.
 
 mod common;
 
@@ -17,6 +17,8 @@ mod network;
 #[cfg(unix)]
 mod own_process;
 mod requests;
+#[cfg(feature = "tracing")]
+mod slow_calls;
 mod store_calls;
 mod timestamps;
 mod typed_requests;

@@ -222,6 +222,15 @@ impl<M: TikvRequest> Request<M> {
         self
     }
 
+    /// Sets the number of bytes that each coprocessor request is expected to read, such as the size
+    /// of the last page. The request waits for their request units before it is sent, and the
+    /// difference is settled with its response. Other messages, and requests without a resource
+    /// group, ignore it (client-go: `PredictedReadBytes`).
+    pub fn predicted_read_bytes(mut self, bytes: u64) -> Self {
+        self.sender.handle.options_mut().predicted_read_bytes = bytes;
+        self
+    }
+
     /// Sets the maximum number of requests in flight for [`over`](Self::over). Default 16; at most
     /// `stores.max_in_flight`. With one, responses come in the order of the keys.
     pub fn concurrency(mut self, requests: usize) -> Self {

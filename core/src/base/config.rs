@@ -245,6 +245,10 @@ pub struct RequestConfig {
     /// have locks are not refused, and one write may be larger. Default 1 GiB.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_queued_bytes: usize,
+    /// Whether requests name TiDB as their origin. TiKV then tolerates timestamps that are slightly
+    /// ahead of PD's, which it otherwise refuses. Only for programs that are part of TiDB. Default
+    /// off (client-go: `SetDefaultRequestOrigin`).
+    pub tidb_origin: bool,
 }
 
 /// Transactions.
@@ -409,6 +413,7 @@ impl Default for RequestConfig {
             raw_concurrency: 16,
             max_key_bytes: 8 * 1024,
             max_queued_bytes: 1024 * 1024 * 1024,
+            tidb_origin: false,
         }
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::PessimisticLockRequest;
 
+use crate::backoff::Backoffer;
 use crate::base::{Counted, Error, Gauge, Mutex, TransportError, Why};
 use crate::driver::io::Perform;
 use crate::driver::responder::ReplySlot;
@@ -81,13 +82,14 @@ impl LateRequests {
         rpc: Rpc<'_>,
         request: &PessimisticLockRequest,
         sent: &mut bool,
+        retries: &Backoffer,
     ) -> Option<Reply> {
         let deadline = rpc.deadline.max(io.now() + self.limit);
         let sending = io.perform(Action::Send(Rpc { deadline, ..rpc }));
         let mut open = KeepOpen {
             late: self,
             request,
-            sending: sending.noting_sent(Some(sent)),
+            sending: sending.noting_sent(Some(sent)).watched(retries),
         };
         if deadline == rpc.deadline {
             return (&mut open.sending).await;

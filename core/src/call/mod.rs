@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `mod` | [`Call`], which sends every request and performs every backoff |
 //! | `options` | [`CallOptions`]: a new option of calls goes here |
-//! | `observe` | interceptors, statistics and metrics of requests |
+//! | `observe` | interceptors, statistics, metrics and trace events of requests |
 //! | `late` | lock requests that are still in flight after their timeout |
 //! | `source`, `trace` | the request source and the trace context |
 
@@ -24,20 +24,22 @@ use crate::base::{
     BackoffKind, Error, Instant, ProtocolConfig, Result, Timestamp, TransportError, Unavailable,
     Why, boxed,
 };
+use crate::driver::io::{Perform, granted, opened};
 use crate::driver::{Action, Io, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::task::until;
 use crate::telemetry::metrics::Measure;
+use crate::telemetry::trace::TraceCategories;
 use crate::wire::batch_commands::mux::PRIORITY_HIGH;
 use crate::wire::command::Decoding;
 use crate::wire::{Command, Response};
 
 pub(crate) use self::late::LateRequests;
-pub use self::observe::Interceptor;
-pub(crate) use self::observe::Observers;
+pub use self::observe::{InterceptedRequest, Interceptor};
+pub(crate) use self::observe::{Observers, TxnStage};
 pub(crate) use self::options::CallOptions;
 pub use self::source::RequestSource;
-pub(crate) use self::source::{ReadTarget, label_of_read};
-pub use self::trace::TraceContext;
+pub(crate) use self::source::{ReadTarget, is_exempt, label_of_read};
+pub use self::trace::{TraceContext, TraceFlags};
 
 /// One API call, a concurrent part of one, or a piece of background work.
 pub(crate) struct Call<'a> {
@@ -50,6 +52,8 @@ pub(crate) struct Call<'a> {
     is_background: bool,
     /// Whether a request that takes locks may have left the process.
     has_sent_locks: bool,
+    /// The part of a transaction to which the statistics attribute its requests and backoffs.
+    stage: Option<TxnStage>,
     decoding: Decoding,
     /// The end of the last request, or the start of the call.
     ended_at: Instant,
@@ -73,8 +77,11 @@ impl<'a> Call<'a> {
             attempt_timeout_disabled: false,
             is_background: false,
             has_sent_locks: false,
+            stage: None,
             decoding: Decoding {
-                details: call_options.observers.is_some() || call_options.resource_group.is_some(),
+                details: call_options.observers.is_some()
+                    || call_options.resource_group.is_some()
+                    || io.traces(TraceCategories::EXECUTION),
                 pages: false,
             },
             ended_at: io.began(),
@@ -111,6 +118,7 @@ impl<'a> Call<'a> {
         let step = Call::new(self.io, self.call_options, budget_ms).with_deadline(self.deadline());
         Call {
             is_background: self.is_background,
+            stage: self.stage,
             ..step
         }
     }
@@ -248,17 +256,24 @@ impl<'a> Call<'a> {
         'a: 'r,
     {
         let io: &'r Io<'r> = self.io;
-        let sent = &mut self.has_sent_locks;
+        let (sent, retries) = (&mut self.has_sent_locks, &self.backoff);
         let sent = match (self.late, rpc.command) {
             (Some(late), Command::PessimisticLock(lock)) => {
-                return Either::Left(boxed(late.send(io, rpc, lock, sent)));
+                return Either::Left(boxed(late.send(io, rpc, lock, sent, retries)));
             }
             (_, Command::PessimisticLock(_) | Command::Prewrite(_) | Command::Flush(_)) => {
                 Some(sent)
             }
             _ => None,
         };
-        Either::Right(io.perform(Action::Send(rpc)).noting_sent(sent))
+        let sending = io.perform(Action::Send(rpc));
+        Either::Right(sending.noting_sent(sent).watched(retries))
+    }
+
+    /// Starts an action, during which the call is reported if it becomes slow.
+    fn watched<'r>(&'r self, action: Action<'r>) -> Perform<'r, 'r> {
+        let io: &'r Io<'r> = self.io;
+        io.perform(action).watched(&self.backoff)
     }
 
     /// Ends a request, and returns its response.
@@ -286,7 +301,9 @@ impl<'a> Call<'a> {
 
     /// Scans of this call may get [`Response::ScanPage`] and [`Response::RawScanPage`].
     pub(crate) fn keep_rows_encoded(&mut self) {
-        self.decoding.pages = true;
+        // Interceptors get the messages of the protocol.
+        let observers = self.call_options.observers.as_ref();
+        self.decoding.pages = !observers.is_some_and(|observers| observers.intercepts());
     }
 
     /// Sends a request with a streaming response, once. The server has to accept it before its
@@ -298,7 +315,7 @@ impl<'a> Call<'a> {
     pub(crate) async fn open(&mut self, rpc: Rpc<'_>) -> Result<ResponseStream, TransportError> {
         let rpc = self.count(rpc);
         match self.observers() {
-            None => self.io.open(rpc).await,
+            None => opened(self.watched(Action::Open(rpc)).await, rpc.to),
             Some(observers) => boxed(self.open_observed(observers, rpc)).await,
         }
     }
@@ -326,10 +343,17 @@ impl<'a> Call<'a> {
     ) -> Result<Timestamp, TransportError> {
         self.backoff.count_attempt();
         let timer = self.timer();
-        let granted = match via {
-            None => self.io.timestamp(request).await,
-            Some(via) => boxed(self.io.forwarded_timestamp(request, via)).await,
-        };
+        let mut reply = None;
+        if let Some(via) = via {
+            let forwarded = Action::ForwardedTimestamp { request, via };
+            reply = boxed(self.watched(forwarded)).await;
+        }
+        // A driver that can't forward drops the responder.
+        if !matches!(reply, Some(Reply::Timestamp(_))) {
+            drop(reply);
+            reply = self.watched(Action::Timestamp(request)).await;
+        }
+        let granted = granted(reply, request);
         timer.stop(self, Measure::Timestamp);
         self.ended_at = self.now();
         if self.io.is_slow(self.ended_at) {
@@ -351,11 +375,8 @@ impl<'a> Call<'a> {
         queued: Duration,
         cause: Option<Error>,
     ) {
-        let cause = cause.as_ref().or(self.backoff.last_cause());
-        let known = cause.map(Error::region_and_store).unwrap_or_default();
-        let target = (target.0.or(known.0), target.1.or(known.1));
-        let attempts = self.backoff.attempts();
-        self.io.report_if_slow(0, attempts, target, queued, cause);
+        self.io
+            .report_slow_wait(&self.backoff, target, queued, cause.as_ref());
     }
 
     /// Whether a failure is retried after a backoff. Background work has no caller who could retry.
@@ -403,7 +424,8 @@ impl<'a> Call<'a> {
             }
             let timer = self.timer();
             if !delay.is_zero() {
-                io.sleep_until(now + delay, Why::Backoff(kind)).await;
+                let (until, why) = (now + delay, Why::Backoff(kind));
+                self.watched(Action::Sleep { until, why }).await;
             }
             timer.stop(self, |pause| Measure::Backoff { kind, pause });
             self.backoff.slept(kind, delay);

@@ -11,6 +11,7 @@ use super::observe::Observers;
 use super::source::RequestSource;
 use crate::base::{Counted, Gauge, Instant, Priority, ProtocolConfig, Random};
 use crate::replica::{Isolation, ReadOptions};
+use crate::telemetry::stats::StatsReport;
 
 /// The options shared by all calls of a client, snapshot or transaction.
 ///
@@ -35,6 +36,8 @@ pub(crate) struct CallOptions {
     pub(super) priority: Priority,
     /// The resource group whose request units are used. It is in `context`, too.
     pub(crate) resource_group: Option<Arc<kvrpcpb::ResourceControlContext>>,
+    /// The bytes that each coprocessor request is expected to read.
+    pub(crate) predicted_read_bytes: u64,
     /// The interceptors and statistics, if any.
     pub(super) observers: Option<Arc<Observers>>,
     /// A part of each request's context, encoded.
@@ -43,6 +46,10 @@ pub(crate) struct CallOptions {
 
 impl CallOptions {
     pub(crate) fn new(config: ProtocolConfig, seed: u64) -> Self {
+        let mut context = kvrpcpb::Context::default();
+        if config.requests.tidb_origin {
+            context.request_origin = kvrpcpb::RequestOrigin::TiDb.into();
+        }
         CallOptions {
             config: Arc::new(config),
             random: Arc::new(Random::new(seed)),
@@ -54,8 +61,9 @@ impl CallOptions {
             source: None,
             priority: Priority::Normal,
             resource_group: None,
+            predicted_read_bytes: 0,
             observers: None,
-            context: Bytes::new(),
+            context: context.encode_to_vec().into(),
         }
     }
 
@@ -94,6 +102,13 @@ impl CallOptions {
     /// Changes the interceptors and statistics.
     pub(crate) fn set_observers(&mut self, change: impl FnOnce(&mut Observers)) {
         change(Arc::make_mut(self.observers.get_or_insert_default()));
+    }
+
+    /// Changes the caller's statistics, if it has any.
+    pub(crate) fn update_stats(&self, change: impl FnOnce(&mut StatsReport)) {
+        if let Some(stats) = self.observers.as_ref().and_then(|it| it.stats()) {
+            stats.update(change);
+        }
     }
 
     pub(crate) fn set_isolation(&mut self, isolation: Isolation) {

@@ -2,6 +2,11 @@
 
 use std::fmt;
 
+use crate::wire::Command;
+
+/// The type of the coprocessor requests that collect statistics of tables.
+const ANALYZE: i64 = 104;
+
 /// The source of requests: a label in TiKV's metrics. TiKV also uses its last part to recognise the
 /// background tasks of a resource group (client-go: `util.RequestSource`).
 ///
@@ -84,6 +89,20 @@ impl fmt::Display for RequestSource {
 /// Whether a label names an internal source.
 pub(crate) fn is_internal(label: &str) -> bool {
     label.starts_with("internal_")
+}
+
+/// Whether a request from this source uses no request units. Administrative ones, such as user
+/// management, use none: otherwise a group without units could not be reconfigured. (client-go:
+/// `shouldBypass`)
+pub(crate) fn is_exempt(source: &str, command: &Command, next_gen: bool) -> bool {
+    let is_analyze = match command {
+        Command::Coprocessor(request) | Command::CoprocessorStream(request) => {
+            request.tp == ANALYZE
+        }
+        Command::BatchCoprocessor(request) => request.tp == ANALYZE,
+        _ => false,
+    };
+    source.contains("internal_others") || (next_gen && is_analyze && source.contains("stats"))
 }
 
 /// The target replica and the kind of a read.

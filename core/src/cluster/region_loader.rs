@@ -24,6 +24,7 @@ use crate::routing::{
 };
 use crate::task::{Dropped, Loads, grace_period};
 use crate::telemetry::metrics::Measure;
+use crate::telemetry::trace::{TraceCategories, TraceEvent};
 
 /// The most regions per request (client-go: `defaultRegionsPerBatch`).
 pub(super) const PAGE: usize = 128;
@@ -182,6 +183,8 @@ impl RegionLoader {
                     let loaded = self.load(call, of, wanted.clone()).await;
                     let reason = reason.label();
                     timer.stop(call, |time| Measure::RegionLoad { reason, time });
+                    let region = loaded.as_ref().ok().map(|region| region.id());
+                    trace(call, TraceEvent::RegionLoaded { reason, region });
                     loaded?
                 }
             };
@@ -555,8 +558,19 @@ impl RegionLoader {
         ranges: &[KeyRange],
     ) -> Result<Vec<Arc<CachedRegion>>> {
         let cover = self.cache.cover(ranges, call.now());
+        let (ranges, cached, missing) = (ranges.len(), cover.regions.len(), cover.holes.len());
+        trace(
+            call,
+            TraceEvent::RangesSearched {
+                ranges,
+                cached,
+                missing,
+            },
+        );
         let loaded = self.load_ranges(call, cover.holes).await?;
-        Ok(merge(cover.regions, loaded))
+        let all = merge(cover.regions, loaded);
+        trace(call, TraceEvent::RangesLocated { regions: all.len() });
+        Ok(all)
     }
 
     /// The regions of sorted, disjoint ranges, in order. Within a range, each begins where the one
@@ -659,6 +673,14 @@ impl RegionLoader {
         };
         loop {
             let found = self.pd.scan_regions(call, ranges, limit).await?;
+            trace(
+                call,
+                TraceEvent::RegionsScanned {
+                    ranges: ranges.len(),
+                    limit,
+                    regions: found.len(),
+                },
+            );
             let found = found.into_iter().filter_map(|one| self.decode(one));
             let found: Vec<RegionData> = found.collect();
             let found_ranges: Vec<KeyRange> = found.iter().map(|data| data.range.clone()).collect();
@@ -719,4 +741,8 @@ impl RegionLoader {
             |region: &Arc<CachedRegion>| !region.range().intersect(old.range()).is_empty();
         cached.iter().any(overlaps)
     }
+}
+
+fn trace(call: &Call<'_>, event: TraceEvent) {
+    call.io().trace(TraceCategories::REGION_CACHE, || event);
 }

@@ -199,7 +199,9 @@ impl<W: BatchWork> FanOut<'_, W> {
     async fn group(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<Vec<Batch<W::State>>> {
         let keys: Vec<&[u8]> = items.iter().map(|item| self.work.key(*item)).collect();
         let mut batches = Vec::new();
-        for (region, indexes) in self.cluster.regions.group(call, &keys).await? {
+        let groups = self.cluster.regions.group(call, &keys).await?;
+        call.count_regions(W::Request::LABEL, groups.len());
+        for (region, indexes) in groups {
             let of_region = items.get(indexes).unwrap_or_default();
             let weight = |item| self.work.weight(item);
             for items in cut(of_region, self.policy.batch_limit, weight) {

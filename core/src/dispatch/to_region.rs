@@ -19,6 +19,7 @@ use crate::driver::Rpc;
 use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
 use crate::routing::{CachedRegion, Effect, Liveness, RegionError, RegionVerdict, RetryDecision};
+use crate::wire::command::RequestEncoder;
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, RegionResponse, Response, TikvRequest};
 
@@ -381,6 +382,11 @@ impl<'a> Attempts<'a> {
             if let (Some(units), Ok(response)) = (&units, &sent) {
                 let more = units.settle(call.ended_at(), target.store.id(), response);
                 call.record(&more.into());
+                if let Some(is_outside) = target.endpoint.is_outside(call.config().zone.as_deref())
+                {
+                    let request = RequestEncoder::new(Some(&context), command).len;
+                    units.report_traffic(is_outside, request + response.encoded_len());
+                }
             }
             sent
         };

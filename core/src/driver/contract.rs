@@ -8,6 +8,7 @@ use super::responder::Responder;
 use crate::base::Instant;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Measure;
+use crate::telemetry::trace::TraceCategories;
 
 /// Background work of the core.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -66,6 +67,12 @@ pub trait Driver: Send + Sync + 'static {
     fn span(&self, call: &'static str) -> Option<Arc<dyn Span>> {
         let _ = call;
         None
+    }
+
+    /// The categories of [`Event::Trace`] to report for a call or task that begins. Called for
+    /// each, so it must be cheap.
+    fn traces(&self) -> TraceCategories {
+        TraceCategories::NONE
     }
 
     /// Whether [`measure`](Self::measure) does anything. Called for each client and each ended

@@ -17,10 +17,12 @@ use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRe
 use super::contract::{Driver, Span, Ticket};
 use super::responder::ReplySlot;
 use super::task_progress::TaskProgress;
+use crate::backoff::Backoffer;
 use crate::base::{BackoffKind, Error, Instant, Timestamp, TransportError, Why, boxed};
 use crate::telemetry::call_result::{CallResult, EndedCall, ResultCell};
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::telemetry::metrics::Measure;
+use crate::telemetry::trace::{TraceCategories, TraceEvent};
 use crate::wire::Response;
 use crate::wire::command::Decoding;
 
@@ -47,6 +49,8 @@ pub struct Io<'d> {
     is_call: bool,
     result: ResultCell,
     span: Option<SpanRef>,
+    /// The trace events that were wanted when the call began.
+    traced: TraceCategories,
 }
 
 enum SpanRef {
@@ -97,7 +101,9 @@ impl<'d> Io<'d> {
             is_call,
             result: ResultCell::default(),
             span: None,
+            traced: TraceCategories::NONE,
         };
+        io.traced = io.with_driver(|driver| driver.traces()).unwrap_or_default();
         if is_call {
             io.span = io
                 .with_driver(|driver| driver.span(label))
@@ -196,10 +202,7 @@ impl<'d> Io<'d> {
     ///
     /// The server did not accept it.
     pub async fn open(&self, rpc: Rpc<'_>) -> Result<ResponseStream, TransportError> {
-        match self.perform(Action::Open(rpc)).await {
-            Some(Reply::Stream(responses)) => responses,
-            _ => Err(no_reply(rpc.to.address())),
-        }
+        opened(self.perform(Action::Open(rpc)).await, rpc.to)
     }
 
     /// Gets one timestamp from PD.
@@ -208,24 +211,7 @@ impl<'d> Io<'d> {
     ///
     /// PD did not grant one in time.
     pub async fn timestamp(&self, request: &TsoRequest) -> Result<Timestamp, TransportError> {
-        match self.perform(Action::Timestamp(request)).await {
-            Some(Reply::Timestamp(result)) => result,
-            _ => Err(no_reply(&request.url)),
-        }
-    }
-
-    /// As [`timestamp`](Self::timestamp), through the member of PD at `via` if the driver can
-    /// forward.
-    pub(crate) async fn forwarded_timestamp(
-        &self,
-        request: &TsoRequest,
-        via: &Arc<str>,
-    ) -> Result<Timestamp, TransportError> {
-        let forwarded = Action::ForwardedTimestamp { request, via };
-        match self.perform(forwarded).await {
-            Some(Reply::Timestamp(result)) => result,
-            _ => self.timestamp(request).await,
-        }
+        granted(self.perform(Action::Timestamp(request)).await, request)
     }
 
     /// Waits until a point in time.
@@ -243,8 +229,10 @@ impl<'d> Io<'d> {
         let span = self
             .span()
             .map(|span| SpanRef::Spawned(Arc::downgrade(&span)));
-        let work = |mut io: Io<'static>| {
+        let traced = self.traced;
+        let work = move |mut io: Io<'static>| {
             io.span = span;
+            io.traced = io.traced | traced;
             work(io)
         };
         self.with_driver(|driver| spawn(driver, label, work));
@@ -261,6 +249,18 @@ impl<'d> Io<'d> {
             Some(span) => span.in_scope(&|| driver.report(event)),
             None => driver.report(event),
         });
+    }
+
+    /// Whether trace events of one of these categories are wanted.
+    pub(crate) fn traces(&self, categories: TraceCategories) -> bool {
+        self.traced.intersects(categories)
+    }
+
+    /// Reports a trace event, which is built only if its category is wanted.
+    pub(crate) fn trace(&self, category: TraceCategories, event: impl FnOnce() -> TraceEvent) {
+        if self.traces(category) {
+            self.report(&Event::Trace(event()));
+        }
     }
 
     /// Passes a metric event to the driver.
@@ -359,6 +359,21 @@ impl<'d> Io<'d> {
         });
     }
 
+    /// Reports a slow call once. The last error of `retries` completes the awaited region and
+    /// store.
+    pub(crate) fn report_slow_wait(
+        &self,
+        retries: &Backoffer,
+        (region, store): (Option<u64>, Option<u64>),
+        queued: Duration,
+        cause: Option<&Error>,
+    ) {
+        let cause = cause.or(retries.last_cause());
+        let known = cause.map(Error::region_and_store).unwrap_or_default();
+        let target = (region.or(known.0), store.or(known.1));
+        self.report_if_slow(0, retries.attempts(), target, queued, cause);
+    }
+
     /// Starts an action and waits for its reply.
     pub(crate) fn perform<'a>(&'a self, action: Action<'a>) -> Perform<'a, 'd> {
         let stage = Stage::New(action);
@@ -366,6 +381,7 @@ impl<'d> Io<'d> {
             io: self,
             stage,
             sent: None,
+            watched: None,
         }
     }
 }
@@ -418,6 +434,25 @@ where
     }));
 }
 
+/// The timestamp in the driver's reply.
+pub(crate) fn granted(reply: Option<Reply>, to: &TsoRequest) -> Result<Timestamp, TransportError> {
+    match reply {
+        Some(Reply::Timestamp(result)) => result,
+        _ => Err(no_reply(&to.url)),
+    }
+}
+
+/// The stream in the driver's reply.
+pub(crate) fn opened(
+    reply: Option<Reply>,
+    to: &Endpoint,
+) -> Result<ResponseStream, TransportError> {
+    match reply {
+        Some(Reply::Stream(responses)) => responses,
+        _ => Err(no_reply(to.address())),
+    }
+}
+
 fn no_reply(address: &Arc<str>) -> TransportError {
     TransportError::Broken {
         address: address.clone(),
@@ -433,11 +468,14 @@ pub(crate) struct Perform<'a, 'd> {
     stage: Stage<'a>,
     /// Set when the request ends or is dropped, if it may have left the process.
     sent: Option<&'a mut bool>,
+    /// The retries of the call, while this wait is to be reported if it becomes slow.
+    watched: Option<&'a Backoffer>,
 }
 
 enum Stage<'a> {
     New(Action<'a>),
-    Started(Arc<ReplySlot>, Ticket),
+    /// With the region and store that it waits for; 0 for none.
+    Started(Arc<ReplySlot>, Ticket, (u64, u64)),
     Ended,
 }
 
@@ -446,6 +484,13 @@ impl<'a> Perform<'a, '_> {
     /// process.
     pub(crate) fn noting_sent(mut self, sent: Option<&'a mut bool>) -> Self {
         self.sent = sent;
+        self
+    }
+
+    /// Reports the call if the driver finds it slow during this action.
+    pub(crate) fn watched(mut self, retries: &'a Backoffer) -> Self {
+        let is_reported = self.io.reported_slow.load(Ordering::Relaxed);
+        self.watched = Some(retries).filter(|_| !is_reported);
         self
     }
 
@@ -461,7 +506,7 @@ impl<'a> Perform<'a, '_> {
 
     /// Cancels the request if it is still queued. Returns whether it was.
     pub(crate) fn withdraw(&mut self) -> bool {
-        let Stage::Started(_, ticket) = self.stage else {
+        let Stage::Started(_, ticket, _) = self.stage else {
             return false;
         };
         let is_withdrawn = self.io.with_driver(|driver| driver.withdraw(ticket)) == Some(true);
@@ -475,7 +520,7 @@ impl<'a> Perform<'a, '_> {
     /// ended.
     pub(crate) fn detach(&mut self) -> Option<Arc<ReplySlot>> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Started(slot, _) => {
+            Stage::Started(slot, ..) => {
                 self.note_sent();
                 Some(slot)
             }
@@ -490,16 +535,32 @@ impl Future for Perform<'_, '_> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
         match &self.stage {
             Stage::New(action) => {
-                let (slot, responder) = ReplySlot::new(self.io.label, self.io.began, cx);
+                let (io, is_watched) = (self.io, self.watched.is_some());
+                let (slot, responder) = ReplySlot::new(io.label, io.began, is_watched, cx);
+                let target = match action {
+                    Action::Send(rpc) | Action::Open(rpc) => (rpc.region(), rpc.to.store_id()),
+                    _ => (None, None),
+                };
+                let target = (target.0.unwrap_or(0), target.1.unwrap_or(0));
                 // A reply that comes before this returns has woken the task.
                 let started = self
                     .io
                     .with_driver(|driver| driver.start(*action, responder));
-                self.stage = Stage::Started(slot, started.unwrap_or_default());
+                self.stage = Stage::Started(slot, started.unwrap_or_default(), target);
                 Poll::Pending
             }
-            Stage::Started(slot, _) => {
+            Stage::Started(slot, _, (region, store)) => {
                 let polled = slot.poll(cx);
+                if polled.is_pending()
+                    && let Some(retries) = self.watched
+                    && slot.is_overdue()
+                {
+                    let known = |id: &u64| Some(*id).filter(|id| *id != 0);
+                    let target = (known(region), known(store));
+                    self.io
+                        .report_slow_wait(retries, target, Duration::ZERO, None);
+                    self.watched = None;
+                }
                 if let Poll::Ready(reply) = &polled {
                     if !matches!(reply, Some(Reply::Response(Err(error))) if !error.may_have_been_sent())
                     {
@@ -519,7 +580,7 @@ impl Drop for Perform<'_, '_> {
         if self.sent.is_some() && self.withdraw() {
             return;
         }
-        if let Stage::Started(_, ticket) = self.stage {
+        if let Stage::Started(_, ticket, _) = self.stage {
             self.note_sent();
             self.io.with_driver(|driver| driver.cancel(ticket));
         }

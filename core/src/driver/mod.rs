@@ -111,13 +111,14 @@ pub use crate::telemetry::call_result::{CallResult, EndedCall};
 pub use crate::telemetry::cluster_state::{ClusterState, StoreState};
 pub use crate::telemetry::event::Event;
 pub use crate::telemetry::metrics::{EndedRequest, Measure, ReadFrom};
+pub use crate::telemetry::trace::{TraceCategories, TraceEvent};
 pub use crate::wire::context::{AttemptContext, RequestContext};
 pub use action::{
     Action, Endpoint, HttpCall, Payload, Received, Reply, ResponseStream, Rpc, TsoGroup, TsoRequest,
 };
 pub use contract::{Driver, Span, Task, Ticket};
 pub use io::Io;
-pub use responder::Responder;
+pub use responder::{Responder, SlowCallWatch};
 
 /// Another name for [`Why`]: the reason for a wait.
 pub type WaitReason = Why;

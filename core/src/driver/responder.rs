@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use super::action::Reply;
 use crate::base::{Instant, Mutex};
+use crate::telemetry::event::SLOW_CALL;
 
 /// Completes one action, from any thread.
 ///
@@ -30,6 +32,43 @@ impl Responder {
     pub fn began(&self) -> Instant {
         self.0.as_ref().map_or(Instant::ZERO, |slot| slot.began)
     }
+
+    /// Returns a watch on the waiting call; `None` if this wait is not to be reported as slow.
+    pub fn watch(&self) -> Option<SlowCallWatch> {
+        let slot = self.0.as_ref();
+        let slot = slot.filter(|slot| slot.is_watched && !slot.is_overdue());
+        slot.cloned().map(SlowCallWatch)
+    }
+}
+
+/// Lets a call report [`Event::SlowCall`](super::Event::SlowCall) while it still waits for an
+/// action.
+///
+/// A driver that logs sweeps its pending actions a few times per second, and checks the
+/// [watch](Responder::watch) of each, so that no request needs a timer. Without sweeps, a slow call
+/// is reported when its action ends.
+#[derive(Clone)]
+pub struct SlowCallWatch(Arc<ReplySlot>);
+
+impl SlowCallWatch {
+    /// Wakes the call if it has become slow. The action goes on. Do not hold a lock that the call's
+    /// task may need.
+    pub fn check(&self, now: Instant) {
+        let slot = &self.0;
+        if now.since(slot.began) < SLOW_CALL || slot.is_overdue.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let waker = slot.state.lock().waker.clone();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
+
+impl fmt::Debug for SlowCallWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SlowCallWatch({})", self.0.label)
+    }
 }
 
 impl Drop for Responder {
@@ -50,6 +89,10 @@ impl fmt::Debug for Responder {
 pub(crate) struct ReplySlot {
     label: &'static str,
     began: Instant,
+    /// Whether the call reports this wait if it becomes slow.
+    is_watched: bool,
+    /// Whether a [`SlowCallWatch`] has found the call slow.
+    is_overdue: AtomicBool,
     state: Mutex<ResponderState>,
 }
 
@@ -65,17 +108,24 @@ impl ReplySlot {
     pub(crate) fn new(
         label: &'static str,
         began: Instant,
+        is_watched: bool,
         cx: &Context<'_>,
     ) -> (Arc<Self>, Responder) {
         let slot = Arc::new(ReplySlot {
             label,
             began,
+            is_watched,
+            is_overdue: AtomicBool::new(false),
             state: Mutex::new(ResponderState {
                 waker: Some(cx.waker().clone()),
                 reply: None,
             }),
         });
         (slot.clone(), Responder(Some(slot)))
+    }
+
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.is_overdue.load(Ordering::Acquire)
     }
 
     fn end(&self, reply: Option<Reply>) {

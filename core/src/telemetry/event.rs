@@ -4,26 +4,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::trace::TraceEvent;
 use crate::base::{BackoffKind, Error, Timestamp};
 
 /// An event for the application's log.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A call takes longer than a second, or has failed ten times. Reported
-    /// once for each call. Level: warning.
+    /// A call takes longer than a second, or has failed ten times. Reported once for each call:
+    /// during the wait if the driver [sweeps](crate::driver::SlowCallWatch), else after it. Level:
+    /// warning.
     SlowCall {
         /// The name of the call.
         call: &'static str,
         /// The region that the call is waiting for, if any.
         region: Option<u64>,
-        /// The store that the call is waiting for, if any.
+        /// The store that the call is waiting for, if any. A request to PD has none.
         store: Option<u64>,
         /// The time since the call began.
         elapsed: Duration,
         /// The number of requests sent.
         attempts: u32,
-        /// The time that the last request was queued in this process.
+        /// The time that the last request was queued in this process; zero while it is pending.
         queued: Duration,
         /// The last error; `None` if a response was only slow.
         cause: Option<Error>,
@@ -146,6 +148,9 @@ pub enum Event {
         /// The error of the last renewal.
         cause: Error,
     },
+    /// A step of a call, in a [category](crate::driver::Driver::traces) that the driver wants.
+    /// Level: trace.
+    Trace(TraceEvent),
 }
 
 /// The duration from which a call is reported as slow.

@@ -7,9 +7,11 @@
 //! | `event` | log events |
 //! | `metrics` | metric events; start here to add a metric |
 //! | `stats/` | the totals of a caller's calls, and their text form |
+//! | `trace` | trace events and their categories |
 
 pub(crate) mod call_result;
 pub(crate) mod cluster_state;
 pub(crate) mod event;
 pub(crate) mod metrics;
 pub mod stats;
+pub(crate) mod trace;

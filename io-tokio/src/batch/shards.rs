@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tikv_core::driver::SlowCallWatch;
+
 use super::pool::Pool;
 use crate::config::GrpcConfig;
 use crate::telemetry::stats::IoStats;
@@ -45,6 +47,10 @@ impl Shards {
 
     pub(crate) fn close(&self) {
         self.0.iter().for_each(|pool| pool.close());
+    }
+
+    pub(crate) fn add_watches(&self, watches: &mut Vec<SlowCallWatch>) {
+        self.0.iter().for_each(|pool| pool.add_watches(watches));
     }
 
     pub(crate) fn add_stats(&self, stats: &mut IoStats) {

@@ -11,8 +11,8 @@ use futures_util::StreamExt;
 use tikv_core::Result;
 use tikv_core::batch_commands::frame;
 use tikv_core::driver::{
-    Endpoint, HttpCall, Payload, Received, Reply, Responder, ResponseStream, Rpc, Ticket,
-    TransportError, TsoGroup, TsoRequest,
+    Endpoint, HttpCall, Payload, Received, Reply, Responder, ResponseStream, Rpc, SlowCallWatch,
+    Ticket, TransportError, TsoGroup, TsoRequest,
 };
 use tikv_core::wire::{Command, Response, encode_request};
 use tokio::runtime::Handle;
@@ -81,12 +81,16 @@ pub(super) struct DriverInner {
 #[cfg(feature = "metrics")]
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The interval of the sweeps for slow calls, and so the longest delay of their log events.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+
 /// A call in its own task.
 #[derive(Debug)]
 struct RunningCall {
     task: Option<AbortHandle>,
     /// `None` if it can't be withdrawn.
     claim: Option<Arc<SendClaim>>,
+    watch: Option<SlowCallWatch>,
 }
 
 /// The pools of a store, kept with its endpoint.
@@ -174,8 +178,9 @@ impl DriverInner {
         };
         let (request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
         let command = rpc.command.clone();
+        let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
-        self.run_call(None, async move {
+        self.run_call(None, watch, async move {
             let body = match command.keeps_stream() {
                 true => channel.exchange(request, deadline).await,
                 false => channel.call(request, deadline).await,
@@ -201,9 +206,10 @@ impl DriverInner {
         };
         let (request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
         let (command, priority) = (rpc.command.clone(), rpc.priority);
+        let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
         let claim = Arc::new(SendClaim::default());
-        self.run_call(Some(claim.clone()), async move {
+        self.run_call(Some(claim.clone()), watch, async move {
             let called = pool.call(request, priority, deadline, &claim).await;
             reply.complete(Reply::Response(called.and_then(|(body, queued)| {
                 let response = Box::new(decode(&command, body, &address)?);
@@ -223,9 +229,10 @@ impl DriverInner {
         };
         let (request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
         let command = rpc.command.clone();
+        let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Stream(Err(error)));
         let io = self.io.clone();
-        self.run_call(None, async move {
+        self.run_call(None, watch, async move {
             let opened = channel.open(request, deadline).await;
             let responses = opened.map(|messages| {
                 let address = channel.address().clone();
@@ -248,8 +255,9 @@ impl DriverInner {
         }
         let (client, url, request) = (self.http.clone(), call.url.clone(), call.request.clone());
         let deadline = self.clock.to_tokio(call.deadline);
+        let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Http(Err(error)));
-        self.run_call(None, async move {
+        self.run_call(None, watch, async move {
             let response = client.send(&url, request, deadline).await;
             reply.complete(Reply::Http(response.map(Box::new)));
         })
@@ -259,12 +267,20 @@ impl DriverInner {
     fn run_call(
         self: &Arc<Self>,
         claim: Option<Arc<SendClaim>>,
+        watch: Option<SlowCallWatch>,
         call: impl Future<Output = ()> + Send + 'static,
     ) -> Ticket {
         let (id, inner) = (self.next_id(), Arc::downgrade(self));
         // In the map before the task exists, so that its end can take it out. Not locked meanwhile:
         // a runtime that has ended drops the task here, which wakes the caller.
-        lock(&self.calls).insert(id, RunningCall { task: None, claim });
+        lock(&self.calls).insert(
+            id,
+            RunningCall {
+                task: None,
+                claim,
+                watch,
+            },
+        );
         let task = self.io.spawn(async move {
             call.await;
             if let Some(inner) = inner.upgrade() {
@@ -489,6 +505,10 @@ impl DriverInner {
             let _close = close;
             timers.await;
         });
+        if cfg!(feature = "tracing") {
+            self.runtime
+                .spawn(self.io.stoppable(sweep(Arc::downgrade(self))));
+        }
         #[cfg(feature = "metrics")]
         {
             let driver = Arc::downgrade(self);
@@ -502,6 +522,23 @@ impl DriverInner {
                 }
             });
         }
+    }
+
+    /// Wakes the calls that have become slow, so that they report what they wait for.
+    fn wake_slow_calls(&self) {
+        let calls = lock(&self.calls);
+        let mut watches: Vec<_> = calls.values().filter_map(|it| it.watch.clone()).collect();
+        drop(calls);
+        for shards in read(&self.pools).values() {
+            shards.add_watches(&mut watches);
+        }
+        for oracle in read(&self.oracles).values() {
+            oracle.add_watches(&mut watches);
+        }
+        self.timers.add_watches(&mut watches);
+        // Outside of every lock.
+        let now = self.clock.now();
+        watches.iter().for_each(|watch| watch.check(now));
     }
 
     pub(super) fn stats(&self) -> IoStats {
@@ -532,6 +569,17 @@ async fn report(driver: Weak<DriverInner>) {
         let now = driver.stats();
         driver.metrics.record_driver(&now, &before);
         before = now;
+    }
+}
+
+/// Looks for slow calls until the driver is dropped.
+async fn sweep(driver: Weak<DriverInner>) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        let Some(driver) = driver.upgrade() else {
+            return;
+        };
+        driver.wake_slow_calls();
     }
 }
 

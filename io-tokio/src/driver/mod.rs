@@ -189,6 +189,11 @@ impl Driver for TokioDriver {
         Some(Arc::new(log::CallSpan::begin(call)?))
     }
 
+    #[cfg(feature = "tracing")]
+    fn traces(&self) -> tikv_core::driver::TraceCategories {
+        crate::telemetry::trace::wanted()
+    }
+
     #[cfg(feature = "metrics")]
     fn measures(&self) -> bool {
         true

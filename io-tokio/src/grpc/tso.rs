@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message;
 use tikv_core::driver::{
-    Endpoint, Instant, Reply, Responder, TransportError, TsoGroup, TsoRequest,
+    Endpoint, Instant, Reply, Responder, SlowCallWatch, TransportError, TsoGroup, TsoRequest,
 };
 use tikv_core::tso::{TsoBatcher, TsoConfig, TsoDone, TsoGrant, TsoRejected, TsoTicket};
 use tikv_proto::{pdpb, tsopb};
@@ -168,6 +168,16 @@ impl TsoStream {
     /// Fails all pending requests.
     pub(crate) fn close(&self) {
         self.change(|batcher, done| batcher.close(done));
+    }
+
+    pub(crate) fn add_watches(&self, watches: &mut Vec<SlowCallWatch>) {
+        let state = lock(&self.state);
+        watches.extend(
+            state
+                .batcher
+                .completions()
+                .filter_map(|it| it.reply.watch()),
+        );
     }
 
     /// The number of queued requests and of batches in flight.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use tikv_core::driver::{Instant, Reply, Responder};
+use tikv_core::driver::{Instant, Reply, Responder, SlowCallWatch};
 use tokio::sync::Notify;
 
 use super::clock::Clock;
@@ -65,6 +65,15 @@ impl Timers {
         let cancelled = lock(&self.state).sleeps.remove(&(until, number));
         // Not under the lock: it may wake a task.
         drop(cancelled);
+    }
+
+    pub(crate) fn add_watches(&self, watches: &mut Vec<SlowCallWatch>) {
+        watches.extend(
+            lock(&self.state)
+                .sleeps
+                .values()
+                .filter_map(Responder::watch),
+        );
     }
 
     /// Ends every sleep now, and all later ones at once.

@@ -128,6 +128,7 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
         Event::BarrierLost { name, cause } => {
             warn!(target: "tikv", barrier = name, %cause, "GC barrier has expired");
         }
+        Event::Trace(event) => super::trace::write(event),
         other => debug!(target: "tikv", event = ?other),
     }
 }

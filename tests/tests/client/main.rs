@@ -11,6 +11,7 @@ mod gc;
 mod keyspaces;
 mod locking;
 mod next_gen;
+mod observing;
 mod options;
 mod overload;
 mod paging;

@@ -253,6 +253,9 @@ impl TransactionClient {
                 _ => None,
             };
             conflicts.add(io, cause);
+            self.handle
+                .call_options
+                .update_stats(|it| it.commit.retries += 1);
             match queue.after_conflict(key) {
                 Some(turn) => wait_for_turn(io, turn, self.deadline()).await?,
                 None => self.back_off(io, io.now() - began).await?,

@@ -1,21 +1,27 @@
-//! Passes the requests of a call to its interceptors and statistics. Calls without any skip this
-//! module. (client-go: `interceptor.RPCInterceptor`, `SetRuntimeStats`)
+//! Passes the requests of a call to its interceptors, statistics and traces. Calls without any skip
+//! this module. (client-go: `interceptor.RPCInterceptor`, `SetRuntimeStats`)
 
+mod accounting;
+mod interceptor;
 #[cfg(test)]
 mod tests;
+mod traces;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
+use futures_util::StreamExt;
 use tikv_proto::kvrpcpb;
 
+pub(crate) use self::accounting::TxnStage;
+pub use self::interceptor::{InterceptedRequest, Interceptor};
 use super::source::is_internal;
 use super::{Call, queued};
 use crate::base::{Instant, Result, Timestamp, TransportError};
-use crate::driver::{ResponseStream, Rpc};
+use crate::driver::io::opened;
+use crate::driver::{Action, ResponseStream, Rpc};
 use crate::routing::RegionError;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{
@@ -25,62 +31,6 @@ use crate::telemetry::stats::{ServerStats, Stats};
 use crate::wire::command::RequestEncoder;
 use crate::wire::context::RequestContext;
 use crate::wire::{Command, RegionResponse, Response};
-
-/// A hook for each request to TiKV that the calls it is set on send, including each retry and their
-/// background requests (client-go: `interceptor.RPCInterceptor`).
-///
-/// The interceptor that was added first is the outermost: it sees requests first and responses
-/// last. Both methods are called in the middle of a call, so they must not block. Requests to PD,
-/// and store health probes, are not intercepted.
-///
-/// ```
-/// use tikv_core::interceptor::{Interceptor, RequestInfo};
-/// use tikv_core::{Error, Result, TransactionClient};
-///
-/// struct ReadOnly;
-///
-/// impl Interceptor for ReadOnly {
-///     fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
-///         // Not `is_write`: reads also resolve the locks of other transactions.
-///         match matches!(request.command, "Prewrite" | "PessimisticLock" | "Flush") {
-///             true => Err(Error::invalid_argument("this client only reads")),
-///             false => Ok(()),
-///         }
-///     }
-/// }
-///
-/// fn read_only(client: &TransactionClient) -> TransactionClient {
-///     client.with_interceptor(ReadOnly)
-/// }
-/// ```
-pub trait Interceptor: Send + Sync + 'static {
-    /// Runs before a request is sent. An interceptor can change its
-    /// [resource tag](RequestInfo::resource_tag) (client-go: `ResourceGroupTagger`).
-    ///
-    /// # Errors
-    ///
-    /// The request is not sent, and the call fails with this error.
-    fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
-        let _ = request;
-        Ok(())
-    }
-
-    /// Runs after a request got a response or failed. Not called if
-    /// [`on_request`](Self::on_request) refused it, nor if the call was dropped meanwhile.
-    fn on_response(&self, request: &RequestInfo, response: &Result<ResponseInfo>) {
-        let _ = (request, response);
-    }
-}
-
-impl<T: Interceptor + ?Sized> Interceptor for Arc<T> {
-    fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
-        (**self).on_request(request)
-    }
-
-    fn on_response(&self, request: &RequestInfo, response: &Result<ResponseInfo>) {
-        (**self).on_response(request, response);
-    }
-}
 
 /// The interceptors and statistics of a caller.
 #[derive(Clone, Default)]
@@ -105,42 +55,48 @@ impl Observers {
         self.is_measured = true;
     }
 
-    /// Runs the interceptors on a request. Returns its context if they have changed it.
-    fn on_request(
+    pub(super) fn intercepts(&self) -> bool {
+        !self.interceptors.is_empty()
+    }
+
+    pub(super) fn stats(&self) -> Option<&Stats> {
+        self.stats.as_ref()
+    }
+
+    /// Runs the interceptors on a request. `None` if there are none, or it goes to PD.
+    fn before_request<'r>(
         &self,
-        info: &mut RequestInfo,
-        context: Option<&RequestContext>,
-    ) -> Result<Option<RequestContext>, TransportError> {
-        if self.interceptors.is_empty() {
+        info: &RequestInfo,
+        rpc: &Rpc<'r>,
+        has_keyspace: bool,
+    ) -> Result<Option<Box<InterceptedRequest<'r>>>, TransportError> {
+        if !self.intercepts() || rpc.to.store_id().is_none() {
             return Ok(None);
         }
-        let mut shared = match context {
-            // Cannot fail: this crate encoded it.
-            Some(context) => kvrpcpb::Context::decode(context.shared.clone()).unwrap_or_default(),
-            None => kvrpcpb::Context::default(),
-        };
-        info.resource_tag = shared.resource_group_tag.clone();
+        let mut request = Box::new(InterceptedRequest::new(info.clone(), rpc, has_keyspace));
         for (index, interceptor) in self.interceptors.iter().enumerate() {
-            if let Err(error) = interceptor.on_request(info) {
-                self.on_response(index, info, &Err(error.clone()));
+            if let Err(error) = interceptor.before_request(&mut request) {
+                let refused = Err(error.clone());
+                for outer in self.interceptors[..index].iter().rev() {
+                    outer.after_request(&request, &refused, None);
+                }
                 return Err(TransportError::Refused(Box::new(error)));
             }
         }
-        let Some(context) = context.filter(|_| info.resource_tag != shared.resource_group_tag)
-        else {
-            return Ok(None);
-        };
-        shared.resource_group_tag = info.resource_tag.clone();
-        Ok(Some(RequestContext {
-            attempt: context.attempt.clone(),
-            shared: shared.encode_to_vec().into(),
-        }))
+        Ok(Some(request))
     }
 
-    /// Passes a response to the first `count` interceptors.
-    fn on_response(&self, count: usize, info: &RequestInfo, response: &Result<ResponseInfo>) {
-        for interceptor in self.interceptors.iter().take(count).rev() {
-            interceptor.on_response(info, response);
+    /// Passes the end of a request to the interceptors.
+    fn after_request(
+        &self,
+        request: &InterceptedRequest<'_>,
+        store: Option<u64>,
+        response: Result<ResponseInfo, &TransportError>,
+        message: Option<&Response>,
+    ) {
+        let response = response.map_err(|error| error.clone().at(store));
+        for interceptor in self.interceptors.iter().rev() {
+            interceptor.after_request(request, &response, message);
         }
     }
 }
@@ -176,7 +132,9 @@ impl<'a> Call<'a> {
         };
         match &self.call_options.observers {
             Some(observers) => Some(observers),
-            None => self.io.span().map(|_| &ONLY_TRACED),
+            None => {
+                (self.io.span().is_some() || traces::are_wanted(self.io)).then_some(&ONLY_TRACED)
+            }
         }
     }
 
@@ -188,6 +146,7 @@ impl<'a> Call<'a> {
         };
         if let Some(stats) = &observers.stats {
             stats.add(measure);
+            self.account_to_stage(stats, measure);
         }
         if observers.is_measured {
             self.io.measure(measure);
@@ -208,6 +167,7 @@ impl<'a> Call<'a> {
         request: &RequestInfo,
         time: Duration,
         response: &Result<ResponseInfo, &TransportError>,
+        message: Option<&Response>,
     ) {
         let source = self.call_options.source.as_deref();
         let is_outside = rpc.to.is_outside(self.config().zone.as_deref());
@@ -222,6 +182,11 @@ impl<'a> Call<'a> {
             error: response.as_ref().err().map(|error| label(error)),
         };
         self.record(&Measure::Request(&ended));
+        self.account_request(rpc, &ended);
+        if let Some(details) = message.and_then(details) {
+            traces::on_details(self.io, rpc, details);
+        }
+        traces::on_ended(self.io, rpc, time, ended.failure(), message);
         if self.io.span().is_some() {
             self.io.report(&Event::Attempt {
                 command: request.command,
@@ -240,13 +205,14 @@ impl<'a> Call<'a> {
         rpc: Rpc<'_>,
     ) -> Result<Response, TransportError> {
         let began = self.now();
-        let mut info = self.describe(&rpc);
-        let changed = match rpc.to.store_id() {
-            Some(_) => observers.on_request(&mut info, rpc.context)?,
-            None => None,
-        };
-        let context = changed.as_ref().or(rpc.context);
-        let reply = self.perform(Rpc { context, ..rpc }).await;
+        let info = self.describe(&rpc);
+        let intercepted =
+            observers.before_request(&info, &rpc, self.config().keyspace.is_some())?;
+        let changed = intercepted.as_ref().and_then(|it| it.changes(&rpc));
+        let rpc = with_changes(rpc, changed.as_ref());
+        let info = intercepted.as_ref().map_or(&info, |it| &it.info);
+        traces::on_sent(self.io, &rpc, began);
+        let reply = self.perform(rpc).await;
         let queued = queued(reply.as_ref());
         let sent = self.on_reply(&rpc, reply);
         let time = self.ended_at.since(began);
@@ -262,10 +228,9 @@ impl<'a> Call<'a> {
             }),
             Err(error) => Err(error),
         };
-        self.record_request(&rpc, &info, time, &seen);
-        if rpc.to.store_id().is_some() {
-            let seen = seen.map_err(|error| error.clone().at(rpc.to.store_id()));
-            observers.on_response(observers.interceptors.len(), &info, &seen);
+        self.record_request(&rpc, info, time, &seen, sent.as_ref().ok());
+        if let Some(request) = &intercepted {
+            observers.after_request(request, rpc.to.store_id(), seen, sent.as_ref().ok());
         }
         sent
     }
@@ -277,19 +242,32 @@ impl<'a> Call<'a> {
         rpc: Rpc<'_>,
     ) -> Result<ResponseStream, TransportError> {
         let began = self.now();
-        let mut info = self.describe(&rpc);
-        let changed = observers.on_request(&mut info, rpc.context)?;
-        let context = changed.as_ref().or(rpc.context);
-        let opened = self.io.open(Rpc { context, ..rpc }).await;
+        let info = self.describe(&rpc);
+        let intercepted =
+            observers.before_request(&info, &rpc, self.config().keyspace.is_some())?;
+        let changed = intercepted.as_ref().and_then(|it| it.changes(&rpc));
+        let rpc = with_changes(rpc, changed.as_ref());
+        let info = intercepted.as_ref().map_or(&info, |it| &it.info);
+        traces::on_sent(self.io, &rpc, began);
+        let opened = opened(self.watched(Action::Open(rpc)).await, rpc.to);
         let time = self.now().since(began);
         let seen = opened.as_ref().map(|_| ResponseInfo {
             time,
             ..ResponseInfo::default()
         });
-        self.record_request(&rpc, &info, time, &seen);
-        let seen = seen.map_err(|error| error.clone().at(rpc.to.store_id()));
-        observers.on_response(observers.interceptors.len(), &info, &seen);
-        opened
+        self.record_request(&rpc, info, time, &seen, None);
+        if let Some(request) = &intercepted {
+            observers.after_request(request, rpc.to.store_id(), seen, None);
+        }
+        let Some(stats) = observers.stats.clone() else {
+            return opened;
+        };
+        let attribution = self.attribution(&rpc);
+        Ok(ResponseStream::new(opened?.inspect(move |response| {
+            if let Ok(response) = response {
+                attribution.account_streamed(&stats, response.encoded_len() as u64);
+            }
+        })))
     }
 
     fn describe(&self, rpc: &Rpc<'_>) -> RequestInfo {
@@ -305,6 +283,18 @@ impl<'a> Call<'a> {
             is_background: self.is_background,
             resource_tag: Bytes::new(),
         }
+    }
+}
+
+/// The request with the context and the queue priority that interceptors have given it.
+fn with_changes<'r>(rpc: Rpc<'r>, changed: Option<&'r (RequestContext, u32)>) -> Rpc<'r> {
+    match changed {
+        Some((context, priority)) => Rpc {
+            context: Some(context),
+            priority: *priority,
+            ..rpc
+        },
+        None => rpc,
     }
 }
 

@@ -75,7 +75,7 @@ fn interceptor() {
     driver.block_on(async {
         let txn = client.begin().await.unwrap();
         txn.set_interceptor(Recorder::new("1", &log));
-        txn.put("k", "v").await.unwrap();
+        txn.put("k", "value").await.unwrap();
         txn.commit().await.unwrap();
         let seen = take(&log);
         let expected = ["1 Prewrite", "1 Prewrite ok", "1 Commit", "1 Commit ok"];
@@ -83,7 +83,7 @@ fn interceptor() {
 
         let txn = client.begin().await.unwrap();
         txn.set_interceptor(Recorder::new("2", &log));
-        txn.get("k").await.unwrap();
+        assert_eq!(txn.get("k").await.unwrap().unwrap(), "value");
         assert_eq!(take(&log), ["2 Get", "2 Get ok"]);
         client.snapshot().await.unwrap().get("k").await.unwrap();
         assert!(take(&log).is_empty());

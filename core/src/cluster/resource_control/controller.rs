@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use tikv_proto::resource_manager::TokenBucketsRequest;
 
+use super::cost::predicted_bytes;
 use super::{Costs, GroupLimiter, PERIOD, RequestWork, Settings, Units};
 use crate::backoff::budget;
 use crate::base::{Error, Mutex, Result, RwLock, Why};
-use crate::call::{Call, CallOptions};
+use crate::call::{Call, CallOptions, is_exempt};
 use crate::driver::Io;
 use crate::pd::{DEFAULT_GROUP, PdClient};
 use crate::task::{Dropped, Flights, Loads, grace_period};
@@ -24,8 +25,6 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// After this time without PD's response, units accrue at the group's own rate (PD:
 /// `ltb-token-rpc-max-delay`).
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The type of the coprocessor requests that collect statistics of tables.
-const ANALYZE: i64 = 104;
 /// The metadata key of the cost settings in PD.
 const COSTS_KEY: &[u8] = b"resource_group/controller";
 
@@ -76,8 +75,7 @@ impl ResourceGroups {
         let name = &*of.resource_group_name;
         let group = self.group(call, name).await?;
         let source = call_options.source.as_deref().unwrap_or_default();
-        let is_analyze = matches!(command, Command::Coprocessor(request) if request.tp == ANALYZE);
-        let is_exempt = call.config().next_gen && is_analyze && source.contains("stats");
+        let is_exempt = is_exempt(source, command, call.config().next_gen);
         // Also for free requests: it keeps the settings current.
         self.report(call.io());
         if is_exempt || group.lock().settings.is_free(source) {
@@ -99,6 +97,7 @@ impl ResourceGroups {
     ) -> Result<Units> {
         let (io, began) = (call.io(), call.now());
         let work = RequestWork::of(command, replicas);
+        let predicted = predicted_bytes(command, call.options().predicted_read_bytes);
         // While a commit waited, others would wait for its locks. The next requests of the group
         // wait instead.
         let may_wait = !command.ignores_limit();
@@ -110,7 +109,7 @@ impl ResourceGroups {
                 true => until.since(now).min(WAIT_MAX),
                 false => Duration::MAX,
             };
-            let refused = match Units::take(group, work, now, limit) {
+            let refused = match Units::take(group, work, predicted, now, limit) {
                 Ok((units, wait)) => {
                     if group.lock().is_low(now) {
                         drop(self.request_tokens(io));

@@ -68,6 +68,15 @@ impl RequestWork {
     }
 }
 
+/// The part of a caller's prediction that is paid before a request is sent. Only coprocessor
+/// requests read so much that waiting afterwards would be too late.
+pub(super) fn predicted_bytes(command: &Command, predicted: u64) -> u64 {
+    match command {
+        Command::Coprocessor(_) | Command::CoprocessorStream(_) => predicted,
+        _ => 0,
+    }
+}
+
 /// PD's defaults.
 #[cfg(test)]
 impl Default for Costs {
@@ -94,6 +103,11 @@ impl Costs {
             cpu_ms: cost("read-cpu-ms-cost", 1.0 / 3.0),
             counts_all_versions: false,
         }
+    }
+
+    /// The request units for reading so many bytes.
+    pub(super) fn of_bytes_read(&self, bytes: u64) -> f64 {
+        self.read_byte * bytes as f64
     }
 
     /// The consumption of sending a request.
@@ -125,7 +139,7 @@ impl Costs {
         };
         let cpu_ms = cpu.as_secs_f64() * 1000.0;
         Consumption {
-            r_r_u: self.read_byte * bytes as f64 + self.cpu_ms * cpu_ms,
+            r_r_u: self.of_bytes_read(bytes) + self.cpu_ms * cpu_ms,
             read_bytes: bytes as f64,
             total_cpu_time_ms: cpu_ms,
             ..Consumption::default()
@@ -174,6 +188,22 @@ fn executed(
     )
 }
 
+/// The traffic between zones that a request and its response of `bytes` cause. The other replicas
+/// of a write are taken to be in other zones.
+pub(super) fn cross_zone(work: RequestWork, is_cross_zone: bool, bytes: usize) -> Consumption {
+    let own = if is_cross_zone { bytes as u64 } else { 0 };
+    match work {
+        RequestWork::Read => Consumption {
+            read_cross_az_traffic_bytes: own,
+            ..Consumption::default()
+        },
+        RequestWork::Write { bytes, replicas } => Consumption {
+            write_cross_az_traffic_bytes: own + (bytes * replicas.saturating_sub(1)) as u64,
+            ..Consumption::default()
+        },
+    }
+}
+
 /// All request units, whatever they were used for.
 pub(super) fn units(used: &Consumption) -> f64 {
     used.r_r_u + used.w_r_u
@@ -185,6 +215,7 @@ pub(super) fn combine(
     other: &Consumption,
     by: impl Fn(f64, f64) -> f64,
 ) -> Consumption {
+    let whole = |one: u64, other: u64| by(one as f64, other as f64) as u64;
     Consumption {
         r_r_u: by(one.r_r_u, other.r_r_u),
         w_r_u: by(one.w_r_u, other.w_r_u),
@@ -193,6 +224,14 @@ pub(super) fn combine(
         total_cpu_time_ms: by(one.total_cpu_time_ms, other.total_cpu_time_ms),
         kv_read_rpc_count: by(one.kv_read_rpc_count, other.kv_read_rpc_count),
         kv_write_rpc_count: by(one.kv_write_rpc_count, other.kv_write_rpc_count),
+        read_cross_az_traffic_bytes: whole(
+            one.read_cross_az_traffic_bytes,
+            other.read_cross_az_traffic_bytes,
+        ),
+        write_cross_az_traffic_bytes: whole(
+            one.write_cross_az_traffic_bytes,
+            other.write_cross_az_traffic_bytes,
+        ),
         ..Consumption::default()
     }
 }
@@ -206,6 +245,7 @@ mod tests {
     use tikv_proto::coprocessor;
 
     use super::*;
+    use crate::call::is_exempt;
 
     fn work(command: impl Into<Command>) -> RequestWork {
         RequestWork::of(&command.into(), 1)
@@ -228,6 +268,18 @@ mod tests {
             }),
             ..Default::default()
         }))
+    }
+
+    fn with_total(
+        mut details: Option<Box<kvrpcpb::ExecDetailsV2>>,
+        bytes: u64,
+    ) -> Option<Box<kvrpcpb::ExecDetailsV2>> {
+        details
+            .as_mut()?
+            .scan_detail_v2
+            .as_mut()?
+            .total_versions_size = bytes;
+        details
     }
 
     #[test]
@@ -264,6 +316,36 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(work(put), written(6));
+        // The store and the number of replicas come from the region, not from the message.
+        let get = kvrpcpb::BatchGetRequest::default().into();
+        assert!(!is_exempt("", &get, false));
+        let prewrite = kvrpcpb::PrewriteRequest::default().into();
+        assert!(is_exempt("xxx_internal_others", &prewrite, false));
+        assert!(!is_exempt(
+            "",
+            &kvrpcpb::CommitRequest::default().into(),
+            false
+        ));
+    }
+
+    /// (client-go: `TestMakeRequestInfoIsCop`)
+    #[test]
+    fn make_request_info_is_cop() {
+        for (command, is_cop) in [
+            (Command::Coprocessor(Default::default()), true),
+            (Command::CoprocessorStream(Default::default()), true),
+            (Command::Get(Default::default()), false),
+            (Command::BatchGet(Default::default()), false),
+            (Command::Scan(Default::default()), false),
+        ] {
+            assert_eq!(
+                predicted_bytes(&command, 9) == 9,
+                is_cop,
+                "{}",
+                command.label()
+            );
+            assert_eq!(predicted_bytes(&command, 0), 0);
+        }
     }
 
     #[test]
@@ -277,6 +359,10 @@ mod tests {
         };
         assert_eq!(read(&response(details(80, 0)), false), (80, Duration::ZERO));
         assert_eq!(read(&response(None), false), (4, Duration::ZERO));
+        for (processed, total, expected) in [(80, 100, [80, 100]), (100, 80, [100, 100])] {
+            let response = response(with_total(details(processed, 0), total));
+            assert_eq!([false, true].map(|all| read(&response, all).0), expected);
+        }
     }
 
     #[test]
@@ -287,16 +373,17 @@ mod tests {
             ..Default::default()
         };
         let response = Response::Coprocessor(coprocessor::Response {
-            exec_details_v2: details(80, 1000),
+            exec_details_v2: with_total(details(80, 1000), 100),
             batch_responses: vec![
-                part("data", details(10, 100)),
-                part("", details(20, 200)),
+                part("data", with_total(details(10, 100), 15)),
+                part("", with_total(details(20, 200), 25)),
                 part("12345678", None),
             ],
             ..Default::default()
         });
         let nanos = Duration::from_nanos(1000 + 100 + 200);
         assert_eq!(read(&response, false), (80 + 10 + 20 + 8, nanos));
+        assert_eq!(read(&response, true), (100 + 15 + 25 + 8, nanos));
     }
 
     // PD's client: TestRequestAndResponseConsumption

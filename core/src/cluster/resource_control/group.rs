@@ -44,11 +44,10 @@ impl Settings {
         }
     }
 
-    /// Whether requests from this source need no units. Administrative ones, such as user
-    /// management, need none either: otherwise a group without units could not be reconfigured.
+    /// Whether requests from this source are background jobs, which need no units.
     pub(crate) fn is_free(&self, source: &str) -> bool {
         let job = source.rsplit('_').next().unwrap_or_default();
-        source.contains("internal_others") || self.background.iter().any(|it| it == job)
+        self.background.iter().any(|it| it == job)
     }
 }
 
@@ -391,7 +390,6 @@ mod tests {
             // Its own jobs replace those of the default group.
             (own(jobs(&["ddl"])), "external_br", false),
             (own(jobs(&[])), "external_br", false),
-            (wire(100), "internal_others", true),
         ] {
             let settings = Settings::new(&group, &jobs(&["br"]), Costs::default());
             assert_eq!(settings.is_free(source), expected, "{source}");

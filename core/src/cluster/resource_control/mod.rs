@@ -32,6 +32,9 @@ pub(crate) struct Units {
     work: RequestWork,
     /// The consumption of sending it.
     used: Consumption,
+    /// The units taken for predicted reads, until the response shows the true amount. They are not
+    /// reported as consumption.
+    reserved: f64,
     is_sent: bool,
 }
 
@@ -44,16 +47,19 @@ impl Units {
     pub(crate) fn take(
         group: &Arc<Mutex<GroupLimiter>>,
         work: RequestWork,
+        predicted_bytes: u64,
         now: Instant,
         limit: Duration,
     ) -> Result<(Self, Duration), OutOfTokens> {
         let mut state = group.lock();
         let used = state.settings.costs.of_request(work);
-        let wait = state.take(now, cost::units(&used), limit)?;
+        let reserved = state.settings.costs.of_bytes_read(predicted_bytes);
+        let wait = state.take(now, cost::units(&used) + reserved, limit)?;
         let units = Units {
             group: group.clone(),
             work,
             used,
+            reserved,
             is_sent: false,
         };
         Ok((units, wait))
@@ -84,17 +90,26 @@ impl Units {
     pub(crate) fn settle(&self, now: Instant, store: u64, response: &Response) -> Consumption {
         let mut group = self.group.lock();
         let more = group.settings.costs.of_response(self.work, response);
-        group.charge(now, cost::units(&more));
+        group.charge(now, cost::units(&more) - self.reserved);
         group.report(&more);
         group.on_response(store, &cost::sum(&self.used, &more));
         more
+    }
+
+    /// Reports the traffic of a request to a store whose zone is known. `bytes` includes the
+    /// response.
+    pub(crate) fn report_traffic(&self, is_cross_zone: bool, bytes: usize) {
+        let traffic = cost::cross_zone(self.work, is_cross_zone, bytes);
+        self.group.lock().report(&traffic);
     }
 }
 
 impl Drop for Units {
     fn drop(&mut self) {
         if !self.is_sent {
-            self.group.lock().give_back(cost::units(&self.used));
+            self.group
+                .lock()
+                .give_back(cost::units(&self.used) + self.reserved);
         }
     }
 }

@@ -32,7 +32,7 @@ use crate::base::{
     AssertionFailed, BackoffKind, CommitMode, Committed, Error, Feature, Instant, Key, Mutex,
     Result, Timestamp, Why, boxed,
 };
-use crate::call::{Call, CallOptions};
+use crate::call::{Call, CallOptions, TxnStage};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{RequestKind, SendOptions, SentItems, cut, presplit, send_to};
 use crate::driver::Io;
@@ -348,7 +348,11 @@ impl Committer {
         }
         let timer = call.timer();
         let now = self.commit_ts(call, self.start_ts.max(for_update_ts)).await;
-        timer.stop(call, Measure::CommitTimestamp);
+        timer.stop(call, |time| {
+            call.options()
+                .update_stats(|it| it.commit.get_latest_ts += time);
+            Measure::CommitTimestamp(time)
+        });
         Ok(now?.next())
     }
 
@@ -523,6 +527,8 @@ impl Committer {
             if ts > above {
                 return Ok(ts);
             }
+            call.options()
+                .update_stats(|it| it.commit.note_lag(ts, above));
             let cause = Error::CommitTsLag {
                 commit_ts: ts,
                 wanted: above,
@@ -542,7 +548,8 @@ impl Committer {
         commit_ts: Timestamp,
     ) -> (CommitEvent, &'a [usize]) {
         // The caller's deadline ends this only as long as nothing may be committed.
-        let mut call = call.step(budget::COMMIT_PRIMARY_MS).with_deadline(None);
+        let call = call.step(budget::COMMIT_PRIMARY_MS).with_deadline(None);
+        let mut call = call.in_stage(TxnStage::CommitPrimary);
         let part = point::primary(commit_ts);
         let options = SendOptions {
             commits: Some((self.point.clone(), part.clone())),

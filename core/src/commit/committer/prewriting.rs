@@ -6,7 +6,7 @@ use tikv_proto::kvrpcpb;
 use super::Committer;
 use crate::backoff::budget;
 use crate::base::{CommitMode, Error, Instant, Mutex, Result, boxed};
-use crate::call::Call;
+use crate::call::{Call, TxnStage};
 use crate::commit::lock_wait::WaitingCommit;
 use crate::commit::mode::{AllowedModes, PrewriteOutcome, PrewriteProgress};
 use crate::commit::mutation::Mutations;
@@ -29,7 +29,7 @@ impl Committer {
         params: PrewriteParams,
         modes: AllowedModes,
     ) -> (CommitEvent, CommitMode) {
-        let mut call = call.step(budget::PREWRITE_MS);
+        let mut call = call.step(budget::PREWRITE_MS).in_stage(TxnStage::Prewrite);
         let is_primary_first = self.waiter(&call, modes).locks_primary_first();
         let policy = FanOutPolicy {
             batch_limit: call.config().txn.commit_batch_bytes,

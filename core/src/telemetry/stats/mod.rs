@@ -1,8 +1,14 @@
 //! Statistics of calls: requests, backoffs, traffic, and the execution details reported by TiKV.
 //! They are collected only for calls that have a [`Stats`].
 
+#[cfg(test)]
+mod merge_tests;
 mod read_pool;
+mod replicas;
 mod request_units;
+mod stages;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,8 +18,10 @@ use std::time::Duration;
 use tikv_proto::kvrpcpb;
 
 pub use self::read_pool::{ReadPoolStats, Spread};
-pub use self::request_units::RequestUnits;
-use crate::base::{BackoffKind, Mutex};
+pub use self::replicas::{FailedAttempt, ReplicaFailures};
+pub use self::request_units::{RequestUnits, UnitWeights};
+pub use self::stages::{LockStats, StageStats};
+use crate::base::{BackoffKind, Mutex, Timestamp};
 
 /// Collects the statistics of every client, snapshot, transaction and request that has it as its
 /// `stats` option. Clones share the totals. (client-go: `SnapshotRuntimeStats`, `util.ExecDetails`)
@@ -50,6 +58,19 @@ impl Stats {
     pub fn take(&self) -> StatsReport {
         std::mem::take(&mut self.0.lock())
     }
+
+    /// Adds request units that TiFlash has consumed. TiFlash reports them inside the results of its
+    /// plans, which this client does not decode (client-go: `RUDetails.UpdateTiFlash`).
+    pub fn add_tiflash_units(&self, read: f64, write: f64) {
+        let units = &mut self.0.lock().request_units;
+        units.read += read;
+        units.write += write;
+        units.tiflash += read + write;
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut StatsReport)) {
+        change(&mut self.0.lock());
+    }
 }
 
 /// The statistics of calls. `Display` prints the nonzero values on one line, by client-go's names.
@@ -77,6 +98,54 @@ pub struct StatsReport {
     pub request_units: RequestUnits,
     /// The slowest request to TiKV.
     pub slowest: Option<SlowestRequest>,
+    /// The keys that snapshots and transactions found in their cache of values (client-go:
+    /// `SnapCacheHitCount`).
+    pub cache_hits: u64,
+    /// The lock calls of pessimistic transactions.
+    pub locking: LockStats,
+    /// The prewrites of commits.
+    pub prewrite: StageStats,
+    /// The commits of primary keys.
+    pub commit_primary: StageStats,
+    /// The replicas at which attempts have failed. `Display` of the report leaves them out.
+    pub replicas: ReplicaFailures,
+}
+
+impl StatsReport {
+    /// Adds another report, such as that of a statement to that of its transaction (client-go: the
+    /// `Merge` of each kind of details).
+    pub fn merge(&mut self, other: &StatsReport) {
+        merge_tallies(&mut self.commands, &other.commands);
+        for (error, count) in &other.errors {
+            *self.errors.entry(error).or_default() += count;
+        }
+        merge_tallies(&mut self.backoffs, &other.backoffs);
+        self.reads.leader += other.reads.leader;
+        self.reads.replica += other.reads.replica;
+        self.reads.stale += other.reads.stale;
+        self.resolved_locks.merge(other.resolved_locks);
+        self.commit.add(&other.commit);
+        self.server.add(&other.server);
+        self.traffic.sent += other.traffic.sent;
+        self.traffic.received += other.traffic.received;
+        self.traffic.kv.add(&other.traffic.kv);
+        self.traffic.mpp.add(&other.traffic.mpp);
+        self.request_units.add(&other.request_units);
+        if other.slowest.map(|it| it.time) > self.slowest.map(|it| it.time) {
+            self.slowest = other.slowest;
+        }
+        self.cache_hits += other.cache_hits;
+        self.locking.add(&other.locking);
+        self.prewrite.add(&other.prewrite);
+        self.commit_primary.add(&other.commit_primary);
+        self.replicas.merge(&other.replicas);
+    }
+}
+
+fn merge_tallies<K: Copy + Ord>(sums: &mut BTreeMap<K, Tally>, more: &BTreeMap<K, Tally>) {
+    for (key, tally) in more {
+        sums.entry(*key).or_default().merge(*tally);
+    }
 }
 
 /// The slowest request to TiKV (client-go: `util.ReqDetailInfo`).
@@ -108,6 +177,10 @@ impl Tally {
     pub(crate) fn add(&mut self, count: u64, time: Duration) {
         self.count += count;
         self.time += time;
+    }
+
+    fn merge(&mut self, other: Tally) {
+        self.add(other.count, other.time);
     }
 }
 
@@ -141,9 +214,46 @@ pub struct CommitStats {
     pub keys: u64,
     /// The size of these keys and their values, in bytes.
     pub bytes: u64,
+    /// The part of `get_commit_ts` that was spent before the prewrites of async and one-phase
+    /// commits.
+    pub get_latest_ts: Duration,
+    /// The number of backoffs in `commit_ts_lag`.
+    pub commit_ts_lag_backoffs: u64,
+    /// The first timestamp from PD that was too low, in the last commit that had to wait.
+    pub first_lag_ts: Option<Timestamp>,
+    /// The timestamp that PD's clock had to pass in that commit.
+    pub wait_until_ts: Option<Timestamp>,
+    /// The number of conflicts after which [`transact`](crate::TransactionClient::transact) went on
+    /// to another attempt.
+    pub retries: u64,
 }
 
-/// Network traffic.
+impl CommitStats {
+    /// Counts a backoff because PD's timestamp `ts` is not above `wanted`.
+    pub(crate) fn note_lag(&mut self, ts: Timestamp, wanted: Timestamp) {
+        self.commit_ts_lag_backoffs += 1;
+        if self.wait_until_ts != Some(wanted) {
+            (self.first_lag_ts, self.wait_until_ts) = (Some(ts), Some(wanted));
+        }
+    }
+
+    fn add(&mut self, other: &CommitStats) {
+        self.prewrite += other.prewrite;
+        self.get_commit_ts += other.get_commit_ts;
+        self.commit_ts_lag += other.commit_ts_lag;
+        self.commit += other.commit;
+        self.local_latch += other.local_latch;
+        self.keys += other.keys;
+        self.bytes += other.bytes;
+        self.get_latest_ts += other.get_latest_ts;
+        self.commit_ts_lag_backoffs += other.commit_ts_lag_backoffs;
+        self.first_lag_ts = other.first_lag_ts.or(self.first_lag_ts);
+        self.wait_until_ts = other.wait_until_ts.or(self.wait_until_ts);
+        self.retries += other.retries;
+    }
+}
+
+/// Network traffic (client-go: `util.TrafficDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Traffic {
@@ -151,6 +261,43 @@ pub struct Traffic {
     pub sent: u64,
     /// Bytes of responses.
     pub received: u64,
+    /// The part that was exchanged with TiKV.
+    pub kv: ZoneTraffic,
+    /// The part that was exchanged with TiFlash. The rest was exchanged with PD.
+    pub mpp: ZoneTraffic,
+}
+
+/// The traffic with one kind of stores. It is cross-zone if the `zone` label of a store differs
+/// from the client's [`zone`](crate::ProtocolConfig::zone), and neither is missing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ZoneTraffic {
+    /// Bytes of requests.
+    pub sent: u64,
+    /// Bytes of responses.
+    pub received: u64,
+    /// The part of `sent` that went to other zones.
+    pub sent_cross_zone: u64,
+    /// The part of `received` that came from other zones.
+    pub received_cross_zone: u64,
+}
+
+impl ZoneTraffic {
+    pub(crate) fn new(sent: u64, received: u64, is_cross_zone: bool) -> Self {
+        ZoneTraffic {
+            sent,
+            received,
+            sent_cross_zone: if is_cross_zone { sent } else { 0 },
+            received_cross_zone: if is_cross_zone { received } else { 0 },
+        }
+    }
+
+    pub(crate) fn add(&mut self, other: &ZoneTraffic) {
+        self.sent += other.sent;
+        self.received += other.received;
+        self.sent_cross_zone += other.sent_cross_zone;
+        self.received_cross_zone += other.received_cross_zone;
+    }
 }
 
 /// The execution details reported by TiKV (client-go: `util.TiKVExecDetails`).
@@ -445,15 +592,34 @@ impl fmt::Display for StatsReport {
             ("local_latch", commit.local_latch.into()),
             ("write_keys", commit.keys.into()),
             ("write_byte", commit.bytes.into()),
+            ("txn_retry", commit.retries.into()),
         ];
         line.group("commit", commit)?;
+        line.group("prewrite", self.prewrite.entries())?;
+        line.group("commit_primary", self.commit_primary.entries())?;
+        line.group("lock_keys", self.locking.entries())?;
+        line.group("snapshot_cache", [("hits", self.cache_hits.into())])?;
         line.group("time_detail", self.server.time.entries())?;
         line.group("scan_detail", self.server.scan.entries())?;
         line.group("write_detail", self.server.write.entries())?;
         line.group("read_pool", self.server.read_pool.entries())?;
         line.group("ru_v2", self.server.units.entries())?;
-        let Traffic { sent, received } = self.traffic;
-        let traffic = [("sent", sent.into()), ("received", received.into())];
+        let Traffic {
+            sent,
+            received,
+            kv,
+            mpp,
+        } = self.traffic;
+        let traffic = [
+            ("sent", sent),
+            ("received", received),
+            ("sent_cross_zone", kv.sent_cross_zone + mpp.sent_cross_zone),
+            (
+                "received_cross_zone",
+                kv.received_cross_zone + mpp.received_cross_zone,
+            ),
+        ];
+        let traffic = traffic.map(|(name, bytes)| (name, bytes.into()));
         line.group("traffic", traffic)?;
         line.group("request_units", self.request_units.entries())?;
         let Some(slowest) = &self.slowest else {
@@ -498,168 +664,5 @@ impl Line<'_, '_> {
             write!(self.f, ", {label}:{value}")?;
         }
         self.f.write_str("}")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use prost::Message;
-
-    use super::*;
-    use crate::telemetry::metrics::{EndedRequest, Measure, RequestInfo, ResponseInfo};
-
-    /// Adds a request that has taken so long. PD is store 0.
-    fn add_get(stats: &Stats, store: u64, ms: u64, server: ServerStats) {
-        let request = RequestInfo {
-            command: "Get",
-            start_ts: None,
-            region: Some(2),
-            store,
-            address: "tikv".into(),
-            attempt: 1,
-            bytes: 0,
-            is_write: false,
-            is_background: false,
-            resource_tag: Default::default(),
-        };
-        let response = ResponseInfo {
-            server,
-            ..ResponseInfo::default()
-        };
-        stats.add(&Measure::Request(&EndedRequest {
-            request: &request,
-            read_from: None,
-            is_internal: false,
-            is_zone_known: false,
-            is_cross_zone: false,
-            time: Duration::from_millis(ms),
-            response: Some(&response),
-            error: None,
-        }));
-    }
-
-    #[test]
-    fn snapshot_runtime_stats() {
-        let stats = Stats::new();
-        assert_eq!(stats.report().to_string(), "");
-        let details = kvrpcpb::ExecDetailsV2 {
-            time_detail_v2: Some(kvrpcpb::TimeDetailV2 {
-                wait_wall_time_ns: 100_000_000,
-                process_wall_time_ns: 100_000_000,
-                ..Default::default()
-            }),
-            scan_detail_v2: Some(kvrpcpb::ScanDetailV2 {
-                processed_versions: 10,
-                processed_versions_size: 10,
-                total_versions: 15,
-                get_snapshot_nanos: 500,
-                rocksdb_block_read_count: 20,
-                rocksdb_block_read_byte: 15,
-                rocksdb_delete_skipped_count: 5,
-                rocksdb_key_skipped_count: 1,
-                rocksdb_block_cache_hit_count: 10,
-                ..Default::default()
-            }),
-            write_detail: Some(kvrpcpb::WriteDetail {
-                persist_log_nanos: 1_000_000,
-                ..Default::default()
-            }),
-            ..Default::default()
-        };
-        let server = ServerStats::from(&details);
-        for _ in 0..2 {
-            add_get(&stats, 0, 1000, server);
-            add_get(&stats, 0, 1, ServerStats::default());
-            stats.add(&Measure::Backoff {
-                kind: BackoffKind::TxnLockFast,
-                pause: Duration::from_millis(5),
-            });
-            stats.add(&Measure::ResolvedLocks {
-                count: 1,
-                time: Duration::from_millis(500),
-            });
-        }
-        let expected = "Get:{num_rpc:4, total_time:2s}, \
-            txnLockFast_backoff:{num:2, total_time:10ms}, \
-            resolve_lock:{num:2, total_time:1s}, \
-            time_detail:{total_process_time:200ms, total_wait_time:200ms}, \
-            scan_detail:{total_process_keys:20, total_process_keys_size:20, total_keys:30, \
-            get_snapshot_time:1µs, delete_skipped_count:10, key_skipped_count:2, \
-            block_cache_hit_count:20, block_read_count:40, block_read_byte:30}, \
-            write_detail:{persist_log:2ms}";
-        assert_eq!(stats.report().to_string(), expected);
-        assert_eq!(stats.take().to_string(), expected);
-        assert_eq!(stats.report(), StatsReport::default());
-    }
-
-    /// A message that has 1, 2, 3 .. in its fields, the first fifteen at most.
-    fn numbered<M: Message + Default>(fields: u8) -> M {
-        let encoded: Vec<u8> = (1..=fields).flat_map(|field| [field << 3, field]).collect();
-        M::decode(&*encoded).unwrap()
-    }
-
-    #[test]
-    fn scan_detail_merge() {
-        let scan = ScanStats::from(&numbered::<kvrpcpb::ScanDetailV2>(15));
-        let mut sum = scan;
-        sum.add(&scan);
-        assert_eq!((sum.processed_keys, sum.total_keys), (2, 4));
-        assert_eq!((sum.processed_bytes, sum.remote_cached), (16, 30));
-        assert_eq!(sum.get_snapshot, Duration::from_nanos(20));
-    }
-
-    #[test]
-    fn write_detail_merge() {
-        let write = WriteStats::from(&numbered::<kvrpcpb::WriteDetail>(15));
-        let mut sum = write;
-        sum.add(&write);
-        let nanos = |time: Duration| time.as_nanos();
-        assert_eq!((nanos(sum.persist_log), nanos(sum.persist_wait)), (6, 8));
-        assert_eq!((nanos(sum.apply), nanos(sum.apply_memtable)), (18, 26));
-        assert_eq!(sum.entries().count(), 17);
-    }
-
-    #[test]
-    fn time_detail_merge() {
-        let time = ServerTime::from(&numbered::<kvrpcpb::TimeDetailV2>(7));
-        let mut sum = time;
-        sum.add(&time);
-        for ((name, once), (_, twice)) in time.entries().zip(sum.entries()) {
-            let (ReportValue::Time(once), ReportValue::Time(twice)) = (once, twice) else {
-                panic!("{name} is a time");
-            };
-            assert_eq!((twice, once.is_zero()), (once * 2, false), "{name}");
-        }
-    }
-
-    #[test]
-    fn commit_details_merge_slowest_not_replaced() {
-        let stats = Stats::new();
-        let add = |store, ms| {
-            add_get(&stats, store, ms, ServerStats::default());
-            stats.report().slowest.map(|slowest| slowest.store)
-        };
-        assert_eq!(add(1, 100), Some(1));
-        assert_eq!(add(2, 100), Some(1));
-        assert_eq!(add(3, 90), Some(1));
-        assert_eq!(add(4, 101), Some(4));
-        let text = "slowest_Get:{region:2, store:4, total_time:101ms}";
-        assert!(stats.report().to_string().ends_with(text));
-    }
-
-    #[test]
-    fn times_are_rounded_to_three_digits() {
-        for (nanos, expected) in [
-            (0, "0ns"),
-            (999, "999ns"),
-            (1_000, "1µs"),
-            (9_412_345, "9.41ms"),
-            (10_412_345, "10.4ms"),
-            (5_999_000_000, "6s"),
-            (100_000_000_000, "100s"),
-        ] {
-            let shown = ReportValue::Time(Duration::from_nanos(nanos)).to_string();
-            assert_eq!(shown, expected);
-        }
     }
 }

@@ -217,7 +217,17 @@ mod tests {
             total_fair_queue_waited_task_slices: 100,
             max_fair_queue_waited_task_slices: 100,
             min_fair_queue_waited_task_slices: 100,
+            poll_cpu_nanos: ms(2),
+            max_poll_cpu_nanos: 1_500_000,
+            min_poll_cpu_nanos: 400_000,
+            poll_wall_nanos: ms(3),
+            max_poll_wall_nanos: ms(2),
+            min_poll_wall_nanos: 800_000,
             ..Default::default()
+        };
+        let with_min = |spread, micros| Spread {
+            min: Duration::from_micros(micros),
+            ..spread
         };
         let of_two = sum(&[first(), second]);
         let count = |count, total, max, min| Spread::new(count, total, max, min);
@@ -228,33 +238,76 @@ mod tests {
             queue_wait: spread(4, 8, 3, 1),
             wake_wait: spread(2, 4, 3, 1),
             turns_waited: count(3, 9, 5, 1),
-            cpu: spread(5, 5, 2, 1),
-            wall: spread(5, 8, 4, 1),
+            cpu: with_min(spread(7, 7, 2, 0), 400),
+            wall: with_min(spread(7, 11, 4, 0), 800),
         };
         assert_eq!(of_two, expected);
+        let third = kvrpcpb::PoolTaskDetails {
+            poll_count: 8,
+            dispatch_count: 4,
+            total_wall_nanos: ms(20),
+            total_queue_wait_nanos: ms(12),
+            max_queue_wait_nanos: ms(5),
+            min_queue_wait_nanos: ms(2),
+            total_wake_wait_nanos: ms(6),
+            max_wake_wait_nanos: ms(4),
+            min_wake_wait_nanos: ms(2),
+            fair_queue_enabled: true,
+            total_fair_queue_waited_task_slices: 8,
+            max_fair_queue_waited_task_slices: 4,
+            min_fair_queue_waited_task_slices: 0,
+            poll_cpu_nanos: ms(8),
+            max_poll_cpu_nanos: ms(3),
+            min_poll_cpu_nanos: 300_000,
+            poll_wall_nanos: ms(10),
+            max_poll_wall_nanos: ms(5),
+            min_poll_wall_nanos: 700_000,
+        };
         let mut of_three = of_two;
-        of_three.add(&ReadPoolStats::from(&first()));
-        assert_eq!(of_three, sum(&[first(), second, first()]));
+        of_three.add(&sum(&[third]));
+        let expected = ReadPoolStats {
+            polls: count(3, 15, 8, 2),
+            dispatches: count(3, 8, 4, 1),
+            time: spread(2, 30, 20, 10),
+            queue_wait: spread(8, 20, 5, 1),
+            wake_wait: spread(5, 10, 4, 1),
+            turns_waited: count(7, 17, 5, 0),
+            cpu: with_min(spread(15, 15, 3, 0), 300),
+            wall: with_min(spread(15, 21, 5, 0), 700),
+        };
+        assert_eq!(of_three, expected);
     }
 
+    /// (client-go: `TestPoolTaskDetailsMergeMinimumPresence`)
     #[test]
     fn pool_task_details_merge_minimum_presence() {
-        let unmeasured = kvrpcpb::PoolTaskDetails {
+        let minima = |one, other| {
+            let (both, mut of_sums) = (sum(&[one, other]), sum(&[one]));
+            of_sums.add(&sum(&[other]));
+            assert_eq!(both, of_sums);
+            let times = [both.queue_wait, both.wake_wait, both.cpu, both.wall];
+            (times.map(|it| it.min.as_millis()), both.turns_waited.min)
+        };
+        let without_waits = kvrpcpb::PoolTaskDetails {
             poll_count: 2,
             dispatch_count: 1,
+            total_wall_nanos: ms(3),
+            poll_cpu_nanos: ms(1),
+            max_poll_cpu_nanos: ms(1),
+            poll_wall_nanos: ms(2),
+            max_poll_wall_nanos: ms(2),
             ..Default::default()
         };
-        let of_both = sum(&[unmeasured, first()]);
-        assert_eq!(of_both.queue_wait.min, Duration::from_millis(1));
-        assert_eq!(of_both.turns_waited.min, 1);
-        let without_wait = kvrpcpb::PoolTaskDetails {
+        assert_eq!(minima(without_waits, first()), ([1, 1, 0, 0], 1));
+        let with_zeros = kvrpcpb::PoolTaskDetails {
             min_queue_wait_nanos: 0,
+            min_wake_wait_nanos: 0,
             min_fair_queue_waited_task_slices: 0,
+            min_poll_cpu_nanos: 0,
+            min_poll_wall_nanos: 0,
             ..first()
         };
-        let of_both = sum(&[first(), without_wait]);
-        assert_eq!(of_both.queue_wait.min, Duration::ZERO);
-        assert_eq!(of_both.turns_waited.min, 0);
+        assert_eq!(minima(with_zeros, first()), ([0; 4], 0));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::call::LockCall;
 use super::response::LockedValue;
 use crate::backoff::budget;
 use crate::base::{ConflictReason, Error, Key, Result, Timestamp, WriteConflict, boxed};
-use crate::call::{Call, CallOptions};
+use crate::call::{Call, CallOptions, TxnStage};
 use crate::dispatch::{Failed, FanOutPolicy, fan_out, key_of, presplit};
 use crate::driver::Io;
 use crate::plant;
@@ -59,7 +59,8 @@ impl LockCall {
     async fn lock_all(&self, io: &Io<'_>) -> Result<(), Failed> {
         let mut call = Call::new(io, &self.call_options, budget::PESSIMISTIC_LOCK_MS)
             .with_deadline(self.deadline)
-            .with_late_requests(&self.late);
+            .with_late_requests(&self.late)
+            .in_stage(TxnStage::Locking);
         let cluster = &self.locks.cluster;
         presplit(cluster, &call, &self.keys, key_of, |key| key.len()).await;
         let reached = self.locks.reach_for_update_ts(&mut call).await;

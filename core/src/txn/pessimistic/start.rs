@@ -12,6 +12,7 @@ use crate::base::{Error, Feature, Key, Result, boxed};
 use crate::call::{Call, CallOptions};
 use crate::driver::Io;
 use crate::task::{QueuePermit, detached};
+use crate::telemetry::stats::LockStats;
 
 impl TxnLocks {
     /// Locks keys, and returns the result for each.
@@ -44,11 +45,24 @@ impl TxnLocks {
             return Ok(known);
         }
         let keys: Vec<Key> = to_lock.into_iter().collect();
+        let count = keys.len() as u64;
         match self.join_statement(io, call_options, &keys, options)? {
-            ControlFlow::Break(locked) => _ = known.insert(keys[0].clone(), locked),
+            ControlFlow::Break(locked) => {
+                record_stats(io, call_options, count, |stats| stats.fair_derived += 1);
+                known.insert(keys[0].clone(), locked);
+            }
             ControlFlow::Continue((options, has_locks)) => {
-                let locked = self.lock_in_task(io, call_options, keys, options, has_locks, turn);
-                known.extend(locked.await?);
+                let locked = self
+                    .lock_in_task(io, call_options, keys, options, has_locks, turn)
+                    .await;
+                record_stats(io, call_options, count, |stats| {
+                    let fair = locked.iter().filter(|_| options.read_ts.is_some());
+                    for key in fair.flat_map(BTreeMap::values) {
+                        stats.fair_new += u64::from(key.exists || !options.only_if_exists);
+                        stats.with_conflict += u64::from(key.conflict_ts.is_some());
+                    }
+                });
+                known.extend(locked?);
             }
         }
         Ok(known)
@@ -150,6 +164,20 @@ impl TxnLocks {
             None => Ok(plan),
         }
     }
+}
+
+/// Adds a call for so many keys to the caller's statistics, if it has any.
+fn record_stats(
+    io: &Io<'_>,
+    call_options: &CallOptions,
+    keys: u64,
+    more: impl FnOnce(&mut LockStats),
+) {
+    call_options.update_stats(|report| {
+        report.locking.calls.add(1, io.now().since(io.began()));
+        report.locking.keys += keys;
+        more(&mut report.locking);
+    });
 }
 
 /// Cancels a call when its caller stops waiting.

@@ -37,6 +37,7 @@ use crate::driver::Io;
 use crate::routing::CachedRegion;
 use crate::task::{Flights, Loads};
 use crate::telemetry::metrics::Measure;
+use crate::telemetry::trace::{TraceCategories, TraceEvent};
 use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::status::{LockHolderStatus, StatusCache};
@@ -227,7 +228,26 @@ impl LockResolver {
         }
         self.list_wait(call, caller.start_ts(), &locks);
         let (count, timer) = (locks.len() as u64, call.timer());
+        let (io, caller_ts) = (call.io(), caller.start_ts());
+        io.trace(TraceCategories::LOCK_RESOLUTION, || {
+            TraceEvent::ResolveBegan {
+                caller_ts,
+                locks: count,
+                for_read: caller.is_reader(),
+                is_lite: matches!(caller, LockCaller::Reader { lite: true, .. }),
+            }
+        });
         let resolved = boxed(self.resolve_all(call, caller, locks)).await;
+        io.trace(TraceCategories::LOCK_RESOLUTION, || {
+            let done = resolved.as_ref().ok();
+            TraceEvent::ResolveEnded {
+                caller_ts,
+                wait: done.and_then(|it| it.wait_ms).map(Duration::from_millis),
+                ignored: done.map_or(0, |it| it.ignore.len()),
+                accessible: done.map_or(0, |it| it.access.len()),
+                error: resolved.as_ref().err().cloned(),
+            }
+        });
         timer.stop(call, |time| Measure::ResolvedLocks { count, time });
         resolved
     }

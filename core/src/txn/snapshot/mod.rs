@@ -216,6 +216,7 @@ impl SnapshotReader {
         if self.uses_cache(call)
             && let Some(found) = self.cache.lock().find(key, wanted)
         {
+            call.options().update_stats(|it| it.cache_hits += 1);
             return Ok(found);
         }
         self.check_reached(call).await?;
@@ -305,6 +306,8 @@ impl SnapshotReader {
                 found[*item] = cached.flatten();
                 is_missing
             });
+            let hits = (keys.len() - missing.len()) as u64;
+            call.options().update_stats(|it| it.cache_hits += hits);
         }
         if missing.is_empty() {
             return Ok(found);

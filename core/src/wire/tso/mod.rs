@@ -287,6 +287,13 @@ impl<T> TsoBatcher<T> {
         self.waiting.len()
     }
 
+    /// The values of the requests that are queued or in flight, and not cancelled.
+    pub fn completions(&self) -> impl Iterator<Item = &T> {
+        let sent = self.outstanding.iter().flat_map(|batch| &batch.waiters);
+        sent.chain(&self.waiting)
+            .filter_map(|waiter| waiter.completion.as_ref())
+    }
+
     /// The number of batches in flight.
     pub fn outstanding(&self) -> usize {
         self.outstanding.len()

@@ -16,7 +16,9 @@ use tikv_core::batch_commands::frame::{Answer, RequestFrame, SplitFrame};
 use tikv_core::batch_commands::mux::{
     Done, Entry, Link, Mux, MuxConfig, Rejected, Silence, Ticket,
 };
-use tikv_core::driver::{Endpoint, Instant, Payload, Received, Reply, Responder, TransportError};
+use tikv_core::driver::{
+    Endpoint, Instant, Payload, Received, Reply, Responder, SlowCallWatch, TransportError,
+};
 use tokio::sync::Notify;
 
 use crate::grpc::connect::Dialer;
@@ -353,6 +355,11 @@ impl Pool {
         stats.requests += state.mux.stats().sent;
         stats.answers += state.mux.stats().completed;
         state.connections.is_some()
+    }
+
+    pub(crate) fn add_watches(&self, watches: &mut Vec<SlowCallWatch>) {
+        let state = lock(&self.state);
+        watches.extend(state.mux.completions().filter_map(|it| it.reply.watch()));
     }
 
     /// Changes the multiplexer and runs the follow-up work.

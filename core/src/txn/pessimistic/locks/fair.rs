@@ -57,6 +57,7 @@ impl TxnLocks {
         let mut call = Call::new(io, call_options, budget::TSO_MS);
         let read_ts = self.renew_for_update_ts(&mut call).await?;
         let released = self.end_attempt(Ending::Retry(read_ts))?;
+        call_options.update_stats(|report| report.locking.retries += 1);
         self.release(io, call_options, Some(turn), released);
         Ok(())
     }

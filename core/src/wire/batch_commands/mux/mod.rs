@@ -477,6 +477,16 @@ impl<T> Mux<T> {
         self.queue.len
     }
 
+    /// The values of the requests that are queued, or in flight and not cancelled.
+    pub fn completions(&self) -> impl Iterator<Item = &T> {
+        self.requests.values().filter_map(|request| match request {
+            QueuedRequest::Queued { completion, .. } | QueuedRequest::Sent { completion, .. } => {
+                Some(completion)
+            }
+            QueuedRequest::Abandoned { .. } => None,
+        })
+    }
+
     /// The number of requests in flight, including cancelled ones.
     pub fn in_flight(&self) -> usize {
         self.by_id.len()

@@ -83,6 +83,10 @@ impl<V> Slab<V> {
         self.slots.len()
     }
 
+    pub(super) fn values(&self) -> impl Iterator<Item = &V> {
+        self.slots.iter().filter_map(|slot| slot.value.as_ref())
+    }
+
     pub(super) fn insert(&mut self, value: V) -> SlotId {
         if self.free == NIL {
             // Far below `NIL`: the caller bounds how much it holds.

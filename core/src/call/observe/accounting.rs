@@ -1,0 +1,147 @@
+//! Attributes the requests and waits of a call to the parts of its statistics: zones, replicas, and
+//! the stages of a transaction.
+
+use crate::call::Call;
+use crate::call::source::is_exempt;
+use crate::driver::Rpc;
+use crate::telemetry::metrics::{EndedRequest, Measure, ReadFrom};
+use crate::telemetry::stats::{
+    FailedAttempt, ServerStats, SlowestRequest, StageStats, Stats, StatsReport, ZoneTraffic,
+};
+
+/// A part of a transaction that has statistics of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TxnStage {
+    Locking,
+    Prewrite,
+    CommitPrimary,
+}
+
+impl TxnStage {
+    /// The name of its own requests. Its other ones resolve locks, or go to PD.
+    fn command(self) -> &'static str {
+        match self {
+            TxnStage::Locking => "PessimisticLock",
+            TxnStage::Prewrite => "Prewrite",
+            TxnStage::CommitPrimary => "Commit",
+        }
+    }
+
+    fn of(self, report: &mut StatsReport) -> &mut StageStats {
+        match self {
+            TxnStage::Locking => &mut report.locking.stage,
+            TxnStage::Prewrite => &mut report.prewrite,
+            TxnStage::CommitPrimary => &mut report.commit_primary,
+        }
+    }
+}
+
+/// The properties of a request to a store that decide where its bytes and units are counted.
+#[derive(Clone, Copy)]
+pub(super) struct Attribution {
+    is_tiflash: bool,
+    is_cross_zone: bool,
+    is_exempt: bool,
+}
+
+impl Attribution {
+    fn account(
+        self,
+        report: &mut StatsReport,
+        sent: u64,
+        received: u64,
+        server: Option<&ServerStats>,
+    ) {
+        let traffic = match self.is_tiflash {
+            true => &mut report.traffic.mpp,
+            false => &mut report.traffic.kv,
+        };
+        traffic.add(&ZoneTraffic::new(sent, received, self.is_cross_zone));
+        if let Some(server) = server.filter(|_| !self.is_exempt) {
+            report.request_units.counters.add(&server.units);
+        }
+    }
+
+    /// Counts one response of a stream.
+    pub(super) fn account_streamed(self, stats: &Stats, bytes: u64) {
+        stats.update(|report| {
+            report.traffic.received += bytes;
+            self.account(report, 0, bytes, None);
+        });
+    }
+}
+
+impl Call<'_> {
+    /// Attributes this call, with its steps and parts, to a stage of its transaction.
+    pub(crate) fn in_stage(mut self, stage: TxnStage) -> Self {
+        self.stage = Some(stage);
+        self
+    }
+
+    /// Counts the regions to which requests of this name are about to be sent.
+    pub(crate) fn count_regions(&self, command: &'static str, regions: usize) {
+        if let Some(stage) = self.stage.filter(|stage| stage.command() == command) {
+            self.call_options
+                .update_stats(|report| stage.of(report).regions += regions as u64);
+        }
+    }
+
+    pub(super) fn attribution(&self, rpc: &Rpc<'_>) -> Attribution {
+        let (config, source) = (self.config(), self.call_options.source.as_deref());
+        Attribution {
+            is_tiflash: !rpc.to.accepts_batches(),
+            is_cross_zone: rpc.to.is_outside(config.zone.as_deref()) == Some(true),
+            is_exempt: is_exempt(source.unwrap_or_default(), rpc.command, config.next_gen),
+        }
+    }
+
+    pub(super) fn account_to_stage(&self, stats: &Stats, measure: &Measure<'_>) {
+        match (self.stage, *measure) {
+            (Some(stage), Measure::Backoff { kind, pause }) => stats.update(|report| {
+                stage
+                    .of(report)
+                    .backoffs
+                    .entry(kind)
+                    .or_default()
+                    .add(1, pause);
+            }),
+            (Some(stage), Measure::ResolvedLocks { count, time }) => {
+                stats.update(|report| stage.of(report).resolved_locks.add(count, time));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn account_request(&self, rpc: &Rpc<'_>, ended: &EndedRequest<'_>) {
+        let Some(store) = rpc.to.store_id() else {
+            return;
+        };
+        let (request, server) = (ended.request, ended.response.map(|it| &it.server));
+        self.call_options.update_stats(|report| {
+            let received = ended.response.map_or(0, |it| it.bytes);
+            self.attribution(rpc)
+                .account(report, request.bytes, received, server);
+            if let Some(stage) = self.stage.filter(|it| it.command() == request.command) {
+                let stage = stage.of(report);
+                stage.requests.add(1, ended.time);
+                let this = SlowestRequest {
+                    command: request.command,
+                    region: request.region.unwrap_or_default(),
+                    store,
+                    time: ended.time,
+                };
+                stage.note_request(this, server.copied().unwrap_or_default());
+            }
+            let peer = rpc.context.and_then(|context| context.attempt.peer);
+            if let Some((peer, error)) = peer.zip(ended.failure()) {
+                report.replicas.add(FailedAttempt {
+                    peer: peer.id,
+                    store,
+                    is_replica_read: ended.read_from == Some(ReadFrom::Replica),
+                    is_stale_read: ended.read_from == Some(ReadFrom::Stale),
+                    error,
+                });
+            }
+        });
+    }
+}

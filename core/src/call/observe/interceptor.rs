@@ -1,0 +1,313 @@
+//! The interface of interceptors, and how their changes get into a request.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use tikv_proto::kvrpcpb::{self, CommandPri};
+use tikv_proto::resource_manager::Consumption;
+
+use crate::base::keyspace::PREFIX_LEN;
+use crate::base::{Key, Priority, Result};
+use crate::call::trace::TraceContext;
+use crate::driver::Rpc;
+use crate::telemetry::metrics::{RequestInfo, ResponseInfo};
+use crate::wire::batch_commands::mux::PRIORITY_HIGH;
+use crate::wire::context::RequestContext;
+use crate::wire::{Command, Response};
+
+/// A hook for each request to TiKV that the calls it is set on send, including each retry and their
+/// background requests (client-go: `interceptor.RPCInterceptor`).
+///
+/// The interceptor that was added first is the outermost: it sees requests first and responses
+/// last. The methods are called in the middle of a call, so they must not block. Requests to PD,
+/// and store health probes, are not intercepted.
+///
+/// Implement [`on_request`](Self::on_request) and [`on_response`](Self::on_response) for a summary
+/// of each request, or [`before_request`](Self::before_request) and
+/// [`after_request`](Self::after_request) for the messages, too. By default, the latter two call
+/// the former.
+///
+/// ```
+/// use tikv_core::interceptor::{Interceptor, RequestInfo};
+/// use tikv_core::{Error, Result, TransactionClient};
+///
+/// struct ReadOnly;
+///
+/// impl Interceptor for ReadOnly {
+///     fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
+///         // Not `is_write`: reads also resolve the locks of other transactions.
+///         match matches!(request.command, "Prewrite" | "PessimisticLock" | "Flush") {
+///             true => Err(Error::invalid_argument("this client only reads")),
+///             false => Ok(()),
+///         }
+///     }
+/// }
+///
+/// fn read_only(client: &TransactionClient) -> TransactionClient {
+///     client.with_interceptor(ReadOnly)
+/// }
+/// ```
+pub trait Interceptor: Send + Sync + 'static {
+    /// Runs before a request is sent. An interceptor can change its
+    /// [resource tag](RequestInfo::resource_tag) (client-go: `ResourceGroupTagger`).
+    ///
+    /// # Errors
+    ///
+    /// The request is not sent, and the call fails with this error.
+    fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
+        let _ = request;
+        Ok(())
+    }
+
+    /// Runs after a request got a response or failed. Not called if
+    /// [`on_request`](Self::on_request) refused it, nor if the call was dropped meanwhile.
+    fn on_response(&self, request: &RequestInfo, response: &Result<ResponseInfo>) {
+        let _ = (request, response);
+    }
+
+    /// As [`on_request`](Self::on_request), with the message, and with the options that an
+    /// interceptor can change for this attempt.
+    ///
+    /// # Errors
+    ///
+    /// The request is not sent, and the call fails with this error.
+    fn before_request(&self, request: &mut InterceptedRequest<'_>) -> Result<()> {
+        self.on_request(&mut request.info)
+    }
+
+    /// As [`on_response`](Self::on_response), with the response as the store has sent it: **its
+    /// keys have the keyspace prefix**. `message` is `None` after an error, and for a stream.
+    fn after_request(
+        &self,
+        request: &InterceptedRequest<'_>,
+        response: &Result<ResponseInfo>,
+        message: Option<&Response>,
+    ) {
+        let _ = message;
+        self.on_response(&request.info, response);
+    }
+}
+
+impl<T: Interceptor + ?Sized> Interceptor for Arc<T> {
+    fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
+        (**self).on_request(request)
+    }
+
+    fn on_response(&self, request: &RequestInfo, response: &Result<ResponseInfo>) {
+        (**self).on_response(request, response);
+    }
+
+    fn before_request(&self, request: &mut InterceptedRequest<'_>) -> Result<()> {
+        (**self).before_request(request)
+    }
+
+    fn after_request(
+        &self,
+        request: &InterceptedRequest<'_>,
+        response: &Result<ResponseInfo>,
+        message: Option<&Response>,
+    ) {
+        (**self).after_request(request, response, message);
+    }
+}
+
+/// One attempt of a request, as [`Interceptor::before_request`] sees it (client-go:
+/// `tikvrpc.Request`).
+///
+/// Changes of the resource tag, the priorities, the penalty and the trace apply to this attempt.
+/// Requests without a context, such as those of MPP, have no place for them.
+///
+/// ```
+/// use tikv_core::Result;
+/// use tikv_core::interceptor::{InterceptedRequest, Interceptor};
+///
+/// /// Tags each request with the tenant of its first key.
+/// struct TagByTenant;
+///
+/// impl Interceptor for TagByTenant {
+///     fn before_request(&self, request: &mut InterceptedRequest<'_>) -> Result<()> {
+///         if let Some(key) = request.keys().next() {
+///             let tenant = key.split(|byte| *byte == b'/').next().unwrap_or_default();
+///             request.info.resource_tag = tenant.to_vec().into();
+///         }
+///         Ok(())
+///     }
+/// }
+/// ```
+#[non_exhaustive]
+pub struct InterceptedRequest<'a> {
+    /// The summary, with the resource tag.
+    pub info: RequestInfo,
+    /// The priority in the queues of this process and of TiKV.
+    pub priority: Priority,
+    /// The priority in TiKV's resource control, from 1 to 16; 0 for that of the resource group
+    /// (client-go: `OverridePriority`).
+    pub group_priority: u64,
+    /// The recent consumption of the resource group on other stores, for which TiKV delays the
+    /// group (client-go: `Penalty`).
+    pub penalty: Option<Consumption>,
+    /// The trace that the request belongs to (client-go: `SetTraceControlExtractor`).
+    pub trace: Option<TraceContext>,
+    message: &'a Command,
+    /// The context before any change.
+    context: kvrpcpb::Context,
+    has_keyspace: bool,
+}
+
+impl<'a> InterceptedRequest<'a> {
+    pub(super) fn new(mut info: RequestInfo, rpc: &Rpc<'a>, has_keyspace: bool) -> Self {
+        let context = rpc
+            .context
+            .map(RequestContext::to_message)
+            .unwrap_or_default();
+        let control = context.resource_control_context.as_ref();
+        info.resource_tag = context.resource_group_tag.clone();
+        let is_traced = !context.trace_id.is_empty() || context.trace_control_flags != 0;
+        let trace =
+            || TraceContext::new(context.trace_id.clone()).flags(context.trace_control_flags);
+        InterceptedRequest {
+            info,
+            priority: match context.priority() {
+                CommandPri::Low => Priority::Low,
+                CommandPri::Normal => Priority::Normal,
+                CommandPri::High => Priority::High,
+            },
+            group_priority: control.map_or(0, |control| control.override_priority),
+            penalty: control.and_then(|control| control.penalty),
+            trace: is_traced.then(trace),
+            message: rpc.command,
+            context,
+            has_keyspace,
+        }
+    }
+
+    /// The message as it is sent, without its context. **Its keys have the keyspace prefix**,
+    /// unlike those of [`keys`](Self::keys).
+    pub fn message(&self) -> &'a Command {
+        self.message
+    }
+
+    /// The context of the attempt, such as its peer and request source, before any interceptor's
+    /// changes.
+    pub fn context(&self) -> &kvrpcpb::Context {
+        &self.context
+    }
+
+    /// The keys that the request reads, writes or locks, **without the keyspace prefix**. A range
+    /// is represented by its lower bound. The primary key is not included where a request only
+    /// refers to it.
+    pub fn keys(&self) -> impl Iterator<Item = Key> + use<'a> {
+        let prefix = if self.has_keyspace { PREFIX_LEN } else { 0 };
+        keys_of(self.message).map(move |key| Key::from(key.slice(prefix.min(key.len())..)))
+    }
+
+    /// The context and queue priority with the interceptors' changes; `None` if there are none.
+    pub(super) fn changes(&self, rpc: &Rpc<'_>) -> Option<(RequestContext, u32)> {
+        let own = rpc.context?;
+        let mut changed = self.context.clone();
+        changed.resource_group_tag = self.info.resource_tag.clone();
+        changed.priority = self.priority.to_wire().into();
+        let trace = self.trace.clone().map(|trace| (trace.id, trace.flags));
+        (changed.trace_id, changed.trace_control_flags) = trace.unwrap_or_default();
+        let control = &mut changed.resource_control_context;
+        if control.is_some() || self.group_priority != 0 || self.penalty.is_some() {
+            let control = control.get_or_insert_default();
+            (control.override_priority, control.penalty) = (self.group_priority, self.penalty);
+        }
+        if changed == self.context {
+            return None;
+        }
+        // The shared part gets all fields, and those of the attempt must not undo a change.
+        let mut attempt = own.attempt.clone();
+        attempt.resource_control_context = None;
+        // Repeated fields would be there twice.
+        (attempt.resolved_locks, attempt.committed_locks) = (Vec::new(), Vec::new());
+        let shared = changed.encode_to_vec().into();
+        let priority = match priorities(&changed) == priorities(&self.context) {
+            true => rpc.priority,
+            false => self.queue_priority(),
+        };
+        Some((RequestContext { attempt, shared }, priority))
+    }
+
+    fn queue_priority(&self) -> u32 {
+        let of_group = u32::try_from(self.group_priority).unwrap_or(u32::MAX);
+        let least = if self.message.ignores_limit() {
+            PRIORITY_HIGH
+        } else {
+            0
+        };
+        self.priority.in_queue().max(of_group).max(least)
+    }
+}
+
+fn priorities(context: &kvrpcpb::Context) -> (i32, u64) {
+    let control = context.resource_control_context.as_ref();
+    (
+        context.priority,
+        control.map_or(0, |it| it.override_priority),
+    )
+}
+
+/// Leaves out the message, whose keys and values are not redacted.
+impl fmt::Debug for InterceptedRequest<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("InterceptedRequest")
+            .field("info", &self.info)
+            .field("priority", &self.priority)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The stored keys of a request.
+fn keys_of<'a>(command: &'a Command) -> Box<dyn Iterator<Item = &'a Bytes> + Send + 'a> {
+    let key = match command {
+        Command::Get(it) => &it.key,
+        Command::Cleanup(it) => &it.key,
+        Command::MvccGetByKey(it) => &it.key,
+        Command::CheckTxnStatus(it) => &it.primary_key,
+        Command::TxnHeartBeat(it) => &it.primary_lock,
+        Command::RawGet(it) => &it.key,
+        Command::RawGetKeyTtl(it) => &it.key,
+        Command::RawPut(it) => &it.key,
+        Command::RawDelete(it) => &it.key,
+        Command::RawCompareAndSwap(it) => &it.key,
+        Command::Scan(it) if it.reverse => &it.end_key,
+        Command::Scan(it) => &it.start_key,
+        Command::RawScan(it) if it.reverse => &it.end_key,
+        Command::RawScan(it) => &it.start_key,
+        Command::ScanLock(it) => &it.start_key,
+        Command::DeleteRange(it) => &it.start_key,
+        Command::RawDeleteRange(it) => &it.start_key,
+        Command::UnsafeDestroyRange(it) => &it.start_key,
+        Command::PrepareFlashbackToVersion(it) => &it.start_key,
+        Command::FlashbackToVersion(it) => &it.start_key,
+        Command::BatchGet(it) => return Box::new(it.keys.iter()),
+        Command::BufferBatchGet(it) => return Box::new(it.keys.iter()),
+        Command::Commit(it) => return Box::new(it.keys.iter()),
+        Command::BatchRollback(it) => return Box::new(it.keys.iter()),
+        Command::PessimisticRollback(it) => return Box::new(it.keys.iter()),
+        Command::CheckSecondaryLocks(it) => return Box::new(it.keys.iter()),
+        Command::ResolveLock(it) => return Box::new(it.keys.iter()),
+        Command::RawBatchGet(it) => return Box::new(it.keys.iter()),
+        Command::RawBatchDelete(it) => return Box::new(it.keys.iter()),
+        Command::SplitRegion(it) => return Box::new(it.split_keys.iter()),
+        Command::Prewrite(it) => return Box::new(it.mutations.iter().map(|it| &it.key)),
+        Command::PessimisticLock(it) => return Box::new(it.mutations.iter().map(|it| &it.key)),
+        Command::Flush(it) => return Box::new(it.mutations.iter().map(|it| &it.key)),
+        Command::RawBatchPut(it) => return Box::new(it.pairs.iter().map(|it| &it.key)),
+        Command::RawBatchScan(it) if it.reverse => {
+            return Box::new(it.ranges.iter().map(|it| &it.end_key));
+        }
+        Command::RawBatchScan(it) => return Box::new(it.ranges.iter().map(|it| &it.start_key)),
+        Command::RawChecksum(it) => return Box::new(it.ranges.iter().map(|it| &it.start_key)),
+        Command::RawCoprocessor(it) => return Box::new(it.ranges.iter().map(|it| &it.start_key)),
+        Command::Coprocessor(it) | Command::CoprocessorStream(it) => {
+            return Box::new(it.ranges.iter().map(|it| &it.start));
+        }
+        _ => return Box::new(std::iter::empty()),
+    };
+    Box::new(std::iter::once(key))
+}

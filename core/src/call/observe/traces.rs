@@ -1,0 +1,231 @@
+//! Derives trace events from requests and responses.
+
+use std::time::Duration;
+
+use tikv_proto::kvrpcpb;
+
+use crate::base::Instant;
+use crate::driver::{Io, Rpc};
+use crate::telemetry::trace::{TraceCategories, TraceEvent};
+use crate::wire::{Command, Response};
+
+/// Whether any event of this file is wanted.
+pub(super) fn are_wanted(io: &Io<'_>) -> bool {
+    io.traces(TraceCategories::COMMIT | TraceCategories::REQUEST | TraceCategories::EXECUTION)
+}
+
+/// Reports that a request is sent.
+pub(super) fn on_sent(io: &Io<'_>, rpc: &Rpc<'_>, now: Instant) {
+    let (Some(store), region) = (rpc.to.store_id(), rpc.region().unwrap_or(0)) else {
+        return;
+    };
+    match rpc.command {
+        Command::Prewrite(batch) => io.trace(TraceCategories::COMMIT, || TraceEvent::BatchSent {
+            start_ts: batch.start_version.into(),
+            commit_ts: None,
+            region,
+            is_primary: batch
+                .mutations
+                .iter()
+                .any(|it| it.key == batch.primary_lock),
+            keys: batch.mutations.len(),
+        }),
+        Command::Commit(batch) => io.trace(TraceCategories::COMMIT, || TraceEvent::BatchSent {
+            start_ts: batch.start_version.into(),
+            commit_ts: Some(batch.commit_version.into()),
+            region,
+            is_primary: batch.keys.contains(&batch.primary_key),
+            keys: batch.keys.len(),
+        }),
+        _ => {}
+    }
+    io.trace(TraceCategories::REQUEST, || {
+        let epoch = rpc.context.and_then(|it| it.attempt.region_epoch);
+        let epoch = epoch.unwrap_or_default();
+        TraceEvent::RequestSent {
+            command: rpc.command.label(),
+            region,
+            version: epoch.version,
+            conf_version: epoch.conf_ver,
+            store,
+            address: rpc.to.address().clone(),
+            timeout: rpc.deadline.since(now),
+        }
+    });
+}
+
+/// Reports that a request has ended. `failure` names its region error or transport error.
+pub(super) fn on_ended(
+    io: &Io<'_>,
+    rpc: &Rpc<'_>,
+    elapsed: Duration,
+    failure: Option<&'static str>,
+    response: Option<&Response>,
+) {
+    let (Some(store), region) = (rpc.to.store_id(), rpc.region().unwrap_or(0)) else {
+        return;
+    };
+    let command = rpc.command.label();
+    io.trace(TraceCategories::REQUEST, || TraceEvent::RequestEnded {
+        command,
+        region,
+        store,
+        elapsed,
+        failure,
+    });
+    let is_success = match response {
+        Some(Response::Prewrite(response)) => response.errors.is_empty(),
+        Some(Response::Commit(response)) => response.error.is_none(),
+        Some(Response::Coprocessor(response)) if !response.other_error.is_empty() => {
+            io.trace(TraceCategories::REQUEST, || TraceEvent::CoprocessorFailed {
+                region,
+                store,
+                error: response.other_error.clone(),
+            });
+            false
+        }
+        _ => false,
+    };
+    let batch = match rpc.command {
+        Command::Prewrite(batch) => Some((batch.start_version, None)),
+        Command::Commit(batch) => Some((batch.start_version, Some(batch.commit_version))),
+        _ => None,
+    };
+    if let Some((start_ts, commit_ts)) = batch {
+        io.trace(TraceCategories::COMMIT, || TraceEvent::BatchEnded {
+            start_ts: start_ts.into(),
+            commit_ts: commit_ts.map(Into::into),
+            region,
+            is_success: is_success && failure.is_none(),
+        });
+    }
+}
+
+/// Reports the steps of a request inside TiKV.
+pub(super) fn on_details(io: &Io<'_>, rpc: &Rpc<'_>, details: &kvrpcpb::ExecDetailsV2) {
+    if !io.traces(TraceCategories::EXECUTION) {
+        return;
+    }
+    let (command, store) = (rpc.command.label(), rpc.to.store_id().unwrap_or(0));
+    let mut report = |step: &TimedStep, parent, start, time| {
+        io.trace(TraceCategories::EXECUTION, || TraceEvent::ServerStep {
+            command,
+            store,
+            name: step.name,
+            parent,
+            start: Duration::from_nanos(start),
+            time: Duration::from_nanos(time),
+            is_async: step.is_async,
+        });
+    };
+    if let Some(request) = TimedStep::of_request(details) {
+        request.lay_out(None, 0, &mut report);
+    }
+}
+
+/// A step of a request inside TiKV. Times are in nanoseconds.
+struct TimedStep {
+    name: &'static str,
+    /// Zero if TiKV has not measured it.
+    measured: u64,
+    is_async: bool,
+    parts: Vec<TimedStep>,
+}
+
+fn step(name: &'static str, measured: u64) -> TimedStep {
+    TimedStep {
+        name,
+        measured,
+        is_async: false,
+        parts: Vec::new(),
+    }
+}
+
+impl TimedStep {
+    fn with(mut self, parts: impl IntoIterator<Item = TimedStep>) -> Self {
+        self.parts.extend(parts);
+        self
+    }
+
+    fn of_request(details: &kvrpcpb::ExecDetailsV2) -> Option<Self> {
+        let time = details.time_detail_v2.as_ref()?;
+        let (scan, write) = (
+            details.scan_detail_v2.as_ref(),
+            details.write_detail.as_ref(),
+        );
+        let snapshot = scan.map(|scan| step("tikv.GetSnapshot", scan.get_snapshot_nanos));
+        // A write reads its blocks outside of its processing time.
+        let read = scan.filter(|_| write.is_none());
+        let read = read.map(|scan| step("tikv.RocksDBBlockRead", scan.rocksdb_block_read_nanos));
+        let request = step("tikv.RPC", time.total_rpc_wall_time_ns).with([
+            step("tikv.Wait", time.wait_wall_time_ns).with(snapshot),
+            step("tikv.Process", time.process_wall_time_ns).with(read),
+            step("tikv.Suspend", time.process_suspend_wall_time_ns),
+        ]);
+        Some(request.with(write.map(TimedStep::of_write)))
+    }
+
+    fn of_write(write: &kvrpcpb::WriteDetail) -> Self {
+        let mut persist = step("tikv.PersistLog", write.persist_log_nanos).with([
+            step(
+                "tikv.RaftDBWriteWait",
+                write.raft_db_write_leader_wait_nanos,
+            ),
+            step("tikv.RaftDBWriteWAL", write.raft_db_sync_log_nanos),
+            step(
+                "tikv.RaftDBWriteMemtable",
+                write.raft_db_write_memtable_nanos,
+            ),
+        ]);
+        // The followers write their logs meanwhile.
+        persist.is_async = true;
+        step("tikv.AsyncWrite", 0).with([
+            step("tikv.StoreBatchWait", write.store_batch_wait_nanos),
+            step("tikv.ProposeSendWait", write.propose_send_wait_nanos),
+            persist,
+            step("tikv.CommitLog", write.commit_log_nanos),
+            step("tikv.ApplyBatchWait", write.apply_batch_wait_nanos),
+            step("tikv.ApplyLog", write.apply_log_nanos).with([
+                step("tikv.ApplyMutexLock", write.apply_mutex_lock_nanos),
+                step(
+                    "tikv.ApplyWriteLeaderWait",
+                    write.apply_write_leader_wait_nanos,
+                ),
+                step("tikv.ApplyWriteWAL", write.apply_write_wal_nanos),
+                step("tikv.ApplyWriteMemtable", write.apply_write_memtable_nanos),
+            ]),
+        ])
+    }
+
+    /// The measured time, or else that of the parts that it waits for.
+    fn time(&self) -> u64 {
+        let awaited = self.parts.iter().filter(|part| !part.is_async);
+        match self.measured {
+            0 => awaited.map(TimedStep::time).fold(0, u64::saturating_add),
+            measured => measured,
+        }
+    }
+
+    /// Reports the steps that took any time, each after its parts. Returns the start of the next
+    /// step.
+    fn lay_out(
+        &self,
+        parent: Option<&'static str>,
+        start: u64,
+        report: &mut impl FnMut(&TimedStep, Option<&'static str>, u64, u64),
+    ) -> u64 {
+        let time = self.time();
+        if time == 0 {
+            return start;
+        }
+        let mut next = start;
+        for part in &self.parts {
+            next = part.lay_out(Some(self.name), next, report);
+        }
+        report(self, parent, start, time);
+        match self.is_async {
+            true => start,
+            false => start.saturating_add(time),
+        }
+    }
+}
