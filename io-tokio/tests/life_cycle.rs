@@ -35,6 +35,33 @@ fn is_quiet(driver: &TokioDriver) -> bool {
     ) == (0, 0, 0, 0)
 }
 
+/// Many callers give up on requests of one stream. (client-go: TestBatchClientSendLoopPanic)
+#[tokio::test(start_paused = true)]
+async fn batch_client_send_loop_panic() {
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let driver = driver_on(&network);
+    let get = || to_leader(&cluster, raw_get("k"), within(&driver, 10_000));
+    let (answered, dropped) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let caller = async |caller: u32| {
+        for round in 0..20 {
+            let patience = ROUND_TRIP * ((caller + round) % 5 + 1) / 2;
+            let count = match tokio::time::timeout(patience, send(&driver, get())).await {
+                Ok(response) => {
+                    assert_eq!(value(response), None);
+                    &answered
+                }
+                Err(_) => &dropped,
+            };
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    join_all((0..100).map(&caller)).await;
+    assert!(answered.into_inner() > 0 && dropped.into_inner() > 0);
+    eventually("nothing is queued or in flight", || is_quiet(&driver)).await;
+    assert_eq!(value(send(&driver, get()).await), None);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_future_dropped_at_any_point_leaves_nothing() {
     let network = Network::new();

@@ -8,12 +8,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) struct Random(AtomicU64);
 
 impl Random {
+    /// The seed of a sequence of zeros, with which a test takes the first of equal choices.
+    #[cfg(test)]
+    pub(crate) const ZEROS: u64 = u64::MAX;
+
     pub(crate) const fn new(seed: u64) -> Self {
         Random(AtomicU64::new(seed))
     }
 
     /// SplitMix64.
     pub(crate) fn draw(&self) -> u64 {
+        #[cfg(test)]
+        if self.0.load(Ordering::Relaxed) == Self::ZEROS {
+            return 0;
+        }
         let mut z = self.0.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed);
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);

@@ -159,6 +159,24 @@ mod tests {
                 "{candidate:?} {criteria:?}"
             );
         }
+        // Slow stores. A slow follower is no candidate where the leader is preferred.
+        let labels = |criteria: Criteria| with(criteria, |it| it.has_labels = true);
+        let normal = LABEL_MATCH | NORMAL_PEER;
+        for (criteria, matches, of_leader, of_follower) in [
+            (mixed, true, normal, Some(normal)),
+            (prefer, true, normal, None),
+            (learners, true, LABEL_MATCH, Some(LABEL_MATCH)),
+            (labels(learners), false, 0, Some(0)),
+            (labelled, false, PREFER_LEADER, Some(NORMAL_PEER)),
+            (labels(prefer), false, NORMAL_PEER, None),
+            (labels(prefer), true, normal, None),
+        ] {
+            for (candidate, score) in [(leader, Some(of_leader)), (follower, of_follower)] {
+                let candidate = with(slow(candidate), |it| it.matches = matches);
+                let score = score.map(|score| score | NOT_ATTEMPTED);
+                assert_eq!(candidate.score(&criteria), score, "{criteria:?}");
+            }
+        }
     }
 
     #[test]

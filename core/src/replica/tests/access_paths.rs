@@ -3,45 +3,6 @@
 use super::*;
 
 #[test]
-fn leader_reads() {
-    check(
-        "
-        read         |                       | 1L                               | ok
-        read         | W,B                   | 1L 1L 1L                         | ok busy*2
-        read         | B,B,B,B,B,B,B,B,B,B,B | 1L 1L 2L 3L 1L 1L 1L 1L 1L 1L 1L 1L | ok busy*11
-        read         | N                     | 1L 2L                            | ok rs*1
-        read         | N,N                   | 1L 2L 3L                         | ok rs*2
-        read         | N,N,N                 | 1L 2L 3L                         | fake rs*3 x
-        read         | N3                    | 1L 3L                            | ok
-        read         | N3,B                  | 1L 3L 3L                         | ok busy*1
-        read         | D                     | 1L 2L                            | ok rpc*1
-        read         | D,N1,N1               | 1L 2L 3L                         | fake rpc*1 x
-        read         | D,B,B                 | 1L 2L 3L                         | fake busy*1 rpc*1 x
-        read T       | D                     | 1L 2R                            | ok
-        read T       | N3,D                  | 1L 3L 2R                         | ok
-        read T       | N,D,N2                | 1L 2L 3L                         | fake rs*1
-        read T       | N,N3,D                | 1L 2L 3L                         | fake rs*1
-        read thr     | N,N3,W,N              | 1L 2L 3L 3L                      | fake busy*1 rs*2 x
-        read thr     | N,N3,W,B              | 1L 2L 3L 3L 3L                   | ok busy*2 rs*1
-        read         | N                     | 1L 2L                            | ok rs*1
-        +read        | N3                    | 2L 3L                            | ok
-        +read        | B                     | 3L 3L                            | ok busy*1
-        ",
-    );
-}
-
-#[test]
-fn prewrite() {
-    check(
-        "
-        write T      | N3,D                  | 1L 3L 2L                         | ok rpc*1
-        write        | D,N,N2,B,D            | 1L 2L 3L 2L 2L                   | fake busy*1 rpc*2 rs*1 x
-        write thr    | B,B                   | 1L 1L 2L                         | ok busy*2
-        ",
-    );
-}
-
-#[test]
 fn a_leader_that_stays_busy_is_probed_through_another_replica() {
     check(
         "
@@ -56,16 +17,6 @@ fn a_leader_that_stays_busy_is_probed_through_another_replica() {
         read         | B,B,N,N               | 1L 1L 2L 3L 1L                   | ok busy*2 rs*2
         read one     | B,B,B                 | 1L 1L 1L 1L                      | ok busy*3
         read leaderonly | B,B,N3             | 1L 1L 2L 3L                      | ok busy*2
-        ",
-    );
-}
-
-#[test]
-fn threshold_reads() {
-    check(
-        "
-        read thr     | W,W                   | 1L 2R 3R                         | ok
-        read thr     | W,W,W                 | 1L 2R 3R 1L                      | ok busy*1
         ",
     );
 }
@@ -260,10 +211,10 @@ fn can_fast_retry() {
         let then = selector.on_region_error(&busy, world.now).then;
         assert_eq!(then, RetryDecision::Postpone(BackoffKind::TikvServerBusy));
     }
-    let world = World::new(&["read", "one"]);
-    let words = ["read", "one"];
-    let mut selector = Selector::new(&world.region, options(&words), &RANDOM);
-    for attempt in 1..=10 {
+    // With an estimate, so that the leader is not suspected and gets all of its ten attempts.
+    let (world, busy) = (World::new(&["read"]), error("W"));
+    let mut selector = world.selector(&["read"]);
+    for attempt in 1..=12 {
         selector.next(world.now).unwrap();
         let then = selector.on_region_error(&busy, world.now).then;
         let waits = then == RetryDecision::Backoff(BackoffKind::TikvServerBusy);
@@ -275,6 +226,8 @@ fn can_fast_retry() {
 fn pending_backoff() {
     let world = World::new(&["stale"]);
     let mut selector = world.selector(&["stale"]);
+    assert_eq!(selector.take_deferred(1), None);
+    assert_eq!(selector.longest_deferred(), None);
     let mut postpone = |kind, text: &str| {
         let target = selector.next(world.now).unwrap();
         let cause = Error::protocol(text);
@@ -321,9 +274,10 @@ fn replica_flag() {
         let set: Vec<bool> = all.iter().map(|flag| replica.has(*flag)).collect();
         assert_eq!(set, [0, 1, 2, 3, 4].map(|other| other <= index));
     }
-    for flag in all {
+    for (index, flag) in all.into_iter().enumerate() {
         replica.clear(flag);
-        assert!(!replica.has(flag));
+        let set = all.map(|flag| replica.has(flag));
+        assert_eq!(set, [0, 1, 2, 3, 4].map(|other| other > index));
     }
 }
 

@@ -46,38 +46,6 @@ fn slow_stores_are_passed_over() {
 }
 
 #[test]
-fn every_retryable_error_once() {
-    for (error, backoff) in [
-        ("B", "busy"),
-        ("W", "busy"),
-        ("K", ""),
-        ("MaxTs", "maxTsNotSynced"),
-        ("Merging", "rs"),
-        ("ReadIndex", "rs"),
-        ("I", "rni"),
-        ("DiskFull", "disk"),
-    ] {
-        let is_busy = matches!(error, "B" | "W");
-        for (request, attempts) in [
-            ("read", "1L 1L"),
-            ("write", "1L 1L"),
-            ("follower", "2R 3R"),
-            ("mixed", "1L 2R"),
-            ("prefer", "1L 2R"),
-            ("stale", if is_busy { "1S 2S" } else { "1S 2R" }),
-        ] {
-            let waits = !backoff.is_empty() && (!is_busy || attempts == "1L 1L");
-            let outcome = match waits {
-                true => format!("ok {backoff}*1"),
-                false => "ok".to_owned(),
-            };
-            let got = World::new(&[request]).run(&[request], error);
-            assert_eq!(got, (attempts.to_owned(), outcome), "{request} {error}");
-        }
-    }
-}
-
-#[test]
 fn every_final_error_once() {
     for (error, outcome) in [
         ("KeyNotInRegion", "returned x"),

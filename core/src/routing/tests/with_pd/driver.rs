@@ -71,7 +71,7 @@ impl TimedDriver {
         }
     }
 
-    fn reply_at(&self, due: Instant, responder: Responder, reply: Reply) {
+    pub(super) fn reply_at(&self, due: Instant, responder: Responder, reply: Reply) {
         let (due, mut timers) = (due.max(self.now()), self.timers.lock());
         let index = timers.partition_point(|(other, ..)| *other <= due);
         timers.insert(index, (due, responder, reply));

@@ -8,12 +8,14 @@
 //! | `lookups` | finding regions by key, id and range |
 //! | `reloads` | expiry, late responses and buckets |
 //! | `replicas` | the stores that reads go to, also after failures |
+//! | `requests` | the attempts and backoffs of single requests |
 //! | `stores` | the state of stores |
 
 mod driver;
 mod lookups;
 mod reloads;
 mod replicas;
+mod requests;
 mod servers;
 mod stores;
 
