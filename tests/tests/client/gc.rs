@@ -455,6 +455,7 @@ fn delete_range() {
             let rows = rows.into_vec().await?;
             let keys: Vec<&[u8]> = rows.iter().map(|row| &row.key()[..]).collect();
             assert_eq!(keys, expected.keys().map(Vec::as_slice).collect::<Vec<_>>());
+            assert!(rows.iter().map(|row| row.value()).eq(expected.values()));
         }
         let all = client.gc().delete_range(KeyRange::all());
         assert_eq!(all.regions_per_task(1).await?, 4);

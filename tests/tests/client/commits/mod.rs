@@ -8,6 +8,7 @@ mod commit_failures;
 mod commit_modes;
 mod contention;
 mod flushed_writes;
+mod flushes;
 mod isolation;
 mod latches;
 mod late_options;

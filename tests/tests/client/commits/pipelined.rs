@@ -104,6 +104,7 @@ fn pipelined_skip_flushed_lock() {
         let before = txn.snapshot().batch_get([key(3), key(4)]).await?;
         assert_eq!(before, [Some("old".into()), None]);
         txn.commit().await?;
+        assert_eq!(begin(&client).await?.get(key(4)).await?, Some("4".into()));
         Ok(())
     });
 }
@@ -120,6 +121,10 @@ fn pipelined_commit() {
         txn.commit().await?;
         until_unlocked(&sim, 0..100).await;
         assert_eq!(count_rows(&client).await?, 100);
+        let txn = begin(&client).await?;
+        for number in 0..100 {
+            assert_eq!(txn.get(key(number)).await?, Some(number.to_string().into()));
+        }
         Ok(())
     });
 }

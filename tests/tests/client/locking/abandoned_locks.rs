@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use tikv_core::stats::Stats;
 use tikv_core::wire::Command;
 use tikv_core::{KeyRange, Lock, Result, Snapshot, Timestamp, TransactionClient, TxnStatus};
@@ -11,7 +12,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
-use crate::{calm, lock_on, writing};
+use crate::{calm, client_with, lock_on, writing};
 
 /// Longer than any test here takes.
 const LONG_MS: u64 = 600_000;
@@ -70,9 +71,25 @@ pub(crate) async fn commit_key(
 }
 
 /// The lock on a key, as TiKV returns it.
-async fn lock_at(client: &TransactionClient, key: &'static str) -> Result<Lock> {
+pub(crate) async fn lock_at(client: &TransactionClient, key: &'static str) -> Result<Lock> {
     let mut locks = client.locks().scan(KeyRange::prefix(key));
     Ok(locks.try_next().await?.expect("it is locked"))
+}
+
+/// A lock as a request of the caller could have met it.
+pub(crate) fn lock_of(
+    start_ts: Timestamp,
+    key: &'static str,
+    primary: &'static str,
+    lock_ttl: u64,
+) -> Lock {
+    Lock::from(kvrpcpb::LockInfo {
+        key: key.into(),
+        primary_lock: primary.into(),
+        lock_version: start_ts.as_u64(),
+        lock_ttl,
+        ..Default::default()
+    })
 }
 
 async fn all_locks(client: &TransactionClient) -> Result<Vec<Lock>> {
@@ -87,8 +104,8 @@ async fn value(client: &TransactionClient, key: &'static str) -> Result<Option<B
     client.snapshot().await?.get(key).await
 }
 
-/// A row for each letter. Clients have crashed that wrote to some of them, and between them: two after they had
-/// committed, two before.
+/// A row for each letter. Clients have crashed that wrote to some of them, and between them: two
+/// after they had committed, two before.
 async fn locked_alphabet(sim: &Sim) -> Result<Snapshot> {
     let client = sim.client().await?;
     let put = async |key: &'static str, value: &'static str| {
@@ -216,7 +233,8 @@ fn check_txn_status() {
         send(&client, prewrite(start_ts, "key", &["key"])).await?;
         send(&client, prewrite(start_ts, "key", &["second"])).await?;
         let (locks, second) = (client.locks(), lock_at(&client, "second").await?);
-        assert_eq!(locks.status(&second).await?, TxnStatus::Open);
+        let alive = (TxnStatus::Open, Some(Duration::from_millis(LONG_MS)));
+        assert_eq!(locks.status_with_ttl(&second).await?, alive);
 
         // A read makes the transaction commit later, and does not wait for it.
         let version = client.current_timestamp().await?;
@@ -228,25 +246,23 @@ fn check_txn_status() {
         let primary = lock_on(&sim, "key").expect("it is still open");
         assert!(primary.min_commit_ts > version.as_u64());
 
+        let left = locks.resolve_for_write(version, [second.clone()]).await?;
+        assert!(left > Some(Duration::ZERO));
         assert_eq!(locks.resolve(KeyRange::all()).await?, 0);
         assert!(lock_on(&sim, "second").is_some());
-        let forced = locks.resolve(KeyRange::prefix("second")).roll_back_open();
-        assert_eq!(forced.await?, 1);
+        // A TTL of zero rolls the transaction back, whatever the TTL of its primary.
+        let expired = lock_of(start_ts, "second", "key", 0);
+        assert_eq!(locks.resolve_for_write(version, [expired]).await?, None);
         assert!(lock_on(&sim, "key").is_none() && lock_on(&sim, "second").is_none());
         // The second client has to ask.
         for client in [&client, &sim.client().await?] {
-            let status = client.locks().status(&second).await?;
-            assert_eq!(status, TxnStatus::RolledBack);
+            let status = client.locks().status_with_ttl(&second).await?;
+            assert_eq!(status, (TxnStatus::RolledBack, None));
         }
 
         let txn = client.begin().await?;
         txn.put("a", "a").await?;
-        let ended = Lock::from(kvrpcpb::LockInfo {
-            key: "a".into(),
-            primary_lock: "a".into(),
-            lock_version: txn.start_timestamp().as_u64(),
-            ..Default::default()
-        });
+        let ended = lock_of(txn.start_timestamp(), "a", "a", 0);
         let commit_ts = txn.commit().await?.commit_ts.expect("it has written");
         let status = sim.client().await?.locks().status(&ended).await?;
         assert_eq!(status, TxnStatus::Committed(commit_ts));
@@ -254,9 +270,8 @@ fn check_txn_status() {
     });
 }
 
-// client-go: testLockSuite/TestCheckTxnStatusTTL
 #[test]
-fn check_txn_status_ttl() {
+fn a_status_check_rolls_back_an_expired_transaction() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let start_ts = client.current_timestamp().await?;
@@ -283,7 +298,8 @@ fn check_txn_status_ttl() {
     });
 }
 
-/// The regions of a transaction are locked in any order, so a lock may be met whose primary is not locked yet.
+/// The regions of a transaction are locked in any order, so a lock may be met whose primary is not
+/// locked yet.
 // client-go: testLockSuite/TestCheckTxnStatusNoWait
 #[test]
 fn check_txn_status_no_wait() {
@@ -294,13 +310,23 @@ fn check_txn_status_no_wait() {
         let second = lock_at(&client, "second").await?;
         assert_eq!(client.locks().status(&second).await?, TxnStatus::Open);
         // The question has not kept the transaction from locking it.
-        send(&client, prewrite(start_ts, "key", &["key"])).await?;
-        assert_eq!(client.locks().status(&second).await?, TxnStatus::Open);
+        // Nor does a writer that meets the lock meanwhile.
+        let (locks, writer) = (client.locks(), client.current_timestamp().await?);
+        let (left, locked) = join(locks.resolve_for_write(writer, [second.clone()]), async {
+            sim.sleep(Duration::from_millis(50)).await;
+            send(&client, prewrite(start_ts, "key", &["key"])).await
+        })
+        .await;
+        locked?;
+        assert!(left? > Some(Duration::ZERO));
+        let alive = (TxnStatus::Open, Some(Duration::from_millis(LONG_MS)));
+        assert_eq!(locks.status_with_ttl(&second).await?, alive);
         let commit_ts = commit_key(&client, start_ts, "key").await?;
         let status = client.locks().status(&second).await?;
         assert_eq!(status, TxnStatus::Committed(commit_ts));
 
-        // Once the lock has expired, the missing primary says that the transaction will never be committed.
+        // Once the lock has expired, the missing primary says that the transaction will never be
+        // committed.
         let start_ts = client.current_timestamp().await?;
         let mut left = prewrite(start_ts, "absent", &["third"]);
         left.lock_ttl = 1_000;
@@ -366,6 +392,10 @@ fn zero_min_commit_ts() {
         // A read of the newest version sees what is committed by now.
         let met = locks.resolve_for_read(Timestamp::MAX, [lock]).await?;
         assert_eq!((met.wait, met.ignore), (None, vec![start_ts]));
+
+        let expired = lock_of(start_ts, "key", "key", 0);
+        assert_eq!(locks.resolve_for_write(version, [expired]).await?, None);
+        assert_eq!(lock_on(&sim, "key"), None);
         Ok(())
     });
 }
@@ -393,7 +423,7 @@ fn new_lock_zero_ttl() {
 }
 
 /// Leaves the locks of a transaction that was to use async commit. The second one was refused that.
-async fn leave_fallen_back(client: &TransactionClient, lock_ttl: u64) -> Result<()> {
+pub(crate) async fn leave_fallen_back(client: &TransactionClient, lock_ttl: u64) -> Result<()> {
     let start_ts = client.current_timestamp().await?;
     let mut first = prewrite(start_ts, "fb1", &["fb1"]);
     (first.use_async_commit, first.lock_ttl) = (true, lock_ttl);
@@ -414,8 +444,16 @@ fn resolve_txn_fallen_back_from_async_commit() {
         let client = sim.client().await?;
         leave_fallen_back(&client, 1).await?;
         sim.sleep(Duration::from_secs(3)).await;
-        assert_eq!(client.locks().resolve(KeyRange::all()).await?, 2);
-        assert!(lock_on(&sim, "fb1").is_none() && lock_on(&sim, "fb2").is_none());
+        let (lock, writer) = (
+            lock_at(&client, "fb1").await?,
+            client.current_timestamp().await?,
+        );
+        assert!(lock.is_async_commit());
+        assert_eq!(
+            client.locks().resolve_for_write(writer, [lock]).await?,
+            None
+        );
+        assert_eq!(lock_on(&sim, "fb1"), None);
         let found = client.snapshot().await?.batch_get(["fb1", "fb2"]).await?;
         assert_eq!(found, [None, None]);
         Ok(())
@@ -439,7 +477,8 @@ fn batch_resolve_txn_fallen_back_from_async_commit() {
     });
 }
 
-/// All keys of the second transaction are locked for async commit, so it is committed, and stays so.
+/// All keys of the second transaction are locked for async commit, so it is committed, and stays
+/// so.
 // client-go: testLockSuite/TestBatchResolveLocks
 #[test]
 fn batch_resolve_locks() {
@@ -498,7 +537,8 @@ fn resolved(seen: &Resolves, start_ts: Timestamp) -> Vec<(u64, Vec<Bytes>)> {
     asked
 }
 
-/// The locks that one request met need one request for each region and transaction. A read does not wait for them.
+/// The locks that one request met need one request for each region and transaction. A read does not
+/// wait for them.
 // client-go: testLockSuite/TestBatchLiteResolveLocksByRegion
 #[test]
 fn batch_lite_resolve_locks_by_region() {
@@ -535,16 +575,23 @@ fn batch_lite_resolve_locks_by_region() {
                 assert!(sim.now() - began < DELAY);
                 sim.sleep(DELAY * 2).await;
             } else {
-                assert_eq!(client.locks().resolve(KeyRange::all()).await?, 5);
+                let writer = client.current_timestamp().await?;
+                assert_eq!(client.locks().resolve_for_write(writer, locks).await?, None);
                 assert!(sim.now() - began > DELAY);
             }
             assert_eq!(all_locks(&client).await?, []);
+            assert!(
+                seen.lock()
+                    .expect("nobody panics")
+                    .iter()
+                    .all(|it| !it.is_async)
+            );
             let keys = |keys: &[&'static str]| keys.iter().map(|key| Bytes::from(*key)).collect();
             for ((start_ts, commit_ts), expected) in txns.into_iter().zip([
                 vec![keys(&["a1", "a2"]), keys(&["z1"])],
                 vec![keys(&["b1"])],
-                // Whatever the region has; but a range is always resolved by key.
-                vec![keys(if is_read { &[] } else { &["b2"] })],
+                // Whatever the region has.
+                vec![keys(&[])],
             ]) {
                 let expected: Vec<_> = expected
                     .into_iter()
@@ -585,9 +632,9 @@ fn batch_lite_resolve_locks_for_read_ignores_inline_cleanup_error() {
 // client-go: TestResolveLockWithTiKVSideAsync
 #[test]
 fn resolve_lock_with_tikv_side_async() {
-    for is_committed in [true, false] {
+    for (is_committed, next_gen) in [(true, false), (false, false), (true, true), (false, true)] {
         calm(&["k10"]).run(async |sim| {
-            let client = sim.client().await?;
+            let client = client_with(&sim, |config| config.next_gen = next_gen).await?;
             let start_ts = client.current_timestamp().await?;
             let keys: Vec<String> = (0..20).map(|n| format!("k{n:02}")).collect();
             for part in keys.chunks(10) {
@@ -601,6 +648,9 @@ fn resolve_lock_with_tikv_side_async() {
                 false => Timestamp::ZERO,
             };
             sim.sleep(Duration::from_secs(3)).await;
+            let primary = lock_of(start_ts, "k00", "k00", 1);
+            assert_ne!(client.locks().status(&primary).await?, TxnStatus::Open);
+            assert_eq!(all_locks(&client).await?.len(), keys.len() - 1);
             let seen = watch_resolves(&sim, None);
             let expected = is_committed.then_some(Bytes::from("left"));
             let expected = vec![expected; keys.len()];
@@ -608,6 +658,8 @@ fn resolve_lock_with_tikv_side_async() {
             assert_eq!(found, expected);
             sim.sleep(Duration::from_secs(1)).await;
             assert_eq!(all_locks(&client).await?, []);
+            let requests = seen.lock().expect("nobody panics").clone();
+            assert!(requests.iter().all(|it| it.is_async == next_gen));
             assert_eq!(
                 resolved(&seen, start_ts),
                 [(commit_ts.as_u64(), vec![]), (commit_ts.as_u64(), vec![])]

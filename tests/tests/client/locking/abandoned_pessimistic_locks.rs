@@ -273,8 +273,7 @@ fn pessimistic_lock_max_execution_time() {
             assert!(expected.contains(&took), "{lock_timeout} {timeout}: {took}");
             match locked {
                 Err(Error::DeadlineExceeded(_)) if timeout < lock_timeout => {}
-                // If there is time left to find out who holds it.
-                Err(Error::Locked(_)) if timeout > 0 => {}
+                Err(Error::Locked(_)) if timeout > lock_timeout => {}
                 other => panic!("{lock_timeout} {timeout}: {other:?}"),
             }
             txn.set_timeout(Duration::from_secs(1));
@@ -301,6 +300,18 @@ fn pessimistic_rollback_with_read() {
     calm(&[]).event_log(requests).run(async move |sim| {
         let client = sim.client().await?;
         let start_ts = client.current_timestamp().await?;
+        lock(&client, start_ts, "a1", &["a1", "a2", "a3"], 10).await?;
+        let mut scan = client.locks().scan("a3"..);
+        let last = scan.try_next().await?.expect("it is locked");
+        let writer = client.current_timestamp().await?;
+        assert_eq!(
+            client.locks().resolve_for_write(writer, [last]).await?,
+            None
+        );
+        assert_eq!(client.locks().scan(..).try_next().await?, None);
+        assert_eq!(seen.count(&[" PessimisticRollback "]), 1);
+
+        let start_ts = client.current_timestamp().await?;
         let keys = |odd| {
             (0..600)
                 .filter(move |n| n % 2 == odd)
@@ -313,7 +324,7 @@ fn pessimistic_rollback_with_read() {
         send(&client, left).await?;
         sim.sleep(Duration::from_secs(3)).await;
         crate::writing(&client, &["k002"]).await?.commit().await?;
-        assert_eq!(seen.count(&[" PessimisticRollback "]), 1);
+        assert_eq!(seen.count(&[" PessimisticRollback "]), 2);
         assert!(locked.iter().all(|key| lock_on(&sim, key).is_none()));
         assert!(written.iter().all(|key| lock_on(&sim, key).is_some()));
         Ok(())
@@ -347,6 +358,11 @@ fn prewrite_check_for_update_ts() {
                 None
             });
             let txn = client.begin_with(options.clone()).await?;
+            let statement = txn.fair_locking()?;
+            for key in ["k1", "k2", "k3"] {
+                txn.lock_keys([key]).await?;
+            }
+            statement.finish().await?;
             txn.put("k1", "first").await?;
             let mut late = requests.lock().expect("nobody panics")[0].clone();
             late.context = None;
@@ -367,14 +383,20 @@ fn prewrite_check_for_update_ts() {
             assert!(matches!(error, Error::Restart { .. }), "{error:?}");
             let found = client.snapshot().await?.get("k1").await?;
             assert_eq!(found.as_deref(), Some(&b"other"[..]));
+            let before = client.snapshot_at((committed.as_u64() - 1).into());
+            assert_eq!(before.get("k1").await?, None);
 
             // What the transaction has seen does not stop it, although it began before.
             let txn = client.begin_with(options.clone()).await?;
             client
                 .transact(async |other| other.put("k2", "other").await)
                 .await?;
+            let statement = txn.fair_locking()?;
             txn.lock_keys(["k2"]).await?;
             txn.lock_keys(["k3"]).await?;
+            let now = client.current_timestamp().await?;
+            txn.lock_keys(["k4"]).for_update_ts(now).await?;
+            statement.finish().await?;
             txn.batch_put([("k2", "first"), ("k3", "first")]).await?;
             let commit_ts = txn.commit().await?.commit_ts.expect("it has written");
             let at = async |ts: u64| {
@@ -470,7 +492,6 @@ fn set_min_commit_ts_in_async_commit() {
 }
 
 /// A stale lock names a primary that the transaction has given up, and that has another one by now.
-// client-go: testLockWithTiKVSuite/TestCheckTxnStatusSentToSecondary
 #[test]
 fn check_txn_status_sent_to_secondary() {
     calm(&["k2", "k3"]).run(async |sim| {
@@ -498,7 +519,6 @@ fn check_txn_status_sent_to_secondary() {
 
 /// A transaction that was committed has left a lock with its primary, and one with a primary that
 /// it had given up.
-// client-go: testLockWithTiKVSuite/TestBatchResolveLocks
 #[test]
 fn batch_resolve_locks_with_tikv() {
     calm(&["k2"]).run(async |sim| {

@@ -536,7 +536,7 @@ async fn wait_in_a_circle(sim: &Sim, keys: &'static [&str]) -> tikv_core::Result
 }
 
 #[test]
-fn deadlock_report_wait_chain() {
+fn a_deadlock_names_the_key_and_its_holder() {
     calm(&[]).run(async |sim| {
         wait_in_a_circle(&sim, &["a", "b"]).await?;
         wait_in_a_circle(&sim, &["a", "b", "c", "d"]).await?;

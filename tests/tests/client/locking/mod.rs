@@ -16,4 +16,5 @@ mod pessimistic;
 mod scans_for_update;
 mod scans_past_locks;
 mod shared_locks;
+mod statuses;
 mod wait_queues;

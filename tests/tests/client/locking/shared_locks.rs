@@ -70,6 +70,7 @@ fn shared_lock_block_exclusive_lock() {
             sim.sleep(Duration::from_millis(500)).await;
             let before = sim.now();
             end(second, commits).await?;
+            // client-go wakes up with a conflict; here the call goes on to take the lock.
             let took = waiting.await?.since(before);
             assert!((WAY..20 * WAY).contains(&took), "{took:?}");
             txn.put("shared", "1").await?;
@@ -99,6 +100,7 @@ fn exclusive_lock_block_shared_lock() {
             end(owner, commits).await?;
             let mut txns = Vec::new();
             for task in waiting {
+                // client-go wakes up with a conflict; here the call goes on to take the lock.
                 let (txn, locked_at) = task.await?;
                 let took = locked_at.since(before);
                 assert!((WAY..20 * WAY).contains(&took), "{took:?}");
@@ -140,6 +142,7 @@ fn resolve_shared_lock() {
         let held = locks(&client).await?;
         assert!(held.len() == 1 && held[0].is_pessimistic());
         assert_eq!(held[0].held_by(), txn.start_timestamp());
+        assert_eq!(held[0].primary(), &Key::from("a"));
         txn.rollback().await?;
         assert_eq!(holders(&client).await?, []);
         Ok(())
@@ -211,6 +214,10 @@ fn shared_lock_commit_and_rollback() {
             }
             let starts: Vec<_> = txns.iter().map(Transaction::start_timestamp).collect();
             assert_eq!(holders(&client).await?, starts);
+            let mut held = locks(&client).await?;
+            held.sort_by_key(Lock::held_by);
+            let primaries: Vec<_> = held.iter().map(|lock| lock.primary().to_string()).collect();
+            assert_eq!(primaries, ["a", "b", "c"]);
             for (number, txn) in (1..).zip(txns) {
                 end(txn, commits).await?;
                 // Those that are not the primary are committed in the background.
@@ -252,6 +259,7 @@ fn force_lock_retry_on_shared_lock() {
         let first = sharing(&client, "a").await?;
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(["b"]).await?;
+        let statement = txn.fair_locking()?;
         let waiting = sim.spawn({
             let txn = txn.clone();
             async move { txn.lock_keys(["shared"]).await.map(drop) }
@@ -261,6 +269,7 @@ fn force_lock_retry_on_shared_lock() {
         assert_eq!(holders(&client).await?, [first.start_timestamp()]);
         first.rollback().await?;
         waiting.await?;
+        statement.finish().await?;
         assert_eq!(holders(&client).await?, [txn.start_timestamp()]);
         txn.commit().await?;
         Ok(())

@@ -5,6 +5,7 @@ mod batches;
 mod compare_and_swap;
 mod ranges;
 mod replaced_stores;
+mod single_calls;
 mod times_to_live;
 
 use bytes::Bytes;

@@ -176,6 +176,11 @@ fn many_rows_in_many_regions() {
 
         let found = raw.scan("key@0"..).limit(10_240).into_vec().await?;
         assert_eq!(found.len(), 10_240);
+        assert!(
+            found
+                .iter()
+                .all(|row| row.value().strip_prefix(b"value@") == row.key().strip_prefix(b"key@"))
+        );
         assert!(found.windows(2).all(|two| two[0].key() < two[1].key()));
         let all = checksum_of((0..ROWS).map(row));
         assert_eq!(parts(raw.checksum(..).await?), all);

@@ -1,5 +1,5 @@
-//! Stores that change their addresses, and others that take these over, under a client that knows the old
-//! ones. (client-go: `rawkv_test.go`)
+//! Stores that change their addresses, and others that take these over, under a client that knows
+//! the old ones. (client-go: `rawkv_test.go`)
 
 use tikv_core::{ColumnFamily, KeyRange, RawClient, Result, Swap};
 use tikv_mock::cluster::ClusterState;
@@ -66,6 +66,25 @@ fn replace_addr_with_new_store() {
         raw.put("test_key", "test_value").await?;
         replace_leader(&sim);
         assert_eq!(get(&raw, "test_key").await?.as_deref(), Some("test_value"));
+        Ok(())
+    });
+}
+
+/// The client knows the old address of the new leader, too, and nothing answers there.
+/// (client-go: TestReplaceNewAddrAndOldOfflineImmediately)
+#[test]
+fn replace_new_addr_and_old_offline_immediately() {
+    calm_raw(&[]).run(async |sim| {
+        let raw = sim.raw_client().await?;
+        raw.put("test_key", "test_value").await?;
+        let (_, leader, follower) = sim.with_cluster(|cluster, _| region(cluster));
+        let address = |store| raw.regions().cached_store(store).map(|it| it.address);
+        let old = [leader, follower].map(address);
+        assert!(old[1].is_some() && old[0] != old[1]);
+        replace_leader(&sim);
+        sim.with_cluster(|cluster, _| cluster.stop_store(leader));
+        assert_eq!(get(&raw, "test_key").await?.as_deref(), Some("test_value"));
+        assert_eq!(address(follower), old[0]);
         Ok(())
     });
 }

@@ -110,6 +110,20 @@ fn get_health_feedback() {
         let latest = client.snapshot_at(Timestamp::MAX);
         let latest = latest.with_replica_read(ReplicaRead::PreferLeader);
         let report = |score| sim.with_cluster(|cluster, _| cluster.set_slow_score(leader, score));
+        for slow_score in [50, 1, 50, 1, 50, 1] {
+            report(slow_score);
+            let request = kvrpcpb::GetHealthFeedbackRequest::default();
+            let reply = client.send(request).to_store(leader).await?.message;
+            let feedback = reply.health_feedback.expect("it has a score");
+            assert_eq!(
+                (feedback.store_id, feedback.slow_score),
+                (leader, slow_score)
+            );
+            let known = client.regions().cached_store(leader).expect("it was used");
+            assert_eq!(known.slow_score, slow_score.try_into().ok());
+            sim.sleep(Duration::from_secs(1)).await;
+        }
+
         report(100);
         assert_eq!(seen.during(read(&latest, "1")).await?, [leader]);
         let request = kvrpcpb::GetHealthFeedbackRequest::default();

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use tikv_core::{Error, ErrorKind, Isolation, ReplicaRead, Timestamp};
+use tikv_core::{Error, ErrorKind, Isolation, ReplicaRead, Timestamp, TxnStatus};
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_proto::errorpb;
 
+use crate::locking::abandoned_locks::lock_of;
 use crate::reads::replica_reads::{put, read};
 use crate::{Requests, WAY, calm, keep_busy, lock_on, region_of, two_phase, until_locked, writing};
 
@@ -90,33 +91,6 @@ fn a_batch_fails_if_one_of_its_regions_does() {
 }
 
 #[test]
-fn snapshot_cache() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
-        let client = sim.client().await?;
-        writing(&client, &["a", "b"]).await?.commit().await?;
-        let snapshot = client.snapshot().await?;
-        let plain = async || {
-            snapshot.batch_get(["a", "x"]).await?;
-            snapshot.get("b").await?;
-            snapshot.get("y").await.map(drop)
-        };
-        let dated = async || {
-            snapshot.batch_get_with_commit_ts(["a", "x"]).await?;
-            snapshot.get_with_commit_ts("b").await?;
-            snapshot.get_with_commit_ts("y").await.map(drop)
-        };
-        assert_eq!(seen.during(plain()).await?.len(), 3);
-        assert_eq!(seen.during(plain()).await?.len(), 0);
-        // Commit timestamps were not asked for, and what is not there has none.
-        assert_eq!(seen.during(dated()).await?.len(), 2);
-        assert_eq!(seen.during(dated()).await?.len(), 0);
-        assert_eq!(seen.during(plain()).await?.len(), 0);
-        Ok(())
-    });
-}
-
-#[test]
 fn the_snapshot_of_a_transaction_is_without_its_writes() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
@@ -138,6 +112,7 @@ fn skip_large_txn_lock() {
         let client = sim.client().await?;
         let txn = writing(&client, &["a", "b"]).await?;
         keep_busy(&sim, "a", "Commit", 1);
+        let lock = lock_of(txn.start_timestamp(), "a", "a", 3_000);
         let commit = sim.spawn(txn.commit());
         until_locked(&sim, "b").await;
         let snapshot = client.snapshot().await?;
@@ -148,6 +123,8 @@ fn skip_large_txn_lock() {
         assert!(took < WAY * 10, "{took:?}");
         let committed = commit.await?.commit_ts;
         assert!(committed > Some(snapshot.timestamp()), "{committed:?}");
+        let status = client.locks().status(&lock).await?;
+        assert_eq!(Some(status), committed.map(TxnStatus::Committed));
         Ok(())
     });
 }
@@ -171,106 +148,39 @@ fn reset_snapshot_ts() {
     });
 }
 
-#[test]
-fn retry_point_get_resolve_ts() {
-    calm(&["b"]).run(async |sim| {
-        let client = sim.client().await?;
-        keep_busy(&sim, "a", "Commit", 1);
-        let commit = sim.spawn(writing(&client, &["a", "b"]).await?.commit());
-        until_locked(&sim, "b").await;
-        let primary = until_locked(&sim, "a").await;
-        let latest = client.snapshot_at(Timestamp::MAX);
-        assert_eq!(latest.get("b").await?, None);
-        let now = until_locked(&sim, "a").await;
-        assert_eq!(now.min_commit_ts, primary.min_commit_ts);
-        commit.await?;
-        assert!(latest.get("b").await?.is_some());
-        Ok(())
-    });
-}
-
-/// A read of the newest version is delayed by the first transaction that it meets, not by later ones.
-#[test]
-fn retry_max_ts_point_get_skip_lock() {
-    calm(&["b"]).run(async |sim| {
-        let (driver, client) = (sim.driver(), sim.client().await?);
-        let txn = writing(&sim.client_on(&driver).await?, &["a", "b"]).await?;
-        let commit = sim.spawn(txn.commit());
-        until_locked(&sim, "b").await;
-        driver.crash();
-        drop(commit);
-        sim.sleep(Duration::from_secs(30)).await;
-
-        let latest = client.snapshot_at(Timestamp::MAX);
-        latest.get("b2").await?;
-        let read = sim.spawn(async move { latest.get("b").await });
-        sim.sleep(WAY + WAY / 2).await;
-        // It has met the lock. Its next request is sent again after a pause.
-        keep_busy(&sim, "b", "Get", 1);
-        while lock_on(&sim, "b").is_some() {
-            sim.sleep(WAY).await;
-        }
-        keep_busy(&sim, "a", "Commit", u32::MAX);
-        let _commit = sim.spawn(writing(&client, &["a", "b"]).await?.commit());
-        until_locked(&sim, "b").await;
-        let began = sim.now();
-        assert_eq!(read.await?, None);
-        let took = sim.now() - began;
-        assert!(took < Duration::from_secs(3), "{took:?}");
-        assert!(lock_on(&sim, "b").is_some());
-        Ok(())
-    });
-}
-
 /// A read does not wait for the removal of locks of committed transactions.
 #[test]
 fn snapshot_use_resolve_for_read() {
-    calm(&["b"]).run(async |sim| {
-        let client = sim.client().await?;
-        keep_busy(&sim, "b", "Commit", u32::MAX);
-        keep_busy(&sim, "b", "ResolveLock", u32::MAX);
-        writing(&client, &["a", "b"]).await?.commit().await?;
-        for many in [false, true] {
-            let snapshot = client.snapshot().await?;
-            let began = sim.now();
-            let found = match many {
-                false => snapshot.get("b").await?,
-                true => snapshot.batch_get(["b"]).await?.remove(0),
-            };
-            assert_eq!(found, Some("1".into()));
-            let took = sim.now() - began;
-            assert!(took < WAY * 10, "{took:?}");
-            assert!(lock_on(&sim, "b").is_some());
-        }
-        sim.with_cluster(|cluster, _| cluster.clear_injected_errors());
-        sim.sleep(Duration::from_secs(4)).await;
-        assert!(lock_on(&sim, "b").is_none());
-        Ok(())
-    });
-}
-
-#[test]
-fn snapshot_thread_safe() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        put(&client, "1").await?;
-        let latest = client.snapshot_at(Timestamp::MAX);
-        let readers = [(); 5].map(|()| {
-            let latest = latest.clone();
-            sim.spawn(async move {
-                for _ in 0..30 {
-                    read(&latest, "1").await?;
-                    let both = latest.batch_get(["a", "b"]).await?;
-                    assert_eq!(both, [Some("1".into()), None]);
-                }
-                Ok::<_, Error>(())
-            })
+    for async_commit in [false, true] {
+        calm(&["b"]).run(async |sim| {
+            let client = sim.client().await?;
+            keep_busy(&sim, "b", "Commit", u32::MAX);
+            keep_busy(&sim, "b", "ResolveLock", u32::MAX);
+            let txn = client
+                .begin_with(two_phase().async_commit(async_commit))
+                .await?;
+            txn.batch_put([("a", "1"), ("b", "1")]).await?;
+            txn.commit().await?;
+            // An async commit returns before its primary is committed.
+            sim.sleep(WAY * 4).await;
+            for many in [false, true] {
+                let snapshot = client.snapshot().await?;
+                let began = sim.now();
+                let found = match many {
+                    false => snapshot.get("b").await?,
+                    true => snapshot.batch_get(["b"]).await?.remove(0),
+                };
+                assert_eq!(found, Some("1".into()));
+                let took = sim.now() - began;
+                assert!(took < WAY * 10, "{took:?}");
+                assert!(lock_on(&sim, "b").is_some());
+            }
+            sim.with_cluster(|cluster, _| cluster.clear_injected_errors());
+            sim.sleep(Duration::from_secs(4)).await;
+            assert!(lock_on(&sim, "b").is_none());
+            Ok(())
         });
-        for reader in readers {
-            reader.await?;
-        }
-        Ok(())
-    });
+    }
 }
 
 /// What is read in the future could change: a transaction may still commit below.

@@ -6,6 +6,7 @@ use tikv_core::{Engine, Liveness, Store, TransactionClient};
 use tikv_mock::sim::Sim;
 use tikv_proto::{kvrpcpb, metapb, pdpb};
 
+use crate::locking::abandoned_locks::lock_of;
 use crate::reads::replica_reads::read;
 use crate::{Requests, WAY, calm, keep_busy, leader_of, region_of, writing};
 
@@ -222,11 +223,20 @@ fn oracle() {
             client.current_timestamp().await?,
         ];
         assert!(first < second);
+        let oracle = client.oracle();
+        let old = oracle.low_resolution().await?;
+        sim.sleep(Duration::from_secs(3)).await;
+        let recent = oracle.low_resolution().await?;
+        assert!(second <= old && old < recent);
+        let lock = lock_of(recent, "a", "a", 50);
+        assert!(oracle.time_left(&lock) > Duration::ZERO);
+
         sim.with_cluster(|cluster, now_ms| cluster.pd_mut().set_leader(now_ms, None));
         let third = sim.spawn(async move { client.current_timestamp().await });
         sim.sleep(Duration::from_millis(100)).await;
         sim.with_cluster(|cluster, now_ms| cluster.pd_mut().set_leader(now_ms, Some(0)));
-        assert!(third.await? > second);
+        assert!(third.await? > recent);
+        assert_eq!(oracle.time_left(&lock), Duration::ZERO);
         Ok(())
     });
 }

@@ -1,0 +1,328 @@
+//! Reads of single keys and batches: what they cache, and what they make of locks and errors.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tikv_core::wire::{Command, Response};
+use tikv_core::{
+    Error, KvPair, ReplicaRead, Result, Timestamp, TransactionClient, TransactionOptions,
+};
+use tikv_mock::{Cluster, Failure};
+use tikv_proto::kvrpcpb;
+
+use crate::commits::sent::Sent;
+use crate::locking::abandoned_locks::{commit_key, prewrite, send};
+use crate::{WAY, calm, fail_once, leader_of, lock_on, writing};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Commits these keys, each with itself as its value. Returns the commit timestamp.
+async fn put_keys(client: &TransactionClient, keys: &[&'static str]) -> Result<Timestamp> {
+    let txn = client.begin().await?;
+    txn.batch_put(keys.iter().map(|key| (*key, *key))).await?;
+    Ok(txn.commit().await?.commit_ts.expect("it has written"))
+}
+
+fn some(value: &'static str) -> Option<Bytes> {
+    Some(value.into())
+}
+
+/// Values and missing keys are cached, and so are commit timestamps once they were asked for.
+/// (client-go: TestSnapshotCache)
+#[test]
+fn snapshot_cache() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin().await?;
+        txn.batch_put([("x", "x"), ("a", "a")]).await?;
+        txn.batch_delete(["y", "b"]).await?;
+        let commit_ts = txn.commit().await?.commit_ts.expect("it has written");
+        let (snapshot, sent) = (client.begin().await?.snapshot(), Sent::record(&sim));
+        for requests in [3, 0] {
+            assert_eq!(snapshot.batch_get(["x", "y"]).await?, [some("x"), None]);
+            assert_eq!(snapshot.get("a").await?, some("a"));
+            assert_eq!(snapshot.get("b").await?, None);
+            assert_eq!(sent.take().len(), requests);
+        }
+        let dated = |value: &'static str| Some((Bytes::from(value), commit_ts));
+        for requests in [2, 0] {
+            let found = snapshot.batch_get_with_commit_ts(["x", "y"]).await?;
+            assert_eq!(found, [dated("x"), None]);
+            assert_eq!(snapshot.get_with_commit_ts("a").await?, dated("a"));
+            assert_eq!(snapshot.get_with_commit_ts("b").await?, None);
+            assert_eq!(snapshot.get("a").await?, some("a"));
+            assert_eq!(sent.take().len(), requests);
+        }
+        Ok(())
+    });
+}
+
+/// (client-go: TestSnapshotCacheBypassMaxUint64)
+#[test]
+fn snapshot_cache_bypass_max_uint64() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        put_keys(&client, &["x", "y", "z"]).await?;
+        let (now, sent) = (client.current_timestamp().await?, Sent::record(&sim));
+        for (version, again) in [(now, 0), (Timestamp::MAX, 2)] {
+            let snapshot = client.snapshot_at(version);
+            for requests in [2, again] {
+                assert_eq!(snapshot.get("x").await?, some("x"));
+                assert_eq!(
+                    snapshot.batch_get(["y", "z"]).await?,
+                    [some("y"), some("z")]
+                );
+                assert_eq!(sent.take().len(), requests);
+            }
+        }
+        Ok(())
+    });
+}
+
+/// (client-go: TestSnapshotThreadSafe)
+#[test]
+fn snapshot_thread_safe() -> Result<()> {
+    let cluster = Cluster::start();
+    let client = pollster::block_on(cluster.client())?;
+    let commit_ts = pollster::block_on(put_keys(&client, &["x"]))?;
+    // The second snapshot has a cache, which the threads share.
+    for snapshot in [Timestamp::MAX, commit_ts].map(|at| client.snapshot_at(at)) {
+        let read = async || {
+            for _ in 0..30 {
+                assert_eq!(snapshot.get("x").await, Ok(some("x")));
+                let both = snapshot.batch_get(["x", "missing"]).await;
+                assert_eq!(both, Ok(vec![some("x"), None]));
+            }
+        };
+        std::thread::scope(|threads| {
+            for _ in 0..5 {
+                threads.spawn(|| pollster::block_on(read()));
+            }
+        });
+    }
+    Ok(())
+}
+
+/// A read of the newest version waits for a secondary lock neither before nor after the commit of
+/// its primary. (client-go: TestPointGetSkipTxnLock)
+#[test]
+fn point_get_skip_txn_lock() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let start_ts = client.current_timestamp().await?;
+        send(&client, prewrite(start_ts, "x", &["x", "y"])).await?;
+        let began = sim.now();
+        assert_eq!(client.snapshot_at(Timestamp::MAX).get("y").await?, None);
+        commit_key(&client, start_ts, "x").await?;
+        let found = client.snapshot_at(Timestamp::MAX).get("y").await?;
+        assert_eq!(found, some("left"));
+        assert!(sim.now() - began < SECOND / 2);
+        Ok(())
+    });
+}
+
+/// A read of the newest version resolves the first async commit that it meets, and skips one that
+/// begins before its retry. (client-go: TestRetryMaxTsPointGetSkipLock)
+#[test]
+fn retry_max_ts_point_get_skip_lock() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let leave = async |value: &'static str, lock_ttl| {
+            let mut left = prewrite(client.current_timestamp().await?, "k1", &["k1", "k2"]);
+            (left.use_async_commit, left.lock_ttl) = (true, lock_ttl);
+            left.secondaries = vec!["k2".into()];
+            left.mutations[1].value = value.into();
+            send(&client, left).await
+        };
+        leave("v2", 1).await?;
+        // A later timestamp tells the client that these locks have expired.
+        client.current_timestamp().await?;
+        let gets = AtomicU32::new(0);
+        sim.cluster().on_request(move |request| {
+            let is_retry = request.command == "Get" && gets.fetch_add(1, Ordering::Relaxed) == 1;
+            is_retry.then_some(Failure::Delay(2 * SECOND))
+        });
+        let latest = client.snapshot_at(Timestamp::MAX);
+        let mut read = sim.spawn(async move { latest.get("k2").await });
+        assert!(sim.within(SECOND, &mut read).await.is_none());
+        leave("v4", 60_000).await?;
+        assert_eq!(sim.within(2 * SECOND, read).await, Some(Ok(some("v2"))));
+        assert!(lock_on(&sim, "k2").is_some());
+        Ok(())
+    });
+}
+
+/// A read of the newest version does not make a transaction commit later.
+/// (client-go: TestRetryPointGetResolveTS)
+#[test]
+fn retry_point_get_resolve_ts() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let first = Arc::new(OnceLock::new());
+        let seen = first.clone();
+        sim.cluster()
+            .on_request(move |request| match request.message {
+                Command::Commit(it) => seen
+                    .set(it.commit_version)
+                    .ok()
+                    .map(|()| Failure::Delay(SECOND)),
+                _ => None,
+            });
+        let commit = sim.spawn(writing(&client, &["k1", "k2"]).await?.commit());
+        sim.sleep(20 * WAY).await;
+        let initial = Timestamp::from_u64(*first.get().expect("the commit was sent"));
+        assert_eq!(client.snapshot_at(Timestamp::MAX).get("k2").await?, None);
+        assert_eq!(commit.await?.commit_ts, Some(initial));
+        assert_eq!(client.snapshot_at(initial).get("k2").await?, some("1"));
+        Ok(())
+    });
+}
+
+/// The error of a whole response: a lock of a transaction that never locked its primary.
+async fn stray_lock(client: &TransactionClient) -> Result<kvrpcpb::KeyError> {
+    let lock = kvrpcpb::LockInfo {
+        key: "k2".into(),
+        primary_lock: "k2".into(),
+        lock_version: client.current_timestamp().await?.as_u64(),
+        lock_ttl: 50,
+        txn_size: 1,
+        ..Default::default()
+    };
+    Ok(kvrpcpb::KeyError {
+        locked: Some(lock.into()),
+        ..Default::default()
+    })
+}
+
+/// A response with a lock and no rows does not mean that the keys are missing.
+/// (client-go: TestBatchGetResponseKeyError)
+#[test]
+fn batch_get_response_key_error() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        put_keys(&client, &["k1", "k2"]).await?;
+        let locked = Response::BatchGet(kvrpcpb::BatchGetResponse {
+            error: Some(stray_lock(&client).await?.into()),
+            ..Default::default()
+        });
+        fail_once(&sim, "BatchGet", Failure::Reply(locked.into()));
+        let found = client.begin().await?.batch_get(["k1", "k2"]).await?;
+        assert_eq!(found, [some("k1"), some("k2")]);
+        Ok(())
+    });
+}
+
+/// (client-go: TestScanResponseKeyError)
+#[test]
+fn scan_response_key_error() {
+    const KEYS: [&str; 3] = ["k1", "k2", "k3"];
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        put_keys(&client, &KEYS).await?;
+        for (range, first) in [("a".."z", 0), ("k2".."k4", 1)] {
+            let locked = Response::Scan(kvrpcpb::ScanResponse {
+                error: Some(stray_lock(&client).await?.into()),
+                ..Default::default()
+            });
+            fail_once(&sim, "Scan", Failure::Reply(locked.into()));
+            let found = client.begin().await?.scan(range).into_vec().await?;
+            assert_eq!(found, KEYS.map(|key| KvPair::new(key, key))[first..]);
+        }
+        Ok(())
+    });
+}
+
+/// A store that returns no commit timestamps fails only the reads that ask for them, also if the
+/// value is cached. (client-go: TestCommitTSRequiredAssertion)
+#[test]
+fn commit_ts_required_assertion() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        sim.cluster().on_request(|request| {
+            let response = match request.message {
+                Command::Get(_) => Response::Get(kvrpcpb::GetResponse {
+                    value: "v".into(),
+                    ..Default::default()
+                }),
+                Command::BatchGet(get) => Response::BatchGet(kvrpcpb::BatchGetResponse {
+                    pairs: vec![kvrpcpb::KvPair {
+                        key: get.keys[0].clone(),
+                        value: "v".into(),
+                        ..Default::default()
+                    }],
+                    ..Default::default()
+                }),
+                _ => return None,
+            };
+            Some(Failure::Reply(response.into()))
+        });
+        let snapshot = client.snapshot().await?;
+        for requests in [2, 0] {
+            let before = sim.cluster().requests();
+            assert_eq!(snapshot.get("k1").await?, some("v"));
+            assert_eq!(snapshot.batch_get(["k2"]).await?, [some("v")]);
+            assert_eq!(sim.cluster().requests() - before, requests);
+        }
+        for (one, batch) in [("k1", "k2"), ("k3", "k4")] {
+            for error in [
+                snapshot.get_with_commit_ts(one).await.unwrap_err(),
+                snapshot
+                    .batch_get_with_commit_ts([batch])
+                    .await
+                    .unwrap_err(),
+            ] {
+                assert!(matches!(error, Error::Unsupported(_)), "{error}");
+                assert!(error.to_string().contains("commit timestamp"), "{error}");
+            }
+        }
+
+        // Flushed writes have no commit timestamp yet.
+        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+        txn.put("bufk", "bufv").await?;
+        txn.flush().await?;
+        assert_eq!(txn.batch_get(["bufk"]).await?, [some("bufv")]);
+        txn.rollback().await?;
+        Ok(())
+    });
+}
+
+/// The function overrides the snapshot's choice of replicas, for gets and for each region of a
+/// batch. (client-go: TestReplicaReadAdjuster)
+#[test]
+fn replica_read_adjuster() {
+    calm(&["y1"]).run(async |sim| {
+        let client = sim.client().await?;
+        let leaders =
+            sim.with_cluster(|cluster, _| ["x", "z"].map(|key| leader_of(cluster, key).0));
+        for chosen in [ReplicaRead::Mixed, ReplicaRead::Leader] {
+            let (mut replica_reads, sent) = (0, Sent::record(&sim));
+            for _ in 0..10 {
+                let snapshot = client
+                    .snapshot()
+                    .await?
+                    .with_replica_read(ReplicaRead::Mixed);
+                let snapshot = snapshot.with_replica_read_by(move |_| chosen);
+                snapshot.get("x").await?;
+                snapshot.batch_get(["y", "z"]).await?;
+            }
+            let sent = sent.take();
+            assert_eq!(sent.len(), 30);
+            for command in sent {
+                let (context, key) = match command {
+                    Command::Get(it) => (it.context, it.key),
+                    Command::BatchGet(it) => (it.context, it.keys[0].clone()),
+                    other => panic!("{other:?}"),
+                };
+                let context = context.expect("requests have one");
+                let store = context.peer.as_ref().map(|peer| peer.store_id);
+                let leader = leaders[usize::from(key == "z")];
+                assert_eq!(context.replica_read, store != Some(leader));
+                replica_reads += u32::from(context.replica_read);
+            }
+            assert_eq!(replica_reads > 0, chosen == ReplicaRead::Mixed);
+        }
+        Ok(())
+    });
+}
