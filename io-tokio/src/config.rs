@@ -104,6 +104,9 @@ pub struct MetricsConfig {
     /// Constant labels that are added to every metric. Default none (client-go:
     /// `InitMetricsWithConstLabels`).
     pub labels: BTreeMap<String, String>,
+    /// Whether `batch_pending_requests` is a histogram by `target`, as in client-go. Default
+    /// `false`: it is one gauge.
+    pub pending_requests_histogram: bool,
 }
 
 #[cfg(feature = "metrics")]
@@ -112,6 +115,7 @@ impl Default for MetricsConfig {
         MetricsConfig {
             prefix: "tikv_client_".into(),
             labels: BTreeMap::new(),
+            pending_requests_histogram: false,
         }
     }
 }

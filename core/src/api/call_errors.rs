@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::{Error, Result};
-use crate::telemetry::call_result::{CallResult, ResultCell};
+use crate::telemetry::metrics::{CallResult, ResultCell};
 
 /// A record of the errors that the calls of a transaction have returned, including its scans.
 #[derive(Default)]

@@ -21,7 +21,7 @@ use crate::driver::{Driver, Io};
 use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
 use crate::routing::{Engine, Liveness};
 use crate::task::until;
-use crate::telemetry::call_result::CallResult;
+use crate::telemetry::metrics::CallResult;
 
 /// Connects to PD, enters the keyspace, and starts refreshing the list of stores.
 pub(super) fn connect(

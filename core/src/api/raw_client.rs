@@ -25,6 +25,7 @@ use crate::driver::{Driver, Io};
 use crate::raw::{
     Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, split_delete_range, whole_seconds,
 };
+use crate::telemetry::metrics::Measure;
 use crate::txn::snapshot::ReadServices;
 use crate::wire::TikvRequest;
 
@@ -630,7 +631,12 @@ impl RawClient {
     fn put_for(&self, key: Key, value: Value, ttl_secs: u64) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let (io, raw) = self.begin("raw_put")?;
-            io.end(raw.put(&mut self.call(&io), &key, &value, ttl_secs).await)
+            let mut call = self.call(&io);
+            call.note(Measure::RawWrite {
+                key: key.len(),
+                value: value.len(),
+            });
+            io.end(raw.put(&mut call, &key, &value, ttl_secs).await)
         })
     }
 

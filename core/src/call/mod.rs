@@ -5,10 +5,12 @@
 //! | `mod` | [`Call`], which sends every request and performs every backoff |
 //! | `options` | [`CallOptions`]: a new option of calls goes here |
 //! | `observe` | interceptors, statistics, metrics and trace events of requests |
+//! | `measure` | metric events that statistics do not include |
 //! | `late` | lock requests that are still in flight after their timeout |
 //! | `source`, `trace` | the request source and the trace context |
 
 mod late;
+mod measure;
 mod observe;
 mod options;
 mod source;
@@ -69,6 +71,7 @@ impl<'a> Call<'a> {
     /// Begins a call that may back off for `budget_ms` in total (see `backoff::budget`) and has the
     /// timeout of its call options.
     pub(crate) fn new(io: &'a Io<'a>, call_options: &'a CallOptions, budget_ms: u32) -> Self {
+        call_options.mark_internal(io);
         let backoff = Backoffer::new(budget_ms, call_options.config.backoff_weight);
         Call {
             io,

@@ -94,6 +94,11 @@ impl Background {
         self.bytes.add(bytes)
     }
 
+    /// The size of the writes that are queued or in flight.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.bytes.count()
+    }
+
     /// Counts a stalled task; `None` if `txn.max_stalled_tasks` is reached.
     pub(crate) fn stall(&self) -> Option<Counted> {
         self.stalled.try_increment(self.stalled_max)

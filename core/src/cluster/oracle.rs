@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::base::{Error, Instant, Mutex, Result, Timestamp};
 use crate::call::Call;
 use crate::pd::PdClient;
+use crate::telemetry::metrics::AdminMeasure;
 
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
@@ -90,6 +91,7 @@ impl TimestampSource {
         call: &mut Call<'_>,
         version: Timestamp,
     ) -> Result<()> {
+        call.note(AdminMeasure::ReadTimestampCheck);
         let now = self.timestamp(call).await?;
         match version <= now {
             true => Ok(()),

@@ -23,7 +23,7 @@ use crate::routing::{
     RegionCache, RegionData, RegionTtl, RegionVerId, adjoin, covers, merge, remaining,
 };
 use crate::task::{Dropped, Loads, grace_period};
-use crate::telemetry::metrics::Measure;
+use crate::telemetry::metrics::{Measure, RoutingMeasure};
 use crate::telemetry::trace::{TraceCategories, TraceEvent};
 
 /// The most regions per request (client-go: `defaultRegionsPerBatch`).
@@ -38,6 +38,8 @@ const RANGES_PER_SCAN: usize = 2048;
 const UNATTENDED_LOADS_MAX: usize = 32;
 /// The most concurrent reloads of regions that are still usable.
 const RELOADS_MAX: usize = 256;
+/// client-go's reason for a reload in the background.
+const RELOAD: &str = "Reload:Delayed";
 
 /// The regions of a cluster.
 pub(crate) struct RegionLoader {
@@ -163,10 +165,16 @@ impl RegionLoader {
             LookupKey::At(key) => RegionQuery::Holding(key.clone()),
             LookupKey::Before(end) => RegionQuery::Ending(end.cloned()),
         };
+        let by = if matches!(at, LookupKey::At(_)) {
+            "ByKey"
+        } else {
+            "ByEndKey"
+        };
         loop {
             let region = match found {
                 Lookup::Hit(region) => return Ok(region),
                 Lookup::Reload(region) => {
+                    call.note(RoutingMeasure::Load { by, reason: RELOAD });
                     self.reload_later(call.io(), wanted.clone(), &region);
                     region
                 }
@@ -179,9 +187,11 @@ impl RegionLoader {
                         Some(dead) => LoadOf::Successor(dead.ver_id()),
                         None => LoadOf::Part(wanted.clone()),
                     };
-                    let timer = call.timer();
-                    let loaded = self.load(call, of, wanted.clone()).await;
+                    let (timer, began) = (call.timer(), call.now());
                     let reason = reason.label();
+                    call.note(RoutingMeasure::Load { by, reason });
+                    let loaded = self.load(call, of, wanted.clone()).await;
+                    note_lookup(call, "get_region_when_miss", began, loaded.is_ok());
                     timer.stop(call, |time| Measure::RegionLoad { reason, time });
                     let region = loaded.as_ref().ok().map(|region| region.id());
                     trace(call, TraceEvent::RegionLoaded { reason, region });
@@ -354,9 +364,11 @@ impl RegionLoader {
     ) -> Result<Inserted> {
         self.resolve_stores(call, std::slice::from_ref(&found))
             .await?;
+        let version = found.buckets.as_ref().map(|buckets| buckets.version());
         let inserted = self.cache.load(found, &self.stores.table, mode, call.now());
         let inserted =
             inserted.map_err(|unusable| Error::pd("QueryRegion", unusable.to_string()))?;
+        note_inserted(call, &inserted, version);
         self.sweep(GC_REGIONS, call.now());
         Ok(inserted)
     }
@@ -424,6 +436,10 @@ impl RegionLoader {
             return;
         }
         let wanted = RegionQuery::WithBuckets(region.start().clone());
+        io.note(RoutingMeasure::Load {
+            by: "ByID",
+            reason: "UpdateBuckets",
+        });
         // Without them the region is used as a whole.
         drop(self.start_load(io, LoadOf::Part(wanted.clone()), wanted));
     }
@@ -441,7 +457,11 @@ impl RegionLoader {
             self.load(call, LoadOf::Part(wanted.clone()), wanted)
                 .await?;
         }
-        self.locate(call, LookupKey::At(key)).await
+        let region = self.locate(call, LookupKey::At(key)).await?;
+        if region.buckets().is_some_and(|it| it.exceed(region.range())) {
+            call.note(RoutingMeasure::BucketsClamped);
+        }
+        Ok(region)
     }
 
     /// The region with this id, if there is one. (client-go: `LocateRegionByID`)
@@ -453,13 +473,23 @@ impl RegionLoader {
         match self.cache.lookup_id(id, call.now()) {
             Lookup::Hit(region) => return Ok(Some(region)),
             Lookup::Reload(region) => {
+                call.note(RoutingMeasure::Load {
+                    by: "ByID",
+                    reason: RELOAD,
+                });
                 let wanted = RegionQuery::Holding(region.start().clone());
                 self.reload_later(call.io(), wanted, &region);
                 return Ok(Some(region));
             }
-            Lookup::Miss(_) => {}
+            Lookup::Miss(reason) => call.note(RoutingMeasure::Load {
+                by: "ByID",
+                reason: reason.label(),
+            }),
         }
-        let found = self.pd.region_by_id(call, id).await?;
+        let began = call.now();
+        let found = self.pd.region_by_id(call, id).await;
+        note_lookup(call, "get_region_by_id", began, found.is_ok());
+        let found = found?;
         let Some(found) = found
             .and_then(|found| self.decode(found))
             .filter(|found| !found.range.is_empty())
@@ -691,6 +721,7 @@ impl RegionLoader {
                 .is_some_and(|(end, first)| end <= first.start());
             if is_before || !covers(ranges, &found_ranges, Some(limit)) {
                 // A region that was split or merged has sent PD no heartbeat since.
+                call.note(RoutingMeasure::StaleRegion);
                 let cause = Error::pd("BatchScanRegions", "a gap between the regions");
                 call.back_off(BackoffKind::PdRpc, cause).await?;
                 continue;
@@ -701,6 +732,7 @@ impl RegionLoader {
                 count += 1;
                 // A region that can't be built is loaded when it is needed.
                 let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
+                let inserted = inserted.inspect(|inserted| note_inserted(call, inserted, None));
                 regions.extend(inserted.map(|inserted| inserted.region().clone()));
             }
             self.sweep(GC_REGIONS.max(2 * count), call.now());
@@ -745,4 +777,23 @@ impl RegionLoader {
 
 fn trace(call: &Call<'_>, event: TraceEvent) {
     call.io().trace(TraceCategories::REGION_CACHE, || event);
+}
+
+fn note_lookup(call: &Call<'_>, operation: &'static str, began: Instant, is_ok: bool) {
+    let time = call.now().since(began);
+    call.note(RoutingMeasure::Lookup {
+        operation,
+        time,
+        is_ok,
+    });
+}
+
+/// Counts a response of PD that is older than the cache. `buckets` is the version in it.
+fn note_inserted(call: &Call<'_>, inserted: &Inserted, buckets: Option<u64>) {
+    let cached = || inserted.region().buckets().map_or(0, |it| it.version());
+    if matches!(inserted, Inserted::Stale(_)) {
+        call.note(RoutingMeasure::StaleRegion);
+    } else if buckets.is_some_and(|version| version < cached()) {
+        call.note(RoutingMeasure::StaleBuckets);
+    }
 }

@@ -19,6 +19,7 @@ use crate::driver::{Endpoint, Io};
 use crate::pd::{MinResolved, PdClient};
 use crate::routing::{Engine, StoreEntry};
 use crate::task::Loads;
+use crate::telemetry::metrics::{AdminMeasure, PD_STORE_ID};
 use crate::wire::{Command, Response};
 
 /// The time for which the stores' responses are cached (client-go: `safeTSUpdateInterval`).
@@ -111,6 +112,11 @@ impl SafeTimestamps {
             let work = move |io: Arc<Io<'static>>| async move {
                 let found = this.query_pd(&io, &[]).await.timestamp;
                 let mut known = this.known.lock();
+                io.note(AdminMeasure::SafeTimestamp {
+                    store: PD_STORE_ID,
+                    known: known.cluster,
+                    reported: found,
+                });
                 known.cluster = known.cluster.max(found);
                 known.cluster_at = Some((io.now(), found.is_some()));
             };
@@ -178,6 +184,11 @@ impl SafeTimestamps {
         for (store, response) in listed.iter().zip(responses) {
             let zone = store.labels.iter().find(|label| label.key == ZONE);
             let known_ts = before.remove(&store.id).map(|known| known.safe_ts);
+            io.note(AdminMeasure::SafeTimestamp {
+                store: store.id,
+                known: known_ts.clone().and_then(Result::ok),
+                reported: response.clone().ok(),
+            });
             let progress = StoreSafeTs {
                 zone: zone.map(|label| label.value.clone()),
                 safe_ts: newest(known_ts, response),

@@ -17,9 +17,8 @@ use crate::driver::{Endpoint, Io, ResponseStream, Rpc};
 use crate::pd::PdClient;
 use crate::routing::{Liveness, Probed, ResolveState, StoreEntry, StoreTable};
 use crate::task::{Flights, Loads};
-use crate::telemetry::cluster_state::{ClusterState, StoreState};
 use crate::telemetry::event::Event;
-use crate::telemetry::metrics::Measure;
+use crate::telemetry::metrics::{ClusterState, Measure, RoutingMeasure, StoreState};
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, HealthCheckRequest, Response, ServingStatus};
 
@@ -96,7 +95,7 @@ impl StoreMonitor {
         background: &Arc<Background>,
         each_round: impl Fn(Instant) + Send + Sync + 'static,
     ) {
-        self.measure(io);
+        self.measure(io, background);
         let (stores, background) = (Arc::downgrade(self), Arc::downgrade(background));
         let interval = self.call_options.config.stores.refresh_interval;
         io.spawn("list_stores", move |io| async move {
@@ -114,18 +113,22 @@ impl StoreMonitor {
                 call = call.with_deadline(Some(io.now() + interval));
                 // After a failure the next round tries again.
                 let _ = stores.list(&mut call).await;
-                stores.measure(&io);
+                if let Some(background) = background.upgrade() {
+                    stores.measure(&io, &background);
+                }
             }
         });
     }
 
     /// Passes the state of PD and of every store with an address to the metrics.
-    fn measure(&self, io: &Io<'_>) {
+    fn measure(&self, io: &Io<'_>, background: &Background) {
         if !io.measures() {
             return;
         }
         let state = |store: &Arc<StoreEntry>| {
             Some(StoreState {
+                is_slow: store.health().seems_slow(io.now()),
+                slow_score: store.health().slow_score(),
                 id: store.id(),
                 address: store.address()?,
                 is_down: store.liveness() != Liveness::Reachable,
@@ -134,6 +137,8 @@ impl StoreMonitor {
         io.measure(&Measure::Cluster(&ClusterState {
             stores: self.table.all().iter().filter_map(state).collect(),
             is_pd_down: self.pd.is_lost(),
+            queued_bytes: background.queued_bytes(),
+            low_resolution_interval: self.call_options.config.oracle.low_resolution_interval,
         }));
     }
 
@@ -257,6 +262,11 @@ impl StoreMonitor {
         let (stores, of) = (self.clone(), store.clone());
         let probe = move |io: Io<'static>| async move {
             let (found, cause) = stores.check_health(&io, &of).await;
+            io.note(RoutingMeasure::HealthCheck {
+                address: &of.meta().address,
+                time: io.now().since(io.began()),
+                is_ok: found == Liveness::Reachable,
+            });
             match of.on_probed(found, cause, io.now()) {
                 Probed::Unchanged => {}
                 Probed::Lost(cause) => {

@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::dispatch::{FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes};
 use crate::driver::Io;
 use crate::task::QueuePermit;
+use crate::telemetry::metrics::TxnMeasure;
 use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::verdict::TxnOutcome;
@@ -46,7 +47,12 @@ impl RemainingLocks {
             let _running = running;
             let work = std::pin::pin!(self.run(&io));
             let removed = unattended::limit(&io, &self.cluster, work).await;
-            io.report_cleanup(self.start_ts, removed.and_then(|removed| removed));
+            let removed = removed.and_then(|removed| removed);
+            if removed.is_err() {
+                let is_committed = self.outcome != TxnOutcome::RolledBack;
+                io.note(TxnMeasure::CleanupFailed { is_committed });
+            }
+            io.report_cleanup(self.start_ts, removed);
         });
     }
 

@@ -76,6 +76,7 @@
 //! | the order of requests; the commit timestamp; deadlines | `committer` |
 //! | the locks that remain after the outcome | `cleanup`; `flushed` if pipelined |
 //! | flushes before the commit | `pipelined` |
+//! | metrics | `measure` |
 //! | lock TTLs and heartbeats | `txn::lock` |
 
 mod cleanup;
@@ -85,6 +86,7 @@ pub(crate) mod flushed;
 pub(crate) mod hooks;
 pub(crate) mod latch;
 mod lock_wait;
+pub(crate) mod measure;
 mod mode;
 mod mutation;
 mod phase;

@@ -24,6 +24,7 @@ use crate::cluster::Cluster;
 use crate::plant;
 use crate::routing::CachedRegion;
 use crate::task::until;
+use crate::telemetry::metrics::TxnMeasure;
 use crate::wire::{RegionResponse, TikvRequest};
 
 /// An operation on many keys. Its items are indexes into a sorted list.
@@ -145,6 +146,14 @@ type BatchQueue<'c, S> = VecDeque<(Call<'c>, Batch<S>)>;
 impl<W: BatchWork> FanOut<'_, W> {
     async fn run(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<(), Failed> {
         let batches = self.group(call, items).await.map_err(Failed::unsent)?;
+        // A commit counts its regions itself, since it sends the primary's batch before the others.
+        if W::Request::LABEL != "Commit" {
+            call.note_regions(W::Request::LABEL, || {
+                batches
+                    .chunk_by(|a, b| a.region.id() == b.region.id())
+                    .count()
+            });
+        }
         let queued = batches.into_iter().map(|batch| (call.split(), batch));
         let mut queue: BatchQueue<'_, W::State> = queued.collect();
         // Most calls have one batch. It needs no `FuturesUnordered`, which makes two large
@@ -161,6 +170,7 @@ impl<W: BatchWork> FanOut<'_, W> {
         first = first.filter(|item| to_front(&mut queue, *item));
         let mut sent = FuturesUnordered::new();
         let mut failure = None;
+        let mut waiting = (!W::Request::LABEL.starts_with("Raw")).then(|| call.timer());
         loop {
             let at_once = match first {
                 Some(_) => 1,
@@ -170,6 +180,9 @@ impl<W: BatchWork> FanOut<'_, W> {
                 && let Some((part, batch)) = queue.pop_front()
             {
                 sent.push(self.finish(part, batch));
+            }
+            if let Some(timer) = waiting.take_if(|_| queue.is_empty()) {
+                timer.stop(call, |time| TxnMeasure::BatchesWaited(time).into());
             }
             let Some((part, ended)) = sent.next().await else {
                 return failure.map_or(Ok(()), Err);

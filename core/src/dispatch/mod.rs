@@ -5,6 +5,7 @@
 //! | `to_region` | one request to the replicas of one region |
 //! | `to_key` | one request to the region that holds a key |
 //! | `fan_out` | requests to all regions that hold some keys |
+//! | `measure` | the metrics of requests to regions, and of range tasks |
 //! | `over_range` | work over all regions of some ranges |
 //! | `batch` | the size limit of a request |
 //! | `concurrency` | the limit of requests in flight for one call |
@@ -20,6 +21,7 @@ pub(crate) mod concurrency;
 mod cursor;
 pub(crate) mod fan_out;
 mod handle;
+mod measure;
 mod over_range;
 mod page;
 mod sent_items;

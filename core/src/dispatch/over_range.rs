@@ -13,6 +13,7 @@ use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 
 use super::concurrency::concurrency;
 use super::handle::ClientHandle;
+use super::measure::RangeTaskMeter;
 use crate::backoff::budget;
 use crate::base::{Key, KeyRange, ProtocolConfig, Result, Why};
 use crate::cluster::RangePart;
@@ -88,6 +89,7 @@ where
 /// the running tasks. The timeout of `handle` covers all tasks together.
 pub(crate) async fn for_each_part(
     handle: &ClientHandle,
+    name: &'static str,
     range: KeyRange,
     concurrency: usize,
     regions_per_part: usize,
@@ -102,8 +104,13 @@ pub(crate) async fn for_each_part(
             regions: 0,
             remaining: range.clone(),
         };
-        let parts = stream::try_unfold(range, |rest| next_part(handle, rest, regions_per_part));
-        let work = |part: RangePart| task(part.range.clone()).map_ok(move |()| part);
+        let meter = RangeTaskMeter::new(&scope.io, name);
+        let next = |rest| meter.next_part(next_part(handle, rest, regions_per_part));
+        let parts = stream::try_unfold(range, next);
+        let work = |part: RangePart| {
+            let ended = meter.part(part.regions, task(part.range.clone()));
+            ended.map_ok(move |()| part)
+        };
         // Boxed, since the compiler can't prove `Send` for this stream inside an async function.
         let mut done = run_parts(&handle.call_options.config, concurrency, parts, work).boxed();
         let count = async {

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 use tikv_proto::errorpb;
 
+use super::measure;
 use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, TransportError, Why, boxed};
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
@@ -19,6 +20,7 @@ use crate::driver::Rpc;
 use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
 use crate::routing::{CachedRegion, Effect, Liveness, RegionError, RegionVerdict, RetryDecision};
+use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::command::RequestEncoder;
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, RegionResponse, Response, TikvRequest};
@@ -190,6 +192,9 @@ where
     async move {
         let mut attempts = Attempts::new(cluster, call, region, options);
         let outcome = attempts.run(call, &command).await;
+        if call.is_measured() && attempts.sends > 0 {
+            attempts.measure(call, &command, &outcome);
+        }
         Sent {
             outcome: outcome.and_then(SendOutcome::of::<C>),
             may_be_applied: attempts.may_be_applied,
@@ -285,6 +290,7 @@ impl<'a> Attempts<'a> {
         loop {
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
+                call.note(RoutingMeasure::NoReplica(self.selector.failure()));
                 if self.has_sent() {
                     call.end_attempt_timeout();
                 }
@@ -322,6 +328,27 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Records the metrics of a request that was sent at least once.
+    fn measure(&self, call: &Call<'_>, command: &Command, ended: &Result<SendOutcome<Response>>) {
+        let response = match ended {
+            Ok(SendOutcome::Response(response)) => {
+                call.note(RoutingMeasure::Served {
+                    retries: self.sends - 1,
+                    is_stale_read: self.selector.is_stale_read(),
+                });
+                Ok(Some(response))
+            }
+            Ok(SendOutcome::Relocate(_)) => {
+                if self.selector.region().invalid_reason().is_some() {
+                    call.note(RoutingMeasure::Invalidation("invalidate_region_from_cache"));
+                }
+                Ok(None)
+            }
+            Err(_) => Err(()),
+        };
+        measure::on_request(call, command, response);
+    }
+
     /// Whether any attempt was sent.
     fn has_sent(&self) -> bool {
         plant!(NeverPatient => false);
@@ -355,7 +382,14 @@ impl<'a> Attempts<'a> {
         let limit = call.config().stores.max_in_flight;
         let limit = limit.filter(|_| !command.ignores_limit());
         let in_flight = limit.map(|limit| target.store.count_in_flight(limit));
-        let in_flight = in_flight.transpose()?;
+        let in_flight = in_flight.transpose().inspect_err(|_| {
+            let (store, address) = (target.store.id(), &**target.endpoint.address());
+            call.note(RoutingMeasure::StoreLimit { store, address });
+        })?;
+        if self.selector.prefers_leader() {
+            let (store, is_leader) = (target.store.id(), target.is_leader);
+            call.note(RoutingMeasure::PreferLeader { store, is_leader });
+        }
         if let Some((guard, parts)) = &self.options.commits
             && !guard.try_start(parts, target.store.id())
         {
@@ -561,7 +595,12 @@ impl<'a> Attempts<'a> {
                     Err(Error::Closed) => return Err(Error::Closed),
                     Err(_) => return Err(call.deadline_exceeded(Why::Response, Some(error))),
                 };
+                call.note(RoutingMeasure::Invalidation("send_fail"));
+                let epoch = target.contacted().fail_epoch();
                 self.selector.on_probed(found, call.now());
+                if target.contacted().fail_epoch() != epoch {
+                    call.note(RoutingMeasure::Invalidation("invalidate_store_regions"));
+                }
                 if is_last {
                     return Err(error);
                 }

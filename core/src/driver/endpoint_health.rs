@@ -39,6 +39,12 @@ impl StoreHealth {
         self.signals.lock().score.map(|(score, _)| score)
     }
 
+    /// Whether the client's own signals mark the store as slow, whatever its score.
+    pub(crate) fn seems_slow(&self, now: Instant) -> bool {
+        let signals = self.signals.lock();
+        now < signals.marked_until.max(signals.late_until)
+    }
+
     /// The store has responded to work that no caller waits for.
     pub(crate) fn on_unattended_response(&self, now: Instant) {
         // Written rarely, since all threads read this cache line.

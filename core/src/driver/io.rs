@@ -18,10 +18,10 @@ use super::contract::{Driver, Span, Ticket};
 use super::responder::ReplySlot;
 use super::task_progress::TaskProgress;
 use crate::backoff::Backoffer;
-use crate::base::{BackoffKind, Error, Instant, Timestamp, TransportError, Why, boxed};
-use crate::telemetry::call_result::{CallResult, EndedCall, ResultCell};
+use crate::base::error::limit;
+use crate::base::{BackoffKind, Error, Instant, Mutex, Timestamp, TransportError, Why, boxed};
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
-use crate::telemetry::metrics::Measure;
+use crate::telemetry::metrics::{CallResult, EndedCall, Measure, ResultCell};
 use crate::telemetry::trace::{TraceCategories, TraceEvent};
 use crate::wire::Response;
 use crate::wire::command::Decoding;
@@ -48,6 +48,9 @@ pub struct Io<'d> {
     /// Whether it is a whole call of the application, whose time is measured.
     is_call: bool,
     result: ResultCell,
+    is_internal: AtomicBool,
+    /// Whether metrics count the call as the shared or reverse form of its label.
+    is_variant: bool,
     span: Option<SpanRef>,
     /// The trace events that were wanted when the call began.
     traced: TraceCategories,
@@ -73,6 +76,8 @@ enum DriverRef<'d> {
 struct TaskDriver {
     weak: Weak<dyn Driver>,
     progress: TaskProgress,
+    /// The number and time of its backoffs, if metrics are collected.
+    backoffs: Mutex<(u64, Duration)>,
 }
 
 impl<'d> Io<'d> {
@@ -100,6 +105,8 @@ impl<'d> Io<'d> {
             reported_slow: AtomicBool::new(false),
             is_call,
             result: ResultCell::default(),
+            is_internal: AtomicBool::new(false),
+            is_variant: false,
             span: None,
             traced: TraceCategories::NONE,
         };
@@ -265,7 +272,44 @@ impl<'d> Io<'d> {
 
     /// Passes a metric event to the driver.
     pub(crate) fn measure(&self, measure: &Measure<'_>) {
+        if let (Measure::Backoff { pause, .. }, DriverRef::Task(task)) = (measure, &self.driver) {
+            let mut backoffs = task.backoffs.lock();
+            *backoffs = (backoffs.0 + 1, backoffs.1 + *pause);
+        }
         self.with_driver(|driver| driver.measure(measure));
+    }
+
+    /// As [`measure`](Self::measure), for an event of any subject.
+    pub(crate) fn note<'m>(&self, measure: impl Into<Measure<'m>>) {
+        self.measure(&measure.into());
+    }
+
+    /// Records an event when the result is dropped, with the time until then.
+    pub(crate) fn note_on_drop<F: Fn(Duration) -> Measure<'static>>(
+        &self,
+        measure: F,
+    ) -> impl Sized + use<'_, 'd, F> {
+        self.measures()
+            .then(|| NoteOnDrop(self, self.now(), measure))
+    }
+
+    /// The number and total time of the backoffs of this background task.
+    pub(crate) fn task_backoffs(&self) -> (u64, Duration) {
+        match &self.driver {
+            DriverRef::Task(task) => *task.backoffs.lock(),
+            _ => (0, Duration::ZERO),
+        }
+    }
+
+    /// Counts the call as internal work of the application.
+    pub(crate) fn mark_internal(&self) {
+        self.is_internal.store(true, Ordering::Relaxed);
+    }
+
+    /// Counts the call as a shared lock or a reverse scan if `is_variant`.
+    pub(crate) fn with_variant(mut self, is_variant: bool) -> Self {
+        self.is_variant = is_variant;
+        self
     }
 
     /// Whether the driver collects metrics.
@@ -276,13 +320,20 @@ impl<'d> Io<'d> {
     /// Records the result of the call for metrics, and returns it. A call without a result counts
     /// as dropped.
     pub(crate) fn end<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
-        self.end_as(result.as_ref().err().map_or(CallResult::Ok, CallResult::of));
+        match &result {
+            Ok(_) => self.end_as(CallResult::Ok),
+            Err(error) => self.fail(error),
+        }
         result
     }
 
     /// Records the error with which the call returns early.
     pub(crate) fn fail(&self, error: &Error) {
         self.end_as(CallResult::of(error));
+        if let Some(limit) = limit::name(error).filter(|_| self.is_call) {
+            let call = self.label;
+            self.note(Measure::Overload { call, limit });
+        }
     }
 
     /// Records the result of a call that has no [`Result`].
@@ -396,10 +447,27 @@ impl Drop for Io<'_> {
             if driver.measures() {
                 let (call, time) = (self.label, driver.now().since(self.began));
                 driver.measure(&Measure::Call { call, time });
-                let result = self.result.get();
-                driver.measure(&Measure::CallEnded(&EndedCall { call, time, result }));
+                let call = match (call, self.is_variant) {
+                    ("lock_keys", true) => "shared_lock_keys",
+                    ("raw_scan", true) => "raw_reverse_scan",
+                    _ => call,
+                };
+                driver.measure(&Measure::CallEnded(&EndedCall {
+                    call,
+                    time,
+                    result: self.result.get(),
+                    is_internal: self.is_internal.load(Ordering::Relaxed),
+                }));
             }
         });
+    }
+}
+
+struct NoteOnDrop<'a, 'd, F: Fn(Duration) -> Measure<'static>>(&'a Io<'d>, Instant, F);
+
+impl<F: Fn(Duration) -> Measure<'static>> Drop for NoteOnDrop<'_, '_, F> {
+    fn drop(&mut self) {
+        self.0.measure(&self.2(self.0.now().since(self.1)));
     }
 }
 
@@ -418,6 +486,7 @@ where
     let task = Arc::new(TaskDriver {
         weak: Arc::downgrade(driver),
         progress: TaskProgress::default(),
+        backoffs: Mutex::default(),
     });
     let io = Io::begin(DriverRef::Task(task.clone()), label, driver.now(), false);
     // Periodic work runs as long as its client, which does not make it slow.
@@ -592,7 +661,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::base::Mutex;
+
     use crate::driver::{Responder, Task};
 
     /// Keeps what it is asked for.

@@ -107,10 +107,11 @@ pub(crate) mod test_driver;
 pub use crate::base::error::TransportError;
 pub use crate::base::time::Instant;
 pub use crate::base::wait_reason::{BackoffKind, Why};
-pub use crate::telemetry::call_result::{CallResult, EndedCall};
-pub use crate::telemetry::cluster_state::{ClusterState, StoreState};
 pub use crate::telemetry::event::Event;
-pub use crate::telemetry::metrics::{EndedRequest, Measure, ReadFrom};
+pub use crate::telemetry::metrics::{
+    AdminMeasure, CallResult, ClusterState, EndedCall, EndedRequest, Measure, ReadFrom,
+    RoutingMeasure, StoreState, TxnMeasure,
+};
 pub use crate::telemetry::trace::{TraceCategories, TraceEvent};
 pub use crate::wire::context::{AttemptContext, RequestContext};
 pub use action::{

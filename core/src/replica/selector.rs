@@ -81,6 +81,8 @@ pub(crate) struct Selector<'a> {
     pub(super) deferred: Vec<(u64, DeferredBackoff)>,
     probe: BusyProbe,
     hints_followed: usize,
+    /// The reason for which `next` has last found no replica.
+    failure: SelectorFailure,
     pub(super) ties: Ties<'a>,
 }
 
@@ -159,6 +161,13 @@ pub(super) enum Ties<'a> {
     First,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum SelectorFailure {
+    Invalid,
+    Exhausted,
+    StaleStore,
+}
+
 impl<'a> Selector<'a> {
     /// Starts a request to `region`. `random` breaks ties.
     pub(crate) fn new(
@@ -187,6 +196,7 @@ impl<'a> Selector<'a> {
             deferred: Vec::new(),
             probe: BusyProbe::default(),
             hints_followed: 0,
+            failure: SelectorFailure::Exhausted,
             ties: Ties::Drawn(random),
             options,
         }
@@ -196,6 +206,23 @@ impl<'a> Selector<'a> {
         self.region
     }
 
+    /// client-go's name of the reason for which [`next`](Self::next) has returned `None`.
+    pub(crate) fn failure(&self) -> &'static str {
+        match self.failure {
+            SelectorFailure::Invalid => "invalid",
+            SelectorFailure::Exhausted => "exhausted",
+            SelectorFailure::StaleStore => "stale_store",
+        }
+    }
+
+    pub(crate) fn is_stale_read(&self) -> bool {
+        self.options.stale_read
+    }
+
+    pub(crate) fn prefers_leader(&self) -> bool {
+        self.options.read_type == ReplicaRead::PreferLeader
+    }
+
     /// Selects the next attempt. `None` if no replica is left or the region is invalid: wait for
     /// [`longest_deferred`](Selector::longest_deferred), then locate the region again.
     pub(crate) fn next(&mut self, now: Instant) -> Option<SelectedReplica<'a>> {
@@ -203,6 +230,7 @@ impl<'a> Selector<'a> {
         if !std::mem::take(&mut self.once_more) && !self.region.is_valid(now) {
             // The region may have expired during backoff. The cache uses the time of the last
             // request, and would return it again.
+            self.failure = SelectorFailure::Invalid;
             self.region.invalidate(InvalidReason::Other, now);
             return None;
         }
@@ -215,6 +243,7 @@ impl<'a> Selector<'a> {
             | ReplicaRead::PreferLeader => self.mixed_path(now),
         }?;
         if self.is_stale(choice.index) {
+            self.failure = SelectorFailure::StaleStore;
             self.region.invalidate(InvalidReason::Other, now);
             return None;
         }
@@ -222,6 +251,7 @@ impl<'a> Selector<'a> {
         let Some(endpoint) = peer.store.borrow_endpoint() else {
             // The store was removed from the cluster, and the region has moved.
             self.region.invalidate(InvalidReason::StoreNotFound, now);
+            self.failure = SelectorFailure::StaleStore;
             return None;
         };
         let via = match choice.proxy {

@@ -2,15 +2,11 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `call_result` | the result under which a call is counted |
-//! | `cluster_state` | the periodic reading of stores and PD |
 //! | `event` | log events |
-//! | `metrics` | metric events; start here to add a metric |
+//! | `metrics/` | metric events; start here to add a metric |
 //! | `stats/` | the totals of a caller's calls, and their text form |
 //! | `trace` | trace events and their categories |
 
-pub(crate) mod call_result;
-pub(crate) mod cluster_state;
 pub(crate) mod event;
 pub(crate) mod metrics;
 pub mod stats;

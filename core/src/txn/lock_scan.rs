@@ -16,6 +16,7 @@ use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{ClientHandle, RequestKind, ScanCursor, SendOptions, send_to};
 use crate::routing::CachedRegion;
+use crate::telemetry::metrics::TxnMeasure;
 
 /// The maximum number of locks per response (client-go: `GCScanLockLimit`).
 const PAGE_SIZE: u32 = 1024;
@@ -115,6 +116,9 @@ impl LockScanner {
         let scope = self.handle.begin_step("resolve_locks")?;
         let mut call = scope.call(budget::GC_RESOLVE_MS);
         let mut locks = Vec::from(std::mem::take(&mut self.found));
+        if !locks.is_empty() {
+            call.note(TxnMeasure::Resolver("batch_resolve"));
+        }
         let caller = if rolls_back_open {
             // They count as expired.
             locks.iter_mut().for_each(|lock| lock.ttl_ms = 0);

@@ -15,6 +15,7 @@ use crate::driver::Io;
 use crate::pd::is_lasting_refusal;
 use crate::plant;
 use crate::task::{Flights, until};
+use crate::telemetry::metrics::AdminMeasure;
 
 /// A snapshot of this age may be below the safe point.
 const OLD: Duration = Duration::from_secs(1);
@@ -128,6 +129,10 @@ impl SafePoint {
                 let at = io.now();
                 let mut call = Call::new(&io, &cluster.call_options, budget::UNLIMITED);
                 let loaded = cluster.pd.gc_state_once(&mut call).await;
+                call.note(AdminMeasure::SafePointLoad {
+                    is_ok: loaded.is_ok(),
+                    is_compatible: cluster.pd.lacks_gc_state(),
+                });
                 let mut known = this.known.lock();
                 known.failed = loaded.is_err();
                 known.safe_point = loaded?.txn_safe_point.max(known.safe_point);

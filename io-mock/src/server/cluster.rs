@@ -280,6 +280,15 @@ impl GrpcCluster {
         self.shared.state.faults(Node::Store(id)).shuffle(shuffled);
     }
 
+    /// Makes a store put its wall clock into each batch of responses (`tikv_send_time_ns`), which
+    /// TiKV 8.5 does not.
+    pub fn report_send_times(&self, id: StoreId) {
+        self.shared
+            .state
+            .faults(Node::Store(id))
+            .report_send_times();
+    }
+
     /// The faults that are set for a store.
     pub fn store_faults(&self, id: StoreId) -> ServerFaultStatus {
         self.shared.state.faults(Node::Store(id)).status()

@@ -22,6 +22,8 @@ pub(super) struct ServerFaults {
     down: AtomicBool,
     /// Number of responses to drop.
     to_lose: AtomicU64,
+    /// Whether batches of responses carry the wall clock.
+    reports_send_times: AtomicBool,
     shuffle: Mutex<oorandom::Rand32>,
 }
 
@@ -59,6 +61,7 @@ impl Default for ServerFaults {
             down: AtomicBool::new(false),
             state: watch::Sender::new(State::default()),
             to_lose: AtomicU64::new(0),
+            reports_send_times: AtomicBool::new(false),
             shuffle: Mutex::new(oorandom::Rand32::new(0)),
         }
     }
@@ -68,6 +71,17 @@ impl ServerFaults {
     /// Pauses or resumes the server.
     pub(super) fn pause(&self, paused: bool) {
         self.change(|state| state.paused = paused);
+    }
+
+    pub(super) fn report_send_times(&self) {
+        self.reports_send_times.store(true, Ordering::Relaxed);
+    }
+
+    /// The wall clock for a batch of responses, in nanoseconds; 0 if it is not reported.
+    pub(super) fn send_time_ns(&self) -> u64 {
+        let is_reported = self.reports_send_times.load(Ordering::Relaxed);
+        let now = is_reported.then(|| std::time::UNIX_EPOCH.elapsed().unwrap_or_default());
+        now.map_or(0, |now| now.as_nanos() as u64)
     }
 
     /// Delays each request.

@@ -1,6 +1,7 @@
 //! Divides the connections to one store among several pools, so that threads do not all take the
 //! same lock.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -18,14 +19,19 @@ const CONNECTIONS_MIN: usize = 2;
 pub(crate) struct Shards(Box<[Arc<Pool>]>);
 
 impl Shards {
-    /// Creates the pools for `workers` worker threads. `make` receives each pool's connection
-    /// count.
+    /// Creates the pools for `workers` worker threads. `make` receives the indexes of each pool's
+    /// connections.
     pub(crate) fn new(
         config: &GrpcConfig,
         workers: usize,
-        make: impl FnMut(usize) -> Arc<Pool>,
+        mut make: impl FnMut(Range<usize>) -> Arc<Pool>,
     ) -> Self {
-        Shards(sizes(config, workers).map(make).collect())
+        let mut end = 0;
+        let pools = sizes(config, workers).map(|size| {
+            end += size;
+            make(end - size..end)
+        });
+        Shards(pools.collect())
     }
 
     pub(crate) fn single(pool: Arc<Pool>) -> Self {
@@ -51,6 +57,11 @@ impl Shards {
 
     pub(crate) fn add_watches(&self, watches: &mut Vec<SlowCallWatch>) {
         self.0.iter().for_each(|pool| pool.add_watches(watches));
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn record_connections(&self) {
+        self.0.iter().for_each(|pool| pool.record_connections());
     }
 
     pub(crate) fn add_stats(&self, stats: &mut IoStats) {

@@ -108,7 +108,6 @@ impl DriverInner {
         let dialer = Arc::new(Dialer::new(config)?);
         let inner = Arc::new(DriverInner {
             http: Arc::new(HttpClient::new(dialer.clone())),
-            dialer,
             pd_timeout: config.pd.timeout,
             background: io.child().counted_apart(),
             io,
@@ -123,6 +122,7 @@ impl DriverInner {
             calls: Mutex::default(),
             #[cfg(feature = "metrics")]
             metrics: Metrics::new(&config.metrics),
+            dialer,
             warnings: log::Throttle::default(),
             next_id: AtomicU64::new(1),
             closed: AtomicBool::new(false),
@@ -383,18 +383,20 @@ impl DriverInner {
         let pool = |connections| {
             Pool::new(
                 self.next_id(),
-                to.address().clone(),
+                to,
                 forward_to.cloned(),
                 connections,
                 self.dialer.clone(),
                 self.clock,
                 self.io.clone(),
+                #[cfg(feature = "metrics")]
+                self.metrics.series.clone(),
             )
         };
         let make = || {
             Arc::new(match forward_to {
                 // Forwarding is rare, and has streams for each pair of stores.
-                Some(_) => Shards::single(pool(1)),
+                Some(_) => Shards::single(pool(0..1)),
                 None => Shards::new(
                     self.dialer.config(),
                     self.runtime.metrics().num_workers(),
@@ -406,7 +408,7 @@ impl DriverInner {
         match self.get_or_make(&self.pools, &(to.address().clone(), target), make) {
             Ok(shards) => shards,
             Err(_) => {
-                let closed = pool(1);
+                let closed = pool(0..1);
                 closed.close();
                 Arc::new(Shards::single(closed))
             }
@@ -516,9 +518,7 @@ impl DriverInner {
             self.runtime.spawn(async move {
                 report.await;
                 if let Some(closed) = driver.upgrade() {
-                    let nothing = IoStats::default();
-                    closed.metrics.record_cluster(&Default::default());
-                    closed.metrics.record_driver(&nothing, &nothing);
+                    closed.metrics.on_closed();
                 }
             });
         }
@@ -566,6 +566,8 @@ async fn report(driver: Weak<DriverInner>) {
         let Some(driver) = driver.upgrade() else {
             return;
         };
+        let pools: Vec<_> = read(&driver.pools).values().cloned().collect();
+        pools.iter().for_each(|shards| shards.record_connections());
         let now = driver.stats();
         driver.metrics.record_driver(&now, &before);
         before = now;

@@ -1,5 +1,7 @@
 //! The results under which calls are counted.
 
+use std::num::NonZeroU32;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -12,6 +14,8 @@ scenarios!(
     calls_are_counted_by_their_results,
     a_timeout_behind_a_lock_is_a_conflict,
     an_outage_is_not_blamed_on_the_closure,
+    raw_calls_have_their_types_and_sizes,
+    refusals_are_counted_by_their_limit,
 );
 
 const SHORT: Duration = Duration::from_millis(300);
@@ -97,4 +101,85 @@ async fn an_outage_is_not_blamed_on_the_closure(exporter: Exporter) {
         (r#"calls_total{type="get",result="timeout"}"#, 1),
         (r#"calls_total{result="invalid"}"#, 0),
     ]);
+}
+
+async fn raw_calls_have_their_types_and_sizes(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let raw = scene.raw_client().await;
+    raw.put("key", "value").await.unwrap();
+    raw.batch_put([("a", "1")]).await.unwrap();
+    raw.get("a").await.unwrap();
+    raw.batch_get(["a"]).await.unwrap();
+    raw.scan("a".."b").into_vec().await.unwrap();
+    raw.scan("a".."b").reverse().into_vec().await.unwrap();
+    raw.delete("a").await.unwrap();
+    raw.batch_delete(["a"]).await.unwrap();
+    scene.fail_all("RawDeleteRange", Failure::ServerIsBusy);
+    raw.with_timeout(SHORT)
+        .delete_range("a".."b")
+        .await
+        .unwrap_err();
+    exporter.expect(&[
+        (r#"rawkv_kv_size_bytes_sum{type="key"}"#, 3),
+        (r#"rawkv_kv_size_bytes_sum{type="value"}"#, 5),
+        (r#"rawkv_cmd_seconds_count{type="raw_scan"}"#, 1),
+        (r#"rawkv_cmd_seconds_count{type="raw_reverse_scan"}"#, 1),
+        (r#"rawkv_cmd_seconds_count{type="delete_range_error"}"#, 1),
+        ("rawkv_cmd_seconds_count", 9),
+    ]);
+}
+
+async fn refusals_are_counted_by_their_limit(exporter: Exporter) {
+    let mut scene = Scene::small().await;
+    scene.config.stores.max_in_flight = NonZeroU32::new(1);
+    scene.config.stores.refresh_interval = SHORT;
+    scene.config.requests.max_queued_bytes = 1000;
+    let raw = scene.raw_client().await;
+    scene.fail_once("RawPut", Failure::Delay(Duration::from_secs(1)));
+    let refused = async {
+        sleep_ms(500).await;
+        assert!(exporter.sum("queued_write_bytes") >= 1000.0);
+        raw.put("b", "1").await.unwrap_err();
+        raw.get("a").await.unwrap_err();
+    };
+    tokio::join!(raw.put("a", vec![1; 1000]), refused)
+        .0
+        .unwrap();
+    sleep_ms(500).await;
+    let (store, address) = scene.store();
+    let limit = format!(r#"get_store_limit_token_error{{store="{store}",address="{address}"}}"#);
+    exporter.expect(&[
+        (
+            r#"calls_refused_total{type="raw_put",limit="max_queued_bytes"}"#,
+            1,
+        ),
+        (
+            r#"calls_refused_total{type="raw_get",limit="max_in_flight"}"#,
+            1,
+        ),
+        (r#"calls_total{result="unavailable"}"#, 2),
+        (&limit, 1),
+        ("queued_write_bytes", 0),
+    ]);
+}
+
+/// A call that does not pass its result to `end` would always count as dropped.
+#[test]
+fn every_call_that_begins_records_its_result() {
+    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src")];
+    let (mut calls, mut missing) = (0, Vec::new());
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let text = std::fs::read_to_string(&path).unwrap();
+        for rest in text.split(".begin(\"").skip(1) {
+            calls += 1;
+            if !rest.contains(".end(") {
+                missing.push((path.clone(), rest.split('"').next().unwrap().to_owned()));
+            }
+        }
+    }
+    assert!(calls > 30 && missing.is_empty(), "{calls}: {missing:?}");
 }

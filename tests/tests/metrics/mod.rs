@@ -1,98 +1,77 @@
-//! What the recorder of an application gets.
+//! The metrics that the recorder of an application gets. Each scenario asserts its important
+//! values, and the tests here and in `client_go` check the union of their scrapes.
 
 #[macro_use]
-#[allow(dead_code, reason = "not every scenario needs all of it")]
 mod scene;
 
+mod admin;
 mod calls;
+mod client_go;
+mod commits;
+mod connections;
 mod liveness;
+mod locks;
+mod routing;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
-use tikv::{Config, Connector, Transaction, TransactionOptions};
-use tikv_mock::Failure;
-use tikv_mock::network::Network;
+use tikv::Config;
 use tikv_mock::server::GrpcCluster;
 
-/// The names in an expression of the dashboard, without what Prometheus adds to them.
-fn names(text: &str) -> BTreeSet<&str> {
-    let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    let words = text.split(|letter| !is_part(letter));
-    words
-        .filter(|word| word.starts_with("tikv_client_"))
-        .collect()
+use self::scene::{Scrape, Selector};
+
+fn scrapes() -> Vec<&'static Scrape> {
+    let all = [
+        admin::SCRAPES,
+        calls::SCRAPES,
+        commits::SCRAPES,
+        connections::SCRAPES,
+        liveness::SCRAPES,
+        locks::SCRAPES,
+        routing::SCRAPES,
+    ];
+    all.into_iter().flatten().map(|scrape| scrape()).collect()
 }
 
-#[tokio::test(start_paused = true)]
-async fn every_panel_of_the_dashboard_has_data() {
-    let recorder = PrometheusBuilder::new().build_recorder();
-    let _installed = metrics::set_default_local_recorder(&recorder);
-    let network = Network::new();
-    let cluster = GrpcCluster::builder().network(&network);
-    let cluster = cluster.start().await.unwrap();
-    let connector =
-        Connector::new(move |to| network.connect(to.address(), Some(to.user_timeout())));
-    let config = Config::default().with_connector(connector);
-    let client = config
-        .clone()
-        .connect(cluster.pd_address().to_string())
-        .await
-        .unwrap();
-    let raw = config
-        .connect_raw(cluster.pd_address().to_string())
-        .await
-        .unwrap();
-
-    client
-        .transact(async |txn| txn.put("k", "1").await)
-        .await
-        .unwrap();
-    for failure in [Failure::ServerIsBusy, Failure::LoseReply] {
-        cluster.cluster().fail_next("k", failure);
-        client.snapshot().await.unwrap().get("k").await.unwrap();
-    }
-    let options = TransactionOptions::optimistic().one_pc(false);
-    let write = async |txn: Transaction| txn.put("k", "2").await;
-    client.transact_with(options, write).await.unwrap();
-    let options = TransactionOptions::pessimistic().one_pc(false);
-    let holder = client
-        .begin_with(options.async_commit(false))
-        .await
-        .unwrap();
-    holder.put("k", "3").await.unwrap();
-    let late = client.begin().await.unwrap();
-    late.put("k", "4").await.unwrap();
-    let release = async {
-        while client.locks().resolving().is_empty() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+/// The series that the PromQL in a text selects. Each alternative of a regular expression counts as
+/// one; variables, patterns and the labels that Prometheus adds are ignored.
+fn selected(text: &str) -> Vec<Selector> {
+    let text = text.replace("\\\"", "\"");
+    let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    let mut selected = Vec::new();
+    for rest in text.split("tikv_client_").skip(1) {
+        let (name, rest) = rest.split_at(rest.find(|it| !is_part(it)).unwrap_or(rest.len()));
+        if name.is_empty() {
+            continue;
         }
-        holder.commit().await
-    };
-    let (late, released) = tokio::join!(late.commit(), release);
-    assert!(late.is_err() && released.is_ok());
-    raw.put("r", "1").await.unwrap();
-
-    let text = recorder.handle().render();
-    for counter in [
-        r#"backoff_seconds_count{type="serverBusy"} 1"#,
-        r#"commit_txn_counter{type="ok"} 1"#,
-        r#"commit_txn_counter{type="err"} 1"#,
-        r#"async_commit_txn_counter{type="ok"} 1"#,
-        r#"one_pc_txn_counter{type="ok"} 1"#,
-    ] {
-        let line = format!("tikv_client_{counter}");
-        assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+        selected.push(Selector::parse(name));
+        let matchers = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
+        for matcher in matchers.map_or("", |(matchers, _)| matchers).split(',') {
+            let (label, values) = matcher.split_once('=').unwrap_or_default();
+            let (label, values) = (label.trim(), values.trim_matches(['~', '"', ' ']));
+            if label.chars().all(is_part) && !["", "job", "instance", "le"].contains(&label) {
+                let values = values.split('|').filter(|it| it.chars().all(is_part));
+                selected
+                    .extend(values.map(|it| Selector::parse(&format!("{name}{{{label}={it}}}"))));
+            }
+        }
     }
-    let dashboard = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../docs/grafana-dashboard.json"
-    );
-    let dashboard = std::fs::read_to_string(dashboard).unwrap();
-    let (wanted, found) = (names(&dashboard), names(&text));
-    let missing: Vec<_> = wanted.difference(&found).collect();
-    assert!(missing.is_empty(), "{missing:?} in\n{text}");
+    selected
+}
+
+#[test]
+fn every_panel_of_the_dashboard_has_data() {
+    let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+    let scrapes = scrapes();
+    let alerts = Some("prometheus-alerts.yml").filter(|file| docs.join(file).exists());
+    for file in alerts.into_iter().chain(["grafana-dashboard.json"]) {
+        let mut wanted = selected(&std::fs::read_to_string(docs.join(file)).unwrap());
+        assert!(wanted.len() >= 5, "{file}");
+        let samples = || scrapes.iter().flat_map(|scrape| &scrape.samples);
+        wanted.retain(|wanted| !samples().any(|(series, _)| wanted.matches(series)));
+        assert!(wanted.is_empty(), "{file}: {wanted:?}");
+    }
 }
 
 /// A call is one sample, whatever it does in the background or region by region.
@@ -126,12 +105,12 @@ async fn each_call_is_measured_once() {
     let samples: BTreeSet<String> = samples.collect();
     let expected = [
         r#"{type="raw_checksum"} 1"#,
-        r#"{type="commit"} 1"#,
-        r#"{type="connect"} 2"#,
+        r#"{type="commit",scope="general"} 1"#,
+        r#"{type="connect",scope="general"} 2"#,
         r#"{type="delete_range"} 1"#,
-        r#"{type="lock_keys"} 2"#,
-        r#"{type="rollback"} 1"#,
-        r#"{type="timestamp"} 2"#,
+        r#"{type="lock_keys",scope="general"} 2"#,
+        r#"{type="rollback",scope="general"} 1"#,
+        r#"{type="timestamp",scope="general"} 2"#,
     ];
     assert_eq!(samples, BTreeSet::from(expected.map(str::to_owned)));
 }

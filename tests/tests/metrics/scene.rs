@@ -1,18 +1,22 @@
 //! A served cluster on the simulated network, with a Prometheus recorder and its parsed output.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
-use tikv::{Config, Connector, RawClient, TransactionClient};
-use tikv_mock::Cluster;
+use tikv::request::Response;
+use tikv::{Config, Connector, RawClient, Transaction, TransactionClient, TransactionOptions};
+use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::network::Network;
 use tikv_mock::server::{GrpcCluster, GrpcClusterBuilder};
+use tikv_mock::{Cluster, Failure};
+use tikv_proto::{errorpb, kvrpcpb};
 
 /// Defines a test for each scenario, and `SCRAPES` with their last scrapes. Each runs only once.
 macro_rules! scenarios {
     ($($name:ident),* $(,)?) => {
-        #[allow(dead_code)]
         pub(crate) const SCRAPES: &[fn() -> &'static super::scene::Scrape] = &[$(scrapes::$name),*];
 
         mod scrapes {
@@ -51,6 +55,39 @@ pub(crate) async fn sleep_ms(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
+/// Options for a commit in two phases.
+pub(crate) fn two_phases() -> TransactionOptions {
+    TransactionOptions::optimistic()
+        .one_pc(false)
+        .async_commit(false)
+}
+
+/// Begins a transaction that writes these keys.
+pub(crate) async fn writing(
+    client: &TransactionClient,
+    options: TransactionOptions,
+    keys: &[&'static str],
+) -> Transaction {
+    let txn = client.begin_with(options).await.unwrap();
+    txn.batch_put(keys.iter().map(|key| (*key, "1")))
+        .await
+        .unwrap();
+    txn
+}
+
+pub(crate) fn reply(response: Response) -> Failure {
+    Failure::Reply(Box::new(response))
+}
+
+/// An error of a key that no client retries.
+pub(crate) fn abort() -> Option<Box<kvrpcpb::KeyError>> {
+    let abort = "injected".into();
+    Some(Box::new(kvrpcpb::KeyError {
+        abort,
+        ..Default::default()
+    }))
+}
+
 /// The servers, and the configuration of clients that reach them.
 pub(crate) struct Scene {
     pub served: GrpcCluster,
@@ -77,6 +114,33 @@ impl Scene {
     /// One store, and regions that begin at `b` and `c`.
     pub(crate) async fn small() -> Self {
         Scene::start(GrpcCluster::builder().stores(1).regions(["b", "c"])).await
+    }
+
+    /// Fails the next request with this name, to a store or to PD.
+    pub(crate) fn fail_once(&self, command: &'static str, failure: Failure) {
+        let failure = Mutex::new(Some(failure));
+        self.cluster.on_request(move |request| {
+            failure
+                .lock()
+                .unwrap()
+                .take_if(|_| request.command == command)
+        });
+    }
+
+    /// Fails all requests with this name, until another failure is set.
+    pub(crate) fn fail_all(&self, command: &'static str, failure: Failure) {
+        self.cluster
+            .on_request(move |request| (request.command == command).then(|| failure.clone()));
+    }
+
+    pub(crate) fn inject(&self, error: errorpb::Error) {
+        self.served
+            .with(|cluster, _| cluster.inject_region_error(InjectedError::once(error)));
+    }
+
+    /// The id and the address of the first store.
+    pub(crate) fn store(&self) -> (u64, SocketAddr) {
+        self.served.stores().next().unwrap()
     }
 
     pub(crate) async fn client(&self) -> TransactionClient {
@@ -109,13 +173,19 @@ impl Exporter {
         scrape
     }
 
+    /// The sum of the series that match; 0 if there is none.
+    pub(crate) fn sum(&self, selector: &str) -> f64 {
+        self.scrape().sum(selector).unwrap_or_default()
+    }
+
     /// Asserts the sum of the series that each selector matches.
     #[track_caller]
     pub(crate) fn expect(&self, expected: &[(&str, u64)]) {
         let scrape = self.scrape();
         let wrong = expected.iter().filter_map(|&(selector, value)| {
             let found = scrape.sum(selector);
-            (found != Some(value as f64)).then(|| format!("{selector}: {found:?}, not {value}"))
+            (found.is_none_or(|found| (found - value as f64).abs() > 1e-6))
+                .then(|| format!("{selector}: {found:?}, not {value}"))
         });
         let wrong: Vec<String> = wrong.collect();
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));

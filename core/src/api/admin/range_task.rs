@@ -52,6 +52,8 @@ pub struct RangeTask<'t> {
     on_progress: OnProgress<'t>,
     concurrency: usize,
     regions_per_task: usize,
+    /// The name in metrics.
+    name: &'static str,
 }
 
 impl Regions {
@@ -79,6 +81,7 @@ impl Regions {
             on_progress: Box::new(|_| ()),
             concurrency: 8,
             regions_per_task: REGIONS_PER_PART,
+            name: "for_each",
         }
     }
 }
@@ -128,6 +131,10 @@ impl<'t> RangeTask<'t> {
         self
     }
 
+    pub(crate) fn named(self, name: &'static str) -> Self {
+        RangeTask { name, ..self }
+    }
+
     async fn run(self) -> Result<usize> {
         if self.concurrency == 0 || self.regions_per_task == 0 {
             let message = "concurrency and regions_per_task of a range task must not be zero";
@@ -135,7 +142,16 @@ impl<'t> RangeTask<'t> {
         }
         let (handle, range, task) = (&self.handle, self.range, self.task);
         let (concurrency, regions) = (self.concurrency, self.regions_per_task);
-        for_each_part(handle, range, concurrency, regions, task, self.on_progress).await
+        for_each_part(
+            handle,
+            self.name,
+            range,
+            concurrency,
+            regions,
+            task,
+            self.on_progress,
+        )
+        .await
     }
 }
 

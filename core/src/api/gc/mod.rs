@@ -30,6 +30,7 @@ use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
 use crate::call::RequestSource;
 use crate::dispatch::{OnProgress, Progress};
 use crate::routing::Engine;
+use crate::telemetry::metrics::AdminMeasure;
 use crate::txn::gc::{Collector, GcReport};
 use crate::txn::timestamps::before;
 
@@ -210,7 +211,7 @@ impl Gc {
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
         let gc = self.collector.clone();
         let handle = gc.handle.clone();
-        Regions { handle }.for_each(range, move |part| {
+        let task = Regions { handle }.for_each(range, move |part| {
             let message = kvrpcpb::DeleteRangeRequest::default();
             let request = Request::new(gc.handle.clone(), gc.services.clone(), message);
             let mut replies = request.over([part]).concurrency(1).stream();
@@ -220,7 +221,8 @@ impl Gc {
                 }
                 Ok(())
             }
-        })
+        });
+        task.named("delete-range")
     }
 
     /// As [`delete_range`](Self::delete_range), but on all stores at once and bypassing Raft: it is
@@ -272,7 +274,10 @@ impl Gc {
             }
             let mut gc = self.collector.with_one_deadline();
             let handle = gc.handle.clone();
-            let stores = Regions { handle }.stores().await?;
+            let driver = handle.driver.clone();
+            let failed = |step| driver.measure(&AdminMeasure::DestroyRangeFailed(step).into());
+            let stores = Regions { handle }.stores().await;
+            let stores = stores.inspect_err(|_| failed("get_stores"))?;
             let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
             let config = &mut gc.handle.options_mut().config;
             Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
@@ -287,7 +292,12 @@ impl Gc {
                 let request = request.to_store(store.id);
                 async move { request.await?.refusal.map_or(Ok(()), Err) }
             });
-            join_all(destroyed).await.into_iter().collect()
+            let ended = join_all(destroyed).await;
+            ended
+                .iter()
+                .filter(|it| it.is_err())
+                .for_each(|_| failed("send"));
+            ended.into_iter().collect()
         })
     }
 }

@@ -206,6 +206,7 @@ impl TransactionClient {
         options.check_for_transact()?;
         let client = self.with_deadline(self.deadline());
         let io = Io::new(&self.handle.driver, LABEL);
+        self.handle.call_options.mark_internal(&io);
         let mut conflicts = Conflicts::new(io.now());
         let ended = client.run_attempts(&io, &options, &mut body, &mut conflicts);
         let ended = ended.await;

@@ -11,7 +11,7 @@ use crate::backoff::budget;
 use crate::base::{Committed, Error, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::commit::latch::Latched;
-use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit};
+use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit, measure};
 use crate::driver::Io;
 use crate::driver::io::spawn;
 use crate::task::{detached, until};
@@ -147,6 +147,7 @@ impl Transaction {
         // First, since a setter that is still running changes the call options under this lock.
         let options = self.inner.options.lock().clone();
         let call_options = self.options();
+        call_options.mark_internal(io);
         let flushed = match self.inner.written.pipeline() {
             Some(pipeline) => pipeline.finish(io, &call_options).await?,
             None => None,
@@ -194,6 +195,9 @@ impl Transaction {
         }
         if let Some(primary) = &primary {
             mutations.set_primary(primary)?;
+        }
+        if purpose == Purpose::Commit && flushed.is_none() && io.measures() {
+            measure::assertions(io, &mutations, &self.lock());
         }
         let handed_over = locks.map(|locks| locks.hand_over());
         let handed_over = handed_over.filter(|_| primary.is_some());
@@ -294,6 +298,7 @@ impl TransactionInner {
     fn roll_back<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, ()> {
         boxed(async move {
             let call_options = self.call_options.lock().clone();
+            call_options.mark_internal(io);
             if let Some(removal) = self.written.roll_back(&call_options) {
                 let caller = Arc::new(());
                 let waiting = Arc::downgrade(&caller);

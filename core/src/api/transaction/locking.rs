@@ -101,6 +101,8 @@ impl Transaction {
             keys.iter().try_for_each(|key| buffer.check_key(key))?;
         }
         let (io, call_options) = (Io::new(&self.inner.driver, "lock_keys"), self.options());
+        let io = io.with_variant(options.shared);
+        call_options.mark_internal(&io);
         let _pending = call_options.enter();
         let locked = locks.lock(&io, &call_options, keys, options).await;
         let locked = locked.inspect_err(|error| io.fail(error));

@@ -19,6 +19,17 @@ fn reached(store: u64, limit: usize) -> Error {
     Error::TooManyRequests { store, limit }
 }
 
+/// The limit that has refused a call with this error, for metrics.
+pub(crate) fn name(error: &Error) -> Option<&'static str> {
+    Some(match error {
+        Error::TooManyRequests { store: TASKS, .. } => "max_background_tasks",
+        Error::TooManyRequests { store: BYTES, .. } => "max_queued_bytes",
+        Error::TooManyRequests { .. } => "max_in_flight",
+        Error::Throttled { .. } => "resource_group",
+        _ => return None,
+    })
+}
+
 pub(super) fn message(store: u64, limit: u32) -> String {
     match store {
         TASKS => format!(

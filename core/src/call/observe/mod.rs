@@ -175,6 +175,9 @@ impl<'a> Call<'a> {
             request,
             read_from: read_from(rpc),
             is_internal: source.is_some_and(is_internal),
+            source: sent_source(rpc, source),
+            is_of_stale_read: self.call_options.reads.stale_read && read_from(rpc).is_some(),
+            via: rpc.via.and_then(|via| via.store_id()),
             is_zone_known: is_outside.is_some(),
             is_cross_zone: is_outside == Some(true),
             time,
@@ -296,6 +299,13 @@ fn with_changes<'r>(rpc: Rpc<'r>, changed: Option<&'r (RequestContext, u32)>) ->
         },
         None => rpc,
     }
+}
+
+/// The source that TiKV gets. That of a read also names the replica.
+fn sent_source<'a>(rpc: &Rpc<'a>, of_call: Option<&'a str>) -> &'a str {
+    let own = rpc.context.map(|it| it.attempt.request_source.as_str());
+    let own = own.filter(|own| !own.is_empty());
+    own.or(of_call).unwrap_or_default()
 }
 
 fn read_from(rpc: &Rpc<'_>) -> Option<ReadFrom> {

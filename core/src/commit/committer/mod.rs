@@ -9,7 +9,7 @@ mod prewriting;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
@@ -21,6 +21,7 @@ use super::flushed::FlushedLocks;
 use super::hooks::CommitCheck;
 use super::latch::Latched;
 use super::lock_wait::LockWaits;
+use super::measure::{self, LagWait};
 use super::mode::{AllowedModes, Exclusions};
 use super::mutation::Mutations;
 use super::phase::{self, CommitEvent, Phase, Proof, Step, undetermined};
@@ -145,6 +146,7 @@ pub(crate) async fn commit(
     let committer = Arc::new(Committer {
         sent: SentItems::none_of(input.mutations.len()),
         abandoned: Abandoned::default(),
+        tried: OnceLock::new(),
         input,
         start_ts,
         deadline,
@@ -159,6 +161,8 @@ pub(crate) async fn commit(
         let call = Call::new(&io, &committer.input.call_options, budget::UNLIMITED);
         if committer.input.purpose == Purpose::Commit {
             call.record(&Measure::Commit { mode });
+            let tried = committer.tried.get().copied();
+            measure::ended(&call, &committer.input.mutations, tried, &ended);
         }
         let commit_ts = ended.as_ref().ok().and_then(|ended| ended.commit_ts);
         if let Some((latched, commit_ts)) = latched.zip(commit_ts) {
@@ -205,6 +209,8 @@ struct Committer {
     /// The mutations that prewrites may have locked.
     sent: SentItems,
     abandoned: Abandoned,
+    /// The protocol after the prewrites, for metrics.
+    tried: OnceLock<CommitMode>,
 }
 
 impl Committer {
@@ -372,6 +378,9 @@ impl Committer {
             })
         };
         let (event, mode) = self.lock_all(call, params, modes).await;
+        if call.is_measured() {
+            self.tried.get_or_init(|| mode);
+        }
         let mut next = step(event)?;
         match next {
             // No pessimistic lock was lost, which is all that the caller wants to know.
@@ -440,6 +449,8 @@ impl Committer {
     ) -> Committed {
         // If a lock remains, others learn from the primary that it is committed.
         if mode != CommitMode::OnePhase {
+            let (regions, mutations) = (&self.input.cluster.regions, &self.input.mutations);
+            call.note_regions("Commit", || measure::regions(regions, mutations));
             let others = items.iter().copied();
             let others = others.filter(|item| committed.binary_search(item).is_err());
             self.end_later(call.io(), others, TxnOutcome::Committed(commit_ts));
@@ -519,8 +530,10 @@ impl Committer {
         let after = self.input.commit_after;
         // The locks require a commit timestamp above `for_update_ts`, which may be ahead of PD.
         let above = above.max(after.commit_ts).max(self.input.for_update_ts);
+        let mut lag = LagWait::new(call.io());
         loop {
             let ts = self.input.cluster.oracle.timestamp(&mut call).await?;
+            lag.on_timestamp(ts > above);
             after.check_lag(ts)?;
             let age_ms = ts.physical_ms().saturating_sub(self.start_ts.physical_ms());
             check_age(Duration::from_millis(age_ms), &call.config().txn)?;

@@ -47,6 +47,11 @@ impl PdClient {
         self.gc_state_at(call, &leader).await
     }
 
+    /// Whether PD is known to have no `GetGCState`.
+    pub(crate) fn lacks_gc_state(&self) -> bool {
+        self.support.lacks_gc_state()
+    }
+
     async fn gc_state_at(
         self: &Arc<Self>,
         call: &mut Call<'_>,

@@ -21,6 +21,15 @@ impl Buckets {
         self.version
     }
 
+    /// Whether a bound lies outside the region, as after a split that PD has no buckets for yet.
+    pub(crate) fn exceed(&self, region: &KeyRange) -> bool {
+        let is_outside = |key: &Key| !region.contains(key) && Some(key) != region.end();
+        // An empty last key stands for no upper bound.
+        let is_unbounded = matches!(&self.keys[..], [_, .., last] if last.is_empty());
+        let bounds = &self.keys[..self.keys.len() - usize::from(is_unbounded)];
+        bounds.iter().any(is_outside) || (is_unbounded && region.end().is_some())
+    }
+
     /// The buckets of `region`, which they cover without a gap. Boundaries outside it are ignored.
     pub(crate) fn cut(&self, region: &KeyRange) -> Vec<KeyRange> {
         let mut buckets = Vec::with_capacity(self.keys.len() + 1);

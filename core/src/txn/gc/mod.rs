@@ -174,8 +174,16 @@ impl Collector {
                 })
             });
             let range = range.clone();
-            regions +=
-                for_each_part(&untimed, range, concurrency, REGIONS_PER_PART, task, report).await?;
+            regions += for_each_part(
+                &untimed,
+                "resolve-locks-runner",
+                range,
+                concurrency,
+                REGIONS_PER_PART,
+                task,
+                report,
+            )
+            .await?;
         }
         Ok(regions)
     }

@@ -18,6 +18,7 @@ use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{RequestKind, SendOptions, send_to};
 use crate::driver::Io;
 use crate::routing::CachedRegion;
+use crate::telemetry::metrics::TxnMeasure;
 
 /// The age at which the heartbeats of a pipelined transaction end (client-go:
 /// `maxPipelinedTxnTTL`).
@@ -57,12 +58,16 @@ pub(crate) async fn keep_alive(
 ) {
     let (io, ttl) = (call.io(), call.config().txn.lock_ttl);
     let (mut next, mut expires) = (due, due + lock.margin);
+    // Most commits end before their first heartbeat, and are not recorded.
+    let lifetime = || io.note_on_drop(|time| TxnMeasure::HeartbeatsEnded(time).into());
+    let mut recorded = lock.is_locked.then(lifetime);
     loop {
         io.sleep_until(next, Why::Heartbeat).await;
         let began = io.now();
         if call.deadline().is_some_and(|deadline| began >= deadline) {
             return;
         }
+        recorded.get_or_insert_with(lifetime);
         next = began + RETRY;
         if !may_send() {
             continue;
@@ -128,6 +133,7 @@ async fn extend(
         .saturating_sub(lock.start_ts.physical_ms());
     let age = Duration::from_millis(age_ms);
     if age > lock.max_life {
+        call.note(TxnMeasure::LifetimeReached);
         return Ok(false);
     }
     let min_commit_ts = match lock.raises_min_commit_ts {
@@ -143,7 +149,11 @@ async fn extend(
     };
     let options = SendOptions::new(RequestKind::Write);
     let key = LookupKey::At(&lock.key);
-    let (_, reply) = send_to(cluster, &mut step(), key, &options, request).await?;
+    let timer = call.timer();
+    let sent = send_to(cluster, &mut step(), key, &options, request).await;
+    let is_ok = sent.as_ref().is_ok_and(|(_, reply)| reply.error.is_none());
+    timer.stop(call, |time| TxnMeasure::Heartbeat { time, is_ok }.into());
+    let (_, reply) = sent?;
     let is_locked = reply.error.is_none();
     if is_locked && lock.raises_min_commit_ts {
         let status = kvrpcpb::TxnStatus {

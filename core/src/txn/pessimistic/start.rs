@@ -12,6 +12,7 @@ use crate::base::{Error, Feature, Key, Result, boxed};
 use crate::call::{Call, CallOptions};
 use crate::driver::Io;
 use crate::task::{QueuePermit, detached};
+use crate::telemetry::metrics::TxnMeasure;
 use crate::telemetry::stats::LockStats;
 
 impl TxnLocks {
@@ -85,6 +86,10 @@ impl TxnLocks {
             && !is_presumed_absent
             && let Some(locked) = state.take_over(key, &options, io.now(), lock_ttl)
         {
+            io.note(TxnMeasure::FairLocks {
+                kind: "derived",
+                keys: 1,
+            });
             return Ok(ControlFlow::Break(locked));
         }
         let options = state.for_statement(keys, options)?;
@@ -123,13 +128,27 @@ impl TxnLocks {
         }
         let call = LockCall::new(self, call_options, keys, options, has_locks, io.began());
         let call = Arc::new(call?);
+        // Only a statement sets `read_ts`.
+        let note = |kind, keys| {
+            if options.read_ts.is_some() && keys > 0 {
+                io.note(TxnMeasure::FairLocks { kind, keys });
+            }
+        };
+        note("new", call.keys.len());
         let caller = CancelOnDrop(call.clone());
         let locked = detached(io, "lock_keys", move |io| async move {
             let (_running, _queued) = (running, queued);
             call.run(&io, turn).await
         });
         locked.await??;
-        Ok(caller.0.results())
+        let (keys, results) = (caller.0.keys.len(), caller.0.results());
+        let conflicts = results.values().filter(|key| key.conflict_ts.is_some());
+        note("locked_with_conflict", conflicts.count());
+        note(
+            "non_force_lock",
+            if caller.0.is_forced() { 0 } else { keys },
+        );
+        Ok(results)
     }
 
     fn plan(&self, keys: &[Key], options: &LockOptions) -> Result<Plan> {

@@ -6,13 +6,14 @@ use std::time::Duration;
 use tikv_proto::kvrpcpb;
 
 use super::status::PrimaryRecord;
-use super::{Cleanups, LockResolver, copy_keys};
+use super::{Cleanups, LockResolver, copy_keys, count_task};
 use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::dispatch::to_bytes;
 use crate::driver::Io;
 use crate::task::until;
+use crate::telemetry::metrics::TxnMeasure;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
@@ -52,6 +53,8 @@ impl LockResolver {
             let (resolver, mut primary) = (self.clone(), TxnLock::clone(primary));
             primary.is_txn_file |= lock.is_txn_file;
             let work = move |io: Io<'static>| async move {
+                io.note(TxnMeasure::Resolver("resolve_async_commit"));
+                let _counted = count_task(&io, "check_secondaries");
                 copy_keys(&mut primary);
                 // By then the last caller has stopped waiting. Later ones may still use the result.
                 let left = io.now() + Duration::from_millis(SHARED_MS) + WAIT_MAX;
@@ -129,7 +132,7 @@ impl LockResolver {
         for key in keys.into_iter().chain([primary.key.clone()]) {
             cleanups.add_key(primary.txn, ending, key);
         }
-        self.clean_up_later(&call, cleanups);
+        self.clean_up_later(&call, "resolve_async_commit", cleanups);
         Ok(Some(status))
     }
 

@@ -36,7 +36,7 @@ use crate::dispatch::{
 use crate::driver::Io;
 use crate::routing::CachedRegion;
 use crate::task::{Flights, Loads};
-use crate::telemetry::metrics::Measure;
+use crate::telemetry::metrics::{Measure, TxnMeasure};
 use crate::telemetry::trace::{TraceCategories, TraceEvent};
 use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::KeyFailure;
@@ -237,7 +237,14 @@ impl LockResolver {
                 is_lite: matches!(caller, LockCaller::Reader { lite: true, .. }),
             }
         });
+        call.note(TxnMeasure::Resolver("resolve"));
+        if matches!(caller, LockCaller::Writer { .. }) {
+            call.note(TxnMeasure::Resolver("resolve_for_write"));
+        }
         let resolved = boxed(self.resolve_all(call, caller, locks)).await;
+        if resolved.as_ref().is_ok_and(|it| it.wait_ms > Some(0)) {
+            call.note(TxnMeasure::Resolver("wait_expired"));
+        }
         io.trace(TraceCategories::LOCK_RESOLUTION, || {
             let done = resolved.as_ref().ok();
             TraceEvent::ResolveEnded {
@@ -315,7 +322,7 @@ impl LockResolver {
             return Ok(resolved);
         }
         if caller.is_reader() {
-            self.clean_up_later(call, cleanups);
+            self.clean_up_later(call, "read_resolve", cleanups);
         } else {
             boxed(self.clean_up(call, cleanups)).await?;
         }
@@ -323,7 +330,12 @@ impl LockResolver {
     }
 
     /// Starts background cleanups, except for those in flight.
-    fn clean_up_later(self: &Arc<Self>, call: &Call<'_>, mut cleanups: Cleanups) {
+    fn clean_up_later(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        task: &'static str,
+        mut cleanups: Cleanups,
+    ) {
         let (resolver, claimed) = (self.clone(), self.claim(&mut cleanups));
         if cleanups.is_empty() {
             return;
@@ -331,7 +343,7 @@ impl LockResolver {
         cleanups.copy_keys();
         let call_options = call.options().clone();
         call.io().spawn("resolve_locks", move |io| async move {
-            let _claimed = claimed;
+            let (_claimed, _counted) = (claimed, count_task(&io, task));
             let call = Call::new(&io, &call_options, budget::ASYNC_RESOLVE_MS);
             let mut call = call.in_background();
             // Best effort: the next request that meets these locks does it again.
@@ -406,6 +418,11 @@ impl LockResolver {
         }
         if lock.is_txn_file {
             cleanups.txn_files.insert(lock.txn);
+        }
+        match (&status, &lock_action) {
+            (_, LockAction::Wait(_)) => call.note(TxnMeasure::Resolver("not_expired")),
+            (LockHolderStatus::Alive { .. }, _) => {}
+            _ => call.note(TxnMeasure::Resolver("expired")),
         }
         match cleanup {
             LockCleanup::Nothing | LockCleanup::CheckSecondaries => {}
@@ -571,6 +588,13 @@ impl LockResolver {
         let ended = self.regions.join(call.io(), "resolve_region", key, work);
         call.wait(Why::Response, ended).await??
     }
+}
+
+/// Counts a background task in the metrics until the result is dropped.
+fn count_task<'a>(io: &'a Io<'a>, task: &'static str) -> impl Sized + 'a {
+    let measure = move |is_running| Measure::Txn(TxnMeasure::ResolverTask { task, is_running });
+    io.note(measure(true));
+    io.note_on_drop(move |_| measure(false))
 }
 
 /// Replaces the keys of a lock, which are slices of a response, by copies.

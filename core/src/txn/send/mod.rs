@@ -310,6 +310,7 @@ impl Sender {
         self.check_store(&call).await?;
         let cluster = &self.handle.cluster;
         let regions = cluster.regions.cover(&mut call, &ranges).await?;
+        call.note_regions(self.command.label(), || regions.len());
         Ok(RegionPart::cut(ranges, &regions))
     }
 
@@ -496,6 +497,9 @@ impl Sender {
         sender.handle.check_open()?;
         let io = Io::owned(sender.handle.driver.clone(), sender.label);
         let mut call = Call::new(&io, &sender.handle.call_options, budget::READ_MS);
+        if let Command::BatchCoprocessor(request) = &sender.command {
+            call.note_regions(sender.command.label(), || request.regions.len());
+        }
         let timeout = call.config().requests.range_timeout;
         let open = async {
             sender.check_reached(&mut call).await?;

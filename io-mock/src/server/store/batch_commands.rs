@@ -171,15 +171,17 @@ impl Frames {
                 .then(|| state.with(|cluster, _| cluster.next_health_feedback(self.server.id)))
                 .flatten()
         });
-        let Some(feedback) = feedback else {
+        let sent_ns = self.server.faults.send_time_ns();
+        if feedback.is_none() && sent_ns == 0 {
             return frame::build_response(&answers);
-        };
+        }
         let answers = answers.into_iter();
         let mut frame = SplitFrame::default();
         frame.items = answers
             .map(|(id, arm, body)| Item { id, arm, body })
             .collect();
-        frame.health_feedback = Some(HealthFeedback {
+        frame.tikv_send_time_ns = sent_ns;
+        frame.health_feedback = feedback.map(|feedback| HealthFeedback {
             store_id: feedback.store_id,
             seq: feedback.feedback_seq_no,
             slow_score: feedback.slow_score,

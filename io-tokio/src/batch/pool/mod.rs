@@ -4,9 +4,11 @@
 //! push and cancel, the tasks of the connections (see [`stream`]) take frames and deliver
 //! responses, and one task watches deadlines and idleness.
 
+mod measure;
 mod probe;
 mod stream;
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use tikv_core::driver::{
 };
 use tokio::sync::Notify;
 
+use self::measure::IS_MEASURED;
 use crate::grpc::connect::Dialer;
 use crate::net::status;
 use crate::runtime::clock::Clock;
@@ -28,6 +31,9 @@ use crate::runtime::deadlines::Deadlines;
 use crate::runtime::sync::lock;
 use crate::runtime::tasks::Tasks;
 use crate::runtime::writer::Writer;
+#[cfg(feature = "metrics")]
+use crate::telemetry::metrics::{PoolMeter, Series};
+use crate::telemetry::pool_event::{Outcome, PoolEvent};
 use crate::telemetry::stats::IoStats;
 
 /// The minimum time between two reconnects.
@@ -51,6 +57,8 @@ pub(crate) struct Pool {
     state: Mutex<PoolState>,
     /// Notified when a deadline is earlier than `wake_at`.
     earlier: Notify,
+    #[cfg(feature = "metrics")]
+    meter: PoolMeter,
 }
 
 #[derive(Debug)]
@@ -100,18 +108,23 @@ pub(crate) type Ended = Vec<Done<ResponseWaiter>>;
 
 impl Pool {
     /// A pool with no connection yet. The id names it in tickets.
+    #[cfg_attr(
+        feature = "metrics",
+        expect(clippy::too_many_arguments, reason = "the last is optional")
+    )]
     pub(crate) fn new(
         id: u64,
-        address: Arc<str>,
+        to: &Endpoint,
         forward_to: Option<Arc<Endpoint>>,
-        connections: usize,
+        connections: Range<usize>,
         dialer: Arc<Dialer>,
         clock: Clock,
         tasks: Tasks,
+        #[cfg(feature = "metrics")] series: Arc<Series>,
     ) -> Arc<Self> {
-        let config = dialer.config();
+        let (config, address) = (dialer.config(), to.address().clone());
         let mux = MuxConfig {
-            connections,
+            connections: connections.len(),
             frame_entries_max: config.max_batch_size,
             in_flight_max: config.max_in_flight.unwrap_or(usize::MAX),
             abandoned_ttl: match config.max_in_flight {
@@ -122,6 +135,8 @@ impl Pool {
         };
         Arc::new(Pool {
             id,
+            #[cfg(feature = "metrics")]
+            meter: PoolMeter::new(series, to, forward_to.as_deref(), connections),
             state: Mutex::new(PoolState {
                 writers: (0..mux.connections).map(|_| Arc::default()).collect(),
                 mux: Mux::new(address.clone(), mux),
@@ -148,7 +163,7 @@ impl Pool {
     /// Queues a request. It ends at its deadline at the latest.
     pub(crate) fn push(self: &Arc<Self>, submission: Submission) -> Option<Ticket> {
         let now = self.clock.now();
-        let (pushed, follow_ups) = {
+        let (pushed, is_head, follow_ups) = {
             let mut state = lock(&self.state);
             let is_idle = !state.closed && state.connections.is_none();
             if is_idle {
@@ -171,12 +186,19 @@ impl Pool {
             }
             let mut follow_ups = state.follow_ups(now);
             follow_ups.maintain = is_idle;
-            (pushed, follow_ups)
+            (pushed, state.mux.queued() == 1, follow_ups)
         };
+        if is_head {
+            self.note(now, PoolEvent::HeadArrived);
+        }
         self.follow_up(follow_ups);
         match pushed {
             Ok(ticket) => Some(ticket),
             Err(Rejected(entry, error)) => {
+                if matches!(error, TransportError::Connect { .. }) {
+                    self.note(now, PoolEvent::NoConnection);
+                }
+                self.note_ended(now, &entry.completion, None, Outcome::Failed(&error));
                 entry.completion.complete(Err(error));
                 None
             }
@@ -198,17 +220,21 @@ impl Pool {
         condition: impl FnOnce(&Mux<ResponseWaiter>) -> bool,
     ) -> bool {
         let now = self.clock.now();
-        let (cancelled, follow_ups) = {
+        let (cancelled, sent_at, follow_ups) = {
             let mut state = lock(&self.state);
             if !condition(&state.mux) {
                 return false;
             }
+            let sent_at = state.mux.sent_at(ticket);
             let cancelled = state.mux.cancel(now, ticket);
             if let Some(cancelled) = &cancelled {
                 state.deadlines.remove(cancelled.completion.slot);
             }
-            (cancelled, state.follow_ups(now))
+            (cancelled, sent_at, state.follow_ups(now))
         };
+        if let Some(cancelled) = &cancelled {
+            self.note_ended(now, &cancelled.completion, sent_at, Outcome::Cancelled);
+        }
         self.follow_up(follow_ups);
         // It is dropped outside of the lock, because that may wake a task.
         cancelled.is_some()
@@ -216,16 +242,52 @@ impl Pool {
 
     /// The next frame for the writer of a connection.
     pub(crate) fn poll_frame(self: &Arc<Self>, link: Link) -> Option<RequestFrame> {
-        self.change(&mut Vec::new(), |mux, now, ended| {
-            mux.poll_frame(now, link, ended)
-        })
+        let (frame, now, event) = self.change(&mut Vec::new(), |mux, now, ended| {
+            let (pending, before) = (mux.queued(), mux.stats().sent);
+            let frame = mux.poll_frame(now, link, ended)?;
+            let (conn, requests) = (link.connection(), mux.stats().sent - before);
+            Some((
+                frame,
+                now,
+                PoolEvent::FrameSent {
+                    conn,
+                    requests,
+                    pending,
+                },
+            ))
+        })?;
+        self.note(now, event);
+        Some(frame)
     }
 
     /// Delivers the responses of a frame. `ended` is a reusable buffer.
     pub(crate) fn receive(self: &Arc<Self>, link: Link, frame: &mut SplitFrame, ended: &mut Ended) {
-        self.change(ended, |mux, now, ended| {
-            mux.handle_frame(now, link, frame, ended)
+        let (conn, mut cancelled) = (link.connection(), Vec::new());
+        let event = self.change(ended, |mux, at, ended| {
+            if IS_MEASURED {
+                cancelled.extend(mux.cancelled_in(frame));
+            }
+            let (mut before, tikv_send_time_ns) = (*mux.stats(), frame.tikv_send_time_ns);
+            // The responses to probes have the id 0, and are not outdated.
+            before.outdated += frame
+                .items
+                .iter()
+                .filter(|item| IS_MEASURED && item.id == 0)
+                .count() as u64;
+            mux.handle_frame(at, link, frame, ended);
+            PoolEvent::FrameReceived {
+                conn,
+                at,
+                tikv_send_time_ns,
+                before,
+                after: *mux.stats(),
+            }
         });
+        let now = self.metrics_now();
+        self.note(now, event);
+        for sent_at in cancelled {
+            self.note(now, PoolEvent::LateResponse { conn, sent_at });
+        }
     }
 
     /// The connection is open; `writer` is woken when it has a frame to send.
@@ -261,6 +323,7 @@ impl Pool {
         };
         old.iter().for_each(Tasks::stop);
         self.change(&mut ended, |_, _, _| ());
+        self.note(self.metrics_now(), PoolEvent::Recycled(now));
     }
 
     pub(crate) fn on_connect_failed(self: &Arc<Self>, link: Link, message: &Arc<str>) {
@@ -287,6 +350,9 @@ impl Pool {
         if let Some(connections) = connections {
             connections.stop();
         }
+        self.note_done(self.metrics_now(), &ended);
+        #[cfg(feature = "metrics")]
+        self.record_connections();
         complete_all(&mut ended);
     }
 
@@ -308,7 +374,8 @@ impl Pool {
                     if !state.closed {
                         state.mux.on_idle_closed();
                     }
-                    return;
+                    drop(state);
+                    return self.note(self.metrics_now(), PoolEvent::Recycled(now));
                 }
                 // While requests are in flight one check per `idle_timeout` is enough.
                 let check_at = idle_at.unwrap_or(now + self.idle_timeout);
@@ -328,20 +395,22 @@ impl Pool {
             let mut state = lock(&self.state);
             state.mux.tick(now);
             for ticket in state.deadlines.passed(now) {
+                let sent_at = state.mux.sent_at(ticket);
                 if let Some(cancelled) = state.mux.cancel(now, ticket) {
                     state.deadlines.remove(cancelled.completion.slot);
-                    late.push(cancelled);
+                    late.push((cancelled, sent_at));
                 }
             }
             state.follow_ups(now)
         };
         self.follow_up(follow_ups);
-        for cancelled in late {
+        for (cancelled, sent_at) in late {
             let address = self.address.clone();
             let error = TransportError::Deadline {
                 address,
                 sent: cancelled.sent,
             };
+            self.note_ended(now, &cancelled.completion, sent_at, Outcome::Failed(&error));
             cancelled.completion.complete(Err(error));
         }
     }
@@ -378,6 +447,7 @@ impl Pool {
             (result, state.follow_ups(now))
         };
         self.follow_up(follow_ups);
+        self.note_done(now, ended);
         complete_all(ended);
         result
     }

@@ -22,6 +22,7 @@ use crate::grpc::raw_codec::RawMessage;
 use crate::net::status;
 use crate::runtime::tasks::{Tasks, catch_panic};
 use crate::runtime::writer::StreamGuard;
+use crate::telemetry::pool_event::PoolEvent;
 
 const PATH: &str = "/tikvpb.Tikv/BatchCommands";
 
@@ -30,8 +31,13 @@ pub(crate) async fn run(pool: Arc<Pool>, link: Link, tasks: Tasks) {
     let error = match catch_panic(run_stream(&pool, link, &tasks)).await {
         Ok(Ok(reason)) => status::broken(&pool.address, reason),
         Ok(Err(error)) => return pool.on_connect_failed(link, &status::reason(&error)),
-        Err(panic) => status::broken(&pool.address, panic),
+        Err(panic) => {
+            pool.note(pool.metrics_now(), PoolEvent::Panicked);
+            status::broken(&pool.address, panic)
+        }
     };
+    let conn = link.connection();
+    pool.note(pool.metrics_now(), PoolEvent::Broken { conn });
     pool.on_broken(link, &error);
 }
 
@@ -41,7 +47,14 @@ async fn run_stream(
     link: Link,
     tasks: &Tasks,
 ) -> Result<Arc<str>, TransportError> {
-    let connection = pool.dialer.connect(&pool.address, tasks).await?;
+    let (conn, began) = (link.connection(), pool.metrics_now());
+    let connection = pool.dialer.connect(&pool.address, tasks).await;
+    let is_ok = connection.is_ok();
+    pool.note(
+        pool.metrics_now(),
+        PoolEvent::Connected { conn, began, is_ok },
+    );
+    let connection = connection?;
     let metadata = pool
         .dialer
         .metadata(&connection, PATH, pool.forward_to.as_deref())?;

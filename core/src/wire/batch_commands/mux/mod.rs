@@ -41,6 +41,7 @@
 mod config;
 mod connection;
 mod queue;
+mod readings;
 mod request;
 mod slab;
 mod stats;
@@ -55,6 +56,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry as MapEntry;
 
 pub use self::config::MuxConfig;
+pub use self::readings::{ConnectionReading, ConnectionStatus};
 pub use self::request::{Cancelled, Done, Entry, PRIORITY_HIGH, Rejected, Ticket};
 pub use self::stats::{MuxStats, Pending, Silence};
 
@@ -172,9 +174,11 @@ impl<T> Mux<T> {
                 id,
                 connection,
                 is_limited,
+                at: sent_at,
                 ..
             } => {
                 let abandoned = QueuedRequest::Abandoned {
+                    sent_at,
                     id,
                     connection,
                     is_limited,

@@ -86,6 +86,7 @@ pub(super) enum QueuedRequest<T> {
     /// Cancelled after it was sent, at `at`.
     Abandoned {
         id: u64,
+        sent_at: Instant,
         connection: usize,
         is_limited: bool,
         at: Instant,

@@ -7,16 +7,19 @@ use std::time::Duration;
 use crate::base::error::ErrorKind;
 use crate::base::{BackoffKind, Error, Why};
 
-/// A call that has ended, as a [`Measure`](super::metrics::Measure).
+/// A call that has ended, as a [`Measure`](super::Measure).
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct EndedCall {
-    /// The name of the call, such as `get` or `raw_put`.
+    /// The name of the call, such as `get` or `raw_put`. Unlike logs, it distinguishes
+    /// `shared_lock_keys` and `raw_reverse_scan`.
     pub call: &'static str,
     /// The duration.
     pub time: Duration,
     /// The result.
     pub result: CallResult,
+    /// Whether its [source](crate::RequestSource) is internal work of the application.
+    pub is_internal: bool,
 }
 
 /// The result of a call in metrics.

@@ -1,0 +1,106 @@
+//! The metric events of a commit that take more than a line to build.
+
+use super::mutation::Mutations;
+use crate::base::{CommitMode, Committed, Error, Instant, Key, Result};
+use crate::call::Call;
+use crate::cluster::RegionLoader;
+use crate::driver::Io;
+use crate::telemetry::metrics::TxnMeasure;
+use crate::txn::buffer::{Assertion, MemBuffer};
+
+/// Counts the keys of a commit by their assertions.
+pub(crate) fn assertions(io: &Io<'_>, mutations: &Mutations, buffer: &MemBuffer) {
+    let mut counts = [("exist", 0), ("not-exist", 0), ("unknown", 0), ("none", 0)];
+    for item in mutations.items() {
+        let index = match buffer.flags(&item.key).unwrap_or_default().assertion() {
+            Assertion::Exists => 0,
+            Assertion::NotExists => 1,
+            Assertion::Unknown => 2,
+            Assertion::None => 3,
+        };
+        counts[index].1 += 1;
+    }
+    for (kind, keys) in counts.into_iter().filter(|(_, keys)| *keys > 0) {
+        io.note(TxnMeasure::Assertions { kind, keys });
+    }
+}
+
+/// Records the end of a commit, in its task. `tried` is the protocol of its prewrites.
+pub(super) fn ended(
+    call: &Call<'_>,
+    mutations: &Mutations,
+    tried: Option<CommitMode>,
+    ended: &Result<Committed>,
+) {
+    if !call.is_measured() {
+        return;
+    }
+    call.note(TxnMeasure::Writes {
+        keys: mutations.len(),
+        bytes: mutations.size(),
+        is_internal: call.options().is_internal(),
+    });
+    let (count, time) = call.io().task_backoffs();
+    call.note(TxnMeasure::CommitBackoff { count, time });
+    if let Err(error) = ended {
+        call.note(TxnMeasure::CommitFailed(
+            tried.unwrap_or(CommitMode::TwoPhase),
+        ));
+        if matches!(error, Error::WriteConflict(_)) {
+            call.note(TxnMeasure::WriteConflict);
+        }
+    }
+}
+
+/// The number of regions that hold the keys of a commit, according to the cache.
+pub(super) fn regions(regions: &RegionLoader, mutations: &Mutations) -> usize {
+    let (mut rest, mut count) = (mutations.items(), 0);
+    while let [first, others @ ..] = rest {
+        let region = regions.cached(&Key::from(first.key.clone()));
+        let held = region.map_or(0, |region| {
+            others.partition_point(|it| region.contains(&it.key))
+        });
+        (rest, count) = (&others[held..], count + 1);
+    }
+    count
+}
+
+/// Records the wait of a commit for PD's clock when it is dropped, if there was one.
+pub(super) struct LagWait<'a> {
+    io: &'a Io<'a>,
+    /// The time of the first timestamp that was too low.
+    since: Option<Instant>,
+    attempts: u32,
+    is_ok: bool,
+}
+
+impl<'a> LagWait<'a> {
+    pub(super) fn new(io: &'a Io<'a>) -> Self {
+        LagWait {
+            io,
+            since: None,
+            attempts: 0,
+            is_ok: false,
+        }
+    }
+
+    pub(super) fn on_timestamp(&mut self, is_high_enough: bool) {
+        self.attempts += 1;
+        self.is_ok = is_high_enough;
+        if !is_high_enough && self.since.is_none() {
+            self.since = Some(self.io.now());
+        }
+    }
+}
+
+impl Drop for LagWait<'_> {
+    fn drop(&mut self) {
+        if let Some(since) = self.since {
+            self.io.note(TxnMeasure::CommitTsLag {
+                attempts: self.attempts,
+                time: self.io.now().since(since),
+                is_ok: self.is_ok,
+            });
+        }
+    }
+}

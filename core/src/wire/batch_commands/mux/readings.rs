@@ -1,0 +1,66 @@
+//! Read-only views of a multiplexer, for the metrics of a driver.
+
+use super::connection::ConnectionState;
+use super::request::QueuedRequest;
+use super::{Mux, Ticket};
+use crate::base::Instant;
+use crate::wire::batch_commands::frame::SplitFrame;
+
+/// The state of one connection of a [`Mux`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConnectionReading {
+    /// The connectivity.
+    pub status: ConnectionStatus,
+    /// The requests in flight, including cancelled ones.
+    pub in_flight: usize,
+}
+
+/// The connectivity of a connection, in gRPC's terms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionStatus {
+    /// Closed until a request needs it.
+    Idle,
+    /// Being opened.
+    Connecting,
+    /// Open.
+    Ready,
+    /// Closed after a failed attempt to open it.
+    TransientFailure,
+}
+
+impl<T> Mux<T> {
+    /// The state of each connection, by its index.
+    pub fn connections(&self) -> impl Iterator<Item = ConnectionReading> {
+        self.connections.iter().map(|it| ConnectionReading {
+            status: match it.state {
+                ConnectionState::Down { .. } if it.failures == 0 => ConnectionStatus::Idle,
+                ConnectionState::Down { .. } => ConnectionStatus::TransientFailure,
+                ConnectionState::Connecting => ConnectionStatus::Connecting,
+                ConnectionState::Up(_) => ConnectionStatus::Ready,
+            },
+            in_flight: it.sent.len() + it.abandoned.len(),
+        })
+    }
+
+    /// The time at which a request in flight was sent.
+    pub fn sent_at(&self, ticket: Ticket) -> Option<Instant> {
+        match self.requests.get(self.requests.resolve(ticket.0)?)? {
+            QueuedRequest::Sent { at, .. } => Some(*at),
+            _ => None,
+        }
+    }
+
+    /// The send times of the cancelled requests that a frame responds to. Call it before
+    /// [`handle_frame`](Self::handle_frame).
+    pub fn cancelled_in(&self, frame: &SplitFrame) -> impl Iterator<Item = Instant> {
+        let has_any = self.connections.iter().any(|it| it.abandoned.len() > 0);
+        let items = frame.items.iter().filter(move |_| has_any);
+        items.filter_map(
+            |item| match self.requests.get(*self.by_id.get(&item.id)?)? {
+                QueuedRequest::Abandoned { sent_at, .. } => Some(*sent_at),
+                _ => None,
+            },
+        )
+    }
+}

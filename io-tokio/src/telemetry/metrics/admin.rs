@@ -1,0 +1,117 @@
+//! The metrics of garbage collection, safe timestamps and range tasks.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use tikv_core::Timestamp;
+use tikv_core::driver::{AdminMeasure, Event};
+
+use super::series::{Series, decimal};
+
+metrics! {
+    SAFE_POINT: Gauge "gc_safe_point_timestamp_seconds" [] Seconds
+        "Unix time of the GC safe point of the last complete round of any process.";
+    LAST_ROUND: Gauge "gc_last_round_timestamp_seconds" [] Seconds
+        "Unix time at which this process last finished a GC round.";
+    ROUNDS: Counter "gc_rounds_total" ["result"] Count
+        "GC rounds of this process: ok, blocked or error.";
+    DESTROY_FAILURES: Counter "gc_unsafe_destroy_range_failures" ["type"] Count
+        "Failed steps of destroying a range.";
+    SAFE_POINT_LOADS: Counter "load_safepoint_total" ["type"] Count
+        "Loads of the safe point for transactions from PD.";
+    SAFE_TS_UPDATES: Counter "safets_update_counter" ["result", "store"] Count
+        "Requests for the safe timestamp of a store.";
+    SAFE_TS_GAP: Gauge "min_safets_gap_seconds" ["store"] Seconds
+        "Age of the safe timestamp of a store when it was last requested.";
+    READ_TS_CHECKS: Counter "validate_read_ts_from_pd_count" [] Count
+        "Timestamps of the application that were validated with PD.";
+    RANGE_TASKS: Gauge "range_task_stats" ["type", "result"] Count
+        "Completed regions of the running range task, and failed regions of all.";
+    RANGE_WAIT: Histogram "range_task_push_duration" ["type"] Seconds
+        "Seconds that a range task waited before it could start another part.";
+}
+
+pub(super) fn record(series: &Series, measure: AdminMeasure) {
+    match measure {
+        AdminMeasure::SafePointLoad {
+            is_ok,
+            is_compatible,
+        } => {
+            let result = match (is_ok, is_compatible) {
+                (true, false) => "ok",
+                (true, true) => "ok_compatible",
+                (false, false) => "fail",
+                (false, true) => "fail_compatible",
+            };
+            series.count(&SAFE_POINT_LOADS, [result], 1);
+        }
+        AdminMeasure::SafeTimestamp {
+            store,
+            known,
+            reported,
+        } => {
+            let id = decimal(store);
+            let store = if store == 0 { "cluster" } else { &id };
+            let result = match reported {
+                None => "fail",
+                Some(_) if known > reported => "skip",
+                Some(_) => "success",
+            };
+            series.count(&SAFE_TS_UPDATES, [result, store], 1);
+            if let Some(safe_ts) = known.max(reported).filter(|it| !it.is_zero()) {
+                series.set(&SAFE_TS_GAP, [store], unix_now() - unix_seconds(safe_ts));
+            }
+        }
+        AdminMeasure::ReadTimestampCheck => series.count(&READ_TS_CHECKS, [], 1),
+        AdminMeasure::DestroyRangeFailed(step) => series.count(&DESTROY_FAILURES, [step], 1),
+        AdminMeasure::RangeTask {
+            task,
+            completed,
+            failed,
+        } => {
+            series.keep(&RANGE_TASKS, [task, "completed-regions"], completed as f64);
+            series.update(&RANGE_TASKS, [task, "failed-regions"], |sum| {
+                sum + failed as f64
+            });
+        }
+        AdminMeasure::RangeTaskWait { task, time } => series.time(&RANGE_WAIT, [task], time),
+        _ => {}
+    }
+}
+
+pub(super) fn on_event(series: &Series, event: &Event) {
+    let advance = |to| series.update(&SAFE_POINT, [], |known| known.max(unix_seconds(to)));
+    let result = match *event {
+        Event::GcSafePoint { collected, .. } => {
+            // Before the first round, an alert on its age would fire at once.
+            if !collected.is_zero() {
+                advance(collected);
+            }
+            return;
+        }
+        Event::GcFinished { safe_point, .. } => {
+            advance(safe_point);
+            series.keep(&LAST_ROUND, [], unix_now());
+            "ok"
+        }
+        Event::GcBlocked { .. } => "blocked",
+        Event::GcFailed { .. } => "error",
+        _ => return,
+    };
+    series.count(&ROUNDS, [result], 1);
+}
+
+/// Keeps the counters of rounds, which are rarer than a usual idle timeout.
+pub(super) fn keep_alive(series: &Series) {
+    for result in ["ok", "blocked", "error"] {
+        series.count(&ROUNDS, [result], 0);
+    }
+}
+
+fn unix_seconds(at: Timestamp) -> f64 {
+    at.physical_ms() as f64 / 1000.0
+}
+
+fn unix_now() -> f64 {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    since_epoch.unwrap_or_default().as_secs_f64()
+}

@@ -1,0 +1,124 @@
+//! Passes metric events to the `metrics` facade, and so to the recorder that the application has
+//! installed. Names and labels are those of client-go, so that its dashboards work.
+//!
+//! `series` writes to the facade. Each other file defines and records the metrics of one subject.
+
+#[macro_use]
+mod series;
+
+mod admin;
+mod calls;
+mod cluster;
+mod connections;
+mod requests;
+mod routing;
+mod txn;
+
+use std::sync::Arc;
+
+use tikv_core::driver::{ClusterState, Event, Measure, RoutingMeasure};
+
+pub(crate) use self::connections::PoolMeter;
+pub(crate) use self::series::Series;
+
+use self::series::Description;
+use super::stats::IoStats;
+use crate::config::MetricsConfig;
+
+/// The metrics of a driver.
+#[derive(Debug)]
+pub(crate) struct Metrics {
+    pub(crate) series: Arc<Series>,
+    calls: calls::CallTypes,
+    stores: cluster::Stores,
+}
+
+impl Metrics {
+    pub(crate) fn new(config: &MetricsConfig) -> Self {
+        let series = Arc::new(Series::new(config));
+        // First, since a recorder keeps the first description of a name.
+        connections::describe_optional(&series);
+        descriptions().for_each(|metric| series.describe(metric));
+        Metrics {
+            series,
+            calls: calls::CallTypes::new(),
+            stores: cluster::Stores::default(),
+        }
+    }
+
+    pub(crate) fn record(&self, measure: &Measure<'_>) {
+        let series = &*self.series;
+        match *measure {
+            Measure::CallEnded(ended) => self.calls.record(series, ended),
+            Measure::Request(ended) => {
+                requests::record(series, ended);
+                routing::on_request(series, ended);
+                cluster::on_request(series, ended);
+            }
+            Measure::Cluster(cluster) => self.stores.record(series, cluster),
+            Measure::Routing(RoutingMeasure::PreferLeader { store, is_leader }) => {
+                self.stores.count_flow(store, is_leader)
+            }
+            Measure::Routing(measure) => routing::record(series, measure),
+            Measure::Txn(measure) => txn::record(series, measure),
+            Measure::Admin(measure) => admin::record(series, measure),
+            _ => {
+                calls::record(series, measure);
+                txn::record_step(series, measure);
+            }
+        }
+    }
+
+    /// Updates the metrics that follow from a log event.
+    pub(crate) fn on_event(&self, event: &Event) {
+        self.stores.on_event(&self.series, event);
+        admin::on_event(&self.series, event);
+    }
+
+    /// Sets the gauges of the driver, and rewrites the series that must outlast an idle timeout.
+    /// `before` is the previous reading.
+    pub(crate) fn record_driver(&self, now: &IoStats, before: &IoStats) {
+        connections::record_driver(&self.series, now, before);
+        self.calls.keep_alive(&self.series);
+        admin::keep_alive(&self.series);
+        self.series.rewrite_kept();
+    }
+
+    /// Resets the gauges after the driver has closed.
+    pub(crate) fn on_closed(&self) {
+        self.stores.record(&self.series, &ClusterState::default());
+        let nothing = IoStats::default();
+        connections::record_driver(&self.series, &nothing, &nothing);
+    }
+}
+
+fn descriptions() -> impl Iterator<Item = &'static Description> {
+    let tables = [
+        calls::TABLE,
+        requests::TABLE,
+        txn::TABLE,
+        routing::TABLE,
+        cluster::TABLE,
+        connections::TABLE,
+        admin::TABLE,
+    ];
+    tables.into_iter().flatten().copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_book_lists_every_metric() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/src/metrics.md");
+        let page = std::fs::read_to_string(page).unwrap();
+        for metric in descriptions() {
+            let kind = format!("{:?}", metric.kind).to_lowercase();
+            let labels: Vec<String> = metric.labels.iter().map(|it| format!("`{it}`")).collect();
+            let (name, labels, about) = (metric.name, labels.join(", "), metric.about);
+            let row = format!("| `{name}` | {kind} | {labels} | {about} |");
+            assert!(page.lines().any(|line| line == row), "{row}");
+        }
+    }
+}

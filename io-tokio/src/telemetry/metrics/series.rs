@@ -1,0 +1,269 @@
+//! Writes to the series of the `metrics` facade, with the prefix and the labels of a client.
+//!
+//! Keys are cached, so that a known series costs no allocation. Handles are not: a recorder with an
+//! idle timeout drops the series behind them.
+
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::sync::{Mutex, RwLock};
+use std::time::Duration;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashTable;
+use metrics::{Key, Label, Level, Metadata, Unit, with_recorder};
+
+use crate::config::MetricsConfig;
+use crate::runtime::sync::{lock, read, write};
+
+/// Defines metrics, and `TABLE` with their descriptions.
+macro_rules! metrics {
+    ($($metric:ident: $kind:ident $name:literal [$($label:literal),*] $unit:ident $about:literal;)*) => {
+        $(static $metric: super::series::Metric<super::series::$kind, { <[&str]>::len(&[$($label),*]) }> =
+            super::series::Metric::new(super::series::Description {
+                name: $name,
+                kind: super::series::Kind::$kind,
+                labels: &[$($label),*],
+                unit: ::metrics::Unit::$unit,
+                about: $about,
+            });)*
+
+        pub(super) static TABLE: &[&super::series::Description] = &[$(&$metric.0),*];
+    };
+}
+
+/// A metric of the type `K` with `N` labels.
+pub(super) struct Metric<K, const N: usize>(pub(super) Description, PhantomData<K>);
+
+pub(super) struct Counter;
+pub(super) struct Gauge;
+pub(super) struct Histogram;
+
+pub(super) struct Description {
+    pub(super) name: &'static str,
+    pub(super) kind: Kind,
+    pub(super) labels: &'static [&'static str],
+    pub(super) unit: Unit,
+    pub(super) about: &'static str,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Kind {
+    Counter,
+    Gauge,
+    Histogram,
+}
+
+impl<K, const N: usize> Metric<K, N> {
+    pub(super) const fn new(description: Description) -> Self {
+        Metric(description, PhantomData)
+    }
+}
+
+/// The series of one driver.
+#[derive(Debug)]
+pub(crate) struct Series {
+    pub(super) config: MetricsConfig,
+    keys: RwLock<HashTable<CachedKey>>,
+    /// The gauges that are rewritten periodically, so that no idle timeout removes them.
+    kept: Mutex<BTreeMap<Key, f64>>,
+}
+
+#[derive(Debug)]
+struct CachedKey {
+    hash: u64,
+    name: &'static str,
+    key: Key,
+}
+
+impl Series {
+    pub(crate) fn new(config: &MetricsConfig) -> Self {
+        Series {
+            config: config.clone(),
+            keys: RwLock::default(),
+            kept: Mutex::default(),
+        }
+    }
+
+    pub(super) fn describe(&self, metric: &Description) {
+        let (name, unit, about) = (
+            self.name(metric).into(),
+            Some(metric.unit),
+            metric.about.into(),
+        );
+        with_recorder(|recorder| match metric.kind {
+            Kind::Counter => recorder.describe_counter(name, unit, about),
+            Kind::Gauge => recorder.describe_gauge(name, unit, about),
+            Kind::Histogram => recorder.describe_histogram(name, unit, about),
+        });
+    }
+
+    pub(super) fn count<const N: usize>(
+        &self,
+        metric: &Metric<Counter, N>,
+        labels: [&str; N],
+        by: u64,
+    ) {
+        self.with_key(&metric.0, &labels, &|key| {
+            with_recorder(|recorder| recorder.register_counter(key, &METADATA).increment(by));
+        });
+    }
+
+    pub(super) fn observe<const N: usize>(
+        &self,
+        metric: &Metric<Histogram, N>,
+        labels: [&str; N],
+        value: f64,
+    ) {
+        self.with_key(&metric.0, &labels, &|key| {
+            with_recorder(|recorder| recorder.register_histogram(key, &METADATA).record(value));
+        });
+    }
+
+    pub(super) fn time<const N: usize>(
+        &self,
+        metric: &Metric<Histogram, N>,
+        labels: [&str; N],
+        time: Duration,
+    ) {
+        self.observe(metric, labels, time.as_secs_f64());
+    }
+
+    /// Sets a gauge once. It is no longer kept.
+    pub(super) fn set<const N: usize>(
+        &self,
+        metric: &Metric<Gauge, N>,
+        labels: [&str; N],
+        value: f64,
+    ) {
+        self.with_key(&metric.0, &labels, &|key| {
+            let mut kept = lock(&self.kept);
+            kept.remove(key);
+            set(key, value);
+        });
+    }
+
+    /// Sets a gauge, and keeps it.
+    pub(super) fn keep<const N: usize>(
+        &self,
+        metric: &Metric<Gauge, N>,
+        labels: [&str; N],
+        value: f64,
+    ) {
+        self.update(metric, labels, |_| value);
+    }
+
+    /// Changes a kept gauge, which starts at 0.
+    pub(super) fn update<const N: usize>(
+        &self,
+        metric: &Metric<Gauge, N>,
+        labels: [&str; N],
+        change: impl Fn(f64) -> f64,
+    ) {
+        self.with_key(&metric.0, &labels, &|key| {
+            let mut kept = lock(&self.kept);
+            let value = kept.entry(key.clone()).or_default();
+            *value = change(*value);
+            set(key, *value);
+        });
+    }
+
+    pub(super) fn rewrite_kept(&self) {
+        lock(&self.kept)
+            .iter()
+            .for_each(|(key, value)| set(key, *value));
+    }
+
+    fn with_key(&self, metric: &Description, values: &[&str], act: &dyn Fn(&Key)) {
+        let hash = FixedState::default().hash_one((metric.name, values));
+        let is_same = |cached: &CachedKey| {
+            let labels = cached.key.labels().take(values.len());
+            cached.name == metric.name && labels.map(Label::value).eq(values.iter().copied())
+        };
+        if let Some(cached) = read(&self.keys).find(hash, is_same) {
+            return act(&cached.key);
+        }
+        let own = metric.labels.iter().zip(values);
+        let own = own.map(|(name, value)| Label::new(*name, String::from(*value)));
+        // A constant label with the name of one of these would make the series invalid.
+        let constant = self.config.labels.iter();
+        let constant = constant.filter(|(name, _)| !metric.labels.contains(&name.as_str()));
+        let constant = constant.map(|(name, value)| Label::new(name.clone(), value.clone()));
+        let key = Key::from_parts(self.name(metric), own.chain(constant).collect::<Vec<_>>());
+        act(&key);
+        let mut keys = write(&self.keys);
+        if keys.len() >= KEYS_MAX {
+            keys.clear();
+        }
+        let name = metric.name;
+        keys.entry(hash, is_same, |cached| cached.hash)
+            .or_insert(CachedKey { hash, name, key });
+    }
+
+    fn name(&self, metric: &Description) -> String {
+        let prefix = self.config.prefix.as_str();
+        // client-go has the subsystem `sli` in place of its own for these.
+        let namespace = prefix
+            .strip_suffix("client_go_")
+            .or(prefix.strip_suffix("tikvclient_"));
+        let namespace = namespace.filter(|_| metric.name.starts_with("sli_"));
+        format!("{}{}", namespace.unwrap_or(prefix), metric.name)
+    }
+}
+
+fn set(key: &Key, value: f64) {
+    with_recorder(|recorder| recorder.register_gauge(key, &METADATA).set(value));
+}
+
+/// A number as the value of a label, without an allocation.
+pub(super) struct Decimal {
+    digits: [u8; 20],
+    start: usize,
+}
+
+pub(super) fn decimal(mut number: u64) -> Decimal {
+    let (mut digits, mut start) = ([0; 20], 20);
+    loop {
+        start -= 1;
+        digits[start] = b'0' + (number % 10) as u8;
+        number /= 10;
+        if number == 0 {
+            return Decimal { digits, start };
+        }
+    }
+}
+
+impl Deref for Decimal {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        str::from_utf8(&self.digits[self.start..]).unwrap_or_default()
+    }
+}
+
+/// The value of the label `scope` of transactions.
+pub(super) fn scope(is_internal: bool) -> &'static str {
+    if is_internal { "internal" } else { "general" }
+}
+
+pub(super) fn ok_or_err(is_ok: bool) -> &'static str {
+    if is_ok { "ok" } else { "err" }
+}
+
+/// Bounds the cache: the application chooses request sources, and stores come and go.
+const KEYS_MAX: usize = 50_000;
+
+static METADATA: Metadata<'static> = Metadata::new("tikv", Level::INFO, Some(module_path!()));
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_written_in_full() {
+        for number in [0, 7, 10, 1_234_567, u64::MAX] {
+            assert_eq!(*decimal(number), number.to_string());
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! The metrics of heartbeats, fair locking and the lock resolver.
+
+use std::time::Duration;
+
+use tikv::request::Response;
+use tikv_mock::Failure;
+use tikv_proto::kvrpcpb;
+
+use super::scene::{Exporter, Scene, abort, reply, sleep_ms, two_phases, writing};
+
+scenarios!(
+    heartbeats_are_recorded_until_the_lifetime_ends,
+    fair_locks_are_counted_by_their_kind,
+    the_resolver_counts_its_actions,
+    abandoned_commits_are_resolved_in_counted_tasks,
+);
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn heartbeats_are_recorded_until_the_lifetime_ends(exporter: Exporter) {
+    let mut scene = Scene::small().await;
+    scene.config.txn.lock_ttl = 2 * SECOND;
+    scene.config.txn.max_lock_ttl = 7 * SECOND / 2;
+    let client = scene.client().await;
+    let txn = client.begin_pessimistic().await.unwrap();
+    txn.lock_keys(["a"]).await.unwrap();
+    sleep_ms(4500).await;
+    exporter.expect(&[
+        (r#"txn_heart_beat_count{type="ok"}"#, 3),
+        ("ttl_lifetime_reach_total", 1),
+        ("txn_ttl_manager_count", 1),
+    ]);
+    assert!((3.5..4.5).contains(&exporter.sum("txn_ttl_manager_sum")));
+
+    let response = kvrpcpb::TxnHeartBeatResponse {
+        error: abort(),
+        ..Default::default()
+    };
+    scene.fail_once("TxnHeartBeat", reply(Response::TxnHeartBeat(response)));
+    let txn = client.begin_pessimistic().await.unwrap();
+    txn.lock_keys(["b"]).await.unwrap();
+    sleep_ms(1500).await;
+    exporter.expect(&[(r#"txn_heart_beat_count{type="err"}"#, 1)]);
+}
+
+async fn fair_locks_are_counted_by_their_kind(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let client = scene.client().await;
+    let txn = client.begin_pessimistic().await.unwrap();
+    let statement = txn.fair_locking().unwrap();
+    client
+        .transact(async |txn| txn.put("a", "2").await)
+        .await
+        .unwrap();
+    assert!(
+        txn.lock_keys(["a"])
+            .await
+            .unwrap()
+            .max_conflict_ts()
+            .is_some()
+    );
+    statement.retry().await.unwrap();
+    txn.lock_keys(["a"]).await.unwrap();
+    txn.lock_keys(["b", "c"]).await.unwrap();
+    statement.finish().await.unwrap();
+    // Not in a statement.
+    txn.lock_keys(["d"]).await.unwrap();
+    exporter.expect(&[
+        (r#"aggressive_locking_count{type="new"}"#, 3),
+        (
+            r#"aggressive_locking_count{type="locked_with_conflict"}"#,
+            1,
+        ),
+        (r#"aggressive_locking_count{type="derived"}"#, 1),
+        (r#"aggressive_locking_count{type="non_force_lock"}"#, 2),
+    ]);
+}
+
+#[track_caller]
+fn expect_actions(exporter: &Exporter, expected: &[(&str, u64)]) {
+    for (action, count) in expected {
+        exporter.expect(&[(
+            &format!(r#"lock_resolver_actions_total{{type="{action}"}}"#),
+            *count,
+        )]);
+    }
+}
+
+async fn the_resolver_counts_its_actions(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let client = scene.client().await;
+    scene.cluster.leave_lock("a", SECOND);
+    sleep_ms(1500).await;
+    let snapshot = client.snapshot().await.unwrap();
+    snapshot.batch_get(["a", "a2"]).await.unwrap();
+    expect_actions(
+        &exporter,
+        &[
+            ("resolve", 1),
+            ("query_txn_status", 1),
+            ("query_txn_status_rolled_back", 1),
+            ("expired", 1),
+        ],
+    );
+    exporter.expect(&[
+        (r#"async_batch_get_total{result="lock_error"}"#, 1),
+        (r#"async_batch_get_total{result="ok"}"#, 1),
+    ]);
+
+    scene.cluster.leave_lock("b", SECOND);
+    sleep_ms(10).await;
+    writing(&client, two_phases(), &["b"])
+        .await
+        .commit()
+        .await
+        .unwrap();
+    let waits = exporter.sum(r#"lock_resolver_actions_total{type="not_expired"}"#) as u64;
+    assert!(waits > 1);
+    expect_actions(
+        &exporter,
+        &[("resolve_for_write", waits + 1), ("expired", 2)],
+    );
+
+    scene.cluster.leave_lock("c", SECOND);
+    sleep_ms(10).await;
+    client.locks().resolve(..).roll_back_open().await.unwrap();
+    expect_actions(&exporter, &[("batch_resolve", 1)]);
+}
+
+async fn abandoned_commits_are_resolved_in_counted_tasks(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let client = scene.client().await;
+    let tasks = |task: &str| format!(r#"lock_resolver_async_running_tasks{{type="{task}"}}"#);
+    // Only the primary key `a` is committed.
+    let response = kvrpcpb::CommitResponse {
+        error: abort(),
+        ..Default::default()
+    };
+    let refusal = reply(Response::Commit(response));
+    scene
+        .cluster
+        .on_request(move |request| match request.command {
+            "Commit" if request.keys() != [tikv::Key::from("a")] => Some(refusal.clone()),
+            "ResolveLock" => Some(Failure::Delay(SECOND)),
+            _ => None,
+        });
+    writing(&client, two_phases(), &["a", "b"])
+        .await
+        .commit()
+        .await
+        .unwrap();
+    sleep_ms(100).await;
+    client.snapshot().await.unwrap().get("b").await.unwrap();
+    sleep_ms(100).await;
+    exporter.expect(&[
+        (&tasks("read_resolve"), 1),
+        (r#"lock_cleanup_task_total{type="commit"}"#, 1),
+    ]);
+    sleep_ms(1500).await;
+    exporter.expect(&[(&tasks("read_resolve"), 0)]);
+    expect_actions(
+        &exporter,
+        &[
+            ("query_txn_status_committed", 1),
+            ("query_resolve_locks", 1),
+            ("query_resolve_lock_lite", 1),
+        ],
+    );
+
+    writing(&client, two_phases().async_commit(true), &["b", "c"])
+        .await
+        .commit()
+        .await
+        .unwrap();
+    sleep_ms(4000).await;
+    // A slow check of the secondaries makes the reader back off.
+    scene.fail_once("CheckSecondaryLocks", Failure::Delay(3 * SECOND));
+    let read = async { client.snapshot().await?.get("c").await };
+    let watch = async {
+        sleep_ms(500).await;
+        exporter.expect(&[(&tasks("check_secondaries"), 1)]);
+        expect_actions(&exporter, &[("resolve_async_commit", 1)]);
+    };
+    assert!(tokio::join!(read, watch).0.unwrap().is_some());
+    sleep_ms(2000).await;
+    exporter.expect(&[
+        (&tasks("check_secondaries"), 0),
+        (&tasks("resolve_async_commit"), 0),
+    ]);
+}
