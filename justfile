@@ -55,6 +55,10 @@ peers-go *args:
     cargo build --locked -p tikv-mock --features serve --bin tikv-mock
     TIKV_MOCK="$(realpath "${CARGO_TARGET_DIR:-target}/debug/tikv-mock")" go -C tests/peers/go test -count=1 ./... {{ args }}
 
+# Lists the names and tests of a checkout of client-go that the tables lack; -write adds them
+parity checkout *args:
+    go -C tests/peers/go run ./inventory {{ args }} "$(realpath {{ quote(checkout) }})"
+
 # This client, client-go and tikv-client against the same server; needs a Go toolchain
 compare *args:
     go -C tests/peers/go build -o ../target/go-load ./load
