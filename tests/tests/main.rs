@@ -1,6 +1,7 @@
 //! The tests of one subject each that run clients on simulated clusters, as one program.
 
 mod api_coverage;
+mod api_map;
 mod book_driver;
 mod book_migration;
 mod book_testing;

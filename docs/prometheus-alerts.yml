@@ -1,0 +1,79 @@
+# Alert rules for applications that use this client with the feature `metrics` and the default
+# prefix. Add the file to `rule_files`, and scrape at least every 30 seconds.
+#
+# Conflicts between transactions are normal, and raise no alert.
+groups:
+  - name: tikv-client
+    rules:
+      - alert: TikvStoreUnreachable
+        # The label `instance` is that of the application, so one store makes one alert for a job.
+        expr: |
+          count by (job, store) (tikv_client_store_liveness_state > 0)
+            * on (job, store) group_right
+          max by (job, store, address) (tikv_client_store_info > 0)
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "TiKV store {{ $labels.store }} at {{ $labels.address }} does not respond"
+          description: >-
+            {{ $value }} clients of {{ $labels.job }} can't reach it. `tikv stores` shows whether PD
+            considers it down, too.
+
+      - alert: TikvPdUnreachable
+        expr: count by (job) (tikv_client_pd_liveness_state > 0)
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "PD does not respond, or has no leader"
+          description: >-
+            {{ $value }} clients of {{ $labels.job }} get no timestamps, so their transactions can't
+            begin or commit. The log event `PD is unavailable` has the cause.
+
+      - alert: TikvCallsFailing
+        expr: |
+          sum by (job) (rate(tikv_client_calls_total{result=~"timeout|unavailable|undetermined|error"}[1m]))
+            /
+          sum by (job) (rate(tikv_client_calls_total[1m]))
+            > 0.05
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the TiKV calls of {{ $labels.job }} fail"
+          description: >-
+            If no store or PD is unreachable, look at the region errors and the backoff time in the
+            dashboard, and at the log event `slow call`.
+
+      - alert: TikvUndeterminedWrites
+        # `transact` repeats the result of its commit.
+        expr: |
+          sum by (job) (increase(tikv_client_calls_total{result="undetermined", type!="transact"}[2m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Writes of {{ $labels.job }} have ended with an unknown outcome"
+          description: "Each of them may have been applied. The application got `Error::Undetermined`."
+
+      - alert: TikvStoreRefusesRequests
+        expr: |
+          sum by (job, store, type) (rate(tikv_client_region_err_total{type=~"disk_full|server_is_busy"}[1m])) > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "TiKV store {{ $labels.store }} refuses requests with {{ $labels.type }}"
+          description: "It refuses {{ $value | humanize }} requests of {{ $labels.job }} per second."
+
+      - alert: TikvGarbageCollectionStalled
+        # Only applications that run a GC worker have this series.
+        expr: time() - max by (job) (tikv_client_gc_safe_point_timestamp_seconds > 0) > 6 * 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The GC safe point is {{ $value | humanizeDuration }} old"
+          description: >-
+            Old versions fill the disks of TiKV. `tikv gc --status` lists the barriers that hold the
+            safe point back. Raise the limit of this rule if you keep versions for hours.
