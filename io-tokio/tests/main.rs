@@ -20,6 +20,7 @@ mod requests;
 #[cfg(feature = "tracing")]
 mod slow_calls;
 mod store_calls;
+mod store_connections;
 mod timestamps;
 mod typed_requests;
 mod waiting;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::common::serve;
 use crate::common::simulated::*;
 use tikv_mock::cluster::pd::tso::service::TsoService;
 use tikv_mock::network::Network;
@@ -59,4 +60,25 @@ async fn timestamps_rise_whoever_allocates_them() {
     while let Some(ended) = callers.join_next().await {
         ended.unwrap();
     }
+}
+
+/// The cached timestamp is never below one that a caller has received. (client-go:
+/// `TestSetLastTSAlwaysPushTS`)
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn set_last_ts_always_push_ts() {
+    let cluster = serve().await;
+    let client = tikv::Config::default()
+        .connect(cluster.pd_address().to_string())
+        .await
+        .unwrap();
+    let mut callers = JoinSet::new();
+    for client in std::iter::repeat_n(client, 100) {
+        callers.spawn(async move {
+            for _ in 0..20 {
+                let granted = client.current_timestamp().await.unwrap();
+                assert!(client.oracle().low_resolution().await.unwrap() >= granted);
+            }
+        });
+    }
+    callers.join_all().await;
 }

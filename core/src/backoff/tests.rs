@@ -35,6 +35,11 @@ fn back_off(backoffer: &mut Backoffer, kind: BackoffKind) -> Result<Duration> {
     back_off_for(backoffer, kind, cause(), None)
 }
 
+/// The causes, counts and waiting times of a backoffer, to compare them with those of another.
+fn history(backoffer: &Backoffer) -> String {
+    format!("{:?}", backoffer.history)
+}
+
 fn locked(waited: Duration) -> Error {
     Error::Locked(Box::new(Locked {
         key: "k".into(),
@@ -100,6 +105,7 @@ fn backoff_deep_copy() {
     let mut part = backoffer.split();
     assert_eq!(part.waited(), backoffer.waited());
     assert_eq!(part.failures(), 3);
+    assert_eq!(history(&part), history(&backoffer));
     // The part reports the parent's dominant kind, even when it backs off for another reason.
     assert_eq!(
         dominant(back_off(&mut part, TikvRpc).unwrap_err()),
@@ -119,6 +125,7 @@ fn backoff_update_using_fork() {
     assert_eq!((parent.waited(), parent.failures()), (part.waited(), 2));
     parent.merge(&grandchild);
     assert_eq!(parent.waited(), grandchild.waited());
+    assert_eq!(history(&parent), history(&grandchild));
 }
 
 #[test]
@@ -130,6 +137,34 @@ fn backoff_with_max_excluded_exceed() {
     assert_eq!(dominant(error), TikvServerBusy);
     // Anything else is still affordable.
     assert!(back_off(&mut backoffer, RegionMiss).is_ok());
+    assert!(backoffer.history.unwrap().excluded > Duration::from_millis(1));
+}
+
+/// (client-go: `TestBackoffErrorsKeep`, `TestBackoffError`)
+#[test]
+fn backoff_errors_keep() {
+    let mut backoffer = Backoffer::new(1_000_000, TWO);
+    assert_eq!((backoffer.failures(), backoffer.last_cause()), (0, None));
+    let mut texts = Vec::new();
+    for count in 1..=32 {
+        let (cause, now) = (
+            Error::protocol(format!("cause {count}")),
+            1_000 + u64::from(count),
+        );
+        texts.push(format!("at {now} ms: {cause}"));
+        let delay = backoffer.next(RegionMiss, cause, None, Instant::from_millis(now), &RANDOM);
+        backoffer.slept(RegionMiss, delay.unwrap());
+        assert_eq!(backoffer.failures(), count);
+
+        // The error of an exhausted budget shows the causes that were kept.
+        let mut exhausted = Backoffer::new(1, ONE);
+        exhausted.merge(&backoffer);
+        let Err(Error::Unavailable(error)) = back_off(&mut exhausted, RegionMiss) else {
+            panic!("the budget is not exhausted");
+        };
+        let recent: Vec<&str> = error.recent.iter().map(|cause| &**cause).collect();
+        assert_eq!(recent, texts[texts.len().saturating_sub(3)..]);
+    }
 }
 
 #[test]

@@ -534,6 +534,8 @@ mod tests {
         );
         assert_eq!(Key::from([0xFF, 0xFF]).prefix_end(), None);
         assert_eq!(Key::EMPTY.prefix_end(), None);
+        assert_eq!(Key::from([0xFF]).prefix_end(), None);
+        assert_eq!(Key::from([0xFF; 4]).prefix_end(), None);
     }
 
     #[test]

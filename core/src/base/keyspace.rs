@@ -289,6 +289,32 @@ mod tests {
         }
     }
 
+    /// (client-go: `TestDecodeKey`)
+    #[test]
+    fn decode_key() {
+        let decode = |codec: KeyCodec, stored: &[u8]| codec.decode_bound(&codec::encode(stored));
+        for (first, mode) in [(b'r', KeyMode::Raw), (b'x', KeyMode::Txn)] {
+            let stored = [first, 1, 2, 3, 1, 2, 3, 4];
+            assert_eq!(
+                Keyspace::of_key(&stored),
+                Some((Keyspace::Id(0x01_02_03), mode))
+            );
+            let codec = KeyCodec::new(mode, Some(0x01_02_03));
+            assert_eq!(codec.prefix(), Some([first, 1, 2, 3]));
+            assert_eq!(decode(codec, &stored), Some([1, 2, 3, 4].into()));
+        }
+        // A key without a prefix belongs to no keyspace, and API v1 leaves it as it is.
+        let (stored, v1) = (
+            [b't', 1, 2, 3, 1, 2, 3, 4],
+            KeyCodec::new(KeyMode::Txn, None),
+        );
+        assert_eq!(Keyspace::of_key(&stored), None);
+        assert_eq!(
+            (v1.prefix(), decode(v1, &stored)),
+            (None, Some(stored.into()))
+        );
+    }
+
     #[test]
     fn codec_list_utility_functions() {
         let range = |id, mode| Keyspace::Id(id).range(mode).unwrap();
@@ -324,6 +350,7 @@ mod tests {
             assert_eq!(codec.end(), Some(*end));
             assert_eq!(codec.keyspace(), Some(id));
         }
+        assert_eq!(Keyspace::Id(u32::MAX).range(KeyMode::Raw), None);
     }
 
     #[test]

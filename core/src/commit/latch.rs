@@ -192,6 +192,17 @@ mod tests {
     #[test]
     fn recycle() {
         let latches = latches(2);
+        let first = latches.hold(1, &["a", "b"]);
+        assert!(latches.try_acquire(1, &["b", "c"]).is_none());
+        first.release_committed(2.into());
+        drop(latches.hold(4, &["b", "c"]));
+        assert_eq!(
+            latches.newest.lock().len(),
+            2,
+            "commits outlive their latches"
+        );
+
+        // They are evicted by count, where client-go evicts them by age.
         for (at, key) in (1..).zip(["a", "b", "c"]) {
             latches
                 .hold(at * 2, &[key])

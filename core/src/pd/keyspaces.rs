@@ -211,5 +211,7 @@ mod tests {
                 (judged, _) => panic!("{what}: {judged:?}"),
             }
         }
+        // An empty description does not stand for keyspace 0.
+        assert!(judge(KeyspaceMeta::default()).is_err());
     }
 }

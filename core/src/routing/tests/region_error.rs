@@ -310,6 +310,21 @@ fn may_backoff_for_region_error() {
             "{error:?}"
         );
     }
+
+    // That backoff takes time. After the caller's deadline it fails, and names the cause.
+    let (now, cause) = (crate::base::Instant::ZERO, Error::protocol("region error"));
+    let back_off = |deadline| {
+        let backoffer = crate::backoff::Backoffer::new(1, std::num::NonZeroU32::MIN);
+        let random = crate::base::Random::new(1);
+        backoffer
+            .with_deadline(deadline)
+            .next(RegionMiss, cause.clone(), None, now, &random)
+    };
+    assert!(!back_off(None).unwrap().is_zero());
+    let Err(Error::DeadlineExceeded(exceeded)) = back_off(Some(now)) else {
+        panic!("the deadline was ignored");
+    };
+    assert_eq!(exceeded.last, Some(cause));
 }
 
 #[test]

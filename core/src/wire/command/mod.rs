@@ -712,6 +712,39 @@ mod tests {
         assert_eq!(command, Command::Get(whole));
     }
 
+    /// A request gets the context of each attempt.
+    /// (client-go: `TestAttachContextSetsRequestContext`)
+    #[test]
+    fn attach_context_sets_request_context() {
+        let commands: [fn(Option<Box<kvrpcpb::Context>>) -> Command; 2] = [
+            |context| {
+                kvrpcpb::GetRequest {
+                    context,
+                    ..Default::default()
+                }
+                .into()
+            },
+            |context| kvrpcpb::GetLockWaitInfoRequest { context }.into(),
+        ];
+        for with in commands {
+            let (body, mut attached) = (with(None), with(None));
+            for (region_id, keyspace, name) in [(123, 456, "first"), (789, 101_112, "next")] {
+                let context = kvrpcpb::Context {
+                    region_id,
+                    api_version: kvrpcpb::ApiVersion::V2.into(),
+                    keyspace: Some(kvrpcpb::context::Keyspace::KeyspaceId(keyspace)),
+                    keyspace_name: name.into(),
+                    ..Default::default()
+                };
+                let expected = with(Some(Box::new(context.clone())));
+                let encoded = encode_request(Some(&context.clone().into()), &body);
+                assert_eq!(encoded, encode_request(None, &expected));
+                attached.set_context(Box::new(context));
+                assert_eq!(attached, expected);
+            }
+        }
+    }
+
     #[test]
     fn requests_and_answers_come_back_as_they_went() {
         let request = Command::from(kvrpcpb::GetRequest {

@@ -376,4 +376,30 @@ mod tests {
             }
         }
     }
+
+    /// (client-go: `TestDeadlock`)
+    #[test]
+    fn deadlock() {
+        let mut detector = on_store_one();
+        let key = |key: &str| Key::encode(key.as_bytes());
+        assert_eq!(wait(&mut detector, 1, 2, "100"), None);
+        assert_eq!(wait(&mut detector, 2, 3, "200"), None);
+        let leads_back = refused_for(&mut detector, 3, 1, "300");
+        assert_eq!(leads_back, farmhash::fingerprint64(b"200"));
+        detector.forget(2, 3, &key("200"));
+        assert!(!detector.waits.contains_key(&2));
+
+        // The cycle is broken. An edge has each key once.
+        for (key, count) in [("300", 1), ("400", 2), ("400", 2)] {
+            assert_eq!(wait(&mut detector, 3, 1, key), None);
+            assert_eq!(detector.waits[&3][&1].keys.len(), count);
+        }
+        detector.forget(3, 1, &key("300"));
+        assert_eq!(detector.waits[&3][&1].keys.len(), 1);
+        detector.forget(3, 1, &key("400"));
+        assert_eq!(Vec::from_iter(detector.waits.keys()), [&1]);
+        // Edges do not expire here: they end with their waits.
+        detector.forget(1, 2, &key("100"));
+        assert!(detector.waits.is_empty());
+    }
 }

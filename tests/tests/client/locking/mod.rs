@@ -2,6 +2,7 @@
 
 pub(crate) mod abandoned_locks;
 mod abandoned_pessimistic_locks;
+mod collapsed_requests;
 mod dropped_statements;
 mod expired_locks;
 mod fair_locking;

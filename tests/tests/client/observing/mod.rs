@@ -3,6 +3,7 @@
 mod interceptors;
 mod request_units;
 mod statistics;
+mod time_detail;
 mod traces;
 
 use std::sync::{Arc, Mutex};

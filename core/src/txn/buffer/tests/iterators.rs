@@ -16,6 +16,11 @@ fn iterator() {
         assert_eq!(buffer.iter(n(from)..).count(), 10_000 - from as usize);
         assert_eq!(buffer.iter(..n(to)).rev().count(), to as usize);
     }
+    check_pairs(&buffer, 10_000, |i| i);
+    let own_value = |i| (n(i).to_vec(), n(i).to_vec());
+    let all: Vec<Pair> = (0..10_000).map(own_value).collect();
+    check_both_ways(buffer.iter(..n(400)).map(pair), &all[..400]);
+    check_both_ways(buffer.iter(n(400)..).map(pair), &all[400..]);
 }
 
 #[test]
@@ -37,6 +42,9 @@ fn new_iterator() {
     assert_eq!(found(1), Some(ten_digits(2).into_bytes()), "between two");
     assert_eq!(found(4), None, "after the last");
     assert_eq!(buffer.iter(ten_digits(0)..).count(), 2);
+    let both = [0, 2].map(|i| (ten_digits(i).into_bytes(), ten_digits(i).into_bytes()));
+    check_both_ways(buffer.iter(ten_digits(0)..).map(pair), &both);
+    check_both_ways(buffer.iter(ten_digits(2)..).map(pair), &both[1..]);
 }
 
 #[test]

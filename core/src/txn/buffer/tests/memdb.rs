@@ -228,6 +228,14 @@ fn flag() {
         !buffer.presumes_not_exists(&[2]),
         "an unknown key is not presumed absent"
     );
+    check_both_ways(
+        buffer.iter(..).map(pair),
+        &[0, 1].map(|i| (vec![i], vec![i])),
+    );
+    assert_eq!(
+        [buffer.flags(&[0]), buffer.flags(&[1])],
+        [Some(presumed), Some(KeyFlags::LOCKED)]
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@
 #![allow(deprecated)]
 
 mod iterators;
+mod key_shapes;
 mod memdb;
 mod model;
 mod random;

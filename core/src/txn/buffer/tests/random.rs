@@ -29,6 +29,7 @@ fn check_consistent(buffer: &MemBuffer, golden: &Golden) {
     }
 }
 
+/// client-go also removes keys, which only its older tree can do. Here they are undone by stages.
 #[test]
 fn random_keys() {
     let random = Random::new(42);

@@ -19,16 +19,6 @@ struct Store {
 }
 
 impl Store {
-    fn new(rows: &[&str]) -> Self {
-        let rows = rows
-            .iter()
-            .map(|row| (row.as_bytes().to_vec(), row.as_bytes().to_vec()));
-        Store {
-            rows: rows.collect(),
-            ..Store::default()
-        }
-    }
-
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         match overlay(self.buffer.get(key).unwrap()) {
             Overlay::Value(value) => Some(value.to_vec()),
@@ -53,57 +43,6 @@ impl Store {
         let rows = self.snapshot(&range, direction);
         merge(buffered, rows, direction).collect()
     }
-
-    fn check(&self, range: impl Into<KeyRange>, direction: Direction, keys: &[&str]) {
-        let got: Vec<String> = self
-            .scan(range, direction)
-            .iter()
-            .map(|row| String::from_utf8_lossy(row.key()).into_owned())
-            .collect();
-        assert_eq!(got, keys);
-    }
-}
-
-#[test]
-fn union_store_get_set() {
-    let mut store = Store::new(&["1"]);
-    assert_eq!(store.get(b"1").unwrap(), b"1");
-    store.buffer.put(b"1", b"2").unwrap();
-    assert_eq!(store.get(b"1").unwrap(), b"2");
-    assert_eq!((store.buffer.size(), store.buffer.len()), (2, 1));
-}
-
-#[test]
-fn union_store_delete() {
-    let mut store = Store::new(&["1"]);
-    store.buffer.delete(b"1").unwrap();
-    assert_eq!(store.get(b"1"), None);
-    store.buffer.put(b"1", b"2").unwrap();
-    assert_eq!(store.get(b"1").unwrap(), b"2");
-}
-
-#[test]
-fn union_store_seek() {
-    let mut store = Store::new(&["1", "2", "3"]);
-    store.check(.., Direction::Forward, &["1", "2", "3"]);
-    store.check("2".., Direction::Forward, &["2", "3"]);
-    store.buffer.put(b"4", b"4").unwrap();
-    store.check("2".., Direction::Forward, &["2", "3", "4"]);
-    store.buffer.delete(b"3").unwrap();
-    store.check("2".., Direction::Forward, &["2", "4"]);
-}
-
-#[test]
-fn union_store_iter_reverse() {
-    let mut store = Store::new(&["1", "2", "3"]);
-    store.check(.., Direction::Reverse, &["3", "2", "1"]);
-    store.check("1".."3", Direction::Reverse, &["2", "1"]);
-    store.check(.."3", Direction::Reverse, &["2", "1"]);
-    store.buffer.put(b"0", b"0").unwrap();
-    store.check(.."3", Direction::Reverse, &["2", "1", "0"]);
-    store.buffer.delete(b"1").unwrap();
-    store.check(.."3", Direction::Reverse, &["2", "0"]);
-    store.check("1".."3", Direction::Reverse, &["2"]);
 }
 
 /// A batch keeps the order of its keys, and reads a repeated key once.

@@ -171,6 +171,38 @@ fn encode_request() {
         sent(flashback("start".into(), "".into())),
         flashback(stored("start"), "x\0\0\x08".into()).into()
     );
+    let prepare = |start_key, end_key| kvrpcpb::PrepareFlashbackToVersionRequest {
+        start_key,
+        end_key,
+        ..Default::default()
+    };
+    assert_eq!(
+        sent(prepare("start".into(), "".into())),
+        prepare(stored("start"), "x\0\0\x08".into()).into()
+    );
+
+    let get = |key| kvrpcpb::RawGetRequest {
+        key,
+        ..Default::default()
+    };
+    assert_eq!(sent(get("key".into())), get(stored("key")).into());
+    let get = |keys| kvrpcpb::BufferBatchGetRequest {
+        keys,
+        ..Default::default()
+    };
+    assert_eq!(sent(get(keys())), get(stored_keys()).into());
+
+    // The start of a compaction is a cursor of TiFlash, not a key. The keyspace has its own field.
+    let compact = kvrpcpb::CompactRequest {
+        start_key: "start".into(),
+        ..Default::default()
+    };
+    let expected = kvrpcpb::CompactRequest {
+        api_version: kvrpcpb::ApiVersion::V2.into(),
+        keyspace: Some(kvrpcpb::compact_request::Keyspace::KeyspaceId(7)),
+        ..compact.clone()
+    };
+    assert_eq!(sent(compact), expected.into());
 }
 
 #[test]
@@ -310,6 +342,7 @@ fn lock(key: fn(&str) -> Bytes) -> kvrpcpb::LockInfo {
 /// What TiKV says of versions; it leaves out keys that do not matter.
 fn mvcc(key: fn(&str) -> Bytes) -> kvrpcpb::MvccInfo {
     let lock = kvrpcpb::MvccLock {
+        primary: key("primary"),
         secondaries: vec![Bytes::new(), key("secondary")],
         ..Default::default()
     };
@@ -367,8 +400,10 @@ fn decode_key_error() {
 #[test]
 fn decode_mvcc_info_preserves_empty_lock_keys() {
     let response = |key| {
+        let mut info = mvcc(key);
+        info.lock.as_mut().unwrap().primary = Bytes::new();
         Response::MvccGetByKey(kvrpcpb::MvccGetByKeyResponse {
-            info: Some(mvcc(key).into()),
+            info: Some(info.into()),
             ..Default::default()
         })
     };
@@ -442,6 +477,35 @@ fn decode_response_second_wave_commands() {
         })
     };
     assert_eq!(received(mvcc(bound, stored)), mvcc(plain, plain));
+
+    // client-go also decodes `CheckLockObserver`, which TiKV does not serve any more.
+    let others = |error: fn(&str) -> Bytes, key: fn(&str) -> Bytes| {
+        [
+            Response::GetLockWaitInfo(kvrpcpb::GetLockWaitInfoResponse {
+                region_error: not_in_region(error),
+                ..Default::default()
+            }),
+            Response::MvccGetByKey(kvrpcpb::MvccGetByKeyResponse {
+                region_error: not_in_region(error),
+                info: Some(self::mvcc(key).into()),
+                ..Default::default()
+            }),
+            Response::FlashbackToVersion(kvrpcpb::FlashbackToVersionResponse {
+                region_error: not_in_region(error),
+                ..Default::default()
+            }),
+            Response::PrepareFlashbackToVersion(kvrpcpb::PrepareFlashbackToVersionResponse {
+                region_error: not_in_region(error),
+                ..Default::default()
+            }),
+            Response::Compact(kvrpcpb::CompactResponse {
+                compacted_start_key: "start".into(),
+                compacted_end_key: "end".into(),
+                ..Default::default()
+            }),
+        ]
+    };
+    assert_eq!(others(bound, stored).map(received), others(plain, plain));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod flush;
 mod kv_service;
 mod lock_with_conflict;
 mod malformed_requests;
+mod mock_tikv;
 mod pessimistic_lock;
 mod prewrite;
 mod prewrite_and_flush;

@@ -237,6 +237,22 @@ fn limit_concurrency() {
     // A freed slot is used at once, without another request having to come.
     assert_eq!(mux.poll_wake(), Some(link));
     assert_eq!(frame(&mut mux, NOW, link), [(4, 1)]);
+
+    // A frame takes as many as there are free slots.
+    let mut mux = limited_mux(2);
+    push(&mut mux, 1..4);
+    let link = connect(&mut mux, NOW)[0];
+    assert_eq!(tags(&mut mux, NOW, link), [1, 2]);
+    assert_eq!(mux.queued(), 1);
+
+    // Cancelled requests leave the queue while it is held back, and are never sent.
+    for ticket in push(&mut mux, 4..6) {
+        assert!(!mux.cancel(NOW, ticket).unwrap().sent);
+    }
+    assert_eq!(mux.queued(), 1);
+    respond(&mut mux, NOW, link, &[1, 2]);
+    assert_eq!(tags(&mut mux, NOW, link), [3]);
+    assert_eq!(mux.queued(), 0);
 }
 
 // client-go: TestPrioritySentLimit
