@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_core::driver::Driver;
 use tikv_core::{
-    Key, KeyMode, Keyspace, ProtocolConfig, RawClient, Result, TransactionClient, Value,
+    Key, KeyMode, KeyRange, Keyspace, ProtocolConfig, RawClient, Result, TransactionClient, Value,
 };
 
 use crate::address_book::AddressBook;
@@ -206,6 +206,27 @@ impl Cluster {
     pub fn split_at(&self, key: impl Into<Key>) {
         let key = self.stored(key);
         self.with(|cluster, now_ms| by_key::split(cluster, now_ms, &key));
+    }
+
+    /// Splits a range into `count` parts with equally many committed keys, or into one for each key
+    /// if it has fewer. Regions start at each part and at the end of the range; existing boundaries
+    /// stay (client-go: `SplitKeys`).
+    pub fn split_evenly(&self, range: impl Into<KeyRange>, count: usize) {
+        let (range, prefix) = (range.into(), self.stored(Key::EMPTY));
+        let keys: Vec<Key> = self.with(|cluster, _| {
+            let stored = cluster.engine().histories(&Bytes::new(), &Bytes::new());
+            let stored = stored.map(|(key, _)| Key::from(key.decode()));
+            let live = stored.filter(|key| by_key::get(cluster, key).is_some());
+            let own = live.filter_map(|key| key.strip_prefix(&*prefix).map(Key::from));
+            own.filter(|key| range.contains(key)).collect()
+        });
+        let count = count.min(keys.len());
+        let starts = (1..count).map(|part| &keys[(part * keys.len()).div_ceil(count)]);
+        for key in starts.chain([range.start()]).chain(range.end()) {
+            if !key.is_empty() {
+                self.split_at(key.clone());
+            }
+        }
     }
 
     /// Merges the region of a key with the region before it. Returns `false` if there is none.

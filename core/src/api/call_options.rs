@@ -135,6 +135,22 @@ macro_rules! client_methods {
                 self.handle.cluster.pd.cluster_id()
             }
 
+            /// Returns whether [`close`](Self::close) was called on this client or a clone
+            /// (client-go: `IsClose`).
+            pub fn is_closed(&self) -> bool {
+                self.handle.cluster.background.is_closed()
+            }
+
+            /// Waits until the client [is closed](Self::is_closed), but not for its background
+            /// work. Sends no request (client-go: `Closed`).
+            ///
+            /// # Dropping the future
+            ///
+            /// Harmless.
+            pub async fn closed(&self) {
+                self.handle.cluster.background.closed().await;
+            }
+
             /// Returns the conversion between this client's keys and those that TiKV and PD have
             /// (client-go: `GetCodec`).
             pub fn codec(&self) -> crate::base::KeyspaceCodec {

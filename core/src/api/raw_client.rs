@@ -529,7 +529,7 @@ impl RawClient {
     /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
         let handle = self.handle.clone();
-        Regions { handle }
+        Regions::new(handle)
     }
 
     /// Returns the API of PD, which manages the cluster.

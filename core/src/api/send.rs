@@ -11,9 +11,9 @@ use futures_core::Stream;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
-use tikv_proto::{coprocessor, metapb};
+use tikv_proto::coprocessor;
 
-use super::admin::regions::{Peer, Region};
+use super::admin::regions::{Peer, Region, Regions, Store};
 use crate::base::{Key, KeyRange, Result, boxed};
 use crate::dispatch::ClientHandle;
 use crate::replica::{ReadOptions, ReplicaChoice, ReplicaRead};
@@ -155,8 +155,8 @@ impl<M: TikvRequest> Request<M> {
 
     /// Sends the request to one of the [replicas](Region::peers) of a region, such as one on
     /// TiFlash. It is sent once, as by [`to_store`](Self::to_store). A region error is returned in
-    /// the response: [invalidate](crate::Regions::invalidate) the region then, and look it up again
-    /// (client-go: `GetTiFlashRPCContext`).
+    /// the response: [invalidate](crate::Regions::invalidate) the region then, and look it up
+    /// again. [`Regions::tiflash_peers`] chooses among the replicas on TiFlash.
     ///
     /// Read options are refused. To read from a follower or a learner of TiKV, set `replica_read`
     /// in the context of the message.
@@ -179,19 +179,10 @@ impl<M: TikvRequest> Request<M> {
     /// # }
     /// ```
     pub fn to_peer(mut self, region: &Region, peer: &Peer) -> Self {
-        let role = match peer.is_learner {
-            true => metapb::PeerRole::Learner,
-            false => metapb::PeerRole::Voter,
-        };
         self.sender.handle.options_mut().set_context(|context| {
             context.region_id = region.id;
             context.region_epoch = Some(region.ver_id().epoch());
-            context.peer = Some(metapb::Peer {
-                id: peer.id,
-                store_id: peer.store,
-                role: role.into(),
-                ..Default::default()
-            });
+            context.peer = Some(peer.to_wire());
         });
         self.to_store(peer.store)
     }
@@ -265,6 +256,29 @@ impl<M: TikvRequest> Request<M> {
 }
 
 impl Request<coprocessor::Request> {
+    /// Sends the request to one of a region's [replicas on TiFlash](Regions::tiflash_peers) whose
+    /// store `filter` accepts. If the store fails or is busy, the request backs off and goes to the
+    /// next one (client-go: `GetTiFlashRPCContext`, `OnSendFailForTiFlash`).
+    ///
+    /// Locks and other region errors are returned in the response. After such a region error, or if
+    /// there is no such replica ([`NoReplica`](crate::Error::NoReplica)) or all have failed, the
+    /// region is removed from the cache: look it up again. Read options are refused.
+    ///
+    /// ```
+    /// # use tikv_core::wire::proto::coprocessor;
+    /// # use tikv_core::{Result, TransactionClient};
+    /// # async fn example(client: TransactionClient, plan: coprocessor::Request) -> Result<()> {
+    /// let region = client.regions().locate("t7/").await?;
+    /// let reply = client.send(plan).to_tiflash(&region, |_| true).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn to_tiflash(self, region: &Region, filter: impl Fn(&Store) -> bool) -> Self {
+        let peers = Regions::new(self.sender.handle.clone()).tiflash_peers(region, filter);
+        let peers = peers.into_iter().map(Peer::to_wire).collect();
+        self.to(Destination::Tiflash(region.ver_id(), peers))
+    }
+
     /// Reads the ranges of [`over`](Self::over) page by page, for a plan that scans in ascending
     /// order. The message sets the size of a page, by `paging_size` or `paging_size_bytes`.
     ///
@@ -356,6 +370,12 @@ impl<M> Request<M> {
         labels: impl IntoIterator<Item = (K, V)>,
     ) -> Self {
         self.reads(|reads| reads.set_labels(labels))
+    }
+
+    /// Prefers the stores with these ids, as [`labels`](Self::labels) does. With both options, a
+    /// store must match both (client-go: `WithMatchStores`).
+    pub fn stores(self, ids: impl IntoIterator<Item = u64>) -> Self {
+        self.reads(|reads| reads.stores = ids.into_iter().collect())
     }
 
     /// Reads from any replica that has the data of the message's timestamp. See

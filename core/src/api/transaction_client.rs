@@ -304,7 +304,7 @@ impl TransactionClient {
     /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
         let handle = self.handle.clone();
-        Regions { handle }
+        Regions::new(handle)
     }
 
     /// Returns the timestamp oracle, for low-resolution, safe and external timestamps.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::budget::UNLIMITED;
-use super::delays::{draw_ms, is_excluded, is_lock};
+use super::delays::{base_ms, draw_ms, is_excluded, is_lock};
 use crate::base::{
     BackoffKind, DeadlineExceeded, Error, Instant, Locked, Random, Result, TransportError,
     Unavailable, Why,
@@ -25,6 +25,8 @@ pub(crate) struct Backoffer {
     completed: [u8; BackoffKind::COUNT],
     /// The number of consecutive caps below [`SHORT_CAP_MS`].
     short_caps: u8,
+    /// The first delay of [`BackoffKind::TxnLockFast`].
+    lock_base_ms: u16,
     /// The number of requests sent.
     attempts: u32,
     /// Nothing is allocated before the first failure.
@@ -40,9 +42,16 @@ impl Backoffer {
             deadline: None,
             completed: [0; BackoffKind::COUNT],
             short_caps: 0,
+            lock_base_ms: base_ms(BackoffKind::TxnLockFast) as u16,
             attempts: 0,
             history: None,
         }
+    }
+
+    /// Sets the first delay of [`BackoffKind::TxnLockFast`].
+    pub(crate) fn with_lock_base(mut self, base: Duration) -> Self {
+        self.lock_base_ms = u16::try_from(base.as_millis()).unwrap_or(u16::MAX);
+        self
     }
 
     /// Gives up at the caller's deadline, even if budget is left.
@@ -98,7 +107,8 @@ impl Backoffer {
             return Err(self.exhausted(kind, cause));
         }
         self.remember(cause, now);
-        let mut delay = Duration::from_millis(draw_ms(kind, self.completed[kind as usize], random));
+        let completed = self.completed[kind as usize];
+        let mut delay = Duration::from_millis(draw_ms(kind, completed, self.lock_base_ms, random));
         if let Some(cap) = cap {
             delay = self.capped(delay, cap);
         }

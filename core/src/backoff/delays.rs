@@ -29,9 +29,13 @@ const fn spec(kind: BackoffKind) -> (u32, u32, Jitter) {
     }
 }
 
-/// The delay after `completed` backoffs of the same kind, in milliseconds.
-pub(super) fn draw_ms(kind: BackoffKind, completed: u8, random: &Random) -> u64 {
-    let (base_ms, cap_ms, jitter) = spec(kind);
+/// The delay after `completed` backoffs of the same kind, in milliseconds. `lock_base_ms` replaces
+/// the base of [`BackoffKind::TxnLockFast`].
+pub(super) fn draw_ms(kind: BackoffKind, completed: u8, lock_base_ms: u16, random: &Random) -> u64 {
+    let (mut base_ms, cap_ms, jitter) = spec(kind);
+    if kind == BackoffKind::TxnLockFast {
+        base_ms = lock_base_ms.into();
+    }
     let ms = (u64::from(base_ms) << completed.min(31)).min(u64::from(cap_ms));
     match jitter {
         Jitter::None => ms,

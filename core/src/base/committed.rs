@@ -24,4 +24,10 @@ pub struct Committed {
     pub commit_ts: Option<Timestamp>,
     /// The commit protocol: 2PC, async commit or 1PC (client-go: `TxnInfo`).
     pub mode: CommitMode,
+    /// Whether the transaction qualified for async commit, but was committed in two phases
+    /// (client-go: `AsyncCommitFallback`).
+    pub async_commit_fallback: bool,
+    /// Whether the transaction qualified for 1PC, but was committed in another mode. One that is
+    /// known in advance to need several requests does not qualify (client-go: `OnePCFallback`).
+    pub one_pc_fallback: bool,
 }

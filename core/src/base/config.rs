@@ -110,6 +110,9 @@ pub struct PdConfig {
     pub follower_reads: bool,
     /// Stops region lookups while PD is overloaded. Default never.
     pub circuit_breaker: Option<CircuitBreaker>,
+    /// The name under which PD's metrics and logs list this client's requests, in printable ASCII.
+    /// Default none, for `txnkv-client-rs` or `rawkv-client-rs` (client-go: `WithCallerComponent`).
+    pub caller_component: Option<String>,
 }
 
 /// Suspends region lookups while PD is overloaded, so that it can recover. Calls that need a region
@@ -265,6 +268,10 @@ pub struct TxnConfig {
     /// set another; zero does not wait. Default 50 s (client-go: no limit).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub lock_timeout: Duration,
+    /// The first backoff of a read or a commit that meets the lock of a live transaction. Later
+    /// ones double, up to 3 s. From 2 ms to 3 s. Default 10 ms (client-go: `BackoffLockFast`).
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
+    pub lock_backoff: Duration,
     /// The size of keys and values at which a region's mutations are split into several requests.
     /// Default 16 KiB (client-go: `TxnCommitBatchSize`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
@@ -367,6 +374,7 @@ impl Default for PdConfig {
             timeout: Duration::from_secs(3),
             follower_reads: false,
             circuit_breaker: None,
+            caller_component: None,
         }
     }
 }
@@ -423,6 +431,7 @@ impl Default for TxnConfig {
         TxnConfig {
             lock_ttl: Duration::from_secs(20),
             lock_timeout: Duration::from_secs(50),
+            lock_backoff: Duration::from_millis(10),
             commit_batch_bytes: 16 * 1024,
             commit_concurrency: 128,
             async_commit: true,
@@ -458,6 +467,14 @@ impl ProtocolConfig {
         self.validate_sizes()?;
         if let Some(breaker) = &self.pd.circuit_breaker {
             breaker.validate()?;
+        }
+        // It is also sent as an HTTP header.
+        if let Some(name) = &self.pd.caller_component
+            && (name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()))
+        {
+            return invalid(format!(
+                "pd.caller_component is {name:?}, it must be printable ASCII without spaces"
+            ));
         }
         let (limit, timeout) = (self.requests.write_execution_limit, self.requests.timeout);
         match &self.keyspace {
@@ -499,6 +516,12 @@ impl ProtocolConfig {
         }
         if let Some(interval) = self.regions.refresh_interval {
             at_least_1_ms("regions.refresh_interval", interval)?;
+        }
+        if !(Duration::from_millis(2)..=Duration::from_secs(3)).contains(&txn.lock_backoff) {
+            let value = txn.lock_backoff;
+            return invalid(format!(
+                "txn.lock_backoff is {value:?}, it must be from 2 ms to 3 s"
+            ));
         }
         // TiKV adds these to timestamps.
         for (name, value) in [

@@ -33,11 +33,13 @@ macro_rules! backoff_kinds {
 backoff_kinds! {
     /// A request to TiKV had a transport error.
     TikvRpc = "tikvRPC",
-    /// A request to TiFlash had a transport error. Only client-go uses this kind.
+    /// A request to TiFlash had a transport error.
     TiflashRpc = "tiflashRPC",
-    /// A write found the lock of a live transaction.
+    /// The locks of an async commit could not be resolved yet. client-go also uses this kind for
+    /// writes, which back off as [`TxnLockFast`](Self::TxnLockFast) here.
     TxnLock = "txnLock",
-    /// A read found the lock of a live transaction.
+    /// A read, a prewrite or a flush found the lock of a live transaction. The first delay is
+    /// [`lock_backoff`](crate::config::TxnConfig::lock_backoff).
     TxnLockFast = "txnLockFast",
     /// A pessimistic transaction found a key locked or written by others repeatedly.
     LockTaken = "lockTaken",
@@ -49,7 +51,7 @@ backoff_kinds! {
     RegionScheduling = "regionScheduling",
     /// TiKV is overloaded. The only kind whose sleep is not charged to the budget.
     TikvServerBusy = "tikvServerBusy",
-    /// TiFlash is overloaded. Only client-go uses this kind.
+    /// TiFlash is overloaded.
     TiflashServerBusy = "tiflashServerBusy",
     /// The store's disk is full.
     TikvDiskFull = "tikvDiskFull",

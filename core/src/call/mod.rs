@@ -72,7 +72,8 @@ impl<'a> Call<'a> {
     /// timeout of its call options.
     pub(crate) fn new(io: &'a Io<'a>, call_options: &'a CallOptions, budget_ms: u32) -> Self {
         call_options.mark_internal(io);
-        let backoff = Backoffer::new(budget_ms, call_options.config.backoff_weight);
+        let backoff = Backoffer::new(budget_ms, call_options.config.backoff_weight)
+            .with_lock_base(call_options.config.txn.lock_backoff);
         Call {
             io,
             call_options,

@@ -89,6 +89,15 @@ impl CallOptions {
         self.set_context(|context| context.request_source = label);
     }
 
+    /// A copy whose source is `default`, unless these options have one.
+    pub(crate) fn or_source(&self, default: &str) -> Box<Self> {
+        let mut options = Box::new(self.clone());
+        if self.source.is_none() {
+            options.set_source(&RequestSource::external(default));
+        }
+        options
+    }
+
     /// Changes the resource group; an empty name for none.
     pub(crate) fn set_resource_group(&mut self, name: String) {
         self.set_context(|context| {

@@ -24,6 +24,10 @@ use crate::txn::resolver::resolve_request;
 /// `broadcastGracePeriod`).
 const GRACE: Duration = Duration::from_secs(5);
 
+/// The default source of the requests that write and resolve flushed locks, so that TiKV's metrics
+/// tell them from those of small transactions (client-go: `PipelinedRequestSource`).
+pub(super) const REQUEST_SOURCE: &str = "pdml";
+
 /// The locks that a transaction has written.
 #[derive(Clone, Debug)]
 pub(crate) struct FlushedLocks {
@@ -55,7 +59,8 @@ impl FlushedLocks {
             is_completed,
         };
         broadcast(io, cluster, Duration::ZERO, status(false));
-        self.end_all(io, cluster, call_options, ending).await?;
+        let labelled = call_options.or_source(REQUEST_SOURCE);
+        self.end_all(io, cluster, &labelled, ending).await?;
         broadcast(io, cluster, GRACE, status(true));
         Ok(())
     }

@@ -15,7 +15,7 @@
 use tikv_proto::kvrpcpb::{Mutation, Op};
 
 use super::mutation::Mutations;
-use crate::base::{CommitMode, Error, Result, Timestamp, TxnConfig};
+use crate::base::{CommitMode, Committed, Error, Result, Timestamp, TxnConfig};
 use crate::plant;
 
 /// The modes still allowed besides two-phase commit. A mode that is ruled out stays ruled out.
@@ -72,6 +72,15 @@ impl AllowedModes {
     /// Whether prewrites may commit the transaction.
     pub(crate) fn by_prewrites(self) -> bool {
         self.async_commit || self.one_phase
+    }
+
+    /// Records in the result of a commit which of these modes it has fallen back from.
+    pub(super) fn with_fallbacks(self, committed: Committed) -> Committed {
+        Committed {
+            async_commit_fallback: self.async_commit && committed.mode == CommitMode::TwoPhase,
+            one_pc_fallback: self.one_phase && committed.mode != CommitMode::OnePhase,
+            ..committed
+        }
     }
 
     /// The mode that the prewrites request.

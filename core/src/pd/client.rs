@@ -126,9 +126,10 @@ impl PdClient {
         pdpb::RequestHeader {
             cluster_id,
             caller_id: "tikv-client-rs".into(),
-            caller_component: match self.mode {
-                KeyMode::Txn => "txnkv-client-rs".into(),
-                KeyMode::Raw => "rawkv-client-rs".into(),
+            caller_component: match (&self.call_options.config.pd.caller_component, self.mode) {
+                (Some(name), _) => name.as_str().into(),
+                (None, KeyMode::Txn) => "txnkv-client-rs".into(),
+                (None, KeyMode::Raw) => "rawkv-client-rs".into(),
             },
             ..Default::default()
         }

@@ -86,6 +86,8 @@ pub(crate) struct ReadOptions {
     pub(crate) replicas: ReplicaChoice,
     /// Stores with all of these labels are preferred.
     pub(crate) labels: Vec<Label>,
+    /// If there are any, only stores with these ids are preferred.
+    pub(crate) stores: Vec<u64>,
     pub(crate) stale_read: bool,
     /// Zero for none.
     pub(crate) busy_threshold: Duration,
@@ -109,6 +111,8 @@ impl ReadOptions {
             "a stale read may go to any replica: it can't be combined with another choice of replicas"
         } else if only_leader && !self.labels.is_empty() {
             "labels choose among replicas, but only leaders are read: set ReplicaRead::Mixed as well"
+        } else if only_leader && !self.stores.is_empty() {
+            "stores choose among replicas, but only leaders are read: set ReplicaRead::Mixed as well"
         } else if !only_leader && self.isolation == Isolation::ReadCommittedCheck {
             "Isolation::ReadCommittedCheck needs the leader: it can't be combined with options that let \
              other replicas answer"
@@ -160,6 +164,7 @@ impl ReadOptions {
             read_type,
             stale_read: self.stale_read,
             labels: &self.labels,
+            stores: &self.stores,
             busy_threshold_ms: u32::try_from(self.busy_threshold.as_millis()).unwrap_or(u32::MAX),
             ..leader
         }
@@ -184,6 +189,8 @@ pub(crate) struct SelectorOptions<'a> {
     pub(crate) forwarding: bool,
     /// Stores with all of these labels are preferred.
     pub(crate) labels: &'a [Label],
+    /// If there are any, only stores with these ids are preferred.
+    pub(crate) stores: &'a [u64],
     /// A leader read moves to a replica with a shorter estimated wait if the leader's exceeds this.
     /// Zero disables it.
     pub(crate) busy_threshold_ms: u32,

@@ -496,7 +496,9 @@ impl<'a> Selector<'a> {
             is_stale: self.is_stale(index),
             is_lost: peer.store.liveness() == Liveness::Unreachable,
             is_slow: peer.store.health().is_slow(now),
-            matches: peer.store.has_labels(self.options.labels),
+            matches: peer.store.has_labels(self.options.labels)
+                && (self.options.stores.is_empty()
+                    || self.options.stores.contains(&peer.store.id())),
             attempts: replica.attempts,
             data_not_ready: replica.has(ReplicaFlag::DataNotReady),
             server_busy: replica.has(ReplicaFlag::ServerBusy),

@@ -5,7 +5,7 @@
 
 use tikv_proto::kvrpcpb::{self, write_conflict::Reason};
 
-use super::lock::TxnLock;
+use super::lock::{TxnLock, locked};
 use crate::base::error::refusal::{Refusal, locks_lost, rejection, summary};
 use crate::base::{
     AssertionFailed, ConflictReason, Deadlock, Error, Key, Result, Timestamp, WaitFor,
@@ -85,6 +85,24 @@ impl KeyFailure {
                 Error::protocol("the lock's primary is not its transaction's")
             }
             KeyFailure::TxnNotFound => Error::txn_not_found(),
+        }
+    }
+}
+
+impl Error {
+    /// Converts the key error in the response to a [`Request`](crate::Request) to the error that
+    /// other calls return for it. A lock becomes [`Error::Locked`] (client-go: `ExtractKeyErr`).
+    ///
+    /// ```
+    /// # use tikv_core::Error;
+    /// # use tikv_core::wire::proto::kvrpcpb::KeyError;
+    /// let error = KeyError { conflict: Some(Default::default()), ..Default::default() };
+    /// assert!(Error::from_key_error(error).is_retryable());
+    /// ```
+    pub fn from_key_error(error: kvrpcpb::KeyError) -> Self {
+        match KeyFailure::from(error) {
+            KeyFailure::Locked(locks) => locked(&locks),
+            failure => failure.into_error(),
         }
     }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::{
-    Error, Isolation, Key, KeyRange, KvPair, ReplicaRead, Result, Scan, Snapshot, Timestamp, Value,
-    codec,
+    Error, Isolation, Key, KeyRange, KvPair, ReplicaRead, Result, Scan, Snapshot, Timestamp,
+    TransactionClient, Value, codec,
 };
 
 use super::calls::{Caller, call, start};
@@ -161,9 +161,12 @@ async fn client(mut client: RecordedClient, writes: bool, calls: u64) -> CheckRe
 async fn move_value(client: &mut RecordedClient) -> Result<()> {
     let from = client.rng.below(KEYS);
     let to = (from + client.rng.range(1..=KEYS - 1)) % KEYS;
+    let replicas = REPLICAS[from as usize % REPLICAS.len()];
+    let (async_commit, one_pc) = (to & 1 == 0, to & 2 == 0);
     let (from, to) = (key(from), key(to));
     let all = client.rng.bool();
     let txn = client.begin().await?;
+    txn.inner().set_replica_read(replicas);
     let found = txn.batch_get(&[from.clone(), to.clone()]).await?;
     let amount = |value: &Option<Value>| value.as_ref().and_then(constant_total::number);
     let (held, present) = (
@@ -180,6 +183,8 @@ async fn move_value(client: &mut RecordedClient) -> Result<()> {
         rest => txn.put(&from, rest.to_string().into()).await?,
     }
     txn.put(&to, (present + moved).to_string().into()).await?;
+    txn.inner().set_async_commit(async_commit)?;
+    txn.inner().set_one_pc(one_pc)?;
     txn.commit().await
 }
 
@@ -234,6 +239,7 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
                     .await
                 }
                 2 => recorded.read_committed(keys).await,
+                3 if !is_stale => recorded.read_moved(&source, way.replicas, keys).await,
                 3..=5 => recorded.get(&keys[0]).await,
                 6 | 7 => recorded.batch_get(keys).await,
                 _ => recorded.scan(rng, kind == 9).await,
@@ -380,6 +386,26 @@ impl RecordedSnapshot<'_> {
             reverse,
         };
         self.saw(self.snapshot.timestamp(), query, rows);
+        Ok(())
+    }
+
+    /// Reads in a transaction whose read timestamp has moved to the present.
+    async fn read_moved(
+        &self,
+        client: &TransactionClient,
+        replicas: Option<ReplicaRead>,
+        keys: Vec<Key>,
+    ) -> Result<()> {
+        let txn = call!(self.caller, client.begin()).await?;
+        txn.set_replica_read(replicas.unwrap_or_default());
+        // It fills the cache with values that the move must discard.
+        call!(self.caller, txn.batch_get(keys.clone())).await?;
+        let now = call!(self.caller, client.current_timestamp()).await?;
+        txn.set_read_timestamp(now)?;
+        let values = call!(self.caller, txn.batch_get(keys.clone())).await?;
+        let row = |(key, value): (&Key, Option<Bytes>)| Some((key.clone(), value?.into()));
+        let rows = keys.iter().zip(values).filter_map(row).collect();
+        self.saw(now, Query::Keys(keys), rows);
         Ok(())
     }
 

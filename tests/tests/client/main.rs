@@ -17,6 +17,7 @@ mod oracle;
 mod overload;
 mod own_writes;
 mod paging;
+mod parity;
 mod pd;
 mod pd_access;
 mod pd_http;

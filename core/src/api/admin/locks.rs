@@ -107,6 +107,12 @@ impl Lock {
         Duration::from_millis(self.0.ttl_ms)
     }
 
+    /// The type of the lock, such as `Put`, `Del`, `Lock` or `PessimisticLock`
+    /// (client-go: `LockType`).
+    pub fn lock_type(&self) -> tikv_proto::kvrpcpb::Op {
+        self.0.op
+    }
+
     /// Whether it was taken before the commit. Such a lock never blocks a read.
     pub fn is_pessimistic(&self) -> bool {
         self.0.kind == LockKind::Pessimistic

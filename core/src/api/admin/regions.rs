@@ -5,14 +5,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use tikv_proto::metapb;
 
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, KeyRange, Result, boxed};
+use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::ClientHandle;
 use crate::routing::{self, Engine, Liveness, RegionVerId, in_order, store};
+
+/// The maximum number of regions whose buckets a range lookup requests at once.
+const BUCKET_LOOKUPS: usize = 64;
 
 /// The regions of a cluster, for database builders and for services that warm up the region cache
 /// at startup (client-go: `RegionCache`).
@@ -34,6 +38,8 @@ use crate::routing::{self, Engine, Liveness, RegionVerId, in_order, store};
 #[derive(Clone)]
 pub struct Regions {
     pub(crate) handle: ClientHandle,
+    /// Whether range lookups load buckets.
+    with_buckets: bool,
 }
 
 /// A region: a range of keys whose replicas form one Raft group (client-go: `KeyLocation`).
@@ -126,6 +132,23 @@ pub struct Store {
 }
 
 impl Regions {
+    pub(crate) fn new(handle: ClientHandle) -> Self {
+        Regions {
+            handle,
+            with_buckets: false,
+        }
+    }
+
+    /// Returns a clone whose [`locate_range`](Self::locate_range) and
+    /// [`locate_ranges`](Self::locate_ranges) also load the [buckets](Region::buckets) that are not
+    /// cached, by one lookup for each such region. Default off (client-go: `WithNeedBuckets`).
+    pub fn with_buckets(&self, on: bool) -> Self {
+        Regions {
+            with_buckets: on,
+            ..self.clone()
+        }
+    }
+
     /// Returns the region that holds a key, with its buckets (client-go: `LocateKey`). Requests and
     /// range lookups cache regions without buckets, so the first call for a region queries PD.
     ///
@@ -346,6 +369,29 @@ impl Regions {
         Some(Store::of(&store, self.handle.driver.now()))
     }
 
+    /// Returns the replicas of a region on the TiFlash stores that `filter` accepts, in the order
+    /// in which to try them: at random, to balance the load, but unreachable and slow stores last.
+    /// Sends no request. (client-go: `GetTiFlashRPCContext`, `LabelFilter`)
+    ///
+    /// ```
+    /// # fn example(regions: tikv_core::Regions, region: tikv_core::Region) {
+    /// let peers = regions.tiflash_peers(&region, |store| store.labels.contains_key("zone"));
+    /// let store_for_mpp_task = peers.first().map(|peer| peer.store);
+    /// # }
+    /// ```
+    pub fn tiflash_peers(&self, region: &Region, filter: impl Fn(&Store) -> bool) -> Vec<Peer> {
+        let random = self.handle.call_options.random();
+        let ranked = region.peers.iter().filter_map(|peer| {
+            let store = self.cached_store(peer.store)?;
+            let is_lost = store.liveness == Liveness::Unreachable;
+            (store.engine == Engine::Tiflash && filter(&store))
+                .then(|| ((is_lost, store.is_slow, random.draw()), *peer))
+        });
+        let mut ranked: Vec<_> = ranked.collect();
+        ranked.sort_unstable_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, peer)| peer).collect()
+    }
+
     /// Whether PD is still moving the replicas of a region that was scattered
     /// (client-go: `CheckRegionInScattering`).
     ///
@@ -441,11 +487,29 @@ impl Regions {
             let mut call = scope.call(budget::LOCATE_MS);
             let run = async {
                 let (regions, ranges) = (&self.handle.cluster.regions, in_order(ranges)?);
-                let found = regions.locate_ranges(&mut call, &ranges).await?;
+                let mut found = regions.locate_ranges(&mut call, &ranges).await?;
+                if self.with_buckets {
+                    self.load_buckets(&call, &found).await?;
+                    // Regions may have changed meanwhile.
+                    found = regions.locate_ranges(&mut call, &ranges).await?;
+                }
                 Ok(found.iter().map(|region| Region::of(region)).collect())
             };
             scope.end(run.await)
         })
+    }
+
+    async fn load_buckets(&self, call: &Call<'_>, of: &[Arc<routing::CachedRegion>]) -> Result<()> {
+        let regions = &self.handle.cluster.regions;
+        for chunk in of.chunks(BUCKET_LOOKUPS) {
+            let mut lookups = Vec::new();
+            for region in chunk {
+                let (mut part, start) = (call.split(), region.start());
+                lookups.push(async move { regions.locate_with_buckets(&mut part, start).await });
+            }
+            try_join_all(lookups).await?;
+        }
+        Ok(())
     }
 
     fn load(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
@@ -519,6 +583,19 @@ impl Region {
 }
 
 impl Peer {
+    pub(crate) fn to_wire(self) -> metapb::Peer {
+        let role = match self.is_learner {
+            true => metapb::PeerRole::Learner,
+            false => metapb::PeerRole::Voter,
+        };
+        metapb::Peer {
+            id: self.id,
+            store_id: self.store,
+            role: role.into(),
+            ..Default::default()
+        }
+    }
+
     pub(super) fn of(peer: &metapb::Peer) -> Self {
         Peer {
             id: peer.id,

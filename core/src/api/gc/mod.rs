@@ -211,7 +211,7 @@ impl Gc {
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
         let gc = self.collector.clone();
         let handle = gc.handle.clone();
-        let task = Regions { handle }.for_each(range, move |part| {
+        let task = Regions::new(handle).for_each(range, move |part| {
             let message = kvrpcpb::DeleteRangeRequest::default();
             let request = Request::new(gc.handle.clone(), gc.services.clone(), message);
             let mut replies = request.over([part]).concurrency(1).stream();
@@ -276,7 +276,7 @@ impl Gc {
             let handle = gc.handle.clone();
             let driver = handle.driver.clone();
             let failed = |step| driver.measure(&AdminMeasure::DestroyRangeFailed(step).into());
-            let stores = Regions { handle }.stores().await;
+            let stores = Regions::new(handle).stores().await;
             let stores = stores.inspect_err(|_| failed("get_stores"))?;
             let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
             let config = &mut gc.handle.options_mut().config;

@@ -102,6 +102,12 @@ impl Snapshot {
         self.with(|call_options| call_options.reads.attempt_timeout = Some(timeout))
     }
 
+    /// Returns the timeout of [`with_attempt_timeout`](Self::with_attempt_timeout), if one is set
+    /// (client-go: `GetKVReadTimeout`).
+    pub fn attempt_timeout(&self) -> Option<Duration> {
+        self.call_options.reads.attempt_timeout
+    }
+
     /// Returns a clone with this isolation level. Default [`Isolation::Snapshot`]
     /// (client-go: `SetIsolationLevel`).
     pub fn with_isolation(&self, isolation: Isolation) -> Self {

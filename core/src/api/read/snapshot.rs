@@ -168,6 +168,21 @@ impl Snapshot {
         batch_get(io, &self.reads, &self.call_options, keys, wanted)
     }
 
+    /// Returns the number of keys in the cache that the snapshot shares with its clones. Gets and
+    /// batch gets fill it, also with keys that have no value. It is emptied when it reaches 32 MiB
+    /// (client-go: `SnapCacheSize`).
+    pub fn cache_len(&self) -> usize {
+        self.reads.cache_len()
+    }
+
+    /// Removes keys from the [cache](Self::cache_len), so that their next read goes to TiKV
+    /// (client-go: `CleanCache`).
+    pub fn evict<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) {
+        for key in keys {
+            self.reads.evict(&key.into());
+        }
+    }
+
     /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         let source = ScanSource::Snapshot(self.reads.clone());

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::Transaction;
-use crate::base::{Error, Result, boxed};
+use crate::base::{Error, Key, Result, boxed};
 use crate::driver::Io;
 use crate::txn::pessimistic::TxnLocks;
 
@@ -132,6 +132,13 @@ impl FairLocking {
         drop(io);
         self.is_finished = true;
         Ok(())
+    }
+
+    /// Returns whether the current attempt has locked `key` for the statement. It is `false` for a
+    /// key that only an earlier attempt or statement has locked
+    /// (client-go: `IsInAggressiveLockingStage`).
+    pub fn has_locked(&self, key: impl Into<Key>) -> bool {
+        self.locks.is_locked_by_attempt(&key.into())
     }
 
     fn io(&self) -> Io<'_> {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `options` | `TransactionOptions` and its enums |
 //! | `read_options`, `commit_options` | the options that change while it runs |
+//! | `getters` | the current values of those options |
 //! | `reads` | the steps that its reads share |
 //! | `commit` | `commit` and `rollback` |
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
@@ -13,6 +14,7 @@
 mod commit;
 mod commit_options;
 mod fair_locking;
+mod getters;
 pub(crate) mod lock_keys;
 mod locking;
 mod options;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -131,6 +132,14 @@ impl Transaction {
             WrittenState::Locks(locks) => locks.have_expired(),
             WrittenState::Pipeline(pipeline) => pipeline.locks_expired(),
         }
+    }
+
+    /// Returns the total time that writes, [`flush`](Self::flush) and the commit have waited for
+    /// flushes; zero unless the transaction is pipelined. Waits whose future was dropped do not
+    /// count. Keep a clone to read it after the commit (client-go: `FlushWaitMs`).
+    pub fn flush_wait(&self) -> Duration {
+        let pipeline = self.inner.written.pipeline();
+        pipeline.map_or(Duration::ZERO, |pipeline| pipeline.flush_wait())
     }
 
     /// Returns the number of keys that the transaction writes or locks, including those that it has

@@ -104,6 +104,10 @@ pub struct Deadlock {
     pub held_by: Timestamp,
     /// The cycle: each transaction waits for the next one, as far as TiKV reported.
     pub cycle: Vec<WaitFor>,
+    /// Whether the cycle waits for a key that the failed call itself has locked. That lock is
+    /// released, so the call can be repeated in the same transaction after a short pause. Otherwise
+    /// the transaction must restart (client-go: `IsRetryable`).
+    pub is_call_retryable: bool,
 }
 
 /// One transaction of a [`Deadlock`], and the lock that it waits for (client-go: `WaitForEntry`).
@@ -211,6 +215,7 @@ impl Deadlock {
             key,
             held_by,
             cycle,
+            is_call_retryable: false,
         }
     }
 }

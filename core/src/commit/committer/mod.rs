@@ -246,7 +246,8 @@ impl Committer {
             let (cluster, items) = (&self.input.cluster, mutations.items());
             presplit(cluster, &call, items, |item| &item.key, Mutations::weight).await;
         }
-        let mut modes = self.choose_modes(&call).await;
+        let chosen = self.choose_modes(&call).await;
+        let mut modes = chosen;
         let mut min_commit_ts = self.start_ts.max(self.input.for_update_ts).next();
         if modes.by_prewrites() {
             let least = self.before_commit_by_prewrites(&call).await;
@@ -285,7 +286,9 @@ impl Committer {
             pending().await
         };
         match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {
-            Either::Left((ended, _)) | Either::Right((ended, _)) => ended,
+            Either::Left((ended, _)) | Either::Right((ended, _)) => {
+                ended.map(|ended| chosen.with_fallbacks(ended))
+            }
         }
     }
 
@@ -455,8 +458,11 @@ impl Committer {
             let others = others.filter(|item| committed.binary_search(item).is_err());
             self.end_later(call.io(), others, TxnOutcome::Committed(commit_ts));
         }
-        let commit_ts = Some(commit_ts);
-        Committed { commit_ts, mode }
+        Committed {
+            commit_ts: Some(commit_ts),
+            mode,
+            ..Committed::default()
+        }
     }
 
     /// Starts the rollback, then waits for the lock for which the commit gave up, if any.

@@ -17,7 +17,7 @@ use crate::base::{Counted, Error, Instant, Key, Mutex, Result, Timestamp, Why, b
 use crate::call::{Call, CallOptions};
 use crate::cluster::{BackgroundTask, Cluster, LookupKey};
 use crate::commit::Mutations;
-use crate::commit::flushed::FlushedLocks;
+use crate::commit::flushed::{FlushedLocks, REQUEST_SOURCE};
 use crate::commit::prewrite::check_age;
 use crate::dispatch::{
     FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
@@ -144,7 +144,16 @@ impl Pipeline {
     async fn wait_for_flush(&self, io: &Io<'_>, call_options: &CallOptions) -> Result<()> {
         let turn = self.key_queues.enter(Key::EMPTY);
         let deadline = call_options.deadline(io.began());
-        until(io, deadline, Why::Flush, turn.wait()).await
+        let began = io.now();
+        let ended = until(io, deadline, Why::Flush, turn.wait()).await;
+        let waited = io.now() - began;
+        self.progress.lock().waited += waited;
+        ended
+    }
+
+    /// The total time that calls have waited for flushes.
+    pub(crate) fn flush_wait(&self) -> Duration {
+        self.progress.lock().waited
     }
 
     /// The number of flushes begun. Writes before the last one cannot be undone.
@@ -229,7 +238,8 @@ impl Pipeline {
             let delay = progress.time.delay(self.options.write_throttle);
             (is_first, progress.choose_primary(&mutations), delay)
         };
-        let mut call = self.prepare(io, call_options, &mutations, delay).await?;
+        let labelled = call_options.or_source(REQUEST_SOURCE);
+        let mut call = self.prepare(io, &labelled, &mutations, delay).await?;
         let (began, config) = (io.now(), &call_options.config.txn);
         let oracle = &self.cluster.oracle;
         check_age(oracle.txn_age(self.start_ts, self.began, began), config)?;

@@ -1,6 +1,7 @@
 //! The state that a pipelined transaction shares with its running flush.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{AbortHandle, Abortable};
@@ -45,6 +46,8 @@ pub(crate) struct FlushProgress {
     pub(super) cache: ValueCache,
     pub(super) heartbeats: Option<Heartbeats>,
     pub(super) time: FlushTime,
+    /// The total time that calls have waited for flushes.
+    pub(super) waited: Duration,
     /// The handles that abort the waits of the running flush.
     pub(super) waits: Vec<AbortHandle>,
     /// The error that prevents the commit.

@@ -193,6 +193,7 @@ fn options(words: &[&str]) -> SelectorOptions<'static> {
         leader_only: words.contains(&"leaderonly"),
         forwarding: words.contains(&"fwd"),
         labels: labels.into_iter().collect::<Vec<_>>().leak(),
+        stores: &[],
         busy_threshold_ms: if words.contains(&"thr") { 10 } else { 0 },
         ..SelectorOptions::default()
     }

@@ -33,7 +33,9 @@ impl StageHandle {
 }
 
 /// A state of a buffer's values that can be restored (client-go: `MemDBCheckpoint`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+///
+/// Of two checkpoints that a buffer can still revert to, the earlier one is less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Checkpoint {
     position: RecordIndex,
     serial: u64,

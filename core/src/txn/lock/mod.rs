@@ -33,6 +33,7 @@ pub(crate) struct TxnLock {
     /// The number of keys that the transaction locks in this region, as it reported.
     pub(crate) txn_size: u64,
     pub(crate) kind: LockKind,
+    pub(crate) op: kvrpcpb::Op,
     pub(crate) use_async_commit: bool,
     /// Whether its transaction is file-based. The store needs the flag to find its locks.
     pub(crate) is_txn_file: bool,
@@ -81,6 +82,7 @@ impl From<kvrpcpb::LockInfo> for TxnLock {
             _ => LockKind::Prewrite,
         };
         TxnLock {
+            op: info.lock_type(),
             is_shared: info.lock_type() == kvrpcpb::Op::SharedLock,
             is_txn_file: info.is_txn_file,
             key: info.key.into(),

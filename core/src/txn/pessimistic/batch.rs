@@ -121,8 +121,14 @@ impl BatchWork for Locking<'_> {
                 Ok(BatchOutcome::Done)
             }
             LockResponseVerdict::Blocked(blocker) => Ok(BatchOutcome::Blocked(blocker)),
-            LockResponseVerdict::Fail(error) => {
+            LockResponseVerdict::Fail(mut error) => {
                 call.cancel();
+                if let Error::Deadlock(deadlock) = &mut error {
+                    deadlock.is_call_retryable = deadlock.cycle.iter().any(|wait| {
+                        wait.held_by == call.locks.start_ts
+                            && call.keys.binary_search(&wait.key).is_ok()
+                    });
+                }
                 Err(error)
             }
         }

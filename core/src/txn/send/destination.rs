@@ -1,5 +1,7 @@
 //! The destinations of a request, and the messages that each supports.
 
+use tikv_proto::metapb;
+
 use super::properties::is_paged;
 use super::ranges::{ranges_max, would_widen};
 use crate::base::{Error, Key, KeyRange, Result};
@@ -15,6 +17,8 @@ pub(crate) enum Destination {
     /// One version of a region, and its start key.
     Region(RegionVerId, Key),
     Store(u64),
+    /// One version of a region, and its replicas on TiFlash in the order in which to try them.
+    Tiflash(RegionVerId, Vec<metapb::Peer>),
     Ranges(Vec<KeyRange>),
 }
 
@@ -22,7 +26,7 @@ impl Destination {
     /// A store that the request reaches, `None` if it reaches none.
     pub(super) fn probe(&self) -> Option<CheckedStore<'_>> {
         match self {
-            Destination::Missing => None,
+            Destination::Missing | Destination::Tiflash(..) => None,
             Destination::Key(key) => Some(CheckedStore::LeaderOf(key)),
             Destination::Region(_, start) => Some(CheckedStore::LeaderOf(start)),
             Destination::Store(store) => Some(CheckedStore::Store(*store)),

@@ -8,12 +8,14 @@
 //! | `pages` | the position of a paged coprocessor request |
 //! | `properties` | the timestamps of a message, and whether it may be retried |
 //! | `ranges` | the key ranges in a message |
+//! | `tiflash` | failover among the replicas on TiFlash |
 
 mod destination;
 mod hazards;
 mod pages;
 mod properties;
 mod ranges;
+mod tiflash;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -120,7 +122,8 @@ impl Sender {
 
     fn check_read_options(&self) -> Result<()> {
         let reads = &self.handle.call_options.reads;
-        let has_a_choice = self.command.is_read() && !matches!(self.to, Destination::Store(_));
+        let has_a_choice = self.command.is_read()
+            && !matches!(self.to, Destination::Store(_) | Destination::Tiflash(..));
         if !has_a_choice && !reads.is_for_leaders() {
             return Err(Error::invalid_argument(format!(
                 "{} can't have read options: they apply to reads that are sent by `to_key`, `to_region` or `over`",
@@ -189,6 +192,9 @@ impl Sender {
                     }
                     Destination::Store(store) => {
                         return sender.send_to_store(&mut call, *store).await;
+                    }
+                    Destination::Tiflash(region, peers) => {
+                        return sender.send_to_tiflash(&mut call, *region, peers).await;
                     }
                     Destination::Missing | Destination::Ranges(_) => {
                         return Err(Error::invalid_argument("no single destination"));

@@ -122,6 +122,14 @@ impl SnapshotReader {
         let _values = std::mem::take(&mut *self.cache.lock());
     }
 
+    pub(crate) fn cache_len(&self) -> usize {
+        self.cache.lock().len()
+    }
+
+    pub(crate) fn evict(&self, key: &Key) {
+        self.cache.lock().remove(key);
+    }
+
     pub(crate) fn version(&self) -> Timestamp {
         self.version
     }

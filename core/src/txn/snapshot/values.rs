@@ -92,6 +92,23 @@ impl ValueCache {
         Some(Some(ReadValue { value, commit_ts }))
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Removes a key. Its copied bytes stay, and count towards the limit, until the cache is empty.
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        let is_key = |entry: &CachedValue| self.copied[entry.key.clone()] == *key;
+        if let Ok(entry) = self.entries.find_entry(hash(key), is_key)
+            && let Stored::Shared(value) = entry.remove().0.value
+        {
+            self.bytes -= value.len();
+        }
+        if self.is_empty() {
+            *self = ValueCache::default();
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

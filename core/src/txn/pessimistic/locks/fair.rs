@@ -42,6 +42,14 @@ impl TxnLocks {
         Ok(())
     }
 
+    /// Whether the current attempt of the statement holds a lock of `key`.
+    pub(crate) fn is_locked_by_attempt(&self, key: &Key) -> bool {
+        let state = self.state.lock();
+        // Until a dropped statement is cancelled, the locks are still its own.
+        let statement = state.statement.as_ref().filter(|it| it.cancellations == 0);
+        statement.is_some_and(|statement| statement.current(key).is_some())
+    }
+
     /// Begins the next attempt of the statement, which reads at a new timestamp.
     ///
     /// # Errors

@@ -1,0 +1,5 @@
+//! Small capabilities that users of client-go expect.
+
+mod clients;
+mod replicas;
+mod transactions;
