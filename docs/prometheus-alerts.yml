@@ -6,7 +6,7 @@ groups:
   - name: tikv-client
     rules:
       - alert: TikvStoreUnreachable
-        # The label `instance` is that of the application, so one store makes one alert for a job.
+        # One alert for each store, however many clients have lost it.
         expr: |
           count by (job, store) (tikv_client_store_liveness_state > 0)
             * on (job, store) group_right
@@ -65,6 +65,16 @@ groups:
         annotations:
           summary: "TiKV store {{ $labels.store }} refuses requests with {{ $labels.type }}"
           description: "It refuses {{ $value | humanize }} requests of {{ $labels.job }} per second."
+
+      - alert: TikvGarbageCollectionFailing
+        # A worker retries after a minute.
+        expr: sum by (job) (increase(tikv_client_gc_rounds_total{result="error"}[10m])) > 0
+        for: 20m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Garbage collection in {{ $labels.job }} keeps failing"
+          description: "The log event `garbage collection failed` has the cause."
 
       - alert: TikvGarbageCollectionStalled
         # Only applications that run a GC worker have this series.

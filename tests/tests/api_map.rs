@@ -35,7 +35,7 @@ fn every_path_in_the_tables_is_public() {
     }
     // The tests of metrics look for the other cells of that table in a scrape.
     let metrics = METRICS.lines().filter_map(|row| row.split('\t').nth(3));
-    paths.extend(metrics.filter(|cell| cell.contains("::")));
+    paths.extend(metrics.filter(|cell| cell.starts_with(char::is_uppercase)));
     let notes = [NAMES, METRICS, TESTS].into_iter().flat_map(str::lines);
     let quoted = notes.flat_map(|row| row.split('`').skip(1).step_by(2));
     paths.extend(quoted.filter(|text| text.contains("::") && text.chars().all(is_in_path)));
@@ -119,7 +119,15 @@ impl Compiler {
     fn new(name: &str) -> Self {
         // Builds nothing after `cargo test --workspace`, and prints the files of the libraries.
         let build = ["build", "--workspace", "--test", "scenarios"];
-        let output = Command::new(env!("CARGO"))
+        let mut cargo = Command::new(env!("CARGO"));
+        // Cargo has set these for the test. Build scripts that watch them would run again.
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+                cargo.env_remove(&name);
+            }
+        }
+        let output = cargo
             .args(build)
             .args(["--offline", "--message-format=json"])
             .output()

@@ -31,7 +31,6 @@ fn every_mapped_metric_of_client_go_is_recorded() {
             continue;
         }
         let kind = match note.split(';').next() {
-            Some("summary") => "histogram",
             Some(kind @ ("counter" | "gauge" | "histogram")) => kind,
             _ => panic!("the note does not begin with a type: {row}"),
         };
