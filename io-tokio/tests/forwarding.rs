@@ -7,6 +7,9 @@ use std::time::Duration;
 use crate::common::simulated::*;
 use crate::common::*;
 use futures_util::StreamExt;
+use futures_util::future::join_all;
+use tikv::Config;
+use tikv::driver::TokioDriver;
 use tikv_core::driver::{Endpoint, Io, Rpc, TransportError};
 use tikv_core::wire::{Command, Response};
 use tikv_mock::network::Network;
@@ -18,36 +21,75 @@ fn endpoint(cluster: &GrpcCluster, store: u64) -> Arc<Endpoint> {
     Endpoint::store(store, address(cluster, store))
 }
 
+/// Sends a request through the first store, and checks that `target` has served it.
+async fn ask_through_first(cluster: &GrpcCluster, driver: &TokioDriver, target: u64) {
+    let (on, first, to) = (
+        shared(driver),
+        endpoint(cluster, 1),
+        endpoint(cluster, target),
+    );
+    let ask = Command::from(kvrpcpb::GetHealthFeedbackRequest::default());
+    let mut rpc = Rpc::new(&to, &ask, within(driver, 10_000));
+    rpc.via = (target != 1).then_some(&first);
+    let answer = Io::new(&on, "forwarded").send(rpc).await;
+    let Ok(Response::GetHealthFeedback(answer)) = answer else {
+        panic!("{answer:?}");
+    };
+    assert_eq!(answer.health_feedback.map(|it| it.store_id), Some(target));
+}
+
+/// Another store passes a coprocessor stream on to the leader only if it is told to.
+async fn check_streams(cluster: &GrpcCluster, driver: &TokioDriver) {
+    let on = shared(driver);
+    let io = Io::new(&on, "forwarded");
+    let command = Command::CoprocessorStream(Default::default());
+    let stream = to_leader(cluster, command, within(driver, 10_000));
+    let leader = stream.rpc().to.store_id().unwrap();
+    let other = endpoint(cluster, leader % 3 + 1);
+    let mut astray = stream.rpc();
+    astray.to = &other;
+    for (rpc, is_served) in [
+        (stream.rpc(), true),
+        (astray, false),
+        (stream.rpc().with_via(&other), true),
+    ] {
+        let responses: Vec<_> = io.open(rpc).await.unwrap().collect().await;
+        let Some(Ok(Response::CoprocessorStream(first))) = responses.first() else {
+            panic!("{responses:?}");
+        };
+        assert_eq!(first.region_error.is_none(), is_served, "{first:?}");
+    }
+}
+
 /// Only the store to which a request is forwarded answers with its own id.
 #[tokio::test]
 async fn forward_metadata_by_batch_commands() {
     let cluster = serve().await;
     let driver = driver();
-    let on = shared(&driver);
-    let io = Io::new(&on, "forwarded");
-    let ask = Command::from(kvrpcpb::GetHealthFeedbackRequest::default());
-    let first = endpoint(&cluster, 1);
     for (streams, target) in [1, 2, 3].into_iter().enumerate() {
-        let to = endpoint(&cluster, target);
         for _ in 0..3 {
-            let mut rpc = Rpc::new(&to, &ask, within(&driver, 10_000));
-            rpc.via = (target != 1).then_some(&first);
-            let answer = io.send(rpc).await;
-            let Ok(Response::GetHealthFeedback(answer)) = answer else {
-                panic!("{answer:?}");
-            };
-            assert_eq!(answer.health_feedback.map(|it| it.store_id), Some(target));
+            ask_through_first(&cluster, &driver, target).await;
         }
         let stats = driver.stats();
         assert_eq!(stats.stores, streams + 1, "a stream for each target");
         assert_eq!(stats.answers, 3 * (streams as u64 + 1));
     }
+    // Requests that wait together are kept apart by their targets.
+    let targets = [1, 2, 3, 2, 3, 3];
+    join_all(targets.map(|target| ask_through_first(&cluster, &driver, target))).await;
+    assert_eq!((driver.stats().stores, driver.stats().answers), (3, 9 + 6));
+    check_streams(&cluster, &driver).await;
 }
 
 #[tokio::test]
 async fn forward_metadata_by_unary_call() {
     let cluster = serve().await;
-    let driver = driver();
+    let mut config = Config::default();
+    (config.grpc.max_batch_size, config.grpc.connections) = (0, 1);
+    let driver = TokioDriver::new(&config).unwrap();
+    for target in [1, 1, 1, 2, 2, 2] {
+        ask_through_first(&cluster, &driver, target).await;
+    }
     let on = shared(&driver);
     let io = Io::new(&on, "forwarded");
     let deadline = within(&driver, 10_000);
@@ -58,11 +100,6 @@ async fn forward_metadata_by_unary_call() {
         ..Default::default()
     };
     let swap = to_leader(&cluster, Command::from(swap), deadline);
-    let stream = to_leader(
-        &cluster,
-        Command::CoprocessorStream(Default::default()),
-        deadline,
-    );
     let leader = swap.rpc().to.store_id();
     let (other, _) = cluster
         .stores()
@@ -82,8 +119,7 @@ async fn forward_metadata_by_unary_call() {
         matches!(&forwarded, Ok(Response::RawCompareAndSwap(it)) if it.succeed),
         "{forwarded:?}"
     );
-    let responses = io.open(stream.rpc().with_via(&other)).await.unwrap();
-    assert!(responses.count().await > 0);
+    check_streams(&cluster, &driver).await;
     assert_eq!(driver.stats().frames, 0);
 }
 

@@ -264,3 +264,47 @@ async fn requests_of_all_threads_are_counted_and_fail_when_the_driver_closes() {
         );
     }
 }
+
+/// Background work, such as the load of a region, stops before the connections to PD are closed.
+/// (client-go: TestKVStoreCloseCheckRegionCacheClosedBeforePDClose)
+#[tokio::test(start_paused = true)]
+async fn region_cache_is_closed_before_pd() {
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let (driver, config) = (driver_on(&network), tikv_core::ProtocolConfig::default());
+    let on = shared(&driver);
+    let client = tikv::TransactionClient::connect_on(on.clone(), cluster.pd_endpoints(), config);
+    let client = client.await.unwrap();
+    let regions = client.regions();
+    client.snapshot().await.unwrap().get("k").await.unwrap();
+    regions.invalidate(&regions.locate("k").await.unwrap());
+
+    cluster.pause_pd(0, true);
+    let load = tokio::spawn(async move { regions.locate("k").await });
+    tokio::time::sleep(ROUND_TRIP * 2).await;
+    assert!(!load.is_finished() && driver.stats().background > 0);
+    // This task waits for PD as the load does, and would see its connection close.
+    let url = cluster.pd_address().to_string();
+    let (members, outcomes) = (
+        to_pd(&url, get_members(), within(&driver, 60_000)),
+        Arc::new(AtomicUsize::new(0)),
+    );
+    let seen = outcomes.clone();
+    Io::new(&on, "parent").spawn("witness", move |io| async move {
+        let _ = io.send(members.rpc()).await;
+        seen.fetch_add(1, Ordering::Relaxed);
+    });
+    tokio::time::sleep(ROUND_TRIP * 2).await;
+
+    let connections = network.connections_made(cluster.pd_address());
+    client.close(Duration::ZERO).await;
+    driver.close().await;
+    assert_eq!(load.await.unwrap().unwrap_err(), tikv::Error::Closed);
+    cluster.pause_pd(0, false);
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert_eq!(outcomes.load(Ordering::Relaxed), 0);
+    let stats = driver.stats();
+    assert_eq!((stats.tasks, stats.background), (0, 0), "{stats:?}");
+    assert_eq!(network.connections_made(cluster.pd_address()), connections);
+    assert_eq!(network.connections_open(), 0);
+}

@@ -90,15 +90,22 @@ impl Setup {
     }
 }
 
-/// Idleness closes the connections of one address here. (client-go: `TestConn`,
-/// `TestGetConnAfterClose`)
+/// The connections of an address are closed on request, when idle, and with the driver.
+///
+/// (client-go: `TestConn`, `TestGetConnAfterClose`)
 #[tokio::test(start_paused = true)]
 async fn conn() {
     let setup = Setup::new().await;
     let (network, grpc) = (&setup.network, Config::default().grpc);
-    for life in 1..=2 {
+    let store = Endpoint::store(1, setup.address.clone());
+    for life in 1..=3 {
         // Requests share the connections of their address.
         for _ in 0..10 {
+            setup.ask(1_000).await.unwrap();
+        }
+        if life == 2 {
+            // A late request to close the old connections leaves the new ones open.
+            setup.driver.reconnect(&store);
             setup.ask(1_000).await.unwrap();
         }
         assert_eq!(
@@ -107,7 +114,8 @@ async fn conn() {
         );
         assert_eq!(network.connections_open(), grpc.connections);
         match life {
-            1 => sleep(grpc.idle_timeout + ROUND_TRIP).await,
+            1 => setup.driver.reconnect(&store),
+            2 => sleep(grpc.idle_timeout + ROUND_TRIP).await,
             _ => setup.driver.close().await,
         }
         eventually("all are closed", || network.connections_open() == 0).await;
@@ -118,7 +126,7 @@ async fn conn() {
     );
     assert_eq!(
         network.connections_made(&setup.address),
-        2 * grpc.connections
+        3 * grpc.connections
     );
 }
 
@@ -129,7 +137,9 @@ async fn concurrent_close_conn() {
     let get = to_leader(&cluster, raw_get("k"), driver.now() + PATIENCE);
     send(&driver, get).await.unwrap();
     let close = |driver: TokioDriver| tokio::spawn(async move { driver.close().await });
-    for closed in join_all([driver.clone(), driver.clone()].map(close)).await {
+    let (other, store) = (driver.clone(), Endpoint::store(1, address(&cluster, 1)));
+    let close_address = tokio::spawn(async move { other.reconnect(&store) });
+    for closed in join_all([close(driver.clone()), close_address, close(driver.clone())]).await {
         closed.unwrap();
     }
     assert_eq!((driver.stats().stores, driver.stats().tasks), (0, 0));

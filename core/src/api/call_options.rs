@@ -227,10 +227,16 @@ mod tests {
 
     /// The request contexts of a get, a batch get and a scan of a transaction.
     fn contexts_of_reads(set: impl Fn(&Transaction)) -> Vec<kvrpcpb::Context> {
-        let driver = TestDriver::new(|command| match command {
-            Command::BatchGet(_) => Response::BatchGet(Default::default()),
-            Command::Scan(_) => Response::Scan(Default::default()),
-            other => one_region(other),
+        let (read, reads) = std::sync::mpsc::channel();
+        let driver = TestDriver::new(move |command| {
+            let (name, response) = match command {
+                Command::Get(_) => ("Get", one_region(command)),
+                Command::BatchGet(_) => ("BatchGet", Response::BatchGet(Default::default())),
+                Command::Scan(_) => ("Scan", Response::Scan(Default::default())),
+                other => return one_region(other),
+            };
+            read.send(name).unwrap();
+            response
         });
         let config = ProtocolConfig {
             resource_control: false,
@@ -246,6 +252,10 @@ mod tests {
             txn.batch_get(["l", "m"]).await.unwrap();
             let batch_get = last();
             txn.scan("a".."z").into_vec().await.unwrap();
+            assert_eq!(
+                Vec::from_iter(reads.try_iter()),
+                ["Get", "BatchGet", "Scan"]
+            );
             vec![get, batch_get, last()]
         })
     }

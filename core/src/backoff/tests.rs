@@ -115,6 +115,17 @@ fn backoff_deep_copy() {
 
 #[test]
 fn backoff_update_using_fork() {
+    // A part that finds the budget exhausted.
+    let mut parent = Backoffer::new(4, TWO);
+    for _ in 0..3 {
+        back_off(&mut parent, RegionNotInitialized).unwrap();
+    }
+    let mut part = parent.split();
+    back_off(&mut part, TikvRpc).unwrap_err();
+    parent.merge(&part);
+    assert_eq!((parent.waited(), parent.failures()), (part.waited(), 3));
+    assert_eq!(history(&parent), history(&part));
+
     let mut parent = Backoffer::new(2_000, TWO);
     back_off(&mut parent, RegionMiss).unwrap();
     let mut part = parent.split();

@@ -121,7 +121,9 @@ impl Latched {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
-    use std::task::Poll;
+    use std::sync::mpsc;
+    use std::task::{Context, Poll, Wake, Waker};
+    use std::time::Duration;
 
     use futures_util::FutureExt;
     use futures_util::future::join_all;
@@ -193,8 +195,10 @@ mod tests {
     fn recycle() {
         let latches = latches(2);
         let first = latches.hold(1, &["a", "b"]);
-        assert!(latches.try_acquire(1, &["b", "c"]).is_none());
+        let mut second = Box::pin(latches.acquire(1.into(), keys(&["b", "c"])));
+        assert!(second.as_mut().now_or_never().is_none());
         first.release_committed(2.into());
+        assert_eq!(conflict_of(second.now_or_never()), ("b".into(), 1, 2));
         drop(latches.hold(4, &["b", "c"]));
         assert_eq!(
             latches.newest.lock().len(),
@@ -215,13 +219,31 @@ mod tests {
         assert_eq!(latches.key_queues.first_busy(|_| true), None);
     }
 
+    /// Runs a future on this thread, and polls it only after it has been woken.
+    fn run_when_woken(future: impl Future<Output = ()>) {
+        struct Signal(mpsc::Sender<()>);
+        impl Wake for Signal {
+            fn wake(self: Arc<Self>) {
+                // The future may have ended.
+                let _ = self.0.send(());
+            }
+        }
+        let (signal, woken) = mpsc::channel();
+        let waker = Waker::from(Arc::new(Signal(signal)));
+        let (mut future, mut context) = (Box::pin(future), Context::from_waker(&waker));
+        while future.as_mut().poll(&mut context).is_pending() {
+            woken.recv_timeout(Duration::from_secs(60)).unwrap();
+        }
+    }
+
     #[test]
     fn with_concurrency() {
         let (latches, random) = (latches(7), Random::new(7));
         let (held, clock) = (Mutex::new(Vec::new()), Mutex::new(0));
         let now = || {
-            *clock.lock() += 1;
-            Timestamp::from(*clock.lock())
+            let mut clock = clock.lock();
+            *clock += 1;
+            Timestamp::from(*clock)
         };
         let worker = async |_| {
             for _ in 0..100 {
@@ -237,9 +259,12 @@ mod tests {
                 held.lock().extend(own.iter().copied());
                 for _ in 0..random.below(3) {
                     let mut is_later = false;
-                    poll_fn(|_| match std::mem::replace(&mut is_later, true) {
+                    poll_fn(|context| match std::mem::replace(&mut is_later, true) {
                         true => Poll::Ready(()),
-                        false => Poll::Pending,
+                        false => {
+                            context.waker().wake_by_ref();
+                            Poll::Pending
+                        }
                     })
                     .await;
                 }
@@ -248,6 +273,11 @@ mod tests {
             }
         };
         TestDriver::idle().block_on(join_all((0..10).map(worker)));
+        std::thread::scope(|threads| {
+            for number in 0..10 {
+                threads.spawn(move || run_when_woken(worker(number)));
+            }
+        });
         assert_eq!(latches.key_queues.first_busy(|_| true), None);
     }
 

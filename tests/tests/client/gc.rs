@@ -441,6 +441,9 @@ fn delete_range() {
             }
         }
         txn.commit().await?;
+        let rows = client.begin().await?.scan(..).into_vec().await?;
+        assert!(rows.iter().map(|row| &row.key()[..]).eq(expected.keys()));
+        assert!(rows.iter().map(|row| row.value()).eq(expected.values()));
         for (range, regions) in [
             ("b".."c0", 2),
             ("d0".."d0", 0),
@@ -459,6 +462,7 @@ fn delete_range() {
         }
         let all = client.gc().delete_range(KeyRange::all());
         assert_eq!(all.regions_per_task(1).await?, 4);
+        assert_eq!(client.snapshot().await?.scan(..).count().await?, 0);
         Ok(())
     });
 }

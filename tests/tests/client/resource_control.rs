@@ -27,8 +27,8 @@ async fn member(sim: &Sim) -> Result<TransactionClient> {
     Ok(sim.client().await?.with_resource_group("g"))
 }
 
-/// How many units a second are used by four tasks that read the newest value of a key, for so long. Without a limit
-/// it would be 95.
+/// How many units a second are used by four tasks that read the newest value of a key, for so long.
+/// Without a limit it would be 95.
 async fn rate(sim: &Sim, client: &TransactionClient, time: Duration) -> Result<f64> {
     let stats = Stats::new();
     let latest = client.with_stats(&stats).snapshot_at(Timestamp::MAX);
@@ -335,6 +335,7 @@ fn send_request_does_not_settle_and_keeps_ru_details_on_transport_failure() {
         let report = stats.take();
         assert_eq!(report.commands["Get"].count, 2);
         assert_eq!(report.request_units.read, READ * 2.0);
+        assert_eq!(report.request_units.write, 0.0);
         Ok(())
     });
 }

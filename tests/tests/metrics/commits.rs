@@ -211,11 +211,25 @@ async fn a_commit_records_its_assertions_and_waits(exporter: Exporter) {
 async fn waits_for_the_clock_of_pd_are_recorded(exporter: Exporter) {
     let scene = Scene::small().await;
     let client = scene.client().await;
-    for (ahead_ms, is_ok) in [(200, true), (10_000, false)] {
+    // The samples so far of both histograms, for commits that succeed and that fail.
+    for (ahead_ms, max_lag, is_ok, samples) in [
+        (0, SECOND, true, [0.0, 0.0]),
+        (200, SECOND, true, [1.0, 0.0]),
+        (10_000, SECOND, false, [1.0, 1.0]),
+        (200, Duration::ZERO, false, [1.0, 2.0]),
+    ] {
         let txn = writing(&client, two_phases(), &["a"]).await;
         let after = Timestamp::new(txn.start_timestamp().physical_ms() + ahead_ms, 0);
-        txn.set_commit_after(after, SECOND);
+        txn.set_commit_after(after, max_lag);
         assert_eq!(txn.commit().await.is_ok(), is_ok);
+        for name in ["wait_seconds", "attempt"] {
+            let count = |result| {
+                exporter.sum(&format!(
+                    r#"txn_lag_commit_ts_{name}_count{{result="{result}"}}"#
+                ))
+            };
+            assert_eq!(["ok", "err"].map(count), samples, "{name}, {ahead_ms} ms");
+        }
     }
     let backoffs = exporter.sum(r#"backoff_seconds_count{type="commitTSLag"}"#) as u64;
     exporter.expect(&[
@@ -223,7 +237,7 @@ async fn waits_for_the_clock_of_pd_are_recorded(exporter: Exporter) {
             r#"txn_lag_commit_ts_attempt_count_sum{result="ok"}"#,
             backoffs + 1,
         ),
-        (r#"txn_lag_commit_ts_attempt_count_sum{result="err"}"#, 1),
+        (r#"txn_lag_commit_ts_attempt_count_sum{result="err"}"#, 2),
     ]);
     let waited = exporter.sum(r#"txn_lag_commit_ts_wait_seconds_sum{result="ok"}"#);
     assert!((0.1..0.6).contains(&waited), "{waited}");

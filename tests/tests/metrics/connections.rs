@@ -156,6 +156,16 @@ async fn batch_request_terminal_outcome(exporter: Exporter) {
     for result in ["ok", "failed", "timeout", "canceled", "closed"] {
         exporter.expect(&[(&stage("count", "recv_wait", result), 1)]);
     }
+    // A request without a response is in flight until its caller stops waiting, and is never done.
+    for (result, seconds) in [("timeout", 1.0), ("canceled", 1.0), ("closed", 0.1)] {
+        let found = exporter.sum(&stage("sum", "recv_wait", result));
+        assert!((found - seconds).abs() < 0.02, "{result}: {found}");
+    }
+    exporter.expect(&[
+        (&stage("count", "batch_wait", "ok"), 5),
+        (&stage("count", "done", "ok"), 1),
+        ("batch_request_stage_duration_seconds_count", 11),
+    ]);
 }
 
 /// A request goes from the queue straight to the stream, so there is no stage `send_wait`.

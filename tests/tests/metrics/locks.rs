@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tikv::request::Response;
+use tikv::{Lock, TransactionClient};
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
@@ -13,6 +14,8 @@ scenarios!(
     fair_locks_are_counted_by_their_kind,
     the_resolver_counts_its_actions,
     abandoned_commits_are_resolved_in_counted_tasks,
+    resolves_by_key_and_by_region_are_counted,
+    cleanups_of_readers_are_counted_while_they_run,
 );
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -187,4 +190,122 @@ async fn abandoned_commits_are_resolved_in_counted_tasks(exporter: Exporter) {
         (&tasks("check_secondaries"), 0),
         (&tasks("resolve_async_commit"), 0),
     ]);
+}
+
+/// Commits the first of these keys of a transaction, and returns the locks that the others keep.
+async fn commit_primary(client: &TransactionClient, keys: &[&'static str], size: u64) -> Vec<Lock> {
+    let start_ts = client.current_timestamp().await.unwrap();
+    for key in keys.iter().copied() {
+        let prewrite = kvrpcpb::PrewriteRequest {
+            mutations: vec![kvrpcpb::Mutation {
+                key: key.into(),
+                value: "1".into(),
+                ..Default::default()
+            }],
+            primary_lock: keys[0].into(),
+            start_version: start_ts.as_u64(),
+            lock_ttl: 3_000,
+            txn_size: size,
+            ..Default::default()
+        };
+        let reply = client.send(prewrite).to_key(key).await.unwrap();
+        assert_eq!(reply.message.errors, []);
+    }
+    let commit = kvrpcpb::CommitRequest {
+        start_version: start_ts.as_u64(),
+        keys: vec![keys[0].into()],
+        commit_version: client.current_timestamp().await.unwrap().as_u64(),
+        ..Default::default()
+    };
+    client.send(commit).to_key(keys[0]).await.unwrap();
+    let (mut scan, mut locks) = (client.locks().scan(..), Vec::new());
+    while let Some(lock) = scan.try_next().await.unwrap() {
+        locks.extend((lock.held_by() == start_ts).then_some(lock));
+    }
+    assert_eq!(locks.len(), keys.len() - 1);
+    locks
+}
+
+const READ_TASKS: &str = r#"lock_resolver_async_running_tasks{type="read_resolve"}"#;
+
+/// (client-go: TestBatchLiteResolveLocksByRegion, TestResolveLockWithTiKVSideAsync)
+async fn resolves_by_key_and_by_region_are_counted(exporter: Exporter) {
+    let mut scene = Scene::small().await;
+    scene.config.txn.resolve_lock_lite_threshold = 8;
+    let client = scene.client().await;
+    scene.fail_all("ResolveLock", Failure::Delay(SECOND));
+    let expect_requests = |all, lite| {
+        expect_actions(
+            &exporter,
+            &[
+                ("query_resolve_locks", all),
+                ("query_resolve_lock_lite", lite),
+            ],
+        );
+    };
+    for (round, is_read) in [(1, false), (2, true)] {
+        let mut locks = commit_primary(&client, &["a0", "a1", "a2", "b1"], 7).await;
+        locks.extend(commit_primary(&client, &["c0", "c1"], 7).await);
+        locks.extend(commit_primary(&client, &["c2", "c3"], 9).await);
+        let now = client.current_timestamp().await.unwrap();
+        let resolve = async {
+            match is_read {
+                true => {
+                    client
+                        .locks()
+                        .resolve_for_read(now, locks)
+                        .await
+                        .unwrap()
+                        .wait
+                }
+                false => client.locks().resolve_for_write(now, locks).await.unwrap(),
+            }
+        };
+        // One task sends all four requests of a reader. A writer sends them itself.
+        let watch = async {
+            sleep_ms(500).await;
+            assert_eq!(exporter.sum(READ_TASKS) as u64, u64::from(is_read));
+            sleep_ms(4000).await;
+        };
+        assert_eq!(tokio::join!(resolve, watch).0, None);
+        assert_eq!(exporter.sum(READ_TASKS) as u64, 0);
+        expect_requests(4 * round, 3 * round);
+    }
+
+    // A batch that meets the locks of a large transaction sends no list of keys.
+    let keys = ["a0", "a1", "a2"];
+    commit_primary(&client, &keys, 20).await;
+    let snapshot = client.snapshot().await.unwrap();
+    snapshot.batch_get(keys).await.unwrap();
+    sleep_ms(2000).await;
+    expect_requests(9, 6);
+}
+
+/// (client-go: TestTryAsyncResolve)
+async fn cleanups_of_readers_are_counted_while_they_run(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let client = scene.client().await;
+    let mut met = Vec::new();
+    for keys in [["a0", "a1"], ["a2", "a3"], ["a4", "a5"], ["a6", "a7"]] {
+        met.push(commit_primary(&client, &keys, 2).await);
+    }
+    let (locks, now) = (client.locks(), client.current_timestamp().await.unwrap());
+    scene.fail_all("ResolveLock", Failure::Delay(2 * SECOND));
+    for running in 1..=3 {
+        locks.resolve_for_read(now, met.remove(0)).await.unwrap();
+        sleep_ms(500).await;
+        exporter.expect(&[(READ_TASKS, running)]);
+    }
+    sleep_ms(250).await;
+    for running in [2, 1, 0] {
+        sleep_ms(500).await;
+        exporter.expect(&[(READ_TASKS, running)]);
+    }
+
+    // A closed client starts none.
+    client.close(SECOND).await;
+    let refused = locks.resolve_for_read(now, met.remove(0)).await;
+    assert_eq!(refused.unwrap_err(), tikv::Error::Closed);
+    sleep_ms(500).await;
+    exporter.expect(&[(READ_TASKS, 0)]);
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tikv::request::Response;
+use tikv::stats::Stats;
 use tikv::{ReplicaRead, Timestamp};
 use tikv_mock::Failure;
 use tikv_mock::cluster::Config;
@@ -18,6 +19,8 @@ scenarios!(
     outdated_responses_of_pd_are_counted,
     stale_read_metrics,
     stale_read_metrics_of_a_miss,
+    network_collector,
+    region_cache_handle_health_status,
     replica_reads_are_counted_by_role_and_zone,
     reads_are_divided_by_their_size,
     a_lost_store_invalidates_its_regions,
@@ -198,10 +201,9 @@ async fn in_zones(is_near_leader: bool) -> (Scene, tikv::TransactionClient, Stri
     (scene, client, zone)
 }
 
-/// Reads from the follower in the client's zone. Returns the hits, the misses, and for the local
-/// and the other zones the requests, the received bytes and the sent bytes.
-async fn stale_read(exporter: &Exporter, is_ready: bool) -> ([f64; 2], [[f64; 3]; 2]) {
-    let (scene, client, zone) = in_zones(false).await;
+/// Makes a stale read from the replica in the client's zone.
+async fn stale_read(is_near_leader: bool, is_ready: bool) {
+    let (scene, client, zone) = in_zones(is_near_leader).await;
     let snapshot = client.snapshot().await.unwrap();
     sleep_ms(10).await;
     let region = scene.served.regions()[0];
@@ -216,6 +218,11 @@ async fn stale_read(exporter: &Exporter, is_ready: bool) -> ([f64; 2], [[f64; 3]
     }
     let snapshot = snapshot.with_stale_read(true).with_labels([("zone", zone)]);
     assert_eq!(snapshot.get("key").await.unwrap().unwrap(), "value");
+}
+
+/// The hits, the misses, and for the local and the other zones the requests, the received bytes and
+/// the sent bytes.
+fn stale_reads(exporter: &Exporter) -> ([f64; 2], [[f64; 3]; 2]) {
     let reads = |result| exporter.sum(&format!("stale_read_counter{{result={result}}}"));
     let traffic = |zone| {
         let bytes = |way| {
@@ -237,16 +244,82 @@ async fn stale_read(exporter: &Exporter, is_ready: bool) -> ([f64; 2], [[f64; 3]
 
 /// (client-go: TestStaleReadMetrics)
 async fn stale_read_metrics(exporter: Exporter) {
-    let (reads, [local, remote]) = stale_read(&exporter, true).await;
-    assert_eq!((reads, local[0], remote), ([1.0, 0.0], 1.0, [0.0; 3]));
-    assert!(local[1] > 0.0 && local[2] > 0.0);
+    let mut before = [0.0; 3];
+    for (is_near_leader, count) in [(true, 1.0), (false, 2.0)] {
+        stale_read(is_near_leader, true).await;
+        let (reads, [local, remote]) = stale_reads(&exporter);
+        assert_eq!((reads, local[0], remote), ([count, 0.0], count, [0.0; 3]));
+        assert!(local[1] > before[1] && local[2] > before[2]);
+        before = local;
+    }
 }
 
 /// (client-go: TestStaleReadMetrics)
 async fn stale_read_metrics_of_a_miss(exporter: Exporter) {
-    let (reads, [local, remote]) = stale_read(&exporter, false).await;
-    assert_eq!((reads, local[0], remote[0]), ([0.0, 1.0], 1.0, 1.0));
-    assert!(local.iter().chain(&remote).all(|value| *value > 0.0));
+    let mut before = [[0.0; 3]; 2];
+    for (is_near_leader, count) in [(true, 1.0), (false, 2.0)] {
+        stale_read(is_near_leader, false).await;
+        let (reads, traffic) = stale_reads(&exporter);
+        assert_eq!((reads, traffic.map(|it| it[0])), ([0.0, count], [count; 2]));
+        let mut values = traffic.as_flattened().iter().zip(before.as_flattened());
+        assert!(values.all(|(value, before)| value > before));
+        before = traffic;
+    }
+}
+
+/// Only the stale read counts, with the exact sizes of its messages.
+/// (client-go: TestNetworkCollectorOnReq, TestNetworkCollectorOnResp)
+async fn network_collector(exporter: Exporter) {
+    let (scene, client, zone) = in_zones(false).await;
+    let (stats, snapshot) = (Stats::new(), client.snapshot().await.unwrap());
+    let busy = snapshot.with_busy_threshold(Duration::from_millis(50));
+    busy.get("key").await.unwrap();
+    assert_eq!(stale_reads(&exporter).1, [[0.0; 3]; 2]);
+
+    let response = kvrpcpb::GetResponse {
+        value: "stale-value".into(),
+        ..Default::default()
+    };
+    scene.fail_once("Get", reply(Response::Get(response)));
+    let stale = snapshot.with_stale_read(true).with_labels([("zone", zone)]);
+    stale.with_stats(&stats).get("kez").await.unwrap();
+    // The value takes 13 bytes, and the store adds 12 with the times of the request.
+    let traffic = stats.report().traffic.kv;
+    assert!(
+        traffic.sent > 0 && traffic.received == 13 + 12,
+        "{traffic:?}"
+    );
+    let local = [1.0, traffic.received as f64, traffic.sent as f64];
+    assert_eq!(stale_reads(&exporter).1, [local, [0.0; 3]]);
+}
+
+/// The feedback in a frame of responses changes the health of its store only.
+/// (client-go: TestRegionCacheHandleHealthStatus)
+async fn region_cache_handle_health_status(exporter: Exporter) {
+    let scene = Scene::start(GrpcCluster::builder().stores(2)).await;
+    let client = scene.client().await;
+    client.regions().locate("k").await.unwrap();
+    let health = |store| {
+        let store = client.regions().cached_store(store).unwrap();
+        (store.slow_score, store.is_slow)
+    };
+    assert_eq!(health(1), (None, false));
+    // The second report comes too soon.
+    for (after_ms, reported, score, is_slow) in [
+        (0, 100, 100, true),
+        (0, 90, 100, true),
+        (1_000, 90, 90, true),
+        (1_000, 50, 50, false),
+    ] {
+        sleep_ms(after_ms).await;
+        let served = &scene.served;
+        served.with(|cluster, _| cluster.set_slow_score(1, reported));
+        let request = client.send(kvrpcpb::GetHealthFeedbackRequest::default());
+        request.to_store(1).await.unwrap();
+        assert_eq!([1, 2].map(health), [(Some(score), is_slow), (None, false)]);
+    }
+    sleep_ms(10_500).await;
+    exporter.expect(&[("feedback_slow_score", 50)]);
 }
 
 async fn replica_reads_are_counted_by_role_and_zone(exporter: Exporter) {

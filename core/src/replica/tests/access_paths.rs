@@ -234,26 +234,22 @@ fn pending_backoff() {
         selector.defer_backoff(DeferredBackoff { kind, cause });
         target.store.id()
     };
-    assert_eq!(postpone(BackoffKind::TikvRpc, "first"), 1);
-    assert_eq!(postpone(BackoffKind::TikvDiskFull, "second"), 2);
-    assert_eq!(selector.deferred.len(), 2);
-    let (disk_full, text) = (BackoffKind::TikvDiskFull, "later");
-    selector.defer_backoff(DeferredBackoff {
-        kind: BackoffKind::TikvServerBusy,
+    assert_eq!(postpone(BackoffKind::RegionScheduling, "err-0"), 1);
+    assert_eq!(postpone(BackoffKind::TikvDiskFull, "err-2"), 2);
+    assert_eq!(postpone(BackoffKind::TikvRpc, "err-1"), 3);
+    assert_eq!(selector.deferred.len(), 3);
+    let backoff = |kind, text: &str| DeferredBackoff {
+        kind,
         cause: Error::protocol(text),
-    });
-    assert_eq!(selector.deferred.len(), 2, "a store has one, the last");
-    assert_eq!(selector.take_deferred(7), None);
-    let last = selector.longest_deferred().unwrap();
-    assert_eq!(
-        (last.kind, last.cause),
-        (BackoffKind::TikvServerBusy, Error::protocol(text))
-    );
-    assert_ne!(last.kind, disk_full);
-    assert_eq!(
-        selector.take_deferred(1).unwrap().kind,
-        BackoffKind::TikvRpc
-    );
+    };
+    let busy = backoff(BackoffKind::TikvServerBusy, "err-3");
+    selector.defer_backoff(busy.clone());
+    assert_eq!(selector.deferred.len(), 3, "a store has one, the last");
+    let first = backoff(BackoffKind::RegionScheduling, "err-0");
+    assert_eq!(selector.take_deferred(1), Some(first));
+    assert_eq!(selector.take_deferred(10), None);
+    assert_eq!(selector.deferred.len(), 2);
+    assert_eq!(selector.longest_deferred(), Some(busy));
     assert_eq!(selector.take_deferred(1), None, "it is waited for once");
 }
 

@@ -198,7 +198,7 @@ mod tests {
             min_fair_queue_waited_task_slices: 1,
             poll_cpu_nanos: ms(5),
             max_poll_cpu_nanos: ms(2),
-            min_poll_cpu_nanos: ms(1),
+            min_poll_cpu_nanos: 500_000,
             poll_wall_nanos: ms(8),
             max_poll_wall_nanos: ms(4),
             min_poll_wall_nanos: ms(1),
@@ -298,16 +298,156 @@ mod tests {
             max_poll_wall_nanos: ms(2),
             ..Default::default()
         };
-        assert_eq!(minima(without_waits, first()), ([1, 1, 0, 0], 1));
+        let second = kvrpcpb::PoolTaskDetails {
+            total_queue_wait_nanos: ms(10),
+            max_queue_wait_nanos: ms(7),
+            min_queue_wait_nanos: ms(3),
+            min_wake_wait_nanos: ms(2),
+            min_poll_cpu_nanos: ms(1),
+            min_poll_wall_nanos: ms(2),
+            ..first()
+        };
+        assert_eq!(minima(without_waits, second), ([3, 2, 0, 0], 1));
         let with_zeros = kvrpcpb::PoolTaskDetails {
             min_queue_wait_nanos: 0,
             min_wake_wait_nanos: 0,
+            total_fair_queue_waited_task_slices: 0,
+            max_fair_queue_waited_task_slices: 0,
             min_fair_queue_waited_task_slices: 0,
             min_poll_cpu_nanos: 0,
             min_poll_wall_nanos: 0,
             ..first()
         };
-        assert_eq!(minima(with_zeros, first()), ([0; 4], 0));
+        assert_eq!(minima(with_zeros, second), ([0; 4], 0));
+    }
+
+    /// The text of a report that has only these figures.
+    fn text(read_pool: ReadPoolStats) -> String {
+        let mut report = super::super::StatsReport::default();
+        report.server.read_pool = read_pool;
+        report.to_string()
+    }
+
+    fn task(poll_count: u64, dispatch_count: u64) -> kvrpcpb::PoolTaskDetails {
+        kvrpcpb::PoolTaskDetails {
+            poll_count,
+            dispatch_count,
+            ..Default::default()
+        }
+    }
+
+    /// The counts give the averages. (client-go: `TestPoolTaskDetailsStringUsesAverageTimes`)
+    #[test]
+    fn pool_task_details_string_uses_average_times() {
+        let timed = |polls, dispatches, time_ms| kvrpcpb::PoolTaskDetails {
+            total_wall_nanos: ms(time_ms),
+            total_queue_wait_nanos: ms(6),
+            max_queue_wait_nanos: ms(4),
+            min_queue_wait_nanos: ms(1),
+            total_wake_wait_nanos: ms(4),
+            max_wake_wait_nanos: ms(3),
+            min_wake_wait_nanos: ms(1),
+            fair_queue_enabled: true,
+            total_fair_queue_waited_task_slices: 9,
+            max_fair_queue_waited_task_slices: 5,
+            min_fair_queue_waited_task_slices: 2,
+            poll_cpu_nanos: ms(4),
+            max_poll_cpu_nanos: ms(2),
+            min_poll_cpu_nanos: 500_000,
+            poll_wall_nanos: ms(6),
+            max_poll_wall_nanos: ms(3),
+            min_poll_wall_nanos: 750_000,
+            ..task(polls, dispatches)
+        };
+        let pool = sum(&[timed(5, 4, 12), timed(3, 2, 8)]);
+        assert_eq!(
+            [pool.polls, pool.dispatches, pool.turns_waited],
+            [
+                Spread::new(2, 8, 5, 3),
+                Spread::new(2, 6, 4, 2),
+                Spread::new(6, 18, 5, 2)
+            ]
+        );
+        let times = [
+            pool.time,
+            pool.queue_wait,
+            pool.wake_wait,
+            pool.cpu,
+            pool.wall,
+        ];
+        let micros = times.map(|it| {
+            [it.total, it.total / it.count as u32, it.max, it.min].map(|time| time.as_micros())
+        });
+        let expected = [
+            [20_000, 10_000, 12_000, 8_000],
+            [12_000, 2_000, 4_000, 1_000],
+            [8_000, 2_000, 3_000, 1_000],
+            [8_000, 1_000, 2_000, 500],
+            [12_000, 1_500, 3_000, 750],
+        ];
+        assert_eq!(micros, expected);
+        let expected = "read_pool:{tasks:2, poll_count:8, dispatch_count:6, task_wall_time:20ms, \
+            queue_wait:12ms, max_queue_wait:4ms, wake_wait:8ms, waited_task_slices:18, \
+            poll_cpu:8ms, poll_wall:12ms, max_poll_wall:3ms}";
+        assert_eq!(text(pool), expected);
+    }
+
+    /// (client-go: `TestPoolTaskDetailsStringOmitsAverageWithNoSamples`)
+    #[test]
+    fn pool_task_details_string_omits_average_with_no_samples() {
+        let mut pool = sum(&[task(0, 0)]);
+        assert_eq!([pool.polls, pool.dispatches], [Spread::of_one(0); 2]);
+        assert_eq!(pool.turns_waited, Spread::default());
+        pool.queue_wait = Spread {
+            count: 0,
+            ..spread(1, 2, 2, 2)
+        };
+        assert_eq!(
+            text(pool),
+            "read_pool:{tasks:1, queue_wait:2ms, max_queue_wait:2ms}"
+        );
+    }
+
+    /// (client-go: `TestPoolTaskDetailsStringFormatsFractionalCountAverages`)
+    #[test]
+    fn pool_task_details_string_formats_fractional_count_averages() {
+        let tasks = [(5, 4), (2, 3), (1, 0)].map(|(polls, turns)| kvrpcpb::PoolTaskDetails {
+            fair_queue_enabled: true,
+            total_fair_queue_waited_task_slices: turns,
+            max_fair_queue_waited_task_slices: turns,
+            min_fair_queue_waited_task_slices: turns,
+            ..task(polls, 1)
+        });
+        let pool = sum(&tasks);
+        assert_eq!(
+            [pool.polls, pool.dispatches, pool.turns_waited],
+            [
+                Spread::new(3, 8, 5, 1),
+                Spread::new(3, 3, 1, 1),
+                Spread::new(3, 7, 4, 0)
+            ]
+        );
+        let expected = "read_pool:{tasks:3, poll_count:8, dispatch_count:3, waited_task_slices:7}";
+        assert_eq!(text(pool), expected);
+    }
+
+    /// The count tells a fair queue without waits from none.
+    ///
+    /// (client-go: `TestPoolTaskDetailsStringKeepsZeroFairQueueWait`)
+    #[test]
+    fn pool_task_details_string_keeps_zero_fair_queue_wait() {
+        for (fair_queue_enabled, samples) in [(true, 2), (false, 0)] {
+            let pool = sum(&[kvrpcpb::PoolTaskDetails {
+                fair_queue_enabled,
+                ..task(2, 2)
+            }]);
+            assert_eq!([pool.polls, pool.dispatches], [Spread::of_one(2); 2]);
+            assert_eq!(pool.turns_waited, Spread::new(samples, 0, 0, 0));
+            assert_eq!(
+                text(pool),
+                "read_pool:{tasks:1, poll_count:2, dispatch_count:2}"
+            );
+        }
     }
 
     #[test]

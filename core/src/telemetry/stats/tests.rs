@@ -84,6 +84,22 @@ fn snapshot_runtime_stats() {
         block_cache_hit_count:20, block_read_count:40, block_read_byte:30}, \
         write_detail:{persist_log:2ms}";
     assert_eq!(stats.report().to_string(), expected);
+
+    let details = kvrpcpb::ExecDetailsV2 {
+        read_pool_task_details: Some(kvrpcpb::PoolTaskDetails {
+            poll_count: 2,
+            dispatch_count: 1,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    add_get(&stats, 0, 0, ServerStats::from(&details));
+    let pool = stats.report().server.read_pool;
+    assert_eq!((pool.polls.max, pool.polls.min), (2, 2));
+    assert_eq!((pool.dispatches.max, pool.dispatches.min), (1, 1));
+    assert_eq!(pool.turns_waited, Spread::default());
+    let expected = expected.replace("num_rpc:4", "num_rpc:5")
+        + ", read_pool:{tasks:1, poll_count:2, dispatch_count:1}";
     assert_eq!(stats.take().to_string(), expected);
     assert_eq!(stats.report(), StatsReport::default());
 }

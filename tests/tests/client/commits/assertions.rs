@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tikv_core::error::AssertionFailed;
 use tikv_core::txn::buffer::FlagOp;
+use tikv_core::wire::Response;
 use tikv_core::{
     AssertionLevel, Error, Result, Timestamp, Transaction, TransactionClient, TransactionOptions,
 };
@@ -129,6 +130,26 @@ fn fast_assertion() {
                 assert_eq!(assert_last(txn, keys, exists).await, expected, "{locks:?}");
                 sim.sleep(Duration::from_secs(1)).await;
                 assert!(keys.iter().all(|key| lock_on(&sim, key).is_none()));
+            }
+            if matches!(locks, Locks::None) {
+                // Without locks the client checks nothing, so it commits if the store accepts.
+                sim.cluster().on_request(|request| {
+                    let response = match request.command {
+                        "Prewrite" => Response::Prewrite(Default::default()),
+                        "Commit" => Response::Commit(Default::default()),
+                        _ => return None,
+                    };
+                    Some(Failure::Reply(Box::new(response)))
+                });
+                for (keys, exists) in [
+                    (&["k3"][..], false),
+                    (&["k4"], true),
+                    (&["k5", "k6", "k7"], false),
+                    (&["k8", "k9", "ka"], true),
+                ] {
+                    let txn = begin(&client, AssertionLevel::Fast, locks, keys).await?;
+                    assert_last(txn, keys, exists).await?;
+                }
             }
             Ok(())
         });

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::wire::Command;
-use tikv_core::{Error, KeyRange, Timestamp, TxnStatus};
+use tikv_core::{CommitMode, Error, KeyRange, Timestamp, TxnStatus};
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
 use crate::commits::sent::Sent;
 use crate::locking::abandoned_locks::{commit_key, prewrite, send};
-use crate::{calm, two_phase};
+use crate::{calm, client_with, two_phase, until_locked};
 
 /// Every prewrite is executed, and none gets a response.
 // client-go: testAsyncCommitFailSuite/TestFailAsyncCommitPrewriteRpcErrors
@@ -29,6 +29,43 @@ fn fail_async_commit_prewrite_rpc_errors() {
         assert_eq!(client.begin().await?.get("a").await?, Some("a1".into()));
         Ok(())
     });
+}
+
+/// No key is read: the check of the primary's status alone raises the store's `max_ts` above what
+/// the late prewrite allows.
+// client-go: testAsyncCommitSuite/TestRollbackAsyncCommitEnforcesFallback
+#[test]
+fn a_status_check_makes_a_late_prewrite_fall_back() {
+    for (is_checked, mode) in [(false, CommitMode::Async), (true, CommitMode::TwoPhase)] {
+        calm(&[]).run(async |sim| {
+            let client = client_with(&sim, |config| config.txn.commit_batch_bytes = 1).await?;
+            let txn = client.begin_with(two_phase().async_commit(true)).await?;
+            txn.batch_put([("a", "a"), ("z", "z")]).await?;
+            sim.cluster().on_request(|request| {
+                let is_late = request.command == "Prewrite" && request.keys() == ["z".into()];
+                is_late.then_some(Failure::Delay(Duration::from_millis(2_700)))
+            });
+            let commit = sim.spawn(txn.commit());
+            let lock = until_locked(&sim, "a").await;
+            assert!(lock.async_commit);
+            // Its locks could commit the transaction for 2 s.
+            sim.sleep(Duration::from_millis(2_500)).await;
+            if is_checked {
+                let now = client.current_timestamp().await?.as_u64();
+                let check = kvrpcpb::CheckTxnStatusRequest {
+                    primary_key: "a".into(),
+                    lock_ts: lock.start_ts,
+                    caller_start_ts: now,
+                    current_ts: now,
+                    ..Default::default()
+                };
+                let status = client.send(check).to_key("a").await?.message;
+                assert!(status.lock_info.is_some_and(|lock| lock.use_async_commit));
+            }
+            assert_eq!(commit.await?.mode, mode);
+            Ok(())
+        });
+    }
 }
 
 /// The state of the secondary "i" when the locks on "z" and "a" expire.

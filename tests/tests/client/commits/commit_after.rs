@@ -36,6 +36,7 @@ fn set_commit_wait_until_tso() {
             client.snapshot().await?.get("k").await?;
             stop_pds_clock(&sim);
             let txn = client.with_stats(&stats).begin_with(options).await?;
+            let first_ts = txn.start_timestamp().next();
             let after = Timestamp::from(txn.start_timestamp().as_u64() + ahead);
             txn.put("k", "v").await?;
             txn.set_commit_after(after, max_lag);
@@ -44,6 +45,10 @@ fn set_commit_wait_until_tso() {
             let backoffs = report.backoffs.get(&BackoffKind::CommitTsLag);
             assert_eq!(backoffs.map_or(0, |it| it.count), retries.unwrap_or(0));
             assert_eq!(report.commit.commit_ts_lag.is_zero(), backoffs.is_none());
+            let lag = &report.commit;
+            assert_eq!(lag.commit_ts_lag_backoffs, retries.unwrap_or(0));
+            assert_eq!(lag.first_lag_ts, backoffs.map(|_| first_ts));
+            assert_eq!(lag.wait_until_ts, backoffs.map(|_| after));
             match (retries, committed) {
                 (Some(_), Ok(committed)) => assert_eq!(committed.commit_ts, Some(after.next())),
                 (None, Err(Error::CommitTsLag { wanted, .. })) => assert_eq!(wanted, after),

@@ -308,6 +308,8 @@ fn extract_key_exists_err() {
         other.buffer().update_flags(b"k", &ops)?;
         let exists = Error::KeyExists { key: "k".into() };
         assert_eq!(commit.await, Err(exists));
+        // The failure has left the buffer usable.
+        other.buffer().update_flags(b"k", &ops)?;
         assert_eq!(read(&client, &["k"]).await?, "1");
         Ok(())
     });
@@ -589,6 +591,10 @@ fn illegal_tso() {
         txn.put("a", "1").await?;
         let error = txn.commit().await.unwrap_err();
         assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+        assert!(
+            error.to_string().contains("begins at `Timestamp::MAX`"),
+            "{error}"
+        );
         assert_eq!(seen.count(&[" Prewrite "]), 0);
         Ok(())
     });

@@ -580,7 +580,9 @@ fn resolve_txn_fallback_from_async_commit() {
             sim.sleep(Duration::from_millis(100)).await;
             let snapshot = client.snapshot().await?;
             for key in [["a", "b"][first], ["b", "a"][first]] {
+                let began = sim.now();
                 let found = snapshot.get(key).await?;
+                assert!(sim.now() - began < Duration::from_secs(1));
                 assert_eq!(found.as_deref(), Some(&b"old"[..]), "{key} {plain} {first}");
             }
             Ok(())

@@ -7,7 +7,7 @@ use futures_util::future::{try_join, try_join_all};
 use tikv_core::{Error, Result, Timestamp, TransactionClient, TransactionOptions};
 use tikv_mock::sim::{SeededRun, Simulation};
 
-use crate::{calm, two_phase, writing};
+use crate::{calm, two_phase};
 
 /// A cluster without faults, whose random latencies interleave the transactions.
 fn uneven() -> SeededRun {
@@ -109,8 +109,10 @@ fn buffer_batch_getter() {
         let client = sim.client().await?;
         let mut committed = Vec::new();
         for key in ["a", "b", "c", "d"] {
-            let commit_ts = writing(&client, &[key]).await?.commit().await?.commit_ts;
-            committed.push(Some(("1".into(), commit_ts)));
+            let txn = client.begin_with(two_phase()).await?;
+            txn.put(key, key).await?;
+            let commit_ts = txn.commit().await?.commit_ts;
+            committed.push(Some((key.into(), commit_ts)));
         }
         let txn = client.begin().await?;
         txn.put("a", "a1").await?;
@@ -118,11 +120,7 @@ fn buffer_batch_getter() {
         let keys = ["a", "b", "c", "d", "e"];
         let mut expected = [Some(("a1".into(), None)), None, None, None, None];
         expected[2..4].clone_from_slice(&committed[2..]);
-        let stored = txn.snapshot().batch_get_with_commit_ts(keys).await?;
-        let stored = stored
-            .into_iter()
-            .map(|found| found.map(|(value, ts)| (value, Some(ts))));
-        assert_eq!(stored.collect::<Vec<_>>()[2..], expected[2..]);
+        assert_eq!(txn.batch_get_with_commit_ts(keys).await?, expected);
         let values = expected.map(|found| found.map(|(value, _)| value));
         assert_eq!(txn.batch_get(keys).await?, values);
         Ok(())

@@ -210,6 +210,17 @@ fn set_memory_footprint_change_hook() {
                 }
             })
         };
+        let (txn, noted) = (client.begin().await?, seen.clone());
+        txn.set_memory_hook(move |memory| {
+            noted.store(memory, Ordering::Relaxed);
+            Ok(())
+        })?;
+        assert_eq!(reported(), 0);
+        txn.put("a", "1").await?;
+        assert_ne!(reported(), 0);
+        txn.rollback().await?;
+
+        seen.store(0, Ordering::Relaxed);
         let txn = client
             .begin_with(hook(TransactionOptions::optimistic()))
             .await?;

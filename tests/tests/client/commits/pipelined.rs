@@ -100,7 +100,11 @@ fn pipelined_skip_flushed_lock() {
             .await?;
         let txn = begin(&client).await?;
         put(&txn, 0..20).await?;
-        until_locked(&sim, &key(3)).await;
+        txn.flush().await?;
+        assert!(lock_on(&sim, &key(5)).is_some());
+        let began = sim.now();
+        assert_eq!(txn.snapshot().get(key(5)).await?, None);
+        assert!(sim.now() - began < Duration::from_secs(1));
         let before = txn.snapshot().batch_get([key(3), key(4)]).await?;
         assert_eq!(before, [Some("old".into()), None]);
         txn.commit().await?;
@@ -111,22 +115,34 @@ fn pipelined_skip_flushed_lock() {
 
 #[test]
 fn pipelined_commit() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let txn = begin(&client).await?;
-        put(&txn, 0..100).await?;
-        until_locked(&sim, &key(0)).await;
-        // The client does not know of the new regions. One of them begins with the last key.
-        split_at(&sim, &[&key(50), &key(99)]);
-        txn.commit().await?;
-        until_unlocked(&sim, 0..100).await;
-        assert_eq!(count_rows(&client).await?, 100);
-        let txn = begin(&client).await?;
-        for number in 0..100 {
-            assert_eq!(txn.get(key(number)).await?, Some(number.to_string().into()));
-        }
-        Ok(())
-    });
+    for splits_after_commit in [false, true] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let txn = begin(&client).await?;
+            put(&txn, 0..100).await?;
+            until_locked(&sim, &key(0)).await;
+            // The client does not know of the new regions. One of them begins with the last key.
+            let split = || split_at(&sim, &[&key(50), &key(99)]);
+            if splits_after_commit {
+                fail_once(&sim, "ResolveLock", Failure::Delay(Duration::from_secs(1)));
+                txn.commit().await?;
+                assert!((1..100).all(|number| lock_on(&sim, &key(number)).is_some()));
+                split();
+            } else {
+                split();
+                txn.commit().await?;
+            }
+            let began = sim.now();
+            until_unlocked(&sim, 0..100).await;
+            assert!(sim.now() - began < Duration::from_secs(10));
+            assert_eq!(count_rows(&client).await?, 100);
+            let txn = begin(&client).await?;
+            for number in 0..100 {
+                assert_eq!(txn.get(key(number)).await?, Some(number.to_string().into()));
+            }
+            Ok(())
+        });
+    }
 }
 
 #[test]
@@ -153,8 +169,16 @@ fn pipelined_rollback() {
         let client = sim.client().await?;
         let txn = begin(&client).await?;
         put(&txn, 0..100).await?;
+        txn.flush().await?;
+        assert!((0..100).all(|number| lock_on(&sim, &key(number)).is_some()));
         txn.rollback().await?;
         assert!((0..100).all(|number| lock_on(&sim, &key(number)).is_none()));
+        let found = client
+            .snapshot()
+            .await?
+            .batch_get((0..100).map(key))
+            .await?;
+        assert_eq!(found, vec![None; 100]);
         let txn = begin(&client).await?;
         put(&txn, 0..100).await?;
         drop(txn);
@@ -166,6 +190,38 @@ fn pipelined_rollback() {
 
 #[test]
 fn pipelined_dml_failed_by_pk_rollback() {
+    // The heartbeats alone notice that another client has rolled back the primary, and end.
+    let seen = Requests::default();
+    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+        let client = sim.client().await?;
+        let txn = begin(&client).await?;
+        txn.put("key1", "value1").await?;
+        txn.flush().await?;
+        assert!(lock_on(&sim, "key1").is_some_and(|lock| lock.primary == "key1"));
+        let heartbeats_in_30_s = async || {
+            let before = seen.count(&[" TxnHeartBeat "]);
+            sim.sleep(Duration::from_secs(30)).await;
+            seen.count(&[" TxnHeartBeat "]) - before
+        };
+        assert!(heartbeats_in_30_s().await > 0);
+        let rollback = kvrpcpb::BatchRollbackRequest {
+            start_version: txn.start_timestamp().as_u64(),
+            keys: vec!["key1".into()],
+            ..Default::default()
+        };
+        client.send(rollback).to_key("key1").await?;
+        assert!(heartbeats_in_30_s().await > 0);
+        assert_eq!(heartbeats_in_30_s().await, 0);
+        let flushed = async {
+            txn.put("key2", "value2").await?;
+            txn.flush().await
+        };
+        let error = flushed.await.unwrap_err();
+        assert!(matches!(error, Error::Restart { .. }), "{error}");
+        assert!(error.to_string().contains("lost its locks"), "{error}");
+        Ok(())
+    });
+
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = begin(&client).await?;
@@ -214,8 +270,11 @@ fn pipelined_flush_get() {
         let client = sim.client().await?;
         let txn = begin(&client).await?;
         let remote = || seen.count(&[" BufferBatchGet "]);
-        put(&txn, 0..11).await?;
-        // What is being flushed is in memory.
+        put(&txn, 0..10).await?;
+        assert_eq!(txn.get(key(0)).await?, Some("0".into()));
+        put(&txn, 10..11).await?;
+        // What is being flushed has left the buffer, but is in memory.
+        assert!(txn.buffer().entry(key(0).as_bytes()).is_none());
         assert_eq!(txn.get(key(0)).await?, Some("0".into()));
         assert_eq!((seen.count(&[" Flush "]), remote()), (0, 0));
         until_locked(&sim, &key(9)).await;
@@ -226,6 +285,16 @@ fn pipelined_flush_get() {
         // Nothing was flushed beyond the last key.
         assert_eq!(txn.get(key(500)).await?, None);
         assert_eq!(remote(), 1);
+
+        // During the second flush, only the store has the writes of the first.
+        fail_once(&sim, "Flush", Failure::Delay(Duration::from_secs(1)));
+        put(&txn, 11..21).await?;
+        assert_eq!(txn.buffer().len(), 1);
+        assert_eq!(txn.get(key(0)).await?, Some("0".into()));
+        assert_eq!(remote(), 2);
+        assert_eq!(txn.get(key(10)).await?, Some("10".into()));
+        assert_eq!(remote(), 2);
+        txn.flush().await?;
         txn.rollback().await?;
         Ok(())
     });
@@ -239,16 +308,23 @@ fn pipelined_flush_block() {
         let txn = begin(&client).await?;
         put(&txn, 0..10).await?;
         let outage = sim.cluster().stop_leader_of("k");
-        put(&txn, 10..20).await?;
-        let long = "x".repeat(6000);
-        txn.put(key(20), long.clone()).await?;
+        put(&txn, 10..11).await?;
+        assert_eq!(txn.buffer().len(), 1);
+        // The buffer is full, with fewer keys than a flush otherwise needs.
+        txn.put(key(11), "x".repeat(6000)).await?;
         // There is no room for more before the first flush has ended.
-        let next = txn.put(key(21), long.clone());
-        assert!(sim.within(Duration::from_secs(5), next).await.is_none());
+        let mut next = Box::pin(put(&txn, 12..13));
+        let early = sim.within(Duration::from_secs(1), &mut next).await;
+        assert!(early.is_none());
+        assert_eq!(txn.buffer().len(), 2);
         drop(outage);
-        txn.put(key(21), long).await?;
+        next.await?;
+        // The same call has begun the second flush, and does not wait for it.
+        assert_eq!(txn.buffer().len(), 1);
+        assert!(lock_on(&sim, &key(9)).is_some() && lock_on(&sim, &key(11)).is_none());
+        until_locked(&sim, &key(11)).await;
         txn.commit().await?;
-        assert_eq!(count_rows(&client).await?, 22);
+        assert_eq!(count_rows(&client).await?, 13);
         Ok(())
     });
 }

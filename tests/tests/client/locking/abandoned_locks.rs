@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::join;
 use tikv_core::stats::Stats;
 use tikv_core::wire::Command;
-use tikv_core::{KeyRange, Lock, Result, Snapshot, Timestamp, TransactionClient, TxnStatus};
+use tikv_core::{KeyRange, Lock, Result, Timestamp, Transaction, TransactionClient, TxnStatus};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
@@ -17,7 +17,7 @@ use crate::{calm, client_with, lock_on, writing};
 /// Longer than any test here takes.
 const LONG_MS: u64 = 600_000;
 /// From so many keys on, the locks of a transaction are removed region by region.
-const LARGE: u64 = 512;
+const LARGE: u64 = 8;
 
 /// The prewrite of keys in one region. Nothing keeps its locks alive.
 pub(crate) fn prewrite<K: AsRef<str>>(
@@ -106,7 +106,7 @@ async fn value(client: &TransactionClient, key: &'static str) -> Result<Option<B
 
 /// A row for each letter. Clients have crashed that wrote to some of them, and between them: two
 /// after they had committed, two before.
-async fn locked_alphabet(sim: &Sim) -> Result<Snapshot> {
+async fn locked_alphabet(sim: &Sim) -> Result<Transaction> {
     let client = sim.client().await?;
     let put = async |key: &'static str, value: &'static str| {
         client.transact(async |txn| txn.put(key, value).await).await
@@ -136,22 +136,19 @@ async fn locked_alphabet(sim: &Sim) -> Result<Snapshot> {
             commit_key(&client, start_ts, primary).await?;
         }
     }
-    client.snapshot().await
+    client.begin().await
 }
 
 // client-go: testLockSuite/TestScanLockResolveWithGet
 #[test]
 fn scan_lock_resolve_with_get() {
     calm(&["m"]).run(async |sim| {
-        let snapshot = locked_alphabet(&sim).await?;
+        let txn = locked_alphabet(&sim).await?;
         for letter in b'a'..=b'z' {
-            assert_eq!(
-                snapshot.get([letter]).await?.as_deref(),
-                Some(&[letter][..])
-            );
+            assert_eq!(txn.get([letter]).await?.as_deref(), Some(&[letter][..]));
         }
-        assert_eq!(snapshot.get("foo").await?, None);
-        assert_eq!(snapshot.get("bar").await?, None);
+        assert_eq!(txn.get("foo").await?, None);
+        assert_eq!(txn.get("bar").await?, None);
         Ok(())
     });
 }
@@ -160,8 +157,8 @@ fn scan_lock_resolve_with_get() {
 #[test]
 fn scan_lock_resolve_with_seek() {
     calm(&["m"]).run(async |sim| {
-        let snapshot = locked_alphabet(&sim).await?;
-        let rows = snapshot.scan("a".."z1").into_vec().await?;
+        let txn = locked_alphabet(&sim).await?;
+        let rows = txn.scan("a".."z1").into_vec().await?;
         let found: Vec<_> = rows
             .iter()
             .map(|row| (&row.key()[..], &row.value()[..]))
@@ -177,8 +174,8 @@ fn scan_lock_resolve_with_seek() {
 #[test]
 fn scan_lock_resolve_with_seek_key_only() {
     calm(&["m"]).run(async |sim| {
-        let snapshot = locked_alphabet(&sim).await?;
-        let rows = snapshot.scan("a".."z1").keys_only().into_vec().await?;
+        let txn = locked_alphabet(&sim).await?;
+        let rows = txn.scan("a".."z1").keys_only().into_vec().await?;
         let found: Vec<u8> = rows.iter().flat_map(|row| row.key().to_vec()).collect();
         assert_eq!(found, (b'a'..=b'z').collect::<Vec<_>>());
         assert!(rows.iter().all(|row| row.value().is_empty()));
@@ -190,9 +187,9 @@ fn scan_lock_resolve_with_seek_key_only() {
 #[test]
 fn scan_lock_resolve_with_batch_get() {
     calm(&["m"]).run(async |sim| {
-        let snapshot = locked_alphabet(&sim).await?;
+        let txn = locked_alphabet(&sim).await?;
         let letters = (b'a'..=b'z').map(|letter| [letter]);
-        let found = snapshot.batch_get(letters.clone()).await?;
+        let found = txn.batch_get(letters.clone()).await?;
         let expected: Vec<_> = letters.map(|row| Some(Bytes::from(row.to_vec()))).collect();
         assert_eq!(found, expected);
         Ok(())
@@ -264,8 +261,8 @@ fn check_txn_status() {
         txn.put("a", "a").await?;
         let ended = lock_of(txn.start_timestamp(), "a", "a", 0);
         let commit_ts = txn.commit().await?.commit_ts.expect("it has written");
-        let status = sim.client().await?.locks().status(&ended).await?;
-        assert_eq!(status, TxnStatus::Committed(commit_ts));
+        let status = sim.client().await?.locks().status_with_ttl(&ended).await?;
+        assert_eq!(status, (TxnStatus::Committed(commit_ts), None));
         Ok(())
     });
 }
@@ -332,9 +329,10 @@ fn check_txn_status_no_wait() {
         left.lock_ttl = 1_000;
         send(&client, left).await?;
         let third = lock_at(&client, "third").await?;
+        assert_eq!(locks.status(&third).await?, TxnStatus::Open);
         sim.sleep(Duration::from_secs(4)).await;
-        let status = client.locks().status(&third).await?;
-        assert_eq!(status, TxnStatus::RolledBack);
+        let status = locks.status_with_ttl(&third).await?;
+        assert_eq!(status, (TxnStatus::RolledBack, None));
         let late = prewrite(start_ts, "absent", &["absent"]);
         let reply = client.send(late).to_key("absent").await?.message;
         assert_eq!(reply.errors.len(), 1);
@@ -466,6 +464,7 @@ fn batch_resolve_txn_fallen_back_from_async_commit() {
     calm(&["fb2"]).run(async |sim| {
         let client = sim.client().await?;
         leave_fallen_back(&client, LONG_MS).await?;
+        assert!(lock_at(&client, "fb1").await?.is_async_commit());
         let began = sim.now();
         let forced = client.locks().resolve(KeyRange::all()).roll_back_open();
         assert_eq!(forced.await?, 2);
@@ -494,6 +493,9 @@ fn batch_resolve_locks() {
             (left.use_async_commit, left.secondaries) = (true, secondaries);
             assert!(send(&client, left).await?.min_commit_ts > 0);
         }
+        let locks = all_locks(&client).await?;
+        let is_alive = |lock| client.oracle().time_left(lock) > Duration::ZERO;
+        assert!(locks.len() == 4 && locks.iter().all(is_alive));
         let began = sim.now();
         let forced = client.locks().resolve(KeyRange::all()).roll_back_open();
         forced.await?;
@@ -545,12 +547,13 @@ fn batch_lite_resolve_locks_by_region() {
     const DELAY: Duration = Duration::from_secs(1);
     for is_read in [false, true] {
         calm(&["m"]).run(async |sim| {
-            let client = sim.client().await?;
+            let client = client_with(&sim, |it| it.txn.resolve_lock_lite_threshold = LARGE);
+            let client = client.await?.with_request_source("batch_lite");
             let mut txns = Vec::new();
             for (primary, txn_size, regions) in [
-                ("p1", 4, &[&["a1", "a2"][..], &["z1"]][..]),
-                ("p2", 2, &[&["b1"]]),
-                ("p3", LARGE, &[&["b2"]]),
+                ("p1", LARGE - 1, &[&["a1", "a2"][..], &["z1"]][..]),
+                ("p2", LARGE - 1, &[&["b1"]]),
+                ("p3", LARGE + 1, &[&["b2"]]),
             ] {
                 let start_ts = client.current_timestamp().await?;
                 for keys in regions.iter().chain([&&[primary][..]]) {
@@ -580,12 +583,16 @@ fn batch_lite_resolve_locks_by_region() {
                 assert!(sim.now() - began > DELAY);
             }
             assert_eq!(all_locks(&client).await?, []);
-            assert!(
-                seen.lock()
-                    .expect("nobody panics")
-                    .iter()
-                    .all(|it| !it.is_async)
-            );
+            for request in seen.lock().expect("nobody panics").iter() {
+                assert!(!request.is_async);
+                // Callers share the request for a whole region, so it has no source.
+                let source = &request.context.as_ref().expect("it has one").request_source;
+                assert_eq!(
+                    source.contains("batch_lite"),
+                    !request.keys.is_empty(),
+                    "{source}"
+                );
+            }
             let keys = |keys: &[&'static str]| keys.iter().map(|key| Bytes::from(*key)).collect();
             for ((start_ts, commit_ts), expected) in txns.into_iter().zip([
                 vec![keys(&["a1", "a2"]), keys(&["z1"])],
@@ -624,6 +631,9 @@ fn batch_lite_resolve_locks_for_read_ignores_inline_cleanup_error() {
         assert_eq!(value(&client, "key").await?.as_deref(), Some(&b"left"[..]));
         assert!(!resolved(&seen, start_ts).is_empty());
         assert!(lock_on(&sim, "key").is_some());
+        sim.cluster().on_request(|_| None);
+        sim.client().await?.locks().resolve(..).await?;
+        assert_eq!(lock_on(&sim, "key"), None);
         Ok(())
     });
 }
@@ -634,12 +644,16 @@ fn batch_lite_resolve_locks_for_read_ignores_inline_cleanup_error() {
 fn resolve_lock_with_tikv_side_async() {
     for (is_committed, next_gen) in [(true, false), (false, false), (true, true), (false, true)] {
         calm(&["k10"]).run(async |sim| {
-            let client = client_with(&sim, |config| config.next_gen = next_gen).await?;
+            let client = client_with(&sim, |config| {
+                config.next_gen = next_gen;
+                config.txn.resolve_lock_lite_threshold = 16;
+            })
+            .await?;
             let start_ts = client.current_timestamp().await?;
             let keys: Vec<String> = (0..20).map(|n| format!("k{n:02}")).collect();
             for part in keys.chunks(10) {
                 let mut left = prewrite(start_ts, "k00", part);
-                left.txn_size = LARGE;
+                left.txn_size = 20;
                 left.lock_ttl = if is_committed { LONG_MS } else { 1 };
                 send(&client, left).await?;
             }

@@ -258,9 +258,10 @@ fn pessimistic_lock_max_execution_time() {
         let client = sim.client().await?;
         let held = client.begin_pessimistic().await?;
         held.lock_keys(["k1"]).await?;
+        // A wait ends a little before the deadline, so that the caller gets TiKV's response.
         for (lock_timeout, timeout, expected) in [
             (800, 0, 0..1),
-            (800, 200, 100..201),
+            (800, 200, 191..201),
             (150, 600, 150..251),
             (900, 1_200, 900..1_001),
             (0, 600, 0..51),
@@ -276,7 +277,7 @@ fn pessimistic_lock_max_execution_time() {
                 Err(Error::Locked(_)) if timeout > lock_timeout => {}
                 other => panic!("{lock_timeout} {timeout}: {other:?}"),
             }
-            txn.set_timeout(Duration::from_secs(1));
+            txn.set_timeout(100 * MS);
             txn.lock_keys(["k2"]).await?;
             txn.rollback().await?;
         }
@@ -286,6 +287,24 @@ fn pessimistic_lock_max_execution_time() {
         txn.set_timeout(2 * WAY);
         assert!(txn.lock_keys(["k1"]).await.is_err());
         assert_eq!(seen.count(&[" CheckTxnStatus "]), asked);
+        sim.sleep(Duration::from_secs(1)).await;
+        assert_eq!(seen.count(&[" CheckTxnStatus "]), asked);
+        // Nor if the response comes 50 ms after the deadline. The delay replaces the wait in TiKV.
+        let txn = client.begin_pessimistic().await?;
+        crate::fail_once(&sim, "PessimisticLock", Failure::Delay(250 * MS));
+        txn.set_timeout(200 * MS);
+        let began = sim.now();
+        let locked = txn.lock_keys(["k1"]).lock_timeout(800 * MS).await;
+        assert!(
+            matches!(locked, Err(Error::DeadlineExceeded(_))),
+            "{locked:?}"
+        );
+        assert_eq!(sim.now() - began, 200 * MS);
+        sim.sleep(Duration::from_secs(1)).await;
+        assert_eq!(seen.count(&[" CheckTxnStatus "]), asked);
+        txn.set_timeout(Duration::from_secs(1));
+        txn.rollback().await?;
+        held.rollback().await?;
         Ok(())
     });
 }
@@ -301,6 +320,11 @@ fn pessimistic_rollback_with_read() {
         let client = sim.client().await?;
         let start_ts = client.current_timestamp().await?;
         lock(&client, start_ts, "a1", &["a1", "a2", "a3"], 10).await?;
+        assert!(
+            ["a1", "a2", "a3"]
+                .iter()
+                .all(|key| lock_on(&sim, key).is_some())
+        );
         let mut scan = client.locks().scan("a3"..);
         let last = scan.try_next().await?.expect("it is locked");
         let writer = client.current_timestamp().await?;
@@ -373,6 +397,7 @@ fn prewrite_check_for_update_ts() {
                 ..Default::default()
             };
             client.send(rollback).to_key("k1").await?;
+            assert!(is_free(&client, "k1").await?);
             let other = client.begin_with(two_phase()).await?;
             other.put("k1", "other").await?;
             let committed = other.commit().await?.commit_ts.expect("it has written");
@@ -381,7 +406,11 @@ fn prewrite_check_for_update_ts() {
 
             let error = txn.commit().await.unwrap_err();
             assert!(matches!(error, Error::Restart { .. }), "{error:?}");
-            let found = client.snapshot().await?.get("k1").await?;
+            assert!(
+                error.to_string().contains("PessimisticLockNotFound"),
+                "{error}"
+            );
+            let found = client.snapshot_at(committed).get("k1").await?;
             assert_eq!(found.as_deref(), Some(&b"other"[..]));
             let before = client.snapshot_at((committed.as_u64() - 1).into());
             assert_eq!(before.get("k1").await?, None);
@@ -483,10 +512,11 @@ fn set_min_commit_ts_in_async_commit() {
         // Without causal consistency, also after all commits that were acknowledged before.
         let txn = client.begin_with(plain()).await?;
         txn.put("k", "v").await?;
-        sim.sleep(10 * MS).await;
-        let before = client.current_timestamp().await?.as_u64();
+        // PD's clock stands still, so the commit's own timestamp is the next one.
+        sim.with_cluster(|cluster, now_ms| cluster.pd_mut().jump_tso(now_ms + 500));
+        let before = client.current_timestamp().await?;
         txn.commit().await?;
-        assert!(least() > before);
+        assert_eq!(least(), before.next().as_u64() + 1);
         Ok(())
     });
 }

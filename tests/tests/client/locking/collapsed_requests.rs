@@ -72,3 +72,46 @@ fn async_requests_are_collapsed_apart_from_others() {
         });
     }
 }
+
+/// (client-go: `TestCollapseResolveLock`)
+#[test]
+fn requests_that_name_keys_or_transactions_are_not_collapsed() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let sent = Arc::new(Mutex::new(Vec::new()));
+        let seen = sent.clone();
+        sim.cluster().on_request(move |request| {
+            let Command::ResolveLock(resolve) = request.message else {
+                return None;
+            };
+            let named = (resolve.keys.len(), resolve.txn_infos.len());
+            seen.lock().expect("nobody panics").push(named);
+            Some(Failure::Delay(Duration::from_millis(300)))
+        });
+        let resolve = async |(keys, txns): (usize, usize)| {
+            let txn = kvrpcpb::TxnInfo {
+                txn: 10,
+                status: 20,
+                ..Default::default()
+            };
+            let (start_version, commit_version) = if txns == 0 { (10, 20) } else { (0, 0) };
+            let request = kvrpcpb::ResolveLockRequest {
+                start_version,
+                commit_version,
+                keys: vec!["foo".into(); keys],
+                txn_infos: vec![txn; txns],
+                ..Default::default()
+            };
+            client.send(request).to_key("foo").await.map(drop)
+        };
+        let (whole, batch, lite) = ((0, 0), (0, 1), (1, 0));
+        for requests in [vec![lite; 2], vec![batch; 2], vec![whole, batch, lite]] {
+            let results = join_all(requests.iter().copied().map(&resolve)).await;
+            results.into_iter().collect::<Result<()>>()?;
+            let mut sent = std::mem::take(&mut *sent.lock().expect("nobody panics"));
+            sent.sort_unstable();
+            assert_eq!(sent, requests);
+        }
+        Ok(())
+    });
+}

@@ -519,11 +519,15 @@ fn pessimistic_lock_allow_lock_with_conflict() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         write(&client, &["k"], "old").await?;
+        let mut newest = "old".to_owned();
         for with_values in [false, true] {
             for has_conflict in [false, true] {
                 let txn = client.begin_pessimistic().await?;
                 let written_at = match has_conflict {
-                    true => Some(write(&client, &["k"], "new").await?),
+                    true => {
+                        newest = format!("new {with_values}");
+                        Some(write(&client, &["k"], &newest).await?)
+                    }
                     false => None,
                 };
                 let statement = txn.fair_locking()?;
@@ -538,10 +542,8 @@ fn pessimistic_lock_allow_lock_with_conflict() {
                 assert_eq!(found.max_conflict_ts(), written_at);
                 let key = found.get("k").expect("it was locked");
                 assert_eq!((key.exists, key.conflict_ts), (true, written_at));
-                assert_eq!(key.value.is_some(), with_values || has_conflict);
-                if has_conflict {
-                    assert_eq!(key.value.as_deref(), Some(&b"new"[..]));
-                }
+                let expected = (with_values || has_conflict).then_some(newest.as_bytes());
+                assert_eq!(key.value.as_deref(), expected);
                 drop(statement);
                 txn.rollback().await?;
             }

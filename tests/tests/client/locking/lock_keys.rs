@@ -36,6 +36,9 @@ fn locked_keys(txn: &Transaction) -> Vec<String> {
 fn lock_keys() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
+        for key in ["k1", "k3"] {
+            sim.cluster().put(key, "1");
+        }
         let sent = Sent::record(&sim);
         let ops = || -> Vec<Op> {
             let mutations = sent.take().into_iter().flat_map(|command| match command {
@@ -90,6 +93,18 @@ fn lock_keys() {
 
         assert_refused(txn.lock_keys(["k1"]).await.unwrap_err(), "share");
         assert_eq!(ops(), []);
+
+        // Unlike in client-go, a key that a shared lock finds absent is read again.
+        txn.lock_keys(["absent"]).shared().await?;
+        let requests = sent.take();
+        assert!(
+            matches!(
+                requests[..],
+                [Command::PessimisticLock(_), Command::BatchGet(_)]
+            ),
+            "{requests:?}"
+        );
+
         // The refusal has left the buffer usable.
         txn.buffer().delete(b"k1")?;
         Ok(())

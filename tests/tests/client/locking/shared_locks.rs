@@ -194,8 +194,10 @@ fn gc_shared_lock() {
         let all = locks(&client).await?;
         assert!(all.len() == 3 && all.iter().all(Lock::is_pessimistic));
         sim.sleep(Duration::from_secs(30)).await;
-        let resolved = client.locks().resolve(KeyRange::prefix("shared")).await?;
-        assert_eq!(resolved, 2);
+        // client-go reports no time left as soon as one of the locks was removed.
+        let writer = client.current_timestamp().await?;
+        let left = client.locks().resolve_for_write(writer, all).await?;
+        assert!(left > Some(Duration::ZERO));
         assert_eq!(holders(&client).await?, [alive.start_timestamp()]);
         alive.commit().await?;
         Ok(())
@@ -233,19 +235,23 @@ fn shared_lock_commit_and_rollback() {
 #[test]
 fn prewrite_resolve_expired_shared_lock() {
     calm(&["m"]).run(async |sim| {
-        let (driver, client) = (sim.driver(), sim.client().await?);
-        let _gone = sharing(&sim.client_on(&driver).await?, "a").await?;
-        driver.crash();
+        let client = sim.client().await?;
+        let expired = sharing(&sim.client().await?, "a").await?;
+        sim.cluster().on_request(|request| {
+            let ignored = tikv_core::wire::Response::TxnHeartBeat(Default::default());
+            (request.command == "TxnHeartBeat").then(|| Failure::Reply(ignored.into()))
+        });
         sim.sleep(Duration::from_secs(30)).await;
         assert_eq!(holders(&client).await?.len(), 1);
         let txn = client.begin().await?;
         txn.put("shared", "new").await?;
         let began = sim.now();
-        txn.commit().await?;
+        let commit_ts = txn.commit().await?.commit_ts.expect("it has written");
         assert!(sim.now() - began < Duration::from_secs(1));
-        let found = client.snapshot().await?.get("shared").await?;
+        let found = client.snapshot_at(commit_ts).get("shared").await?;
         assert_eq!(found.as_deref(), Some(&b"new"[..]));
         assert_eq!(holders(&client).await?, []);
+        expired.rollback().await?;
         Ok(())
     });
 }
@@ -281,15 +287,24 @@ fn force_lock_retry_on_shared_lock() {
 fn shared_lock_committer_incompatibilities() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
-        let is_refused = |error: Error| matches!(error, Error::InvalidArgument { .. });
+        let assert_refused = |error: Error, cause: &str| {
+            assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+            assert!(error.to_string().contains(cause), "{error}");
+        };
         let share = [FlagOp::SetKeyLocked, FlagOp::SetKeyLockedInShareMode];
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(["a"]).await?;
         txn.buffer().update_flags(b"a", &share)?;
-        assert!(txn.commit().await.is_err_and(is_refused));
+        assert_refused(txn.commit().await.unwrap_err(), "cannot be the primary key");
 
-        for (shares, expected) in [(false, CommitMode::OnePhase), (true, CommitMode::TwoPhase)] {
-            let txn = client.begin_pessimistic().await?;
+        for (one_pc, shares, expected) in [
+            (true, false, CommitMode::OnePhase),
+            (false, false, CommitMode::Async),
+            (true, true, CommitMode::TwoPhase),
+            (false, true, CommitMode::TwoPhase),
+        ] {
+            let options = TransactionOptions::pessimistic().one_pc(one_pc);
+            let txn = client.begin_with(options).await?;
             txn.put("s", "1").await?;
             if shares {
                 txn.lock_keys(["shared"]).shared().await?;
@@ -299,7 +314,7 @@ fn shared_lock_committer_incompatibilities() {
 
         let txn = client.begin_with(TransactionOptions::pipelined()).await?;
         txn.buffer().put_with_flags(b"a", b"1", &share)?;
-        assert!(txn.commit().await.is_err_and(is_refused));
+        assert_refused(txn.flush().await.unwrap_err(), "share");
         Ok(())
     });
 }

@@ -191,6 +191,40 @@ fn make_request_info_predicted_read_bytes() {
     });
 }
 
+/// (client-go: `TestSendRequestAsyncUpdateTiKVRUV2`)
+#[test]
+fn send_request_async_update_tikv_ruv2() {
+    calm(&[]).run(async |sim| {
+        let (client, stats) = (sim.client().await?, Stats::new());
+        let ru_v2 = kvrpcpb::Ruv2 {
+            kv_engine_cache_miss: 1,
+            ..Default::default()
+        };
+        let response = kvrpcpb::PrewriteResponse {
+            exec_details_v2: Some(Box::new(counted(ru_v2))),
+            ..Default::default()
+        };
+        let weights = UnitWeights::default();
+        let price = (weights.write_request + weights.cache_miss) * weights.scale;
+        let exempt = (RequestSource::internal("others"), 0, 0.0);
+        for (source, count, expected) in [("insert".into(), 1, price), exempt] {
+            respond_once(&sim, Response::Prewrite(response.clone()));
+            let request = client.send(kvrpcpb::PrewriteRequest::default()).to_key("k");
+            let reply = request.request_source(source).stats(&stats).await?;
+            assert_eq!(reply.message, response);
+            let units = stats.take().request_units;
+            assert!((units.v2(&weights) - expected).abs() < 1e-9, "{units:?}");
+            let counters = units.counters;
+            assert_eq!(
+                (counters.write_requests, counters.cache_misses),
+                (count, count)
+            );
+            assert_eq!(stats.take().request_units.counters, UnitCounters::default());
+        }
+        Ok(())
+    });
+}
+
 #[test]
 fn pd_is_told_the_traffic_between_zones() {
     calm(&[]).run(async |sim| {

@@ -71,6 +71,11 @@ fn pipelined_flush_trigger() {
             let (txn, flushes) = (begin(&sim, SCALED).await?, record_flushes(&sim));
             assert_eq!(put(&txn, 0..keys, len).await?, keys as usize);
             assert_eq!(put(&txn, 999..1000, 1).await?, keys as usize + 1 - flushed);
+            // The totals include the writes that are being flushed.
+            let (size, sent) = (keys as usize * (4 + len) + 5, flushed * (4 + len));
+            assert_eq!(txn.buffer().size(), size - sent);
+            assert_eq!(txn.key_count(), u64::from(keys) + 1);
+            assert_eq!(txn.size(), size as u64);
             sim.sleep(Duration::from_secs(1)).await;
             assert_eq!(
                 flushes().iter().map(|(_, keys)| keys).sum::<usize>(),
@@ -89,6 +94,7 @@ fn pipelined_flush_skip() {
         let txn = begin(&sim, SCALED).await?;
         fail_once(&sim, "Flush", Failure::Delay(Duration::from_secs(1)));
         assert_eq!(put(&txn, 0..101, LONG).await?, 1);
+        assert_eq!(txn.buffer().size(), 4 + LONG);
 
         // While that flush runs, a buffer that is worth another one grows without a wait.
         let began = sim.now();
@@ -97,6 +103,7 @@ fn pipelined_flush_skip() {
 
         sim.sleep(Duration::from_secs(2)).await;
         assert_eq!(put(&txn, 201..202, LONG).await?, 1);
+        assert_eq!(txn.key_count(), 202);
         txn.commit().await?;
         let snapshot = sim.client().await?.snapshot().await?;
         assert_eq!(snapshot.scan(..).count().await?, 202);
@@ -150,6 +157,17 @@ fn error_iterator() {
         for scan in [txn.scan(..), txn.scan(..).reverse()] {
             let error = scan.into_vec().await.unwrap_err();
             assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+        }
+        // Unlike client-go's, the buffer itself can be iterated over. It lacks the flushed writes.
+        put(&txn, 0..1, 1).await?;
+        txn.flush().await?;
+        put(&txn, 1..2, 1).await?;
+        {
+            let buffer = txn.buffer();
+            let writes = buffer.iter_at(&buffer.snapshot(), ..)?;
+            let expected = [(&b"k001"[..], &[1][..])];
+            assert_eq!(Vec::from_iter(writes.clone()), expected);
+            assert_eq!(Vec::from_iter(writes.rev()), expected);
         }
         txn.rollback().await?;
         Ok(())

@@ -88,6 +88,8 @@ fn delete_range() {
         let raw = sim.raw_client().await?;
         raw.batch_put(left.clone()).await?;
         split_raw_at(&sim, &["b", "c", "d"]);
+        let all = left.iter().map(|(key, value)| KvPair::new(key, value));
+        assert_eq!(rows(&raw).await?, all.collect::<Vec<_>>());
         for (start, end) in [
             ("b", "c0"),
             ("c11", "c12"),
@@ -164,30 +166,40 @@ fn raw_checksum() {
 fn many_rows_in_many_regions() {
     const ROWS: usize = 20_480;
     let row = |n: usize| (format!("key@{n}"), format!("value@{n}"));
-    calm_raw(&[]).run(async move |sim| {
-        let raw = sim.raw_client().await?;
-        raw.batch_put((0..ROWS).map(row)).await?;
-        let mut borders: Vec<&str> = (0..ROWS)
-            .step_by(1_024)
-            .map(|n| &*row(n).0.leak())
-            .collect();
-        borders.sort_unstable();
-        split_raw_at(&sim, &borders);
+    for (run, prefix_bytes) in [(calm_raw(&[]), 0), (calm_raw(&[]).keyspace("shop"), 4)] {
+        run.run(async move |sim| {
+            let raw = sim.raw_client().await?;
+            raw.batch_put((0..ROWS).map(row)).await?;
+            for n in (0..ROWS).step_by(1_024) {
+                let border = raw.codec().encode_region_key(row(n).0.as_bytes());
+                let border = bytes::Bytes::copy_from_slice(&border);
+                sim.with_cluster(|cluster, now_ms| {
+                    let region = cluster.regions().find(&border).expect("no gaps").meta.id;
+                    for part in cluster.split(now_ms, region, &[border]) {
+                        assert!(cluster.send_region_heartbeat(part));
+                    }
+                });
+            }
 
-        let found = raw.scan("key@0"..).limit(10_240).into_vec().await?;
-        assert_eq!(found.len(), 10_240);
-        assert!(
-            found
-                .iter()
-                .all(|row| row.value().strip_prefix(b"value@") == row.key().strip_prefix(b"key@"))
-        );
-        assert!(found.windows(2).all(|two| two[0].key() < two[1].key()));
-        let all = checksum_of((0..ROWS).map(row));
-        assert_eq!(parts(raw.checksum(..).await?), all);
-        raw.delete_range("key@".."key@~").await?;
-        assert_eq!(rows(&raw).await?, []);
-        Ok(())
-    });
+            let found = raw.scan("key@0"..).limit(10_240).into_vec().await?;
+            assert_eq!(found.len(), 10_240);
+            assert!(
+                found
+                    .iter()
+                    .all(|row| row.value().strip_prefix(b"value@")
+                        == row.key().strip_prefix(b"key@"))
+            );
+            assert!(found.windows(2).all(|two| two[0].key() < two[1].key()));
+            // The keyspace's prefix counts as bytes. It cancels out of the CRCs, because there is
+            // an even number of rows of each length.
+            let mut all = checksum_of((0..ROWS).map(row));
+            all.2 += prefix_bytes * ROWS as u64;
+            assert_eq!(parts(raw.checksum(..).await?), all);
+            raw.delete_range("key@".."key@~").await?;
+            assert_eq!(rows(&raw).await?, []);
+            Ok(())
+        });
+    }
 }
 
 #[test]

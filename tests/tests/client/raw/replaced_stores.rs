@@ -208,6 +208,7 @@ fn delete_range() {
 fn delete_range_empty_keys_multi_region() {
     calm_raw(&["key3"]).run(async |sim| {
         let raw = sim.raw_client().await?;
+        let raw = raw.with_column_family(ColumnFamily::Write);
         raw.batch_put(ROWS).await?;
         split_raw_at(&sim, &["key1", "key4"]);
         assert_eq!(rows(&raw).await?, pairs(ROWS));

@@ -282,7 +282,10 @@ fn commit_ts_required_assertion() {
         let txn = client.begin_with(TransactionOptions::pipelined()).await?;
         txn.put("bufk", "bufv").await?;
         txn.flush().await?;
-        assert_eq!(txn.batch_get(["bufk"]).await?, [some("bufv")]);
+        let sent = Sent::record(&sim);
+        let found = txn.batch_get_with_commit_ts(["bufk"]).await?;
+        assert_eq!(found, [Some(("bufv".into(), None))]);
+        assert!(matches!(sent.take()[..], [Command::BufferBatchGet(_)]));
         txn.rollback().await?;
         Ok(())
     });
@@ -296,16 +299,21 @@ fn replica_read_adjuster() {
         let client = sim.client().await?;
         let leaders =
             sim.with_cluster(|cluster, _| ["x", "z"].map(|key| leader_of(cluster, key).0));
-        for chosen in [ReplicaRead::Mixed, ReplicaRead::Leader] {
+        for (chosen, is_labelled) in [
+            (ReplicaRead::Mixed, false),
+            (ReplicaRead::Mixed, true),
+            (ReplicaRead::Leader, false),
+        ] {
             let (mut replica_reads, sent) = (0, Sent::record(&sim));
             for _ in 0..10 {
-                let snapshot = client
-                    .snapshot()
-                    .await?
-                    .with_replica_read(ReplicaRead::Mixed);
-                let snapshot = snapshot.with_replica_read_by(move |_| chosen);
-                snapshot.get("x").await?;
-                snapshot.batch_get(["y", "z"]).await?;
+                let txn = client.begin().await?;
+                txn.set_replica_read(ReplicaRead::Mixed);
+                txn.set_replica_read_by(move |_| chosen);
+                // No store has this label, so the leader is read.
+                txn.set_labels(is_labelled.then_some(("zone", "dc1")));
+                txn.get("x").await?;
+                txn.batch_get(["y", "z"]).await?;
+                txn.rollback().await?;
             }
             let sent = sent.take();
             assert_eq!(sent.len(), 30);
@@ -321,7 +329,10 @@ fn replica_read_adjuster() {
                 assert_eq!(context.replica_read, store != Some(leader));
                 replica_reads += u32::from(context.replica_read);
             }
-            assert_eq!(replica_reads > 0, chosen == ReplicaRead::Mixed);
+            assert_eq!(
+                replica_reads > 0,
+                chosen == ReplicaRead::Mixed && !is_labelled
+            );
         }
         Ok(())
     });

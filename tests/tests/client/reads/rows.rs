@@ -96,8 +96,8 @@ fn scan() {
 
             let start_ts = client.current_timestamp().await?;
             send(&client, prewrite(start_ts, "key00000000", &[key(0)])).await?;
-            let (snapshot, sent) = (client.snapshot().await?, Sent::record(&sim));
-            let committed = snapshot.with_isolation(Isolation::ReadCommitted);
+            let (committed, sent) = (client.begin().await?, Sent::record(&sim));
+            committed.set_isolation(Isolation::ReadCommitted);
             assert_eq!(committed.scan("key"..).into_vec().await?, all);
             let is_scan = |command: &Command| matches!(command, Command::Scan(_));
             assert!(sent.take().iter().all(is_scan), "no lock was met");
@@ -271,6 +271,31 @@ fn request_priority() {
         txn.set_priority(Priority::High);
         assert_eq!(txn.scan("a"..).into_vec().await?.len(), 2);
         assert_eq!(priorities(), [CommandPri::High]);
+        Ok(())
+    });
+}
+
+/// Reads of committed rows pass a lock without a question about it. (client-go: TestRCRead)
+#[test]
+fn rc_read_of_many_rows() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        for count in [1, 100, 191] {
+            put_rows(&client, count).await?;
+            let start_ts = client.current_timestamp().await?;
+            send(&client, prewrite(start_ts, "key00000000", &[key(0)])).await?;
+            let (txn, sent) = (client.begin().await?, Sent::record(&sim));
+            txn.set_isolation(Isolation::ReadCommitted);
+            assert_eq!(txn.get(key(0)).await?, Some("0".into()));
+            let values: Vec<_> = (0..count)
+                .map(|n| Some(Bytes::from(n.to_string())))
+                .collect();
+            assert_eq!(txn.batch_get((0..count).map(key)).await?, values);
+            let is_read = |it: &Command| matches!(it, Command::Get(_) | Command::BatchGet(_));
+            assert!(sent.take().iter().all(is_read), "no lock was met");
+            assert_eq!(client.locks().resolve(..).roll_back_open().await?, 1);
+            delete_rows(&client, count).await?;
+        }
         Ok(())
     });
 }

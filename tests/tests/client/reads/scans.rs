@@ -67,17 +67,18 @@ fn letters(rows: &[KvPair]) -> String {
 #[test]
 fn scan_multiple_regions() {
     calm(&["d", "k", "s"]).run(async |sim| {
-        let snapshot = alphabet(&sim).await?.snapshot().await?;
+        let txn = alphabet(&sim).await?.begin().await?;
         for (range, reverse, expected) in [
             (KeyRange::from("a"..), false, "abcdefghijklmnopqrstuvwxyz"),
             (KeyRange::from("a".."i"), false, "abcdefgh"),
             (KeyRange::from("b".."t"), true, "srqponmlkjihgfedcb"),
         ] {
             let scan = || {
-                let scan = snapshot.scan(range.clone()).page_size(5);
+                let scan = txn.scan(range.clone()).page_size(5);
                 if reverse { scan.reverse() } else { scan }
             };
             assert_eq!(letters(&scan().into_vec().await?), expected);
+            assert_eq!(letters(&scan().page_size(10).into_vec().await?), expected);
             assert_eq!(scan().count().await?, expected.len() as u64);
             for pages in [0, 1, 3] {
                 let some: Vec<_> = scan().prefetch(pages).limit(7).try_collect().await?;
@@ -332,7 +333,8 @@ fn a_limited_scan_of_own_writes_can_be_resumed() {
     });
 }
 
-/// Without an end key TiKV checks the in-memory locks of the whole store. It allocates room for `limit` rows.
+/// Without an end key TiKV checks the in-memory locks of the whole store. It allocates room for
+/// `limit` rows.
 #[test]
 fn each_request_is_bounded_in_keys_and_rows() {
     calm(&["b"]).run(async |sim| {

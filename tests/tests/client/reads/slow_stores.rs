@@ -119,6 +119,7 @@ fn get_health_feedback() {
                 (feedback.store_id, feedback.slow_score),
                 (leader, slow_score)
             );
+            assert_ne!(feedback.feedback_seq_no, 0);
             let known = client.regions().cached_store(leader).expect("it was used");
             assert_eq!(known.slow_score, slow_score.try_into().ok());
             sim.sleep(Duration::from_secs(1)).await;

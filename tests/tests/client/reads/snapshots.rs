@@ -115,14 +115,14 @@ fn skip_large_txn_lock() {
         let lock = lock_of(txn.start_timestamp(), "a", "a", 3_000);
         let commit = sim.spawn(txn.commit());
         until_locked(&sim, "b").await;
-        let snapshot = client.snapshot().await?;
+        let reader = client.begin().await?;
         let began = sim.now();
-        assert_eq!(snapshot.get("a").await?, None);
-        assert_eq!(snapshot.batch_get(["b", "c"]).await?, [None, None]);
+        assert_eq!(reader.get("a").await?, None);
+        assert_eq!(reader.batch_get(["b", "c"]).await?, [None, None]);
         let took = sim.now() - began;
         assert!(took < WAY * 10, "{took:?}");
         let committed = commit.await?.commit_ts;
-        assert!(committed > Some(snapshot.timestamp()), "{committed:?}");
+        assert!(committed > Some(reader.start_timestamp()), "{committed:?}");
         let status = client.locks().status(&lock).await?;
         assert_eq!(Some(status), committed.map(TxnStatus::Committed));
         Ok(())
@@ -155,7 +155,10 @@ fn snapshot_use_resolve_for_read() {
         calm(&["b"]).run(async |sim| {
             let client = sim.client().await?;
             keep_busy(&sim, "b", "Commit", u32::MAX);
-            keep_busy(&sim, "b", "ResolveLock", u32::MAX);
+            sim.cluster().on_request(|request| {
+                let delay = tikv_mock::Failure::Delay(Duration::from_millis(500));
+                (request.command == "ResolveLock").then_some(delay)
+            });
             let txn = client
                 .begin_with(two_phase().async_commit(async_commit))
                 .await?;
@@ -175,8 +178,8 @@ fn snapshot_use_resolve_for_read() {
                 assert!(took < WAY * 10, "{took:?}");
                 assert!(lock_on(&sim, "b").is_some());
             }
-            sim.with_cluster(|cluster, _| cluster.clear_injected_errors());
-            sim.sleep(Duration::from_secs(4)).await;
+            // Its commit is still refused, so only a reader can have removed the lock.
+            sim.sleep(Duration::from_secs(1)).await;
             assert!(lock_on(&sim, "b").is_none());
             Ok(())
         });
@@ -218,6 +221,10 @@ fn validate_read_ts() {
         let soon = client.snapshot_at(after(1_000));
         sim.sleep(Duration::from_secs(1)).await;
         read(&soon, "1").await?;
+        sim.sleep(Duration::from_secs(60)).await;
+        for stale in [false, true] {
+            read(&soon.with_stale_read(stale), "1").await?;
+        }
         Ok(())
     });
 }

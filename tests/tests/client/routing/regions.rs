@@ -108,16 +108,23 @@ fn batch_scan_regions() {
 /// A new region has sent PD no heartbeat yet, so PD returns no region for its keys.
 #[test]
 fn scan_regions_with_gaps() {
-    calm(&[]).run(async |sim| {
-        let regions = sim.client().await?.regions();
-        let parts = split_at(&sim, &["c", "e"]);
-        report(&sim, &[parts[0], parts[2]]);
-        let found = sim.spawn(async move { regions.locate_range(..).await });
-        sim.sleep(Duration::from_secs(1)).await;
-        report(&sim, &[parts[1]]);
-        assert_eq!(ids(&found.await?), parts);
-        Ok(())
-    });
+    for is_batch in [false, true] {
+        calm(&[]).run(async move |sim| {
+            let regions = sim.client().await?.regions();
+            let parts = split_at(&sim, &["a", "c", "e"]);
+            report(&sim, &[parts[0], parts[1], parts[3]]);
+            let found = sim.spawn(async move {
+                match is_batch {
+                    true => regions.locate_ranges([KeyRange::all()]).await,
+                    false => regions.locate_range(..).await,
+                }
+            });
+            sim.sleep(Duration::from_secs(1)).await;
+            report(&sim, &[parts[2]]);
+            assert_eq!(ids(&found.await?), parts);
+            Ok(())
+        });
+    }
 }
 
 #[test]
@@ -243,7 +250,8 @@ fn update_leader3() {
     });
 }
 
-/// PD does not know of a split yet. The store that refuses a request names the regions that are there.
+/// PD does not know of a split yet. The store that refuses a request names the regions that are
+/// there.
 #[test]
 fn stale_epoch() {
     let requests = Requests::default();
@@ -266,7 +274,8 @@ fn stale_epoch() {
     });
 }
 
-/// A store names an epoch that is older than what is cached: it is behind, and what is cached stays.
+/// A store names an epoch that is older than what is cached: it is behind, and what is cached
+/// stays.
 #[test]
 fn region_epoch_ahead_of_tikv() {
     calm(&["m"]).run(async |sim| {

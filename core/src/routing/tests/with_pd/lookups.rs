@@ -238,13 +238,14 @@ fn region_cache_start_non_empty() {
 #[test]
 fn region_cache_valid_after_loading() {
     let world = World::split_at("a b c d e f g h i j");
-    let ways: [fn(&World); 8] = [
-        |it| {
-            drop(
-                it.driver
-                    .block_on(it.client.regions().locate_range("a".."e")),
-            )
-        },
+    fn succeed<T>(world: &World, lookup: impl Future<Output = Result<T>>) {
+        world.driver.block_on(lookup).unwrap();
+    }
+    let ways: [fn(&World); 11] = [
+        |it| succeed(it, it.client.regions().locate_range("a".."e")),
+        |it| succeed(it, it.client.regions().locate_range("a"..="e")),
+        |it| succeed(it, it.client.regions().warm_up("a".."e")),
+        |it| succeed(it, it.client.regions().reload("a".."e")),
         |it| drop(it.cover("a-e")),
         |it| drop(it.locate("b")),
         |it| drop(it.locate_end("c")),

@@ -31,6 +31,9 @@ fn check_range(
     let own_value = |key: &[u8]| (key.to_vec(), key.to_vec());
     let expected: Vec<Pair> = keys.iter().map(|key| own_value(key.as_ref())).collect();
     check_both_ways(iter.clone().map(pair), &expected);
+    let mut ended = iter.clone();
+    ended.by_ref().for_each(drop);
+    assert!(ended.next().is_none() && ended.next_back().is_none());
     let by_handle = |entry: Entry<'_>| {
         let key = buffer.key_by_handle(entry.handle()).unwrap();
         let value = buffer.value_by_handle(entry.handle()).unwrap();

@@ -199,6 +199,7 @@ fn value_larger_than_a_block() {
         buffer.put(&[key], &value).unwrap();
         assert_eq!(buffer.get_ref(&[key]).unwrap(), Some(&value[..]));
     }
+    assert_eq!(buffer.get_ref(&[2]).unwrap(), Some(&[3; 3000][..]));
     let size = (128 << 20) - 19 + 1;
     assert_eq!(
         buffer.put(b"k", &vec![1; size - 1]),
@@ -294,7 +295,7 @@ fn mem_buffer_cache() {
     fn read(buffer: &MemBuffer, key: u8) {
         assert_eq!(buffer.get(&[key]).unwrap().unwrap(), [key].as_slice());
     }
-    let calls: [(bool, Call); 10] = [
+    let calls: [(bool, Call); 11] = [
         (false, |b| b.put(&[1], &[0]).unwrap()),
         (true, |b| b.put(&[1], &[1]).unwrap()),
         (false, |b| b.put(&[2], &[2]).unwrap()),
@@ -305,6 +306,7 @@ fn mem_buffer_cache() {
         // A key that is not found is not cached.
         (false, |b| assert_eq!(b.get(&[3]).unwrap(), None)),
         (true, |b| b.put(&[2], &[2, 2]).unwrap()),
+        (true, |b| assert_eq!(b.get_ref(&[2]), Ok(Some(&[2, 2][..])))),
         (true, |b| assert!(b.flags(&[2]).is_some())),
     ];
     let mut buffer = MemBuffer::new();

@@ -22,10 +22,10 @@ fn check_consistent(buffer: &MemBuffer, golden: &Golden) {
     let mut before = None;
     for (key, value) in golden {
         assert_eq!(buffer.get_ref(key).unwrap(), Some(value.as_slice()));
-        assert_eq!(buffer.iter(key.as_slice()..).next().unwrap().key(), key);
-        let previous = buffer.iter(..key.as_slice()).next_back();
-        assert_eq!(previous.map(|entry| entry.key()), before);
-        before = Some(key);
+        let own = Some((key.clone(), value.clone()));
+        assert_eq!(buffer.iter(key.as_slice()..).next().map(pair), own);
+        assert_eq!(buffer.iter(..key.as_slice()).next_back().map(pair), before);
+        before = own;
     }
 }
 
@@ -34,16 +34,26 @@ fn check_consistent(buffer: &MemBuffer, golden: &Golden) {
 fn random_keys() {
     let random = Random::new(42);
     let (mut buffer, mut golden) = (MemBuffer::new(), Golden::new());
-    for _ in 0..50_000 {
-        let key = random_bytes(&random, 19);
-        buffer.put(&key, &key).unwrap();
-        golden.insert(key.clone(), key);
+    let keys = (0..50_000).map(|_| random_bytes(&random, 19));
+    let (removed, mut kept): (Vec<_>, Vec<_>) = keys.partition(|_| random.below(100) < 35);
+    for key in &kept {
+        buffer.put(key, key).unwrap();
+        golden.insert(key.clone(), key.clone());
     }
-    check_consistent(&buffer, &golden);
-    for value in golden.values_mut() {
-        let newer = random_bytes(&random, 19);
-        let key = std::mem::replace(value, newer);
-        buffer.put(&key, value).unwrap();
+    let (stage, mut all) = (buffer.staging(), golden.clone());
+    for key in removed {
+        buffer.put(&key, &key).unwrap();
+        all.insert(key.clone(), key);
+    }
+    let size: usize = all.keys().map(|key| 2 * key.len()).sum();
+    assert_eq!((buffer.len(), buffer.size()), (all.len(), size));
+    buffer.cleanup(stage).unwrap();
+
+    while !kept.is_empty() {
+        let key = kept.swap_remove(random.below(kept.len() as u64) as usize);
+        let value = random_bytes(&random, 19);
+        buffer.put(&key, &value).unwrap();
+        golden.insert(key, value);
     }
     check_consistent(&buffer, &golden);
 }
@@ -69,7 +79,7 @@ fn random_derive() {
         }
     }
     while let Some((stage, before)) = saved.pop() {
-        if random.below(10) < 3 {
+        if random.below(10) < 3 && !saved.is_empty() {
             buffer.cleanup(stage).unwrap();
             golden = before;
         } else {
@@ -89,6 +99,7 @@ fn random_ab() {
     for i in 0..20_000 {
         let key = random_bytes(&random, 19);
         let stage = buffer.staging();
+        assert_eq!(stage.depth(), 1);
         buffer.put(&key, &key).unwrap();
         if i % 2 == 0 {
             buffer.cleanup(stage).unwrap();
@@ -97,6 +108,15 @@ fn random_ab() {
             golden.insert(key.clone(), key);
         }
         assert_eq!(buffer.is_dirty(), i > 0);
+        if i % 5000 == 0 {
+            let size: usize = golden.keys().map(|key| 2 * key.len()).sum();
+            assert_eq!((buffer.len(), buffer.size()), (golden.len(), size));
+            let key = random_bytes(&random, 19);
+            let value = golden.get(&key).map(Vec::as_slice);
+            assert_eq!(buffer.get_ref(&key).unwrap(), value);
+            let from_key = Vec::from_iter(golden.clone().split_off(&key));
+            check_both_ways(buffer.iter(key..).map(pair), &from_key);
+        }
     }
     check_consistent(&buffer, &golden);
 }

@@ -23,13 +23,17 @@ fn drain(
 #[test]
 fn snapshot_get_iter() {
     let mut buffer = MemBuffer::new();
+    let check = |buffer: &MemBuffer, snapshot: &BufferSnapshot, value: u8| {
+        let value = &[value][..];
+        assert_eq!(buffer.get_at(snapshot, &[0]).unwrap().unwrap(), value);
+        let expected = [(&[0][..], value), (&[1], value)];
+        check_both_ways(buffer.iter_at(snapshot, ..).unwrap(), &expected);
+    };
     for i in 0..=50 {
         buffer.put(&[0], &[i]).unwrap();
+        buffer.put(&[1], &[i]).unwrap();
         let snapshot = buffer.snapshot();
-        assert_eq!(
-            buffer.get_at(&snapshot, &[0]).unwrap().unwrap(),
-            [i].as_slice()
-        );
+        check(&buffer, &snapshot, i);
         buffer.put(&[1], &[i]).unwrap();
         assert!(!buffer.is_valid(&snapshot));
         assert!(buffer.get_at(&snapshot, &[0]).is_err());
@@ -40,13 +44,16 @@ fn snapshot_get_iter() {
     let before = buffer.snapshot();
     let stage = buffer.staging();
     assert_eq!(before, buffer.snapshot());
+    let mut snapshots = vec![before];
     for i in 51..100 {
         buffer.put(&[0], &[i]).unwrap();
         buffer.put(&[1], &[i]).unwrap();
         buffer.delete(&[2]).unwrap();
-        let expected = [(&[0][..], &[50][..]), (&[1], &[50])];
-        check_both_ways(buffer.iter_at(&before, ..).unwrap(), &expected);
-        assert_eq!(buffer.get_at(&before, &[2]).unwrap(), None);
+        snapshots.push(buffer.snapshot());
+        for snapshot in &snapshots {
+            check(&buffer, snapshot, 50);
+            assert_eq!(buffer.get_at(snapshot, &[2]).unwrap(), None);
+        }
     }
     buffer.release(stage).unwrap();
     assert!(!buffer.is_valid(&before));
@@ -133,6 +140,7 @@ fn batched_snapshot_iter_and_snapshot_reader_with_write() {
                     turn += 1;
                     buffer.put(&[0, count], &[0, count]).unwrap();
                     for i in 0..count {
+                        buffer.put(&[1, i], &[1, i]).unwrap();
                         buffer.put(&[0, i, turn], &[1, i]).unwrap();
                         buffer.put(&[0, i], &[turn]).unwrap();
                     }
@@ -149,40 +157,76 @@ fn batched_snapshot_iter_and_snapshot_reader_with_write() {
     }
 }
 
+/// Checks that a range of a new snapshot has exactly these keys, in both directions.
+#[track_caller]
+fn check_snapshot_range(buffer: &mut MemBuffer, from: &[u8], to: &[u8], keys: &[&[u8]]) {
+    let snapshot = buffer.snapshot();
+    let mut expected: Vec<Pair> = keys
+        .iter()
+        .map(|key| (key.to_vec(), key.to_vec()))
+        .collect();
+    for direction in [Direction::Forward, Direction::Reverse] {
+        for size in [1, 2, 32] {
+            let mut cursor = buffer.cursor_at(&snapshot, from..to, direction);
+            assert_eq!(drain(buffer, &mut cursor, size, |_| {}), expected);
+        }
+        expected.reverse();
+    }
+}
+
 #[test]
 fn batched_snapshot_iter_edge_case() {
+    // Ranges without keys, with one and with several, each in a new stage.
     let mut buffer = MemBuffer::new();
-    let with_prefixes = [vec![2], vec![2, 1], vec![2, 1, 1], vec![2, 1, 1, 1]];
-    for key in with_prefixes
-        .iter()
-        .chain(&[vec![1, 0], vec![1, 2], vec![1, 4], vec![1, 6]])
-    {
-        buffer.put(key, key).unwrap();
-    }
     let stage = buffer.staging();
-    let snapshot = buffer.snapshot();
-    let mut scan = |from: &[u8], to: &[u8], direction| -> Vec<Vec<u8>> {
-        let mut cursor = buffer.cursor_at(&snapshot, from..to, direction);
-        let all = drain(&mut buffer, &mut cursor, 2, |_| {});
-        all.into_iter().map(|(key, _)| key).collect()
-    };
-    use Direction::{Forward, Reverse};
-    let none: [Vec<u8>; 0] = [];
-    assert_eq!(scan(&[1], &[1], Forward), none);
-    assert_eq!(scan(&[0], &[1], Forward), none);
-    assert_eq!(scan(&[2], &[1], Reverse), none);
-    assert_eq!(scan(&[1, 2], &[1, 3], Forward), [[1, 2]]);
-    assert_eq!(scan(&[1, 2], &[1, 9], Forward), [[1, 2], [1, 4], [1, 6]]);
-    assert_eq!(scan(&[1, 0], &[1, 6], Reverse), [[1, 4], [1, 2], [1, 0]]);
-    assert_eq!(scan(&[2], &[3], Forward), with_prefixes);
-    let mut backwards = with_prefixes.clone();
-    backwards.reverse();
-    assert_eq!(scan(&[2], &[3], Reverse), backwards);
-    let mut cursor = buffer.cursor_at(&snapshot, .., Forward);
-    buffer.page(&mut cursor, 1).unwrap();
+    check_snapshot_range(&mut buffer, &[1], &[1], &[]);
+    check_snapshot_range(&mut buffer, &[0], &[1], &[]);
+    buffer.put(&[1], &[1]).unwrap();
     buffer.release(stage).unwrap();
-    let gone = buffer.page(&mut cursor, 1).unwrap_err();
-    assert_eq!(gone.kind(), crate::base::error::ErrorKind::InvalidArgument);
+    let stage = buffer.staging();
+    check_snapshot_range(&mut buffer, &[1], &[2], &[&[1]]);
+    for i in 2..=4 {
+        buffer.put(&[i], &[i]).unwrap();
+    }
+    buffer.release(stage).unwrap();
+    let _open = buffer.staging();
+    check_snapshot_range(&mut buffer, &[2], &[4], &[&[2], &[3]]);
+    check_snapshot_range(&mut buffer, &[2], &[1], &[]);
+
+    let staged = |keys: &[&[u8]]| {
+        let mut buffer = MemBuffer::new();
+        for key in keys {
+            buffer.put(key, key).unwrap();
+        }
+        let _open = buffer.staging();
+        buffer
+    };
+    // Bounds that are keys.
+    let keys: [&[u8]; 5] = [&[1, 0], &[1, 2], &[1, 4], &[1, 6], &[1, 8]];
+    check_snapshot_range(&mut staged(&keys), &[1, 2], &[1, 9], &keys[1..]);
+    check_snapshot_range(&mut staged(&keys), &[1, 0], &[1, 6], &keys[..3]);
+    // Keys that are prefixes of others.
+    let keys: [&[u8]; 4] = [&[2], &[2, 1], &[2, 1, 1], &[2, 1, 1, 1]];
+    check_snapshot_range(&mut staged(&keys), &[2], &[3], &keys);
+    // Many pages.
+    let keys: Vec<[u8; 2]> = (0..100).map(|i| [3, i]).collect();
+    let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
+    check_snapshot_range(&mut staged(&keys), &[3, 0], &[3, 255], &keys);
+
+    // A cursor ends with its stage, and a new stage does not revive it.
+    let mut buffer = staged(&[&[0]]);
+    let snapshot = buffer.snapshot();
+    buffer.put(&[1], &[1]).unwrap();
+    let mut cursor = buffer.cursor_at(&snapshot, [0]..[255], Direction::Forward);
+    let first = Vec::from_iter(pairs(buffer.page(&mut cursor, 1).unwrap()));
+    assert_eq!(first, [(vec![0], vec![0])]);
+    buffer.release(StageHandle::at_depth(1)).unwrap();
+    for _ in 0..2 {
+        assert!(!buffer.is_valid(&snapshot));
+        let gone = buffer.page(&mut cursor, 1).unwrap_err();
+        assert_eq!(gone.kind(), crate::base::error::ErrorKind::InvalidArgument);
+        let _open = buffer.staging();
+    }
 }
 
 #[test]

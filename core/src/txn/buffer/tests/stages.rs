@@ -13,6 +13,9 @@ fn discard() {
     check_pairs(&buffer, 10_000, |i| i);
     buffer.cleanup(base).unwrap();
     assert_eq!((buffer.len(), buffer.size()), (0, 0));
+    for i in 0..10_000 {
+        assert_eq!(buffer.get(&n(i)).unwrap(), None);
+    }
     check_pairs(&buffer, 0, |i| i);
     assert!(buffer.iter(vec![0xFF]..).next().is_none());
 }
@@ -93,27 +96,26 @@ fn mem_db_multi_level_staging() {
 #[test]
 fn invalid_staging_handle() {
     let at = StageHandle::at_depth;
-    // Each call with two stages open: whether it succeeds, and how many are open after it.
-    let table: [(&str, StageHandle, bool, usize); 8] = [
-        ("release", at(3), false, 2),
-        ("release", at(1), false, 2),
-        ("release", StageHandle::NONE, true, 2),
-        ("release", at(2), true, 1),
-        ("cleanup", at(3), true, 2),
-        ("cleanup", at(1), false, 2),
-        ("cleanup", StageHandle::NONE, true, 2),
-        ("cleanup", at(2), true, 1),
-    ];
-    for (call, stage, succeeds, open) in table {
-        let mut buffer = MemBuffer::new();
+    type End = fn(&mut MemBuffer, StageHandle) -> Result<()>;
+    // Only a clean-up accepts a stage that is not open. client-go panics where these calls fail.
+    let ends: [(End, bool); 2] = [(MemBuffer::release, false), (MemBuffer::cleanup, true)];
+    let mut buffer = MemBuffer::new();
+    for (end, accepts_closed) in ends {
         assert_eq!((buffer.staging(), buffer.staging()), (at(1), at(2)));
-        let result = match call {
-            "release" => buffer.release(stage),
-            _ => buffer.cleanup(stage),
-        };
-        assert_eq!(result.is_ok(), succeeds, "{call} {stage:?}");
-        assert_eq!(buffer.stage_depth(), open, "{call} {stage:?}");
-        assert!(buffer.inspect_stage(at(3)).is_err() && buffer.inspect_stage(at(0)).is_err());
+        // The handle, whether the call succeeds, and how many stages are open after it.
+        for (stage, succeeds, open) in [
+            (at(3), accepts_closed, 2),
+            (at(1), false, 2),
+            (StageHandle::NONE, true, 2),
+            (at(2), true, 1),
+            (StageHandle::NONE, true, 1),
+            (at(1), true, 0),
+            (StageHandle::NONE, true, 0),
+        ] {
+            assert_eq!(end(&mut buffer, stage).is_ok(), succeeds, "{stage:?}");
+            assert_eq!(buffer.stage_depth(), open, "{stage:?}");
+            assert!(buffer.inspect_stage(at(3)).is_err() && buffer.inspect_stage(at(0)).is_err());
+        }
     }
     assert!(MemBuffer::new().release(at(1)).is_err());
 }
@@ -194,6 +196,10 @@ fn dirty() {
         write(&mut buffer).unwrap();
         end(&mut buffer, stage).unwrap();
         assert_eq!(buffer.is_dirty(), dirty);
+        let stage = buffer.staging();
+        set(&mut buffer).unwrap();
+        buffer.release(stage).unwrap();
+        assert!(buffer.is_dirty(), "a later stage counts");
     }
     for write in [set, lock, presume, flags] {
         let mut buffer = MemBuffer::new();
@@ -369,9 +375,18 @@ fn mem_db_checkpoint() {
     buffer.put(b"z", b"z").unwrap();
     buffer.release(stage).unwrap();
     assert_eq!(keys(buffer.iter(..)), [b"x", b"y", b"z"]);
+    let check = |buffer: &MemBuffer, count: usize| {
+        for (index, key) in [b"x", b"y", b"z"].into_iter().enumerate() {
+            let value = (index < count).then_some(&key[..]);
+            assert_eq!(buffer.get_ref(key).unwrap(), value);
+        }
+    };
+    check(&buffer, 3);
     buffer.revert_to(cp2).unwrap();
+    check(&buffer, 1);
     assert_eq!(keys(buffer.iter(..)), [b"x"]);
     buffer.revert_to(cp1).unwrap();
+    check(&buffer, 0);
     assert_eq!(keys(buffer.iter_with_flags(..)), [b""; 0]);
 }
 
@@ -416,6 +431,8 @@ fn select_value_history() {
     assert_eq!(select(&buffer, b"k", &[1]), Some(vec![1]));
     assert_eq!(select(&buffer, b"k", &[1, 1]), Some(vec![1, 1]));
     assert_eq!(select(&buffer, b"k", &[1, 1, 1]), None);
+    // client-go fails for a key that it does not have.
+    assert_eq!(buffer.select_value_history(b"absent", |_| true), Ok(None));
     assert_eq!(buffer.history(b"absent").unwrap().count(), 0);
     assert_eq!(
         buffer.history(b"k").unwrap().collect::<Vec<_>>(),

@@ -149,18 +149,21 @@ fn encode_request() {
         sent(commit(keys(), "key1".into())),
         commit(stored_keys(), stored("key1")).into()
     );
-    let flush = |key, primary_key| kvrpcpb::FlushRequest {
-        mutations: vec![kvrpcpb::Mutation {
-            key,
-            value: "value".into(),
-            ..Default::default()
-        }],
+    let mutation = |(key, op): (Bytes, kvrpcpb::Op)| kvrpcpb::Mutation {
+        op: op.into(),
+        key,
+        value: "value".into(),
+        ..Default::default()
+    };
+    let ops = [kvrpcpb::Op::Put, kvrpcpb::Op::Del];
+    let flush = |keys: Vec<Bytes>, primary_key| kvrpcpb::FlushRequest {
+        mutations: keys.into_iter().zip(ops).map(mutation).collect(),
         primary_key,
         ..Default::default()
     };
     assert_eq!(
-        sent(flush("key1".into(), "primary".into())),
-        flush(stored("key1"), stored("primary")).into()
+        sent(flush(keys(), "primary".into())),
+        flush(stored_keys(), stored("primary")).into()
     );
     let flashback = |start_key, end_key| kvrpcpb::FlashbackToVersionRequest {
         start_key,

@@ -197,9 +197,7 @@ fn replica_read_access_path_by_learner_case() {
     check("learner | B | 4R 1L | ok");
 }
 
-/// A line after a probe shows the cached leader. `WithLeaderOnly`, which turns the probe off, has
-/// no counterpart: a probe is a plain request, which only a leader serves. (client-go:
-/// TestReplicaSelectorLeaderBusyProbe)
+/// A line after a probe shows the cached leader. (client-go: TestReplicaSelectorLeaderBusyProbe)
 #[test]
 fn replica_selector_leader_busy_probe() {
     check(
@@ -220,6 +218,9 @@ fn replica_selector_leader_busy_probe() {
         read one | B,B,B      | 1L 1L 1L 1L       | ok busy*3
         ",
     );
+    // `WithLeaderOnly` turns client-go's probe off. Here reads that only the leader may serve probe
+    // too: the probe is a plain request, which a follower refuses.
+    check("read nextgen | B,B,N1,B | 1L 1L 2L 1L 1L | ok busy*3");
 }
 
 /// (client-go: TestReplicaReadAccessPathByBasicCase)
@@ -331,4 +332,6 @@ fn next_gen_read_features_disabled() {
         assert_eq!(report.each(|at| at.context.busy_threshold_ms), [0]);
     }
     check("read T nextgen | D | 1L 2L | ok");
+    // A stale read stays with a busy leader, and backs off before each retry.
+    check("stale nextgen | W,W,W | 1L 1L 1L 1L | ok busy*3");
 }

@@ -174,6 +174,30 @@ fn backoff_err_with_rpc_context() {
     }
 }
 
+/// The error after the last backoff names the store that was contacted: the replica's, or the one
+/// that forwards. (client-go: TestRPCContextString)
+#[test]
+fn rpc_context_string() {
+    for (client, is_forwarded) in [("", false), ("fwd lost1", true)] {
+        let sender = Sender::new(client);
+        sender.stores.answer(|_| "C!");
+        let report = sender.send("put budget5");
+        let last = report.attempts.last().unwrap();
+        assert_eq!((last.store, last.via.is_some()), (1, is_forwarded));
+        let contacted = last.via.unwrap_or(1);
+        let error = report.cause.unwrap();
+        let text = error.to_string();
+        assert!(text.contains(&format!("store {contacted}: ")), "{text}");
+        let Error::Unavailable(error) = error else {
+            panic!("{text}");
+        };
+        let Error::Transport(failure) = &error.last else {
+            panic!("{text}");
+        };
+        assert_eq!((failure.region, failure.store), (Some(1), Some(contacted)));
+    }
+}
+
 /// (client-go: TestRegionRequestValidateReadTS)
 #[test]
 fn region_request_validate_read_ts() {
@@ -197,4 +221,10 @@ fn region_request_validate_read_ts() {
             assert_eq!(sent.len(), usize::from(valid));
         }
     }
+    // For a next-generation cluster, client-go drops the flag before the check.
+    let world = world.fresh_with(|config| config.next_gen = true);
+    let latest = world.client.snapshot_at(Timestamp::MAX);
+    let stale = latest.with_stale_read(true);
+    let read = world.driver.block_on(async { stale.get("k").await });
+    assert_eq!(read.unwrap_err().kind(), ErrorKind::InvalidArgument);
 }
