@@ -330,14 +330,12 @@ impl<'a> Attempts<'a> {
 
     /// Records the metrics of a request that was sent at least once.
     fn measure(&self, call: &Call<'_>, command: &Command, ended: &Result<SendOutcome<Response>>) {
+        call.note(RoutingMeasure::Attempts {
+            retries: self.sends.saturating_sub(1),
+            is_stale_read: self.selector.is_stale_read(),
+        });
         let response = match ended {
-            Ok(SendOutcome::Response(response)) => {
-                call.note(RoutingMeasure::Served {
-                    retries: self.sends - 1,
-                    is_stale_read: self.selector.is_stale_read(),
-                });
-                Ok(Some(response))
-            }
+            Ok(SendOutcome::Response(response)) => Ok(Some(response)),
             Ok(SendOutcome::Relocate(_)) => {
                 if self.selector.region().invalid_reason().is_some() {
                     call.note(RoutingMeasure::Invalidation("invalidate_region_from_cache"));

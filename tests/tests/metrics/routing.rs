@@ -24,9 +24,21 @@ scenarios!(
     replica_reads_are_counted_by_role_and_zone,
     reads_are_divided_by_their_size,
     a_lost_store_invalidates_its_regions,
+    the_retries_of_a_request_that_fails_are_counted,
 );
 
 const SECOND: Duration = Duration::from_secs(1);
+
+async fn the_retries_of_a_request_that_fails_are_counted(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let client = scene.client().await;
+    scene
+        .cluster
+        .on_request(|request| (request.command == "Get").then_some(Failure::LoseReply));
+    let snapshot = client.with_timeout(SECOND / 5).snapshot_at(Timestamp::MAX);
+    snapshot.get("a").await.unwrap_err();
+    exporter.expect(&[("request_retry_times_count", 1)]);
+}
 
 async fn failed_attempts_are_counted_by_their_cause(exporter: Exporter) {
     let scene = Scene::small().await;

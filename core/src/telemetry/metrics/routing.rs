@@ -32,9 +32,9 @@ pub enum RoutingMeasure<'a> {
     BucketsClamped,
     /// No replica could be selected: `invalid`, `exhausted` or `stale_store`.
     NoReplica(&'static str),
-    /// A request to a region has succeeded.
-    Served {
-        /// The number of failed attempts before that.
+    /// A request to a region has succeeded or failed.
+    Attempts {
+        /// The number of attempts after the first.
         retries: u32,
         /// Whether it began as a stale read.
         is_stale_read: bool,

@@ -24,7 +24,7 @@ metrics! {
     RETRIES: Histogram "request_retry_times" [] Count
         "Retries of a request within one region, if there were any.";
     STALE_READS: Counter "stale_read_counter" ["result"] Count
-        "Stale reads that the first replica served (hit), and others (miss).";
+        "Stale reads that ended with their first attempt (hit), and others (miss).";
     STORE_LIMIT: Counter "get_store_limit_token_error" ["address", "store"] Count
         "Requests refused because too many were in flight to the store.";
     CHECK_TIME: Histogram "kv_status_api_duration" ["store"] Seconds
@@ -46,7 +46,7 @@ pub(super) fn record(series: &Series, measure: RoutingMeasure<'_>) {
         RoutingMeasure::StaleBuckets => series.count(&STALE_BUCKETS, [], 1),
         RoutingMeasure::BucketsClamped => series.count(&CLAMPED, [], 1),
         RoutingMeasure::NoReplica(reason) => series.count(&NO_REPLICA, [reason], 1),
-        RoutingMeasure::Served {
+        RoutingMeasure::Attempts {
             retries,
             is_stale_read,
         } => {
