@@ -340,7 +340,7 @@ impl Server {
     }
 
     fn key_error(&mut self, rpc: Rpc<'_>) -> kvrpcpb::KeyError {
-        let key = match &*rpc.command {
+        let key = match rpc.command {
             Command::Get(get) => get.key.clone(),
             Command::Commit(commit) => commit.keys.first().cloned().unwrap_or_default(),
             _ => Bytes::copy_from_slice(self.script.pick(&KEYS).as_bytes()),

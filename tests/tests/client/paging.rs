@@ -42,7 +42,7 @@ impl CoprocessorPlugin for PagedKeys {
         });
         Some(coprocessor::Response {
             data: keys.iter().filter_map(|key| key.last().copied()).collect(),
-            range: range.map(Into::into),
+            range,
             ..Default::default()
         })
     }

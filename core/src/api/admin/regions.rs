@@ -131,6 +131,8 @@ pub struct Store {
     pub is_offline: bool,
 }
 
+type KeysByRegion = Vec<(Region, Vec<Key>)>;
+
 impl Regions {
     pub(crate) fn new(handle: ClientHandle) -> Self {
         Regions {
@@ -447,7 +449,7 @@ impl Regions {
         })
     }
 
-    fn group(&self, mut keys: Vec<Key>) -> BoxFuture<'_, Result<Vec<(Region, Vec<Key>)>>> {
+    fn group(&self, mut keys: Vec<Key>) -> BoxFuture<'_, Result<KeysByRegion>> {
         boxed(async move {
             let scope = self.handle.begin("locate_range")?;
             let mut call = scope.call(budget::LOCATE_MS);

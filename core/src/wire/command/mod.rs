@@ -716,7 +716,8 @@ mod tests {
     /// (client-go: `TestAttachContextSetsRequestContext`)
     #[test]
     fn attach_context_sets_request_context() {
-        let commands: [fn(Option<Box<kvrpcpb::Context>>) -> Command; 2] = [
+        type WithContext = fn(Option<Box<kvrpcpb::Context>>) -> Command;
+        let commands: [WithContext; 2] = [
             |context| {
                 kvrpcpb::GetRequest {
                     context,

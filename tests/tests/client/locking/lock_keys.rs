@@ -292,7 +292,8 @@ fn pessimistic_lock_if_exists() {
         }
         // The primary, the calls after it, and the keys that are locked in the end.
         let all = &["jkey", "key", "key3"][..];
-        let cases: [(&[&str], &[&[&str]], &[&str]); 9] = [
+        type Keys<'a> = &'a [&'a str];
+        let cases: [(Keys<'_>, &[Keys<'_>], Keys<'_>); 9] = [
             (&["jkey"], &[&["key"]], &["jkey", "key"]),
             (&["jkey"], &[&["key2"]], &["jkey"]),
             (&["jkey"], &[&["key", "key2", "key3"]], all),

@@ -30,7 +30,9 @@ fn before(
 
 /// Keeps the keys and messages of each request that has ended.
 #[derive(Default)]
-struct Audit(Mutex<Vec<(Vec<Key>, Command, Option<Response>)>>);
+struct Audit(Mutex<Vec<Audited>>);
+
+type Audited = (Vec<Key>, Command, Option<Response>);
 
 impl Interceptor for Audit {
     fn after_request(

@@ -27,7 +27,9 @@ async fn move_to_now(client: &TransactionClient, txn: &Transaction) -> Result<Ti
 
 /// The command, store and context of each read, lock request, flush and prewrite.
 #[derive(Clone, Default)]
-struct Sent(Arc<Mutex<Vec<(&'static str, u64, Context)>>>);
+struct Sent(Arc<Mutex<Vec<SentRequest>>>);
+
+type SentRequest = (&'static str, u64, Context);
 
 impl Sent {
     fn record(sim: &Sim) -> Self {

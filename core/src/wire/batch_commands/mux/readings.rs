@@ -54,7 +54,7 @@ impl<T> Mux<T> {
     /// The send times of the cancelled requests that a frame responds to. Call it before
     /// [`handle_frame`](Self::handle_frame).
     pub fn cancelled_in(&self, frame: &SplitFrame) -> impl Iterator<Item = Instant> {
-        let has_any = self.connections.iter().any(|it| it.abandoned.len() > 0);
+        let has_any = self.connections.iter().any(|it| !it.abandoned.is_empty());
         let items = frame.items.iter().filter(move |_| has_any);
         items.filter_map(
             |item| match self.requests.get(*self.by_id.get(&item.id)?)? {
