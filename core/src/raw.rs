@@ -20,9 +20,9 @@ use crate::base::{
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
-    BatchWork, CheckedStore, Failed, FanOutPolicy, KeyWork, Page, RequestKind, ScanCursor,
-    SendOptions, StoreRequirement, fan_out, index_of, key_of, require, response_to, send_to,
-    to_bytes,
+    BatchWork, CheckedStore, Failed, FanOutMetrics, FanOutPolicy, KeyWork, Page, RequestKind,
+    ScanCursor, SendOptions, StoreRequirement, fan_out, index_of, key_of, require, response_to,
+    send_to, to_bytes,
 };
 use crate::plant;
 use crate::routing::CachedRegion;
@@ -394,6 +394,7 @@ impl Raw<'_> {
             concurrency: call.config().requests.raw_concurrency,
             first: None,
             continue_on_error: false,
+            metrics: FanOutMetrics::Off,
         };
         fan_out(self.cluster, call, work, (0..items).collect(), policy).await
     }

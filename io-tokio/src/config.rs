@@ -102,7 +102,8 @@ pub struct MetricsConfig {
     /// `tikv_client_go_` or `tidb_tikvclient_` (client-go: `InitMetrics`).
     pub prefix: String,
     /// Constant labels that are added to every metric. Default none (client-go:
-    /// `InitMetricsWithConstLabels`).
+    /// `InitMetricsWithConstLabels`). A metric that has a label of the same name, such as `store`,
+    /// `type` or `le`, keeps its own.
     pub labels: BTreeMap<String, String>,
     /// Whether `batch_pending_requests` is a histogram by `target`, as in client-go. Default
     /// `false`: it is one gauge.

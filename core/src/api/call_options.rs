@@ -55,9 +55,11 @@ macro_rules! call_options {
             /// Without them, a call fails with [`Error::Unavailable`](crate::Error::Unavailable) or
             /// [`Error::Locked`](crate::Error::Locked) where it would back off, and a commit whose
             /// response is lost is [undetermined](crate::Error::is_undetermined). It still follows
-            /// a new leader or a split, and tries other replicas, if that needs no backoff.
-            /// Background work, pessimistic lock waits and the attempts of `transact` are not
-            /// affected.
+            /// a new leader or a split, and tries other replicas, if that needs no backoff. After a
+            /// failure, the next call reloads the region from PD in the background.
+            ///
+            /// Background work and pessimistic lock waits are not affected. `transact` still starts
+            /// again after a conflict, but returns these errors, also for a live lock.
             with_retries set_retries retries
             (on: bool) call_options => call_options.retries = on;
 

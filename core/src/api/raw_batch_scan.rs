@@ -14,8 +14,8 @@ impl RawClient {
     /// Reads the first `each_limit` rows of each range, however many regions it spans. Returns one
     /// list for each range, in the order of `ranges`, which may overlap.
     ///
-    /// Up to [`raw_concurrency`](crate::config::RequestConfig::raw_concurrency) ranges are read at
-    /// once, each at a different time. The client's timeout covers all of them.
+    /// Up to [`raw_concurrency`](crate::config::RequestConfig::raw_concurrency) ranges are read
+    /// concurrently; they share no snapshot. The client's timeout covers all of them.
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -71,8 +71,9 @@ impl RawClient {
         keys_only: bool,
     ) -> BoxFuture<'_, Result<Vec<Vec<KvPair>>>> {
         boxed(async move {
-            self.handle.check_open()?;
-            let (client, config) = (self.with_one_deadline(), &self.handle.call_options.config);
+            let scope = self.handle.begin("raw_batch_scan")?;
+            let (mut client, config) = (self.with_one_deadline(), &self.handle.call_options.config);
+            client.handle = client.handle.for_steps();
             let mut found = vec![Vec::new(); ranges.len()];
             let scan = move |(index, range): (usize, KeyRange)| {
                 let scan = client.scan(range).limit(limit);
@@ -82,10 +83,13 @@ impl RawClient {
             let ranges = stream::iter(ranges.into_iter().enumerate().map(Ok));
             let mut scans =
                 run_parts(config, config.requests.raw_concurrency, ranges, scan).boxed();
-            while let Some((index, rows)) = scans.try_next().await? {
-                found[index] = rows;
-            }
-            Ok(found)
+            let collect = async move {
+                while let Some((index, rows)) = scans.try_next().await? {
+                    found[index] = rows;
+                }
+                Ok(found)
+            };
+            scope.end(collect.await)
         })
     }
 }

@@ -94,16 +94,14 @@ impl KeyspaceCodec {
     pub fn decode_range(&self, start: &[u8], end: &[u8]) -> Result<KeyRange> {
         let stored =
             KeyRange::from_wire(Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
-        let all = self.encode_range(&KeyRange::all());
-        let is_before = stored.end().is_some_and(|end| end <= all.start());
-        if is_before || all.end().is_some_and(|end| end <= stored.start()) {
-            return Err(self.outside(format_args!("range {stored:?}")));
+        if self.0.prefix().is_none() {
+            return Ok(stored);
         }
-        let end = stored.end().and_then(|end| self.decode_key(end).ok());
-        Ok(KeyRange::new(
-            self.decode_key(start).unwrap_or(Key::EMPTY),
-            end,
-        ))
+        let end = stored.end().map(|end| codec::encode(end));
+        let range = self
+            .0
+            .decode_range(&codec::encode(start), &end.unwrap_or_default());
+        range.ok_or_else(|| self.outside(format_args!("range {stored:?}")))
     }
 
     /// Converts a key to a region key.
@@ -156,7 +154,56 @@ impl KeyspaceCodec {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
     use super::*;
+
+    /// Bounds of any length around the prefixes of the keyspaces below.
+    fn bound() -> impl Strategy<Value = Vec<u8>> {
+        let rest = vec(select(vec![0, 1, 0xff]), 0..5);
+        let bound = (select(b"qrswxy".to_vec()), rest);
+        let bound = bound.prop_map(|(first, rest)| [vec![first], rest].concat());
+        prop_oneof![1 => Just(Vec::new()), 7 => bound]
+    }
+
+    proptest! {
+        #[test]
+        fn a_decoded_range_has_the_keys_that_are_stored_in_it(start in bound(), end in bound()) {
+            let stored = KeyRange::from_wire(start.clone().into(), end.clone().into());
+            let ids = [0, 1, 0xff, 0x100, 0xffff, ID_MAX].map(Some);
+            for id in ids.into_iter().chain([None]) {
+                for mode in [KeyMode::Txn, KeyMode::Raw] {
+                    let codec = KeyspaceCodec::new(mode, id).unwrap();
+                    let range = codec.decode_range(&start, &end).ok();
+                    let bounds = [&start, &end].map(|bound| codec.decode_key(bound).ok());
+                    let others = [&[][..], &[0], &[1, 0], &[0xff; 6]].map(Key::from);
+                    let mut has_keys = false;
+                    for key in bounds.into_iter().flatten().chain(others) {
+                        let is_inside = stored.contains(&codec.encode_key(&key));
+                        let is_found = range.as_ref().is_some_and(|range| range.contains(&key));
+                        prop_assert_eq!(is_found, is_inside, "{:?} {}", codec, key);
+                        has_keys |= is_inside;
+                    }
+                    prop_assert!(stored.is_empty() || range.is_some() == has_keys, "{:?}", codec);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_short_start_behind_the_last_key_is_outside_of_the_keyspace() {
+        for (mode, id, start, end) in [
+            (KeyMode::Txn, 0xff, "x\0\x01", ""),
+            (KeyMode::Txn, ID_MAX, "y", "z"),
+            (KeyMode::Raw, ID_MAX, "s", "t"),
+        ] {
+            let codec = KeyspaceCodec::new(mode, Some(id)).unwrap();
+            let range = codec.decode_range(start.as_bytes(), end.as_bytes());
+            assert!(range.is_err(), "{codec:?}: {range:?}");
+        }
+    }
 
     #[test]
     fn each_form_decodes_to_what_was_encoded() {

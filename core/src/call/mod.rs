@@ -26,10 +26,10 @@ use crate::base::{
     BackoffKind, Error, Instant, ProtocolConfig, Result, Timestamp, TransportError, Unavailable,
     Why, boxed,
 };
-use crate::driver::io::{Perform, granted, opened};
+use crate::driver::io::{Perform, stream_reply, timestamp_reply};
 use crate::driver::{Action, Io, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::task::until;
-use crate::telemetry::metrics::Measure;
+use crate::telemetry::metrics::{Measure, is_lock_wait};
 use crate::telemetry::trace::TraceCategories;
 use crate::wire::batch_commands::mux::PRIORITY_HIGH;
 use crate::wire::command::Decoding;
@@ -295,7 +295,12 @@ impl<'a> Call<'a> {
             };
             self.report_slow((region, store), queued(reply.as_ref()), cause);
         }
-        self.io.response(rpc, reply, self.decoding)
+        let response = self.io.response(rpc, reply, self.decoding);
+        // A lock request waits in TiKV, and may be repeated without a backoff.
+        if let Ok(Response::PessimisticLock(locked)) = &response {
+            self.io.expect_wait(!locked.errors.is_empty());
+        }
+        response
     }
 
     /// Keeps the execution details in the responses, which the application gets unchanged.
@@ -319,7 +324,7 @@ impl<'a> Call<'a> {
     pub(crate) async fn open(&mut self, rpc: Rpc<'_>) -> Result<ResponseStream, TransportError> {
         let rpc = self.count(rpc);
         match self.observers() {
-            None => opened(self.watched(Action::Open(rpc)).await, rpc.to),
+            None => stream_reply(self.watched(Action::Open(rpc)).await, rpc.to),
             Some(observers) => boxed(self.open_observed(observers, rpc)).await,
         }
     }
@@ -357,7 +362,7 @@ impl<'a> Call<'a> {
             drop(reply);
             reply = self.watched(Action::Timestamp(request)).await;
         }
-        let granted = granted(reply, request);
+        let granted = timestamp_reply(reply, request);
         timer.stop(self, Measure::Timestamp);
         self.ended_at = self.now();
         if self.io.is_slow(self.ended_at) {
@@ -418,6 +423,7 @@ impl<'a> Call<'a> {
             if !self.may_back_off() && !is_requested_wait(kind) {
                 return Err(self.backoff.give_up(kind, cause, now));
             }
+            io.expect_wait(is_lock_wait(kind));
             let target = cause.region_and_store();
             let random = self.call_options.random();
             let delay = self.backoff.next(kind, cause, cap, now, random)?;

@@ -26,6 +26,8 @@ pub(crate) struct CallOptions {
     pub(crate) until: Option<Instant>,
     /// Whether calls back off and retry, instead of failing.
     pub(crate) retries: bool,
+    /// Whether calls are steps of another call, which is the only one that metrics count.
+    pub(crate) is_step: bool,
     /// Set by `transact`, which waits for these calls at `until`.
     pub(crate) pending: Option<Gauge>,
     /// Options that only reads use.
@@ -56,6 +58,7 @@ impl CallOptions {
             timeout: None,
             until: None,
             retries: true,
+            is_step: false,
             pending: None,
             reads: ReadOptions::default(),
             source: None,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `region_loader` | locating regions, from the cache or from PD |
 //! | `region_refresh` | reloading all regions of a range |
+//! | `region_scan` | a page of PD's regions, without gaps |
 //! | `store_monitor` | resolving and probing stores |
 //! | `features` | the check that all stores have a feature |
 //! | `preflight` | the checks before each request to a store |
@@ -20,6 +21,7 @@ mod oracle;
 mod preflight;
 mod region_loader;
 mod region_refresh;
+mod region_scan;
 mod resource_control;
 mod safe_timestamps;
 mod store_monitor;

@@ -20,7 +20,7 @@ use crate::driver::Io;
 use crate::pd::{PdClient, PdRegion};
 use crate::routing::{
     Buckets, CachedRegion, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup,
-    RegionCache, RegionData, RegionTtl, RegionVerId, adjoin, covers, merge, remaining,
+    RegionCache, RegionData, RegionTtl, RegionVerId, adjoin, merge, remaining,
 };
 use crate::task::{Dropped, Loads, grace_period};
 use crate::telemetry::metrics::{Measure, RoutingMeasure};
@@ -44,7 +44,7 @@ const RELOAD: &str = "Reload:Delayed";
 /// The regions of a cluster.
 pub(crate) struct RegionLoader {
     cache: RegionCache,
-    pd: Arc<PdClient>,
+    pub(super) pd: Arc<PdClient>,
     stores: Arc<StoreMonitor>,
     codec: KeyCodec,
     call_options: Arc<CallOptions>,
@@ -391,7 +391,7 @@ impl RegionLoader {
 
     /// Decodes the bounds of a region to the caller's keys. The range may be empty: such a region
     /// holds none of the caller's keys. `None` if it lies outside the keyspace.
-    fn decode(&self, found: PdRegion) -> Option<RegionData> {
+    pub(super) fn decode(&self, found: PdRegion) -> Option<RegionData> {
         let codec = self.codec;
         // In the cache, a slice would keep the whole response in memory.
         let own = |key: &Bytes| Bytes::copy_from_slice(key);
@@ -406,6 +406,7 @@ impl RegionLoader {
             meta: found.region,
             leader: found.leader,
             down: found.down,
+            pending: found.pending,
             buckets: found.buckets.map(buckets),
         })
     }
@@ -701,47 +702,23 @@ impl RegionLoader {
             invalidate_old: false,
             from_pd_leader: true,
         };
-        loop {
-            let found = self.pd.scan_regions(call, ranges, limit).await?;
-            trace(
-                call,
-                TraceEvent::RegionsScanned {
-                    ranges: ranges.len(),
-                    limit,
-                    regions: found.len(),
-                },
-            );
-            let found = found.into_iter().filter_map(|one| self.decode(one));
-            let found: Vec<RegionData> = found.collect();
-            let found_ranges: Vec<KeyRange> = found.iter().map(|data| data.range.clone()).collect();
-            let end = found_ranges.last().and_then(KeyRange::end).cloned();
-            let is_before = end
-                .as_ref()
-                .zip(ranges.first())
-                .is_some_and(|(end, first)| end <= first.start());
-            if is_before || !covers(ranges, &found_ranges, Some(limit)) {
-                // A region that was split or merged has sent PD no heartbeat since.
-                call.note(RoutingMeasure::StaleRegion);
-                let cause = Error::pd("BatchScanRegions", "a gap between the regions");
-                call.back_off(BackoffKind::PdRpc, cause).await?;
-                continue;
-            }
-            self.resolve_stores(call, &found).await?;
-            let (mut regions, mut count) = (Vec::new(), 0);
-            for data in found.into_iter().filter(|data| !data.range.is_empty()) {
-                count += 1;
-                // A region that can't be built is loaded when it is needed.
-                let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
-                let inserted = inserted.inspect(|inserted| note_inserted(call, inserted, None));
-                regions.extend(inserted.map(|inserted| inserted.region().clone()));
-            }
-            self.sweep(GC_REGIONS.max(2 * count), call.now());
-            return Ok(RegionPage {
-                regions,
-                count,
-                end,
-            });
+        let found = self.scan_page(call, ranges, limit).await?;
+        let end = found.last().and_then(|data| data.range.end()).cloned();
+        self.resolve_stores(call, &found).await?;
+        let (mut regions, mut count) = (Vec::new(), 0);
+        for data in found.into_iter().filter(|data| !data.range.is_empty()) {
+            count += 1;
+            // A region that can't be built is loaded when it is needed.
+            let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
+            let inserted = inserted.inspect(|inserted| note_inserted(call, inserted, None));
+            regions.extend(inserted.map(|inserted| inserted.region().clone()));
         }
+        self.sweep(GC_REGIONS.max(2 * count), call.now());
+        Ok(RegionPage {
+            regions,
+            count,
+            end,
+        })
     }
 
     /// Caches the current regions from an `EpochNotMatch` error for `old`. Returns whether one of
@@ -775,7 +752,7 @@ impl RegionLoader {
     }
 }
 
-fn trace(call: &Call<'_>, event: TraceEvent) {
+pub(super) fn trace(call: &Call<'_>, event: TraceEvent) {
     call.io().trace(TraceCategories::REGION_CACHE, || event);
 }
 

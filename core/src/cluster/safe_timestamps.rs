@@ -92,7 +92,7 @@ impl SafeTimestamps {
         if zone.is_some() || !self.call_options.config.oracle.safe_timestamps_from_pd {
             return self.least_of_stores(call, zone).await;
         }
-        let of_stores = match self.refresh_cluster(call).await? {
+        let of_stores = match self.refresh_cluster(call).await {
             true => Ok(Timestamp::ZERO),
             false => self.least_of_stores(call, None).await,
         };
@@ -105,7 +105,7 @@ impl SafeTimestamps {
 
     /// Requests PD's minimum of the cluster, unless that was done recently. Returns whether PD had
     /// one.
-    async fn refresh_cluster(self: &Arc<Self>, call: &Call<'_>) -> Result<bool> {
+    async fn refresh_cluster(self: &Arc<Self>, call: &Call<'_>) -> bool {
         let queried = self.known.lock().cluster_at;
         if queried.is_none_or(|(at, _)| call.now().since(at) >= TTL) {
             let this = self.clone();
@@ -123,9 +123,10 @@ impl SafeTimestamps {
             let refresh = self
                 .cluster_refreshes
                 .join(call.io(), "safe_timestamps", (), work);
-            call.wait(Why::Response, refresh).await??;
+            // At the caller's deadline, the cached timestamps are used; the refresh goes on.
+            let _ = call.wait(Why::Response, refresh).await;
         }
-        Ok(matches!(self.known.lock().cluster_at, Some((_, true))))
+        matches!(self.known.lock().cluster_at, Some((_, true)))
     }
 
     /// PD's timestamps of these stores or of the cluster; none after any failure.

@@ -18,7 +18,7 @@ use crate::pd::PdClient;
 use crate::routing::{Liveness, Probed, ResolveState, StoreEntry, StoreTable};
 use crate::task::{Flights, Loads};
 use crate::telemetry::event::Event;
-use crate::telemetry::metrics::{ClusterState, Measure, RoutingMeasure, StoreState};
+use crate::telemetry::metrics::{ClusterState, Measure, RoutingMeasure, StoreReading};
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, HealthCheckRequest, Response, ServingStatus};
 
@@ -98,12 +98,19 @@ impl StoreMonitor {
         self.measure(io, background);
         let (stores, background) = (Arc::downgrade(self), Arc::downgrade(background));
         let interval = self.call_options.config.stores.refresh_interval;
+        let (client, pd) = (self.pd.client_id(), Arc::downgrade(&self.pd));
         io.spawn("list_stores", move |io| async move {
+            // Keeps the id from being reused before the last reading.
+            let _pd = pd;
             loop {
                 io.sleep_until(io.now() + interval, Why::StoreList).await;
                 let is_open = background.upgrade().is_some_and(|it| !it.is_closed());
                 let Some(stores) = stores.upgrade().filter(|_| is_open) else {
-                    return io.measure(&Measure::Cluster(&ClusterState::default()));
+                    return io.measure(&Measure::Cluster(&ClusterState {
+                        client,
+                        is_closed: true,
+                        ..Default::default()
+                    }));
                 };
                 for store in stores.table.compare_health(io.now()) {
                     stores.request_health_feedback(&io, store);
@@ -126,15 +133,17 @@ impl StoreMonitor {
             return;
         }
         let state = |store: &Arc<StoreEntry>| {
-            Some(StoreState {
+            Some(StoreReading {
                 is_slow: store.health().seems_slow(io.now()),
                 slow_score: store.health().slow_score(),
                 id: store.id(),
                 address: store.address()?,
-                is_down: store.liveness() != Liveness::Reachable,
+                is_unreachable: store.liveness() != Liveness::Reachable,
             })
         };
         io.measure(&Measure::Cluster(&ClusterState {
+            client: self.pd.client_id(),
+            is_closed: false,
             stores: self.table.all().iter().filter_map(state).collect(),
             is_pd_down: self.pd.is_lost(),
             queued_bytes: background.queued_bytes(),
@@ -261,6 +270,8 @@ impl StoreMonitor {
     pub(crate) async fn probe(self: &Arc<Self>, io: &Io<'_>, store: &Arc<StoreEntry>) -> Liveness {
         let (stores, of) = (self.clone(), store.clone());
         let probe = move |io: Io<'static>| async move {
+            // A store that hangs is reported once, as unreachable.
+            io.never_report_slow();
             let (found, cause) = stores.check_health(&io, &of).await;
             io.note(RoutingMeasure::HealthCheck {
                 address: &of.meta().address,
@@ -272,13 +283,17 @@ impl StoreMonitor {
                 Probed::Lost(cause) => {
                     let store = of.id();
                     io.report(&Event::StoreUnreachable { store, cause });
+                    stores.pd.note_liveness(&io, Some(store), true);
                     watch(Arc::downgrade(&stores), &io, of);
                 }
-                Probed::Back(after) => io.report(&Event::StoreReachable {
-                    store: of.id(),
-                    address: of.address().unwrap_or_default(),
-                    after,
-                }),
+                Probed::Back(after) => {
+                    io.report(&Event::StoreReachable {
+                        store: of.id(),
+                        address: of.address().unwrap_or_default(),
+                        after,
+                    });
+                    stores.pd.note_liveness(&io, Some(of.id()), false);
+                }
             }
             found
         };

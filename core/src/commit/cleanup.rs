@@ -12,7 +12,9 @@ use crate::backoff::budget;
 use crate::base::{Key, Result, Timestamp};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
-use crate::dispatch::{FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes};
+use crate::dispatch::{
+    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes,
+};
 use crate::driver::Io;
 use crate::task::QueuePermit;
 use crate::telemetry::metrics::TxnMeasure;
@@ -70,11 +72,13 @@ impl RemainingLocks {
             concurrency: config.commit_concurrency,
             first: None,
             continue_on_error: true,
+            metrics: FanOutMetrics::All,
         };
         let call = |budget| Call::new(io, &self.call_options, budget).in_background();
         let all = (0..self.keys.len()).collect();
         let removed = match self.outcome {
             TxnOutcome::Committed(commit_ts) => {
+                policy.metrics = FanOutMetrics::WaitOnly;
                 let work = KeyWork {
                     items: &self.keys,
                     key: key_of,

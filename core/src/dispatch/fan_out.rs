@@ -111,6 +111,18 @@ pub(crate) struct FanOutPolicy {
     pub(crate) first: Option<usize>,
     /// Whether the other batches continue after one has failed.
     pub(crate) continue_on_error: bool,
+    pub(crate) metrics: FanOutMetrics,
+}
+
+/// The metrics of transactions that a fan-out records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FanOutMetrics {
+    /// The number of regions, and the time until the last batch is sent.
+    All,
+    /// Only the time. A commit counts its regions itself, since it sends the primary's batch first.
+    WaitOnly,
+    /// Neither: the requests are raw.
+    Off,
 }
 
 /// Does the work on all items.
@@ -145,14 +157,9 @@ type BatchQueue<'c, S> = VecDeque<(Call<'c>, Batch<S>)>;
 
 impl<W: BatchWork> FanOut<'_, W> {
     async fn run(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<(), Failed> {
-        let batches = self.group(call, items).await.map_err(Failed::unsent)?;
-        // A commit counts its regions itself, since it sends the primary's batch before the others.
-        if W::Request::LABEL != "Commit" {
-            call.note_regions(W::Request::LABEL, || {
-                batches
-                    .chunk_by(|a, b| a.region.id() == b.region.id())
-                    .count()
-            });
+        let (batches, regions) = self.group(call, items).await.map_err(Failed::unsent)?;
+        if self.policy.metrics == FanOutMetrics::All {
+            call.note_regions(W::Request::LABEL, || regions);
         }
         let queued = batches.into_iter().map(|batch| (call.split(), batch));
         let mut queue: BatchQueue<'_, W::State> = queued.collect();
@@ -170,7 +177,7 @@ impl<W: BatchWork> FanOut<'_, W> {
         first = first.filter(|item| to_front(&mut queue, *item));
         let mut sent = FuturesUnordered::new();
         let mut failure = None;
-        let mut waiting = (!W::Request::LABEL.starts_with("Raw")).then(|| call.timer());
+        let mut waiting = (self.policy.metrics != FanOutMetrics::Off).then(|| call.timer());
         loop {
             let at_once = match first {
                 Some(_) => 1,
@@ -208,12 +215,17 @@ impl<W: BatchWork> FanOut<'_, W> {
         }
     }
 
-    /// Cuts items into batches of one region each.
-    async fn group(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<Vec<Batch<W::State>>> {
+    /// Cuts items into batches of one region each. Returns them with the number of regions.
+    async fn group(
+        &self,
+        call: &mut Call<'_>,
+        items: Vec<usize>,
+    ) -> Result<(Vec<Batch<W::State>>, usize)> {
         let keys: Vec<&[u8]> = items.iter().map(|item| self.work.key(*item)).collect();
         let mut batches = Vec::new();
         let groups = self.cluster.regions.group(call, &keys).await?;
-        call.count_regions(W::Request::LABEL, groups.len());
+        let regions = groups.len();
+        call.count_regions(W::Request::LABEL, regions);
         for (region, indexes) in groups {
             let of_region = items.get(indexes).unwrap_or_default();
             let weight = |item| self.work.weight(item);
@@ -233,7 +245,7 @@ impl<W: BatchWork> FanOut<'_, W> {
                 });
             }
         }
-        Ok(batches)
+        Ok((batches, regions))
     }
 
     /// Sends a batch until it is done. Returns its replacement batches if its region has changed.
@@ -292,7 +304,7 @@ impl<W: BatchWork> FanOut<'_, W> {
     ) -> Result<Vec<Batch<W::State>>> {
         plant!(OmitMovedKeys => Ok(Vec::new()));
         relocate.back_off(call).await?;
-        let mut moved = self.group(call, std::mem::take(&mut batch.items)).await?;
+        let (mut moved, _) = self.group(call, std::mem::take(&mut batch.items)).await?;
         // A region that was split or merged holds another number of the items.
         let range = batch.region.range();
         let is_same = moved.iter().all(|one| one.region.range() == range);
@@ -478,6 +490,7 @@ mod tests {
         concurrency: 8,
         first: None,
         continue_on_error: false,
+        metrics: FanOutMetrics::Off,
     };
 
     fn failed() -> kvrpcpb::RawBatchDeleteResponse {

@@ -26,7 +26,8 @@ impl ClientHandle {
     /// Starts a call that is named `label` in logs and metrics. Fails if the client is closed.
     /// Its result must pass through [`CallScope::end`].
     pub(crate) fn begin(&self, label: &'static str) -> Result<CallScope<'_>> {
-        let io = Io::new(&self.driver, label);
+        let io = Io::new(&self.driver, label).uncounted_if(self.call_options.is_step);
+        self.call_options.mark_internal(&io);
         self.check_open().inspect_err(|error| io.fail(error))?;
         Ok(self.scope(io))
     }
@@ -35,6 +36,13 @@ impl ClientHandle {
     pub(crate) fn begin_step(&self, label: &'static str) -> Result<CallScope<'_>> {
         self.check_open()?;
         Ok(self.scope(Io::unmeasured(&self.driver, label)))
+    }
+
+    /// Returns a clone whose calls are steps of another call: they are traced, but not counted.
+    pub(crate) fn for_steps(&self) -> Self {
+        let mut handle = self.clone();
+        handle.options_mut().is_step = true;
+        handle
     }
 
     /// Starts a call on `io`, even if the client is closed.

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::batch::cut;
-use super::fan_out::{Batch, BatchOutcome, BatchWork, FanOutPolicy, fan_out};
+use super::fan_out::{Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, fan_out};
 use super::handle::ClientHandle;
 use super::to_region::{RequestKind, SendOptions};
 use crate::backoff::budget;
@@ -110,6 +110,7 @@ async fn split(
         first: None,
         // The regions that are split despite a failure have to be scattered.
         continue_on_error: true,
+        metrics: FanOutMetrics::All,
     };
     let items = (0..keys.len()).collect();
     let ended = fan_out(cluster, call, &work, items, policy).await;

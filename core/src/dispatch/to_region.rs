@@ -19,7 +19,9 @@ use crate::cluster::Cluster;
 use crate::driver::Rpc;
 use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
-use crate::routing::{CachedRegion, Effect, Liveness, RegionError, RegionVerdict, RetryDecision};
+use crate::routing::{
+    CachedRegion, Effect, Flag, Liveness, RegionError, RegionVerdict, RetryDecision,
+};
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::command::RequestEncoder;
 use crate::wire::context::{AttemptContext, RequestContext};
@@ -192,6 +194,9 @@ where
     async move {
         let mut attempts = Attempts::new(cluster, call, region, options);
         let outcome = attempts.run(call, &command).await;
+        if !call.may_back_off() && !matches!(outcome, Ok(SendOutcome::Response(_))) {
+            attempts.give_up();
+        }
         if call.is_measured() && attempts.sends > 0 {
             attempts.measure(call, &command, &outcome);
         }
@@ -325,6 +330,15 @@ impl<'a> Attempts<'a> {
                     boxed(self.on_transport_error(call, &target, error)).await?;
                 }
             }
+        }
+    }
+
+    /// Ends a request that may not back off. It has not tried the other replicas, so the next one
+    /// would go to the same, which may be a former leader. The region stays usable during the
+    /// reload: its leader may only be busy, and PD may be down.
+    fn give_up(&self) {
+        if self.last_error.is_some() {
+            self.selector.region().set_flag(Flag::DelayedReady);
         }
     }
 

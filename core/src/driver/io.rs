@@ -49,6 +49,7 @@ pub struct Io<'d> {
     is_call: bool,
     result: ResultCell,
     is_internal: AtomicBool,
+    pub(super) expects_wait: AtomicBool,
     /// Whether metrics count the call as the shared or reverse form of its label.
     is_variant: bool,
     span: Option<SpanRef>,
@@ -106,6 +107,7 @@ impl<'d> Io<'d> {
             is_call,
             result: ResultCell::default(),
             is_internal: AtomicBool::new(false),
+            expects_wait: AtomicBool::new(false),
             is_variant: false,
             span: None,
             traced: TraceCategories::NONE,
@@ -209,7 +211,7 @@ impl<'d> Io<'d> {
     ///
     /// The server did not accept it.
     pub async fn open(&self, rpc: Rpc<'_>) -> Result<ResponseStream, TransportError> {
-        opened(self.perform(Action::Open(rpc)).await, rpc.to)
+        stream_reply(self.perform(Action::Open(rpc)).await, rpc.to)
     }
 
     /// Gets one timestamp from PD.
@@ -218,7 +220,7 @@ impl<'d> Io<'d> {
     ///
     /// PD did not grant one in time.
     pub async fn timestamp(&self, request: &TsoRequest) -> Result<Timestamp, TransportError> {
-        granted(self.perform(Action::Timestamp(request)).await, request)
+        timestamp_reply(self.perform(Action::Timestamp(request)).await, request)
     }
 
     /// Waits until a point in time.
@@ -312,6 +314,12 @@ impl<'d> Io<'d> {
         self
     }
 
+    /// Leaves the call out of the metrics if it is a step of another one.
+    pub(crate) fn uncounted_if(mut self, is_step: bool) -> Self {
+        self.is_call &= !is_step;
+        self
+    }
+
     /// Whether the driver collects metrics.
     pub(crate) fn measures(&self) -> bool {
         self.with_driver(|driver| driver.measures()) == Some(true)
@@ -346,6 +354,7 @@ impl<'d> Io<'d> {
         self,
         mut items: impl Stream<Item = Result<T, Error>> + Unpin,
     ) -> impl Stream<Item = Result<T, Error>> {
+        self.expects_wait.store(true, Ordering::Relaxed);
         stream::poll_fn(move |cx| {
             let polled = items.poll_next_unpin(cx);
             match (&polled, self.result.get()) {
@@ -378,6 +387,11 @@ impl<'d> Io<'d> {
     pub(crate) fn awaited(self) -> Self {
         self.reported_slow.store(false, Ordering::Relaxed);
         self
+    }
+
+    /// Keeps this work from being reported as slow.
+    pub(crate) fn never_report_slow(&self) {
+        self.reported_slow.store(true, Ordering::Relaxed);
     }
 
     /// Whether this call is slow and has not been reported yet.
@@ -452,10 +466,15 @@ impl Drop for Io<'_> {
                     ("raw_scan", true) => "raw_reverse_scan",
                     _ => call,
                 };
+                let expects_wait = self.expects_wait.load(Ordering::Relaxed);
+                let result = match self.result.get() {
+                    CallResult::Dropped => CallResult::of_dropped(call, time, expects_wait),
+                    result => result,
+                };
                 driver.measure(&Measure::CallEnded(&EndedCall {
                     call,
                     time,
-                    result: self.result.get(),
+                    result,
                     is_internal: self.is_internal.load(Ordering::Relaxed),
                 }));
             }
@@ -504,7 +523,10 @@ where
 }
 
 /// The timestamp in the driver's reply.
-pub(crate) fn granted(reply: Option<Reply>, to: &TsoRequest) -> Result<Timestamp, TransportError> {
+pub(crate) fn timestamp_reply(
+    reply: Option<Reply>,
+    to: &TsoRequest,
+) -> Result<Timestamp, TransportError> {
     match reply {
         Some(Reply::Timestamp(result)) => result,
         _ => Err(no_reply(&to.url)),
@@ -512,7 +534,7 @@ pub(crate) fn granted(reply: Option<Reply>, to: &TsoRequest) -> Result<Timestamp
 }
 
 /// The stream in the driver's reply.
-pub(crate) fn opened(
+pub(crate) fn stream_reply(
     reply: Option<Reply>,
     to: &Endpoint,
 ) -> Result<ResponseStream, TransportError> {

@@ -98,6 +98,7 @@
 pub(crate) mod action;
 pub(crate) mod contract;
 pub(crate) mod endpoint_health;
+mod expected_wait;
 pub(crate) mod io;
 pub(crate) mod responder;
 pub(crate) mod task_progress;
@@ -110,7 +111,7 @@ pub use crate::base::wait_reason::{BackoffKind, Why};
 pub use crate::telemetry::event::Event;
 pub use crate::telemetry::metrics::{
     AdminMeasure, CallResult, ClusterState, EndedCall, EndedRequest, Measure, ReadFrom,
-    RoutingMeasure, StoreState, TxnMeasure,
+    RoutingMeasure, StoreReading, TxnMeasure,
 };
 pub use crate::telemetry::trace::{TraceCategories, TraceEvent};
 pub use crate::wire::context::{AttemptContext, RequestContext};

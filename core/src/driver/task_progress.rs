@@ -2,8 +2,8 @@
 //!
 //! Requests record it, and `txn::unattended` reads it. No decision is made here.
 
-use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use smallvec::SmallVec;
 
@@ -14,6 +14,8 @@ use crate::base::{Instant, Mutex};
 pub(crate) struct TaskProgress {
     is_started: AtomicBool,
     state: Mutex<ProgressState>,
+    /// Shared with the call that waits for the task, if metrics are collected.
+    pub(super) expects_wait: OnceLock<Arc<AtomicBool>>,
 }
 
 #[derive(Clone, Default)]

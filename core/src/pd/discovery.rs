@@ -20,6 +20,7 @@ use crate::base::{Advertiser, Error, Instant, Result, TransportError, Why, boxed
 use crate::call::Call;
 use crate::driver::Io;
 use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Measure;
 
 /// The age at which the member list is refreshed although nothing failed (PD Go client:
 /// `MemberUpdateInterval`).
@@ -77,6 +78,7 @@ impl PdClient {
         if is_first.is_ok() {
             let cause = cause.clone();
             io.report(&Event::PdUnavailable { cause });
+            self.note_liveness(io, None, true);
         }
     }
 
@@ -99,7 +101,22 @@ impl PdClient {
                 leader: leader.clone(),
                 after: io.now().since(since),
             });
+            self.note_liveness(io, None, false);
         }
+    }
+
+    /// Identifies this client in metrics, for as long as any reference to it exists.
+    pub(crate) fn client_id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
+    /// Passes a change of the liveness of a store, or of PD for `None`, to the metrics.
+    pub(crate) fn note_liveness(&self, io: &Io<'_>, store: Option<u64>, is_unreachable: bool) {
+        io.note(Measure::Liveness {
+            client: self.client_id(),
+            store,
+            is_unreachable,
+        });
     }
 
     /// Refreshes the members periodically. A former leader keeps serving region lookups, and new

@@ -53,7 +53,7 @@ impl PdClient {
         let (request, mut timeouts) = (self.prepare(request)?, 0);
         loop {
             let failure = match self.attempt_http(call, &request).await {
-                Ok(response) => return within_limit(&request, response),
+                Ok(response) => return within_limit(&request, response.of(&request)),
                 Err(failure) => failure,
             };
             timeouts += u32::from(failure.effect == HttpEffect::TimedOut);
@@ -86,7 +86,8 @@ impl PdClient {
     ) -> Result<HttpResponse> {
         let request = self.prepare(request)?;
         let response = self.attempt_http(call, &request).await;
-        within_limit(&request, response.map_err(|failure| failure.error)?)
+        let response = response.map_err(|failure| failure.error)?;
+        within_limit(&request, response.of(&request))
     }
 
     fn prepare(&self, request: HttpRequest) -> Result<HttpRequest> {

@@ -15,7 +15,7 @@
 //! | `single_lookups`, `lookup_lanes` | lookups without `QueryRegion`; their queues |
 //! | `stores`, `keyspaces`, `resource_groups`, `scatter` | the requests for each of these |
 //! | `http`, `resolved` | the HTTP API; its minimum resolved timestamps |
-//! | `watch` | the positions of watches |
+//! | `watch`, `watcher` | the positions of watches; their streams |
 //! | `gc` | safe points and barriers |
 //!
 //! A new request also needs a variant in `wire/command`, and an entry in `forwarding` if PD
@@ -46,6 +46,7 @@ mod stores;
 mod tests;
 mod timestamps;
 mod watch;
+mod watcher;
 
 pub(crate) use client::{KeyspaceFound, PdClient, read};
 use errors::{has_message, is_unimplemented};
@@ -56,5 +57,6 @@ pub(crate) use keyspaces::keyspace_id;
 pub(crate) use lookup_batch::PdRegion;
 pub use resolved::MinResolved;
 pub(crate) use resource_groups::DEFAULT_GROUP;
-pub(crate) use watch::{KeyspacesPosition, MetadataPosition, SafePointsPosition, WatchPosition};
+pub(crate) use watch::{KeyspacesPosition, SafePointsPosition, WatchPosition};
 pub use watch::{MetadataChange, SafePointChange};
+pub(crate) use watcher::Watcher;

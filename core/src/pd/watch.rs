@@ -1,23 +1,22 @@
 //! The position of each kind of watch: the request that resumes it, and the changes of a response
-//! that are new. `api/admin/watch.rs` keeps the stream open.
+//! that are new. `watcher` keeps the stream open.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
+use futures_util::future::BoxFuture;
 use tikv_proto::keyspacepb::{KeyspaceMeta, WatchKeyspacesRequest};
 use tikv_proto::meta_storagepb::{self, event};
 use tikv_proto::pdpb;
 
-use super::{PdClient, keyspace_id};
-use crate::base::{Error, Feature, Instant, KeyRange, Result, Timestamp, TransportError};
+use super::{PdClient, is_final, keyspace_id};
+use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
 use crate::call::Call;
-use crate::driver::{Endpoint, Io, Rpc};
-use crate::wire::support::unsupported_by_pd;
-use crate::wire::{Command, Response};
+use crate::wire::{Command, EtcdRangeRequest, Response};
 
+/// The most entries that are read to find out whether a range has changed.
+const COMPARED_ENTRIES_MAX: i64 = 10_000;
 /// The most revisions in one response. If it has that many, its own revision may be that of changes
 /// that are still to come. (etcd: `watchBatchMaxRevs`)
 const BATCH_REVISIONS_MAX: usize = 1000;
@@ -55,24 +54,41 @@ pub(crate) trait WatchPosition: Send + 'static {
 
     /// Moves past a response, and returns its changes that are after the old position.
     fn advance(&mut self, response: Response) -> Result<Vec<Self::Change>>;
+
+    /// Moves to the present if nothing has changed since this position, which PD has compacted.
+    /// Returns whether it did.
+    fn skip_compacted<'a>(
+        &'a mut self,
+        _: &'a Arc<PdClient>,
+        _: &'a mut Call<'_>,
+    ) -> BoxFuture<'a, Result<bool>> {
+        boxed(async { Ok(false) })
+    }
 }
 
 pub(crate) struct MetadataPosition {
-    pub(crate) range: KeyRange,
+    range: KeyRange,
     /// The first revision that has not been returned.
-    pub(crate) next: i64,
+    next: i64,
+    /// The number of entries before that revision, if it is known.
+    count: Option<i64>,
+}
+
+/// The bounds of a range in etcd, where a zero byte stands for no bound.
+fn bounds(range: &KeyRange) -> (Bytes, Bytes) {
+    let bound = |key: &[u8]| Bytes::copy_from_slice(if key.is_empty() { &[0] } else { key });
+    (bound(range.start()), bound(&range.wire_end()))
 }
 
 impl WatchPosition for MetadataPosition {
     type Change = MetadataChange;
 
     fn request(&self) -> Command {
-        // In etcd, a zero byte stands for no bound.
-        let bound = |key: &[u8]| Bytes::copy_from_slice(if key.is_empty() { &[0] } else { key });
+        let (key, range_end) = bounds(&self.range);
         Command::WatchMetadata(meta_storagepb::WatchRequest {
             header: None,
-            key: bound(self.range.start()),
-            range_end: bound(&self.range.wire_end()),
+            key,
+            range_end,
             start_revision: self.next,
             prev_kv: true,
         })
@@ -93,10 +109,18 @@ impl WatchPosition for MetadataPosition {
             Some((_, message)) => return Err(Error::pd("WatchMetadata", message)),
         }
         let mut changes = Vec::with_capacity(response.events.len());
+        let mut added = 0;
         for event in response.events {
             let is_put = event.r#type() == event::EventType::Put;
             let entry = event.kv.filter(|entry| entry.mod_revision > 0);
             let entry = entry.ok_or_else(|| Error::protocol("a watched change has no revision"))?;
+            if entry.mod_revision < self.next {
+                continue;
+            }
+            added += match is_put {
+                true => i64::from(entry.create_revision == entry.mod_revision),
+                false => -1,
+            };
             changes.push(MetadataChange {
                 key: entry.key,
                 value: is_put.then_some(entry.value),
@@ -104,12 +128,45 @@ impl WatchPosition for MetadataPosition {
                 revision: entry.mod_revision,
             });
         }
-        changes.retain(|change| change.revision >= self.next);
+        self.count = self.count.map(|count| count.saturating_add(added));
         // The header's revision may be ahead of the events: see `BATCH_REVISIONS_MAX`.
         if let Some(last) = changes.last() {
             self.next = last.revision.saturating_add(1);
         }
         Ok(changes)
+    }
+
+    /// The range is unchanged if it has as many entries as before, and none of them is newer. A key
+    /// that was created and deleted in between leaves no trace.
+    fn skip_compacted<'a>(
+        &'a mut self,
+        pd: &'a Arc<PdClient>,
+        call: &'a mut Call<'_>,
+    ) -> BoxFuture<'a, Result<bool>> {
+        boxed(async move {
+            let Some(count) = self.count.filter(|count| *count <= COMPARED_ENTRIES_MAX) else {
+                return Ok(false);
+            };
+            let present = pd.metadata_position(call, self.range.clone(), None).await?;
+            if present.count != Some(count) {
+                return Ok(false);
+            }
+            // PD's own read omits the revisions of the entries. This one is the later of the two,
+            // so it covers every revision that is skipped.
+            let (key, range_end) = bounds(&self.range);
+            let read = Command::EtcdRange(EtcdRangeRequest { key, range_end });
+            let entries = match pd.request(call, read).await {
+                Ok(Response::EtcdRange(found)) => found.kvs,
+                Err(error) if error.is_temporary() => return Err(error),
+                Ok(_) | Err(_) => return Ok(false),
+            };
+            let is_unchanged = entries.len() as i64 == count
+                && entries.iter().all(|entry| entry.mod_revision < self.next);
+            if is_unchanged {
+                self.next = self.next.max(present.next);
+            }
+            Ok(is_unchanged)
+        })
     }
 }
 
@@ -202,6 +259,11 @@ fn without_error(response: Response) -> Result<Response> {
     }
 }
 
+/// Whether etcd has refused to read a revision that is compacted, or in the future.
+fn is_out_of_history(error: &Error) -> bool {
+    matches!(error, Error::Pd { message, .. } if message.contains("mvcc: required revision"))
+}
+
 fn unexpected(response: &Response) -> Error {
     Error::protocol(format!("PD sent {} in another watch", response.label()))
 }
@@ -218,31 +280,38 @@ impl PdClient {
         Ok(header.unwrap_or_default().revision.saturating_add(1))
     }
 
+    /// The position of a watch that begins at revision `from`, or with PD's next change.
+    pub(crate) async fn metadata_position(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        range: KeyRange,
+        from: Option<i64>,
+    ) -> Result<MetadataPosition> {
+        let (key, range_end) = bounds(&range);
+        let request = meta_storagepb::GetRequest {
+            key,
+            range_end,
+            // The count ignores the limit.
+            limit: 1,
+            // 0 is the present, and at revision 1 etcd is empty.
+            revision: from.map_or(0, |from| (from - 1).max(1)),
+            ..Default::default()
+        };
+        let is_permanent = |error: &Error| is_final(error) || is_out_of_history(error);
+        let (next, count) = match (self.request_until(call, request, is_permanent).await, from) {
+            (Ok(found), _) => {
+                let present = found.header.unwrap_or_default().revision.saturating_add(1);
+                (from.unwrap_or(present), Some(found.count))
+            }
+            (Err(error), Some(from)) if is_out_of_history(&error) => (from, None),
+            (Err(error), _) => return Err(error),
+        };
+        Ok(MetadataPosition { range, next, count })
+    }
+
     /// The leader as of the last refresh of the members.
     pub(crate) fn known_leader(&self) -> Option<Arc<str>> {
         self.members.read().leader().cloned()
-    }
-
-    /// Opens the stream of a watch. It has no deadline, because PD accepts a watch only with its
-    /// first response.
-    pub(crate) async fn open_watch(
-        &self,
-        io: &Io<'_>,
-        leader: Arc<str>,
-        mut command: Command,
-    ) -> Result<BoxStream<'static, Result<Response>>> {
-        command.set_header(&self.header(self.cluster_id()));
-        let (endpoint, path) = (Endpoint::pd(leader.clone()), command.path());
-        let method = path.rsplit('/').next().unwrap_or(path);
-        let to_error = move |error: TransportError| match error.is_unimplemented() {
-            true => unsupported_by_pd(Feature::PdRequest(method), &leader),
-            false => error.at(None),
-        };
-        let rpc = Rpc::new(&endpoint, &command, Instant::FAR_FUTURE);
-        let responses = io.open(rpc).await.map_err(&to_error)?;
-        Ok(responses
-            .map(move |response| response.map_err(&to_error))
-            .boxed())
     }
 }
 
@@ -270,7 +339,11 @@ mod tests {
             })
         };
         let range = KeyRange::all();
-        let mut position = MetadataPosition { range, next: 5 };
+        let mut position = MetadataPosition {
+            range,
+            next: 5,
+            count: None,
+        };
         let changes = position.advance(response(&[4, 5, 7, 7])).unwrap();
         let revisions: Vec<i64> = changes.iter().map(|change| change.revision).collect();
         assert_eq!(revisions, [5, 7, 7]);

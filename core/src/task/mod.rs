@@ -5,7 +5,7 @@
 //! | `singleflight` | shared work that runs to its end, even without waiters |
 //! | `shared_load` | shared loads that end with their last waiter, after a grace period |
 //! | `key_queue` | a FIFO queue for each key |
-//! | `wait` | `until`, `detached` and `AbortOnDrop` |
+//! | `wait` | `until`, `detached`, `attached` and `AbortOnDrop` |
 
 pub(crate) mod key_queue;
 pub(crate) mod shared_load;
@@ -15,4 +15,4 @@ pub(crate) mod wait;
 pub(crate) use key_queue::{KeyQueues, QueuePermit};
 pub(crate) use shared_load::{Loads, grace_period};
 pub(crate) use singleflight::{Dropped, Flight, Flights};
-pub(crate) use wait::{AbortOnDrop, detached, until};
+pub(crate) use wait::{AbortOnDrop, attached, detached, until};

@@ -3,10 +3,10 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::future::{AbortHandle, Either, select};
+use futures_util::future::{AbortHandle, Abortable, Either, select};
 
 use super::singleflight::{Dropped, Flight};
-use crate::base::{DeadlineExceeded, Error, Instant, Result, Why};
+use crate::base::{DeadlineExceeded, Error, Instant, Mutex, Result, Why};
 use crate::driver::Io;
 
 /// Runs work as an operation of its own and waits for its result: the work completes even if the
@@ -26,8 +26,36 @@ where
     Fut: Future<Output = V> + Send + 'static,
 {
     let flight = Arc::<Flight<V>>::default();
-    flight.run(io, label, work);
+    let (_follower, link) = io.follow_task();
+    flight.run(io, label, move |io| {
+        link(&io);
+        work(io)
+    });
     flight.wait().await
+}
+
+/// Runs work in a task and waits for its result. The work continues while this future is not
+/// polled, so that its deadlines do not pass unseen, and is cancelled when this future is dropped.
+///
+/// # Errors
+///
+/// The work has failed, or the driver has dropped it.
+pub(crate) async fn attached<V: Send + 'static>(
+    io: &Io<'_>,
+    label: &'static str,
+    work: impl Future<Output = Result<V>> + Send + 'static,
+) -> Result<V> {
+    let (handle, registration) = AbortHandle::new_pair();
+    let _abort = AbortOnDrop(handle);
+    let output = Arc::new(Mutex::new(None));
+    let slot = output.clone();
+    let task = move |_| async move {
+        let ended = Abortable::new(work, registration).await.ok();
+        *slot.lock() = ended;
+    };
+    detached(io, label, task).await?;
+    let ended = output.lock().take();
+    ended.unwrap_or(Err(Error::Closed))
 }
 
 /// Waits for a future until `deadline`, if there is one.
@@ -42,6 +70,9 @@ pub(crate) async fn until<F: Future>(
     waiting_for: Why,
     future: F,
 ) -> Result<F::Output> {
+    if matches!(waiting_for, Why::Turn | Why::EarlierLockCall) {
+        io.expect_wait(true);
+    }
     let Some(deadline) = deadline else {
         return Ok(future.await);
     };

@@ -100,6 +100,7 @@ impl LockScanner {
     pub(crate) async fn resolve_all(mut self, rolls_back_open: bool) -> Result<u64> {
         let handle = self.handle.clone();
         let scope = handle.begin("resolve_locks")?;
+        self.handle = handle.for_steps();
         let run = async {
             let mut count = 0;
             while !self.cursor.done {

@@ -63,6 +63,8 @@ pub struct HttpResponse {
     pub headers: Vec<(String, String)>,
     /// The body, which is JSON for most paths.
     pub body: Bytes,
+    /// The path of the request without its query, for errors; empty if it is not known.
+    path: String,
 }
 
 impl HttpRequest {
@@ -155,7 +157,14 @@ impl HttpResponse {
             status,
             headers,
             body: body.into(),
+            path: String::new(),
         }
+    }
+
+    /// Names the path of `request` in errors. Its query may hold keys.
+    pub(crate) fn of(mut self, request: &HttpRequest) -> Self {
+        self.path = request.path.split('?').next().unwrap_or_default().into();
+        self
     }
 
     /// Returns the first value of a header. Letter case is ignored.
@@ -167,7 +176,7 @@ impl HttpResponse {
     ///
     /// # Errors
     ///
-    /// [`Error::Pd`] with the status and the start of the body.
+    /// [`Error::Pd`] with the path, the status and the start of the body.
     pub fn error_for_status(self) -> Result<Self> {
         match self.status {
             200..=299 => Ok(self),
@@ -177,9 +186,12 @@ impl HttpResponse {
 
     pub(crate) fn to_error(&self) -> Error {
         let start = String::from_utf8_lossy(&self.body[..self.body.len().min(512)]);
+        let status = format!("status {}", self.status);
+        let mut parts = vec![self.path.as_str(), status.as_str(), start.trim()];
+        parts.retain(|part| !part.is_empty());
         Error::Pd {
             call: "HTTP",
-            message: format!("status {}: {}", self.status, start.trim()).into(),
+            message: parts.join(": ").into(),
         }
     }
 }

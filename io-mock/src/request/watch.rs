@@ -35,7 +35,10 @@ impl ServedWatch {
         match (node, &self.request) {
             (Node::Pd(member), Command::WatchMetadata(request)) => {
                 let from = self.revision.unwrap_or(request.start_revision);
-                let (response, next) = cluster.pd().meta_watch(member, request, from)?;
+                let (response, next) = match self.revision {
+                    None => cluster.pd().meta_watch(member, request, from)?,
+                    Some(_) => cluster.pd().meta_changes(request, from),
+                };
                 self.revision = Some(next.max(from));
                 Ok(response.map(Response::WatchMetadata))
             }

@@ -22,8 +22,9 @@ impl Display for UndeterminedRawWrite {
 
 impl std::error::Error for UndeterminedRawWrite {}
 
-/// Classifies the error of a raw write. The client repeats such a write after a lost response, and its error is only
-/// that of the last attempt. So the statistics of the call have to show that there was no earlier one.
+/// Classifies the error of a raw write. The client repeats such a write after a lost response, and
+/// its error is only that of the last attempt. So the statistics of the call have to show that
+/// there was no earlier one.
 pub(crate) fn of_raw_write(error: tikv::Error, stats: &Stats) -> Failure {
     let report = stats.report();
     let mut requests = report.commands.iter();
@@ -35,7 +36,8 @@ pub(crate) fn of_raw_write(error: tikv::Error, stats: &Stats) -> Failure {
     }
 }
 
-/// Takes a closed standard output for success: the reader has seen enough, as in `tikv scan | head`.
+/// Takes a closed standard output for success: the reader has seen enough, as in
+/// `tikv scan | head`.
 pub(crate) fn ignore_closed_pipe(result: Result<(), Failure>) -> Result<(), Failure> {
     result.or_else(
         |failure| match failure.downcast_ref().map(io::Error::kind) {
@@ -65,12 +67,16 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
 
 /// The options that correspond to the parts of the library's API that a message names.
 fn hint(message: &str) -> String {
-    let hints: [(&[&str], &str); 3] = [
+    let hints: [(&[&str], &str); 4] = [
         (
             &["Config::with_tls", "Config::tls", "Tls::"],
             "`--ca`, `--cert` and `--client-key` name the TLS files",
         ),
         (&["Config::keyspace"], "`--keyspace` names the keyspace"),
+        (
+            &["Config::grpc.address_map"],
+            "`tikv stores` shows which stores are up, and `--address-map` maps an address",
+        ),
         (&["a raw client"], "`--raw` selects the raw client"),
     ];
     let hints = hints

@@ -83,7 +83,7 @@ pub(crate) async fn status(args: &Args, out: Output) -> Result<(), Failure> {
     let line = |name: &str, text: String| out.line(name, text, &Value::Null);
     line("safe point", with_age(status.safe_point, status.now))?;
     let mut collected = with_age(status.collected, status.now);
-    if status.collected < status.safe_point {
+    if is_unfinished(status.collected, status.safe_point) {
         collected += "; a later round is running, or has failed";
     }
     line("last complete round", collected)?;
@@ -124,6 +124,13 @@ fn status_json(status: &GcStatus) -> Value {
     with_strings(json, &["safe_point", "collected"])
 }
 
+/// Whether the safe point is that of another round than `collected`. A worker that loses the race
+/// for a round moves it a little further, and runs none.
+fn is_unfinished(collected: Timestamp, safe_point: Timestamp) -> bool {
+    const RACE_MS: u64 = 30_000;
+    safe_point.physical_ms() > collected.physical_ms() + RACE_MS
+}
+
 /// `None` for a timestamp that was never set.
 fn age_seconds(at: Timestamp, now: Timestamp) -> Option<u64> {
     (!at.is_zero()).then(|| now.physical_ms().saturating_sub(at.physical_ms()) / 1000)
@@ -136,4 +143,17 @@ fn with_age(at: Timestamp, now: Timestamp) -> String {
     let time = humantime::format_rfc3339_seconds(at.to_time());
     let age = humantime::format_duration(Duration::from_secs(age));
     format!("{at} ({time}, {age} ago)")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_race_is_no_unfinished_round() {
+        let at = |ms| Timestamp::new(ms, 0);
+        assert!(!is_unfinished(at(600_000), at(600_015)));
+        assert!(is_unfinished(at(600_000), at(1_200_000)));
+        assert!(is_unfinished(Timestamp::ZERO, at(600_000)));
+    }
 }

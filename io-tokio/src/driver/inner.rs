@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use futures_util::StreamExt;
+use futures_util::future::Either;
 use tikv_core::Result;
 use tikv_core::batch_commands::frame;
 use tikv_core::driver::{
@@ -135,11 +136,11 @@ impl DriverInner {
     pub(super) fn send(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
         let is_batched = rpc.to.accepts_batches();
         if is_batched && self.dialer.config().max_batch_size == 0 {
-            return self.call_unbatched(rpc, reply);
+            return self.call(rpc, rpc.command.batch_arm().is_some(), reply);
         }
         let part = is_batched.then(|| frame::encode_part(rpc.context, rpc.command));
         let Some(part) = part.flatten() else {
-            return self.call(rpc, reply);
+            return self.call(rpc, false, reply);
         };
         let submission = Submission {
             part,
@@ -167,38 +168,20 @@ impl DriverInner {
         }
     }
 
-    /// Sends a unary call in its own task.
-    fn call(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
-        let channel = match self.channel(rpc.via.unwrap_or(rpc.to).address()) {
-            Ok(channel) => channel,
-            Err(error) => {
-                reply.complete(Reply::Response(Err(error)));
-                return Ticket::default();
-            }
-        };
-        let (request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
-        let command = rpc.command.clone();
-        let watch = reply.watch();
-        let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
-        self.run_call(None, watch, async move {
-            let body = match command.keeps_stream() {
-                true => channel.exchange(request, deadline).await,
-                false => channel.call(request, deadline).await,
-            };
-            let response = body.and_then(|body| decode(&command, body, channel.address()));
-            reply.complete(Reply::response(response));
-        })
-    }
-
-    /// Sends a request to TiKV as a unary call, within the limit of requests in flight.
-    fn call_unbatched(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
-        if rpc.command.batch_arm().is_none() {
-            return self.call(rpc, reply);
-        }
+    /// Sends a unary call in its own task. If `is_limited`, it waits for the limit of the requests
+    /// in flight, as a batched request would.
+    fn call(self: &Arc<Self>, rpc: Rpc<'_>, is_limited: bool, reply: Responder) -> Ticket {
         let address = rpc.via.unwrap_or(rpc.to).address().clone();
         let make = || Arc::new(UnaryPool::new(&address, &self.dialer, &self.io));
-        let pool = match self.get_or_make(&self.unary_pools, &address, make) {
-            Ok(pool) => pool,
+        let claim = is_limited.then(|| Arc::new(SendClaim::default()));
+        let route = match claim.clone() {
+            Some(claim) => self
+                .get_or_make(&self.unary_pools, &address, make)
+                .map(|pool| Either::Left((pool, claim))),
+            None => self.channel(&address).map(Either::Right),
+        };
+        let route = match route {
+            Ok(route) => route,
             Err(error) => {
                 reply.complete(Reply::Response(Err(error)));
                 return Ticket::default();
@@ -208,9 +191,15 @@ impl DriverInner {
         let (command, priority) = (rpc.command.clone(), rpc.priority);
         let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
-        let claim = Arc::new(SendClaim::default());
-        self.run_call(Some(claim.clone()), watch, async move {
-            let called = pool.call(request, priority, deadline, &claim).await;
+        self.run_call(claim, watch, async move {
+            let unqueued = |body| (body, Duration::ZERO);
+            let called = match route {
+                Either::Left((pool, claim)) => pool.call(request, priority, deadline, &claim).await,
+                Either::Right(channel) if command.keeps_stream() => {
+                    channel.exchange(request, deadline).await.map(unqueued)
+                }
+                Either::Right(channel) => channel.call(request, deadline).await.map(unqueued),
+            };
             reply.complete(Reply::Response(called.and_then(|(body, queued)| {
                 let response = Box::new(decode(&command, body, &address)?);
                 Ok(Received::new(Payload::Decoded(response), queued))

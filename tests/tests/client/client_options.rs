@@ -1,10 +1,11 @@
 //! The options and properties of a whole client: its cluster, its write policies, and retries.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv_core::wire::Command;
-use tikv_core::{DiskFullPolicy, Error, KeyMode, Keyspace, TransactionOptions};
+use tikv_core::{DiskFullPolicy, Error, KeyMode, Keyspace, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::cluster::store::DiskUsage;
 use tikv_mock::sim::Sim;
@@ -12,7 +13,10 @@ use tikv_proto::kvrpcpb::DiskFullOpt;
 use tikv_proto::pdpb;
 
 use crate::raw::calm_raw;
-use crate::{WAY, calm, fail_once, keep_busy, lock_on, split_at, two_phase, until_locked, writing};
+use crate::{
+    WAY, calm, fail_once, keep_busy, leader_of, lock_on, put, split_at, two_phase, until_locked,
+    writing,
+};
 
 #[test]
 fn both_clients_know_their_cluster_and_their_codec() {
@@ -187,6 +191,70 @@ fn background_work_retries_although_calls_do_not() {
         sim.sleep(Duration::from_secs(15)).await;
         assert!(lock_on(&sim, "x").is_none());
         assert!(*commits.lock().expect("nobody panics") > 2);
+        Ok(())
+    });
+}
+
+#[test]
+fn calls_without_retries_leave_a_former_leader_that_names_no_successor() {
+    for failure in [
+        Failure::NotLeader,
+        Failure::ServerIsBusy,
+        Failure::StaleCommand,
+    ] {
+        for command in ["Get", "BatchGet", "Scan", "Prewrite"] {
+            let failure = failure.clone();
+            calm(&["m"]).run(async move |sim| {
+                let client = sim.client().await?;
+                put(&client, "1").await?;
+                let (former, _) = sim.with_cluster(|cluster, _| leader_of(cluster, "k"));
+                sim.cluster().move_leader_of("k");
+                let refusal = failure.clone();
+                sim.cluster().on_request(move |request| {
+                    let is_refused = request.store == Some(former) && request.command == command;
+                    is_refused.then(|| refusal.clone())
+                });
+                let hasty = client.with_retries(false);
+                let mut results = Vec::new();
+                for _ in 0..3 {
+                    let snapshot = hasty.snapshot().await?;
+                    results.push(match command {
+                        "Get" => snapshot.get("k").await.map(drop),
+                        "BatchGet" => snapshot.batch_get(["j", "k"]).await.map(drop),
+                        "Scan" => snapshot.scan("a".."l").into_vec().await.map(drop),
+                        _ => put(&hasty, "2").await.map(drop),
+                    });
+                    sim.sleep(Duration::from_secs(1)).await;
+                }
+                // The second call starts the reload.
+                let ends = (results[0].is_ok(), results[2].is_ok());
+                assert_eq!(ends, (false, true), "{failure:?} {command}: {results:?}");
+                Ok(())
+            });
+        }
+    }
+}
+
+#[test]
+fn without_retries_transact_starts_again_after_a_conflict_and_ends_at_a_live_lock() {
+    calm(&[]).run(async |sim| {
+        let (client, attempts) = (sim.client().await?, AtomicU32::new(0));
+        let hasty = client.with_retries(false);
+        let body = async |txn: Transaction| {
+            if attempts.fetch_add(1, Ordering::Relaxed) == 0 {
+                put(&client, "other").await?;
+            }
+            txn.put("k", "1").await
+        };
+        hasty.transact(body).await?;
+        assert_eq!(attempts.load(Ordering::Relaxed), 2);
+
+        let holder = client.begin_pessimistic().await?;
+        holder.put("k", "0").await?;
+        let error = hasty.transact(body).await.unwrap_err();
+        assert!(matches!(error, Error::Locked(_)), "{error:?}");
+        assert_eq!(attempts.load(Ordering::Relaxed), 3);
+        holder.rollback().await?;
         Ok(())
     });
 }

@@ -630,3 +630,14 @@ fn range_deletions_remove_raw_data_without_keyspaces() {
         Ok(())
     });
 }
+
+#[test]
+fn a_round_in_a_keyspace_names_the_remedy() {
+    calm(&[]).keyspace("shop").run(async |sim| {
+        let error = sim.client().await?.gc().run(MINUTE).await.unwrap_err();
+        let text = error.to_string();
+        assert!(text.contains("from a client without a keyspace"), "{text}");
+        assert!(!text.contains("keyspace level"), "{text}");
+        Ok(())
+    });
+}

@@ -177,3 +177,44 @@ fn paging_that_cannot_cover_the_ranges_is_an_error() {
         Ok(())
     });
 }
+
+#[test]
+fn a_slow_consumer_does_not_use_up_the_timeouts_of_other_regions() {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    for is_paged in [true, false] {
+        for disturbance in ["none", "split", "move", "busy"] {
+            two_regions().run(async move |sim| {
+                let client = sim.client().await?;
+                writing(&client, &KEYS).await?.commit().await?;
+                sim.sleep(Duration::from_secs(1)).await;
+                match disturbance {
+                    "split" => report(&sim, &split_at(&sim, &["h"])),
+                    "move" => {
+                        sim.cluster().move_leader_of("h");
+                    }
+                    "busy" => keep_busy(&sim, "h", "Coprocessor", 1),
+                    _ => {}
+                }
+                let mut plan = plan(&client, b"").await?;
+                plan.paging_size = if is_paged { 2 } else { 0 };
+                let request = client.send(plan).over([..]).timeout(TIMEOUT);
+                let mut replies = match is_paged {
+                    true => request.paged().stream(),
+                    false => request.stream(),
+                };
+                let (mut keys, mut count) = (Vec::new(), 0);
+                while let Some(reply) = replies.try_next().await? {
+                    keys.extend_from_slice(&reply.message.data);
+                    count += 1;
+                    sim.sleep(2 * TIMEOUT).await;
+                }
+                keys.sort_unstable();
+                match is_paged {
+                    true => assert_eq!(keys, KEYS.concat().as_bytes(), "{disturbance}"),
+                    false => assert_eq!(count, 2 + u32::from(disturbance == "split")),
+                }
+                Ok(())
+            });
+        }
+    }
+}

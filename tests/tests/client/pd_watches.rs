@@ -85,6 +85,11 @@ fn no_change_is_lost_or_repeated_while_the_leader_changes() {
                 if number % 4 == 0 {
                     set_leader(&sim, Some((number + 1) % 3));
                 }
+                if number % 8 == 4 {
+                    // An election alone ends no stream.
+                    let _outage = sim.cluster().stop_pd();
+                    sim.sleep(SECOND / 10).await;
+                }
                 put(&pd, "/a/1", number).await.unwrap();
                 sim.sleep(SECOND / 3).await;
             }
@@ -157,6 +162,103 @@ fn compaction_ends_a_watch() {
     });
 }
 
+/// Changes other keys, and compacts all history.
+async fn compact(sim: &Sim, pd: &Pd) -> Result<()> {
+    put(pd, "/other", 1).await?;
+    let last = put(pd, "/other", 2).await?;
+    sim.with_cluster(|cluster, _| cluster.pd_mut().compact_meta(last));
+    Ok(())
+}
+
+async fn delete(pd: &Pd, key: &'static str) -> Result<()> {
+    let request = DeleteRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    pd.send(request).await.map(drop)
+}
+
+#[test]
+fn a_quiet_watch_keeps_its_stream_through_an_election() {
+    for has_gap in [false, true] {
+        let requests = crate::Requests::default();
+        three_members()
+            .event_log(requests.clone())
+            .run(async |sim| {
+                let pd = sim.client().await?.pd();
+                let mut watch = watch(&pd, None).await?;
+                let revision = put(&pd, "/other", 0).await?;
+                assert_eq!(sim.within(SECOND, watch.try_next()).await, None);
+                sim.with_cluster(|cluster, _| cluster.pd_mut().compact_meta(revision));
+                if has_gap {
+                    set_leader(&sim, None);
+                    assert_eq!(sim.within(11 * SECOND, watch.try_next()).await, None);
+                }
+                set_leader(&sim, Some(1));
+                assert_eq!(sim.within(25 * SECOND, watch.try_next()).await, None);
+                put(&pd, "/a/1", "1").await?;
+                assert_eq!(values(&mut watch).await?, ["1"]);
+                // A new stream would have been refused as compacted, and retried.
+                assert_eq!(requests.count(&["reports Retry", "watch"]), 0);
+                Ok(())
+            });
+    }
+}
+
+#[test]
+fn a_watch_resumes_after_compaction_only_if_its_range_is_unchanged() {
+    for missed in ["nothing", "update", "deletion", "creation", "replacement"] {
+        calm(&[]).run(async |sim| {
+            let pd = sim.client().await?.pd();
+            put(&pd, "/a/0", "0").await?;
+            let from = put(&pd, "/a/1", "1").await? + 1;
+            let mut watch = watch(&pd, Some(from)).await?;
+            for key in ["/a/1", "/a/2", "/a/3"] {
+                put(&pd, key, "2").await?;
+            }
+            delete(&pd, "/a/0").await?;
+            assert_eq!(watch.try_next().await?.unwrap().len(), 4);
+
+            let outage = sim.cluster().stop_pd();
+            assert_eq!(sim.within(SECOND / 10, watch.try_next()).await, None);
+            drop(outage);
+            if let "deletion" | "replacement" = missed {
+                delete(&pd, "/a/1").await?;
+            }
+            match missed {
+                "update" => _ = put(&pd, "/a/1", "2").await?,
+                "creation" | "replacement" => _ = put(&pd, "/a/4", "2").await?,
+                _ => {}
+            }
+            compact(&sim, &pd).await?;
+            let next = sim.within(5 * SECOND, watch.try_next()).await;
+            if missed == "nothing" {
+                assert_eq!(next, None);
+                put(&pd, "/a/1", "last").await?;
+                assert_eq!(values(&mut watch).await?, ["last"]);
+            } else {
+                let revision = from + 4;
+                assert_eq!(next, Some(Err(Error::Compacted { revision })), "{missed}");
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_watch_backs_off_without_retries() {
+    calm(&[]).run(async |sim| {
+        let pd = sim.client().await?.with_retries(false).pd();
+        let mut watch = watch(&pd, None).await?;
+        set_leader(&sim, None);
+        assert_eq!(sim.within(5 * SECOND, watch.try_next()).await, None);
+        set_leader(&sim, Some(0));
+        put(&sim.client().await?.pd(), "/a/1", "1").await?;
+        assert_eq!(values(&mut watch).await?, ["1"]);
+        Ok(())
+    });
+}
+
 #[test]
 fn closing_the_client_ends_its_watches_at_once() {
     calm(&[]).run(async |sim| {
@@ -183,6 +285,9 @@ fn keyspaces_are_not_repeated_after_a_change_of_leader() {
         let mut watch = pd.watch_keyspaces();
         assert_eq!(watch.try_next().await?, Some(pd.keyspaces().await?));
         for (leader, name) in [(0, "shop"), (1, "cache")] {
+            let outage = sim.cluster().stop_pd();
+            assert_eq!(sim.within(SECOND / 10, watch.try_next()).await, None);
+            drop(outage);
             set_leader(&sim, Some(leader));
             let create = HttpRequest::new("POST", "/pd/api/v2/keyspaces");
             pd.http(create.with_body(format!(r#"{{"name": "{name}"}}"#)))

@@ -30,10 +30,8 @@ async fn rounds_of_gc_are_recorded(exporter: Exporter) {
         .await
         .unwrap()
         .physical_ms();
-    assert_eq!(
-        exporter.sum("gc_safe_point_timestamp_seconds"),
-        safe_point as f64 / 1000.0
-    );
+    // Nothing would keep it current.
+    assert_eq!(exporter.sum("gc_safe_point_timestamp_seconds"), 0.0);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
     assert!((now - 600.0..=now).contains(&exporter.sum("gc_last_round_timestamp_seconds")));
 
@@ -41,11 +39,23 @@ async fn rounds_of_gc_are_recorded(exporter: Exporter) {
         // The worker of another process shows the safe point without a round of its own.
         let other = recorder();
         let _installed = metrics::set_default_local_recorder(&other);
-        let _worker = scene.client().await.gc().worker(600 * SECOND);
-        sleep_ms(100).await;
-        let shown = Exporter(other.handle()).sum("gc_safe_point_timestamp_seconds");
-        assert_eq!(shown, safe_point as f64 / 1000.0);
+        let shown = async || {
+            sleep_ms(1100).await;
+            Exporter(other.handle()).sum("gc_safe_point_timestamp_seconds")
+        };
+        let gc = scene.client().await.gc();
+        let (first, second) = (gc.worker(600 * SECOND), gc.worker(600 * SECOND));
+        assert_eq!(shown().await, safe_point as f64 / 1000.0);
+        drop(first);
+        assert_eq!(shown().await, safe_point as f64 / 1000.0);
+        drop(second);
+        assert_eq!(shown().await, 0.0);
     }
+
+    let _worker = client.gc().worker(600 * SECOND);
+    sleep_ms(100).await;
+    let shown = exporter.sum("gc_safe_point_timestamp_seconds");
+    assert_eq!(shown, safe_point as f64 / 1000.0);
 
     for command in ["UnsafeDestroyRange", "GetAllStores"] {
         scene.fail_all(command, Failure::LoseReply);

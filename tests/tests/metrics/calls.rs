@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tikv::{Error, TransactionOptions};
 use tikv_mock::Failure;
+use tokio::time::timeout;
 
 use super::scene::{Exporter, Scene, sleep_ms};
 
@@ -14,11 +15,15 @@ scenarios!(
     calls_are_counted_by_their_results,
     a_timeout_behind_a_lock_is_a_conflict,
     an_outage_is_not_blamed_on_the_closure,
+    a_slow_call_that_is_dropped_is_a_timeout,
+    a_call_that_is_dropped_behind_a_lock_is_no_timeout,
+    the_steps_of_a_call_are_not_counted,
     raw_calls_have_their_types_and_sizes,
     refusals_are_counted_by_their_limit,
 );
 
 const SHORT: Duration = Duration::from_millis(300);
+const SECOND: Duration = Duration::from_secs(1);
 
 async fn calls_are_counted_by_their_results(exporter: Exporter) {
     let scene = Scene::small().await;
@@ -100,6 +105,78 @@ async fn an_outage_is_not_blamed_on_the_closure(exporter: Exporter) {
         (r#"calls_total{type="transact",result="unavailable"}"#, 1),
         (r#"calls_total{type="get",result="timeout"}"#, 1),
         (r#"calls_total{result="invalid"}"#, 0),
+    ]);
+}
+
+async fn a_slow_call_that_is_dropped_is_a_timeout(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let (client, raw) = (scene.client().await, scene.raw_client().await);
+    let snapshot = client.snapshot().await.unwrap();
+    let txn = client.begin().await.unwrap();
+    txn.put("a", "1").await.unwrap();
+    let locking = client.begin_pessimistic().await.unwrap();
+    let mut watch = client.pd().watch_global_config("", None).await.unwrap();
+    scene.served.pause_store(scene.store().0);
+    timeout(SHORT, snapshot.get("a")).await.unwrap_err();
+    timeout(SECOND, snapshot.get("b")).await.unwrap_err();
+    timeout(SECOND, txn.commit()).await.unwrap_err();
+    timeout(2 * SECOND, locking.put("b", "1"))
+        .await
+        .unwrap_err();
+    timeout(SECOND, raw.get("r")).await.unwrap_err();
+    timeout(2 * SECOND, watch.try_next()).await.unwrap_err();
+    drop(watch);
+    exporter.expect(&[
+        (r#"calls_total{type="get",result="dropped"}"#, 1),
+        (r#"calls_total{type="get",result="timeout"}"#, 1),
+        (r#"calls_total{type="commit",result="timeout"}"#, 1),
+        (r#"calls_total{type="lock_keys",result="timeout"}"#, 1),
+        (r#"calls_total{type="raw_get",result="timeout"}"#, 1),
+        (r#"calls_total{result="timeout"}"#, 4),
+    ]);
+}
+
+async fn a_call_that_is_dropped_behind_a_lock_is_no_timeout(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let client = scene.client().await;
+    scene.cluster.leave_lock("a", 600 * SECOND);
+    let txn = client.begin().await.unwrap();
+    txn.put("a", "1").await.unwrap();
+    timeout(3 * SECOND, txn.commit()).await.unwrap_err();
+    for patience in [SECOND, 5 * SECOND / 2] {
+        let txn = client.begin_pessimistic().await.unwrap();
+        timeout(patience, txn.put("a", "1")).await.unwrap_err();
+    }
+    let slow = client.transact(async |_| std::future::pending::<tikv::Result<()>>().await);
+    timeout(3 * SECOND, slow).await.unwrap_err();
+    exporter.expect(&[
+        (r#"calls_total{type="commit",result="dropped"}"#, 1),
+        (r#"calls_total{type="lock_keys",result="dropped"}"#, 2),
+        (r#"calls_total{type="transact",result="dropped"}"#, 1),
+        (r#"calls_total{result="timeout"}"#, 0),
+    ]);
+}
+
+async fn the_steps_of_a_call_are_not_counted(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let (client, raw) = (scene.client().await, scene.raw_client().await);
+    client.gc().status().await.unwrap();
+    client.gc().run(600 * SECOND).await.unwrap();
+    client.gc().delete_range("x".."y").await.unwrap();
+    client.gc().unsafe_destroy_range("x".."y").await.unwrap();
+    raw.batch_scan(["a".."b", "b".."d"], 10).await.unwrap();
+    drop(client.pd().watch_global_config("", None).await.unwrap());
+    let _worker = client.gc().worker(600 * SECOND);
+    sleep_ms(100).await;
+    exporter.expect(&[
+        (r#"calls_total{type="connect"}"#, 2),
+        (r#"calls_total{type="gc_status",result="ok"}"#, 1),
+        (r#"calls_total{type="gc_run",result="ok"}"#, 1),
+        (r#"calls_total{type="for_each",result="ok"}"#, 1),
+        (r#"calls_total{type="unsafe_destroy_range",result="ok"}"#, 1),
+        (r#"calls_total{type="raw_batch_scan",result="ok"}"#, 1),
+        (r#"calls_total{type="watch",result="ok"}"#, 1),
+        ("calls_total", 8),
     ]);
 }
 

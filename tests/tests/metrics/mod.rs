@@ -123,6 +123,11 @@ async fn all_series_have_the_prefix_and_labels_of_their_client() {
     let mut config = Config::default();
     config.metrics.prefix = "shop_".into();
     config.metrics.labels.insert("client".into(), "cart".into());
+    let taken = [
+        "store", "scope", "type", "target", "result", "address", "quantile",
+    ];
+    let labels = taken.map(|name| (name.to_owned(), "own".to_owned()));
+    config.metrics.labels.extend(labels);
     let raw = config.connect_raw(cluster.pd_endpoints()).await.unwrap();
     raw.put("k", "v").await.unwrap();
 
@@ -136,5 +141,8 @@ async fn all_series_have_the_prefix_and_labels_of_their_client() {
             line.starts_with("shop_") && line.contains(r#"client="cart""#),
             "{line}"
         );
+        let labels = line.split(['{', ',']).filter_map(|it| it.split_once('='));
+        let names: Vec<&str> = labels.map(|(name, _)| name).collect();
+        assert_eq!(BTreeSet::from_iter(&names).len(), names.len(), "{line}");
     }
 }

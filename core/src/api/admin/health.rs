@@ -3,13 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::{BoxFuture, join_all};
-use tikv_proto::metapb;
 
 use super::regions::{Peer, Region, RegionEpoch, Regions, Store};
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, KeyRange, Result, Why, boxed};
-use crate::pd::PdRegion;
-use crate::routing::{Engine, RegionVerId, StoreTable, covers, remaining};
+use crate::base::{KeyRange, Result, Why, boxed};
+use crate::routing::{RegionData, RegionVerId, StoreTable, remaining};
 
 /// The time without a heartbeat after which PD shows a store as disconnected.
 const DISCONNECTED_AFTER: Duration = Duration::from_secs(20);
@@ -123,31 +121,16 @@ impl Regions {
         boxed(async move {
             let scope = self.handle.begin("locate_range")?;
             let mut call = scope.call(budget::LOCATE_MS);
-            let (pd, stores) = (&self.handle.cluster.pd, &self.handle.cluster.stores);
+            let (loader, stores) = (&self.handle.cluster.regions, &self.handle.cluster.stores);
             let run = async {
                 stores.list(&mut call).await?;
                 let (mut regions, mut left) = (Vec::new(), vec![range]);
                 left.retain(|range| !range.is_empty());
-                while let Some(next) = left.first() {
-                    let found = pd.scan_regions(&mut call, &left, PAGE).await?;
-                    let page = found.iter().filter_map(|found| {
-                        let (start, end) = (&found.region.start_key, &found.region.end_key);
-                        let range = pd.codec().decode_range(start, end)?;
-                        Some(Region::reported(found, range, &stores.table))
-                    });
-                    let page: Vec<Region> = page.collect();
-                    let ranges: Vec<KeyRange> = page.iter().map(|it| it.range.clone()).collect();
-                    let end = ranges.last().and_then(KeyRange::end);
-                    if end.is_some_and(|end| end <= next.start())
-                        || !covers(&left, &ranges, Some(PAGE))
-                    {
-                        // A region that was split or merged has sent PD no heartbeat since.
-                        let cause = Error::pd("BatchScanRegions", "a gap between the regions");
-                        call.back_off(BackoffKind::PdRpc, cause).await?;
-                        continue;
-                    }
-                    left = remaining(&left, end);
-                    regions.extend(page.into_iter().filter(|it| !it.range.is_empty()));
+                while !left.is_empty() {
+                    let page = loader.scan_page(&mut call, &left, PAGE).await?;
+                    left = remaining(&left, page.last().and_then(|it| it.range.end()));
+                    let page = page.into_iter().filter(|it| !it.range.is_empty());
+                    regions.extend(page.map(|it| Region::reported(it, &stores.table)));
                 }
                 Ok(regions)
             };
@@ -158,20 +141,10 @@ impl Regions {
 
 impl Region {
     /// Selects and orders the replicas as the cache does.
-    fn reported(found: &PdRegion, range: KeyRange, stores: &StoreTable) -> Self {
-        let RegionVerId { id, conf_ver, ver } = RegionVerId::of(&found.region);
-        let leads = |id: u64| found.leader.is_some_and(|leader| leader.id == id);
-        let is_usable = |peer: &&metapb::Peer| {
-            let is_down = found.down.iter().any(|down| down.id == peer.id);
-            let is_listed = stores
-                .get(peer.store_id)
-                .is_some_and(|it| it.endpoint().is_some());
-            is_listed && !is_down && (!peer.is_witness || leads(peer.id))
-        };
-        let usable = found.region.peers.iter().filter(is_usable);
-        let mut peers: Vec<Peer> = usable.map(Peer::of).collect();
-        peers
-            .sort_by_key(|peer| stores.get(peer.store).map(|it| it.engine()) != Some(Engine::Tikv));
+    fn reported(found: RegionData, stores: &StoreTable) -> Self {
+        let RegionVerId { id, conf_ver, ver } = RegionVerId::of(&found.meta);
+        let leads = |id: u64| found.known_leader().is_some_and(|leader| leader.id == id);
+        let peers: Vec<Peer> = found.usable_peers(stores).iter().map(Peer::of).collect();
         Region {
             id,
             epoch: RegionEpoch {
@@ -182,9 +155,9 @@ impl Region {
             peers,
             down_peers: Some(found.down.iter().map(Peer::of).collect()),
             pending_peers: Some(found.pending.iter().map(Peer::of).collect()),
-            buckets: vec![range.clone()],
+            buckets: vec![found.range.clone()],
             buckets_version: 0,
-            range,
+            range: found.range,
         }
     }
 }

@@ -16,7 +16,7 @@ impl Pd {
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// # use tikv_core::HttpRequest;
-    /// let response = client.pd().http(HttpRequest::get("/pd/api/v1/config/rules")).await?;
+    /// let response = client.pd().http(HttpRequest::get("/pd/api/v1/config")).await?;
     /// let json = response.error_for_status()?.body;
     /// # Ok(())
     /// # }

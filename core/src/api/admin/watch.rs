@@ -1,31 +1,21 @@
-//! PD's watches as streams. After a failure or a change of leader, a watch opens a new stream at
-//! its position (see `pd/watch.rs`).
+//! PD's watches as streams. `pd/watcher.rs` resumes them after a failure.
 
 use std::fmt;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures_core::Stream;
 use futures_util::future::{BoxFuture, Either, select};
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use tikv_proto::pdpb::LoadGlobalConfigRequest;
 
 use super::pd::{KeyspaceInfo, Pd};
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, KeyRange, Result, Why, boxed};
-use crate::dispatch::ClientHandle;
-use crate::driver::Io;
+use crate::base::{Error, KeyRange, Result, boxed};
 use crate::pd::{
-    KeyspacesPosition, MetadataChange, MetadataPosition, SafePointChange, SafePointsPosition,
-    WatchPosition, is_final,
+    KeyspacesPosition, MetadataChange, SafePointChange, SafePointsPosition, WatchPosition, Watcher,
 };
-use crate::wire::Response;
 
-/// The time without a response after which a watch checks that its member still leads. A member
-/// that is cut off from the others keeps its streams open, and sends nothing.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The path that PD uses for an empty one.
 const GLOBAL_CONFIG_PATH: &str = "/global/config/";
 const LABEL: &str = "watch";
@@ -35,7 +25,7 @@ const LABEL: &str = "watch";
 ///
 /// It continues after a failure or a change of PD's leader, and neither loses nor repeats a change.
 /// It ends when the client is closed. Dropping it releases its stream to PD. The client's timeout
-/// does not apply to the wait for a change.
+/// does not apply to the wait for a change, and it backs off even if the client's retries are off.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -54,8 +44,12 @@ const LABEL: &str = "watch";
 ///
 /// After a [temporary](Error::is_temporary) error, which means that PD was unavailable for the
 /// whole backoff budget, the watch can be polled further. Any other error ends it, such as
-/// [`Error::Compacted`]. That can also happen if a watch has to resume, and its last change is
-/// older than PD's history (by default one hour).
+/// [`Error::Compacted`].
+///
+/// A watch resumes at its last change, which may be older than PD's history (by default one hour).
+/// A watch of metadata or configuration then goes on if no entry of its range has changed, and
+/// there are at most 10,000. **It misses a key that was both created and deleted while it had no
+/// connection, if PD has compacted that, too.** In all other cases, it ends with `Compacted`.
 #[must_use = "a watch does nothing unless it is polled"]
 pub struct Watch<T>(BoxStream<'static, Result<Vec<T>>>);
 
@@ -113,8 +107,7 @@ impl Pd {
         if range.is_empty() || range.end().is_some_and(|end| **end == [0]) {
             return Err(Error::invalid_argument("the range to watch is empty"));
         }
-        let next = self.first_revision(from).await?;
-        Ok(self.watch(MetadataPosition { range, next }, Some))
+        self.watch_range(range, from, None).await
     }
 
     /// Watches the items of the global configuration whose names begin with `path`; an empty one
@@ -143,12 +136,10 @@ impl Pd {
             config_path: path.into(),
             ..Default::default()
         };
-        // PD checks the path in this request.
-        let after_load = self.send(request).await?.revision.saturating_add(1);
         // The items are entries of the metadata storage. PD's `WatchGlobalConfig` omits the
         // revision of each change, without which a watch can't resume exactly.
         let range = KeyRange::prefix(path.to_owned());
-        self.watch_metadata(range, from.or(Some(after_load))).await
+        self.watch_range(range, from, Some(request)).await
     }
 
     /// Watches the keyspaces (client-go: `WatchKeyspaces`). It begins with all of them, and then
@@ -171,25 +162,37 @@ impl Pd {
     ///
     /// Harmless.
     pub async fn watch_gc_safe_points(&self, from: Option<i64>) -> Result<Watch<SafePointChange>> {
-        let next = self.first_revision(from).await?;
+        let scope = self.handle.begin(LABEL)?;
+        let (pd, mut call) = (&self.handle.cluster.pd, scope.call(budget::LOCATE_MS));
+        let first = boxed(async {
+            match check_revision(from)? {
+                Some(from) => Ok(from),
+                // PD's own default would move with each new stream.
+                None => pd.next_revision(&mut call).await,
+            }
+        });
+        let next = scope.end(first.await)?;
         Ok(self.watch(SafePointsPosition::new(next), Some))
     }
 
-    /// Fixes the start of a watch: PD's own default would move with each new stream.
-    fn first_revision(&self, from: Option<i64>) -> BoxFuture<'_, Result<i64>> {
+    /// Begins a watch of metadata. With `load`, PD first checks a path of the configuration.
+    fn watch_range(
+        &self,
+        range: KeyRange,
+        from: Option<i64>,
+        load: Option<LoadGlobalConfigRequest>,
+    ) -> BoxFuture<'_, Result<Watch<MetadataChange>>> {
         boxed(async move {
             let scope = self.handle.begin(LABEL)?;
-            let first = match from {
-                Some(from @ 1..) => Ok(from),
-                Some(from) => Err(Error::invalid_argument(format!(
-                    "the revision is {from}, the minimum is 1; pass `None` to watch from the present"
-                ))),
-                None => {
-                    let mut call = scope.call(budget::LOCATE_MS);
-                    self.handle.cluster.pd.next_revision(&mut call).await
+            let (pd, mut call) = (&self.handle.cluster.pd, scope.call(budget::LOCATE_MS));
+            let position = async {
+                let from = check_revision(from)?;
+                if let Some(load) = load {
+                    pd.send_checked(&mut call, load.into()).await?;
                 }
+                pd.metadata_position(&mut call, range, from).await
             };
-            scope.end(first)
+            Ok(self.watch(scope.end(position.await)?, Some))
         })
     }
 
@@ -198,21 +201,24 @@ impl Pd {
         position: P,
         convert: fn(P::Change) -> Option<T>,
     ) -> Watch<T> {
-        let watcher = Watcher {
-            handle: self.handle.clone(),
-            position,
-            open: None,
-            has_failed: false,
-        };
-        let batches = stream::unfold(Some(watcher), move |watcher| async move {
-            let mut watcher = watcher?;
-            match watcher.next_until_closed().await {
+        let (driver, cluster) = (self.handle.driver.clone(), self.handle.cluster.clone());
+        let call_options = self.handle.call_options.clone();
+        let watcher = Watcher::new(driver, cluster.pd.clone(), call_options, position);
+        let batches = stream::unfold(Some((watcher, cluster)), move |state| async move {
+            let (mut watcher, cluster) = state?;
+            let next = match select(pin!(cluster.background.closed()), boxed(watcher.next())).await
+            {
+                Either::Left(_) => Err(Error::Closed),
+                Either::Right((changes, _)) => changes,
+            };
+            let state = Some((watcher, cluster));
+            match next {
                 Ok(changes) => {
                     let changes: Vec<T> = changes.into_iter().filter_map(convert).collect();
-                    Some((Ok(changes), Some(watcher)))
+                    Some((Ok(changes), state))
                 }
                 Err(Error::Closed) => None,
-                Err(error) if error.is_temporary() => Some((Err(error), Some(watcher))),
+                Err(error) if error.is_temporary() => Some((Err(error), state)),
                 Err(error) => Some((Err(error), None)),
             }
         });
@@ -220,101 +226,11 @@ impl Pd {
     }
 }
 
-/// The state of a [`Watch`] between two batches.
-struct Watcher<P> {
-    handle: ClientHandle,
-    position: P,
-    /// The member that serves the watch, and its responses.
-    open: Option<(Arc<str>, BoxStream<'static, Result<Response>>)>,
-    /// Whether the leader must be looked up before the next stream is opened.
-    has_failed: bool,
-}
-
-impl<P: WatchPosition> Watcher<P> {
-    async fn next_until_closed(&mut self) -> Result<Vec<P::Change>> {
-        let background = self.handle.cluster.background.clone();
-        match select(pin!(background.closed()), boxed(self.next())).await {
-            Either::Left(_) => Err(Error::Closed),
-            Either::Right((changes, _)) => changes,
-        }
-    }
-
-    async fn next(&mut self) -> Result<Vec<P::Change>> {
-        loop {
-            let changes = match self.receive().await {
-                Ok(changes) => changes,
-                Err(error) => self.retry(error).await?,
-            };
-            if !changes.is_empty() {
-                return Ok(changes);
-            }
-        }
-    }
-
-    /// Backs off and opens new streams, until one of them works.
-    async fn retry(&mut self, mut error: Error) -> Result<Vec<P::Change>> {
-        let handle = self.handle.clone();
-        let scope = handle.begin_step(LABEL)?;
-        let mut call = scope.call(budget::LOCATE_MS).with_deadline(None);
-        loop {
-            (self.open, self.has_failed) = (None, true);
-            if is_final(&error) || matches!(error, Error::Compacted { .. }) {
-                return Err(error);
-            }
-            call.back_off(BackoffKind::PdRpc, error).await?;
-            match self.receive().await {
-                Ok(changes) => return Ok(changes),
-                Err(next) => error = next,
-            }
-        }
-    }
-
-    /// Waits for one response, or until the next check of the leader has passed.
-    async fn receive(&mut self) -> Result<Vec<P::Change>> {
-        let handle = self.handle.clone();
-        let (pd, io) = (&handle.cluster.pd, Io::unmeasured(&handle.driver, LABEL));
-        if self.has_failed {
-            // This also finds out if another cluster, with other revisions, has taken the address.
-            pd.refresh(&io).await?;
-            self.has_failed = false;
-        }
-        let open = match self.open.take() {
-            Some(open) => open,
-            None => self.open_stream()?,
-        };
-        let (member, responses) = self.open.insert(open);
-        let check = pin!(async {
-            let until = io.now() + CHECK_INTERVAL;
-            io.sleep_until(until, Why::MemberRefresh).await;
-            match io.now() < until {
-                true => Err(Error::Closed),
-                false => pd.refresh(&io).await,
-            }
-        });
-        let response = match select(responses.next(), check).await {
-            Either::Left((response, _)) => response,
-            Either::Right((refreshed, _)) => {
-                refreshed?;
-                if pd.known_leader().as_ref() != Some(&*member) {
-                    self.open = None;
-                }
-                return Ok(Vec::new());
-            }
-        };
-        let ended = || Err(Error::pd("Watch", "PD ended the stream"));
-        self.position.advance(response.unwrap_or_else(ended)?)
-    }
-
-    /// A stream from the leader. It is opened when it is first polled.
-    fn open_stream(&self) -> Result<(Arc<str>, BoxStream<'static, Result<Response>>)> {
-        let (handle, request) = (self.handle.clone(), self.position.request());
-        let leader = handle.cluster.pd.known_leader();
-        let leader = leader.ok_or_else(|| Error::pd("Watch", "no leader"))?;
-        let member = leader.clone();
-        let open = async move {
-            let io = Io::unmeasured(&handle.driver, LABEL);
-            handle.cluster.pd.open_watch(&io, leader, request).await
-        };
-        Ok((member, stream::once(open).try_flatten().boxed()))
+fn check_revision(from: Option<i64>) -> Result<Option<i64>> {
+    match from {
+        Some(from @ ..=0) => Err(Error::invalid_argument(format!(
+            "the revision is {from}, the minimum is 1; pass `None` to watch from the present"
+        ))),
+        from => Ok(from),
     }
 }

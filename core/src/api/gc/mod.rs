@@ -180,7 +180,11 @@ impl Gc {
         let gc = self.collector.with_one_deadline();
         let set = Barrier::set(gc.clone(), name, at, ttl).await;
         if let Err(Error::Pd { .. }) = set
-            && let Ok(safe_point) = gc.state().await.map(|state| state.txn_safe_point)
+            && let Ok(safe_point) = gc
+                .for_steps()
+                .state()
+                .await
+                .map(|state| state.txn_safe_point)
             && safe_point > at
         {
             return Err(Error::SnapshotTooOld {
@@ -209,8 +213,7 @@ impl Gc {
     /// # }
     /// ```
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
-        let gc = self.collector.clone();
-        let handle = gc.handle.clone();
+        let (gc, handle) = (self.collector.for_steps(), self.collector.handle.clone());
         let task = Regions::new(handle).for_each(range, move |part| {
             let message = kvrpcpb::DeleteRangeRequest::default();
             let request = Request::new(gc.handle.clone(), gc.services.clone(), message);
@@ -258,7 +261,8 @@ impl Gc {
     ///
     /// Some stores may destroy the range.
     pub async fn unsafe_destroy_range(&self, range: impl Into<KeyRange>) -> Result<()> {
-        self.destroy(range.into()).await
+        let scope = self.collector.handle.begin("unsafe_destroy_range")?;
+        scope.end(self.destroy(range.into()).await)
     }
 
     /// Has no type parameters, so it is compiled once.
@@ -272,7 +276,7 @@ impl Gc {
             if range.is_empty() {
                 return Ok(());
             }
-            let mut gc = self.collector.with_one_deadline();
+            let mut gc = self.collector.for_steps().with_one_deadline();
             let handle = gc.handle.clone();
             let driver = handle.driver.clone();
             let failed = |step| driver.measure(&AdminMeasure::DestroyRangeFailed(step).into());
@@ -307,8 +311,8 @@ impl Gc {
 /// Snapshots and transactions older than `keep` fail from then on; open transactions are rolled
 /// back. A [`Barrier`] keeps what is needed for longer. The round takes at least 100 s, until all
 /// clients know of the new safe point; TiKV removes the old versions in the time after it. The
-/// client's timeout applies to each step, not to the round. Test it in the simulator, where these
-/// 100 s take no time.
+/// client's timeout applies to each call to PD and to each page of locks, not to the round. Test it
+/// in the simulator, where these 100 s take no time.
 ///
 /// Beside TiDB it is not needed: TiDB's rounds cover all keys. If both run, the shorter retention
 /// applies to all data, TiDB's too; a round stays below TiDB's open transactions.
@@ -364,7 +368,7 @@ impl GcRun {
                 "the concurrency of GC is 0, the minimum is 1",
             ));
         }
-        let gc = &self.gc.collector;
+        let gc = self.gc.collector.for_steps();
         let target = before(gc.current_timestamp().await?, self.keep)?;
         let ranges = gc.ranges().await?;
         let advanced = gc.advance(target).await?;
@@ -378,7 +382,11 @@ impl IntoFuture for GcRun {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        boxed(self.run())
+        boxed(async move {
+            let handle = self.gc.collector.handle.clone();
+            let scope = handle.begin("gc_run")?;
+            scope.end(self.run().await)
+        })
     }
 }
 

@@ -42,17 +42,19 @@ impl Gc {
     ///
     /// Harmless.
     pub async fn status(&self) -> Result<GcStatus> {
-        let gc = self.collector.with_one_deadline();
-        let state = gc.state().await?;
-        let now = gc.current_timestamp().await?;
-        let scope = gc.handle.begin("gc_state")?;
-        let mut call = scope.call(budget::TSO_MS);
-        let barriers = scope.end(gc.handle.cluster.pd.gc_barriers(&mut call, now).await)?;
-        Ok(GcStatus {
-            now,
-            safe_point: state.txn_safe_point,
-            collected: state.gc_safe_point,
-            barriers,
-        })
+        let scope = self.collector.handle.begin("gc_status")?;
+        let gc = self.collector.for_steps().with_one_deadline();
+        let run = async {
+            let state = gc.state().await?;
+            let now = gc.current_timestamp().await?;
+            let mut call = scope.call(budget::TSO_MS);
+            Ok(GcStatus {
+                now,
+                safe_point: state.txn_safe_point,
+                collected: state.gc_safe_point,
+                barriers: gc.handle.cluster.pd.gc_barriers(&mut call, now).await?,
+            })
+        };
+        scope.end(run.await)
     }
 }

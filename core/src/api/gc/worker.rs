@@ -1,6 +1,7 @@
 //! The worker that runs periodic GC rounds until it is dropped.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable};
@@ -8,7 +9,9 @@ use futures_util::future::{AbortHandle, Abortable};
 use super::Gc;
 use crate::api::runtime::Runtime;
 use crate::base::Error;
+use crate::driver::Driver;
 use crate::telemetry::event::Event;
+use crate::telemetry::metrics::AdminMeasure;
 use crate::txn::gc::schedule::{INTERVAL, run_if_due};
 
 /// The retry interval after a failed round.
@@ -44,10 +47,11 @@ impl Gc {
     /// Collects garbage every ten minutes until the worker is dropped. See [`GcWorker`].
     pub fn worker(&self, keep: Duration) -> GcWorker {
         let (task, registration) = AbortHandle::new_pair();
-        let gc = self.collector.clone().without_deadline();
+        let gc = self.collector.for_steps().without_deadline();
         let runtime = Runtime::new(gc.handle.driver.clone());
         let work = async move {
             let (driver, mut unfinished) = (&gc.handle.driver, None);
+            let _running = Running::new(driver);
             loop {
                 let began = driver.now();
                 let delay = match run_if_due(&gc, keep, &mut unfinished).await {
@@ -63,6 +67,23 @@ impl Gc {
         };
         runtime.spawn(Abortable::new(work, registration));
         GcWorker { task }
+    }
+}
+
+/// Tells the metrics that a worker runs, until it is dropped.
+struct Running<'a>(&'a Arc<dyn Driver>);
+
+impl<'a> Running<'a> {
+    fn new(driver: &'a Arc<dyn Driver>) -> Self {
+        driver.measure(&AdminMeasure::GcWorker { is_running: true }.into());
+        Running(driver)
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.0
+            .measure(&AdminMeasure::GcWorker { is_running: false }.into());
     }
 }
 

@@ -185,7 +185,7 @@ impl Transaction {
         }
         let (reads, has_moved) = {
             let state = self.inner.reads.lock();
-            if state.has_inexact_reads {
+            if state.inexact_at.is_some() && !self.is_pessimistic() {
                 return Err(writes_after_inexact_reads());
             }
             (state.reader.clone(), state.has_moved)

@@ -183,6 +183,11 @@ impl LockKeys {
     /// them. With fair locking, [`max_conflict_ts`](LockedKeys::max_conflict_ts) reports the
     /// conflict instead.
     ///
+    /// A [stale](Transaction::set_stale_read) or [`ReadCommitted`](crate::Isolation::ReadCommitted)
+    /// read may miss a commit before `at`. So after one, the call fails as
+    /// [invalid](Error::InvalidArgument) unless `at` is above the timestamp of that read. Reads of
+    /// a [`Snapshot`](crate::Snapshot) are not checked.
+    ///
     /// After a failed lock call, use a new timestamp. With the old one, other clients may remove
     /// the new locks together with those of the failed call, and the commit may fail.
     pub fn for_update_ts(self, at: Timestamp) -> Self {
@@ -205,7 +210,12 @@ impl LockKeys {
                     "`only_if_exists` applies to exclusive locks only: TiKV also locks keys without a value in share mode",
                 ))
             }
-            _ => Ok(LockedKeys(txn.lock_now(&keys, self.options).await?)),
+            _ => {
+                if let Some(at) = self.options.for_update_ts {
+                    txn.check_exact_at(at)?;
+                }
+                Ok(LockedKeys(txn.lock_now(&keys, self.options).await?))
+            }
         }
     }
 }

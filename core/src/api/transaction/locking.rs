@@ -93,7 +93,7 @@ impl Transaction {
         };
         self.check_open()?;
         let fails_early = self.inner.options.lock().fail_on_expired_locks;
-        if fails_early && locks.have_expired() {
+        if fails_early && locks.have_expired(self.inner.driver.now()) {
             return self.errors().note(Err(lost_locks()));
         }
         {

@@ -21,8 +21,8 @@ pub(super) struct ReadState {
     settings: Option<Box<ReadSettings>>,
     /// Whether the read timestamp has ever been above the start timestamp.
     pub(super) has_moved: bool,
-    /// Whether a read of an optimistic transaction [may have missed a commit](may_miss_commits).
-    pub(super) has_inexact_reads: bool,
+    /// The newest version of a read that [may have missed a commit](may_miss_commits).
+    pub(super) inexact_at: Option<Timestamp>,
 }
 
 impl ReadState {
@@ -31,7 +31,7 @@ impl ReadState {
             reader: Arc::new(reader),
             settings: None,
             has_moved: false,
-            has_inexact_reads: false,
+            inexact_at: None,
         }
     }
 
@@ -135,7 +135,9 @@ impl Transaction {
     /// A stale read may miss a commit that is not detected as a conflict. So after one, the commit
     /// of an optimistic transaction fails as [invalid](Error::InvalidArgument) if it writes or
     /// locks a key. In a pipelined transaction the read itself fails. A pessimistic transaction
-    /// protects its writes by locking reads, and can commit.
+    /// can commit, but only a locking read, such as [`get_for_update`](Self::get_for_update),
+    /// protects a value: [`for_update_ts`](crate::LockKeys::for_update_ts) refuses the timestamp of
+    /// such a read, and the conflicts that fair locking reports do not include the missed commit.
     pub fn set_stale_read(&self, on: bool) {
         self.set_reads(|settings| settings.reads.stale_read = on);
     }
@@ -247,13 +249,24 @@ impl Transaction {
             state.apply(call_options);
         }
         if may_miss_commits(&call_options.reads) {
-            match self.mode() {
-                Mode::Optimistic => state.has_inexact_reads = true,
-                // Its commit could fail after hours of work.
-                Mode::Pipelined => return Err(writes_after_inexact_reads()),
-                Mode::Pessimistic => {}
+            // Its commit could fail after hours of work.
+            if self.mode() == Mode::Pipelined {
+                return Err(writes_after_inexact_reads());
             }
+            state.inexact_at = state.inexact_at.max(Some(state.reader.version()));
         }
         Ok(state.reader.clone())
+    }
+
+    /// Checks that a lock which looks for conflicts after `at` protects the reads at that version.
+    pub(super) fn check_exact_at(&self, at: Timestamp) -> Result<()> {
+        match self.inner.reads.lock().inexact_at {
+            Some(inexact) if at <= inexact => Err(Error::invalid_argument(format!(
+                "`for_update_ts` must be above {inexact}: a stale or Isolation::ReadCommitted read \
+                 at that timestamp may have missed a commit that is not detected as a conflict; \
+                 use `get_for_update`, or read again at a new timestamp without these options"
+            ))),
+            _ => Ok(()),
+        }
     }
 }

@@ -106,15 +106,18 @@ impl WrittenState {
 }
 
 impl Transaction {
-    /// Returns whether the heartbeats of the transaction's locks have ended, so that other
+    /// Returns whether heartbeats have stopped extending the transaction's locks, so that other
     /// transactions can take its keys (client-go: `LockCtx.LockExpired`).
     ///
-    /// They end when it is older than [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl), or
-    /// when one finds the primary lock gone. This call sends no request: it learns of either with
-    /// the next heartbeat, and not of the loss of another lock. Only the commit checks all locks.
+    /// They end when it is older than [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl),
+    /// when one finds the primary lock gone, or when a flush fails. The result is also `true` while
+    /// none has succeeded for [`lock_ttl`](crate::config::TxnConfig::lock_ttl), until one does.
+    /// This call sends no request, and does not learn of the loss of another lock than the primary.
+    /// Only the commit checks all locks.
     ///
     /// A pessimistic transaction can still commit if no other has written or locked its keys; see
-    /// [`fail_on_expired_locks`](TransactionOptions::fail_on_expired_locks). A pipelined one fails.
+    /// [`fail_on_expired_locks`](TransactionOptions::fail_on_expired_locks). A pipelined one fails
+    /// once its heartbeats have ended.
     /// The result is `false` for a transaction without locks.
     ///
     /// ```
@@ -127,10 +130,11 @@ impl Transaction {
     /// # }
     /// ```
     pub fn locks_expired(&self) -> bool {
+        let now = self.inner.driver.now();
         match &self.inner.written {
             WrittenState::Nothing => false,
-            WrittenState::Locks(locks) => locks.have_expired(),
-            WrittenState::Pipeline(pipeline) => pipeline.locks_expired(),
+            WrittenState::Locks(locks) => locks.have_expired(now),
+            WrittenState::Pipeline(pipeline) => pipeline.locks_expired(now),
         }
     }
 

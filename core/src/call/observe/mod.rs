@@ -20,7 +20,7 @@ pub use self::interceptor::{InterceptedRequest, Interceptor};
 use super::source::is_internal;
 use super::{Call, queued};
 use crate::base::{Instant, Result, Timestamp, TransportError};
-use crate::driver::io::opened;
+use crate::driver::io::stream_reply;
 use crate::driver::{Action, ResponseStream, Rpc};
 use crate::routing::RegionError;
 use crate::telemetry::event::Event;
@@ -252,7 +252,7 @@ impl<'a> Call<'a> {
         let rpc = with_changes(rpc, changed.as_ref());
         let info = intercepted.as_ref().map_or(&info, |it| &it.info);
         traces::on_sent(self.io, &rpc, began);
-        let opened = opened(self.watched(Action::Open(rpc)).await, rpc.to);
+        let opened = stream_reply(self.watched(Action::Open(rpc)).await, rpc.to);
         let time = self.now().since(began);
         let seen = opened.as_ref().map(|_| ResponseInfo {
             time,

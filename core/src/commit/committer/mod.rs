@@ -282,7 +282,7 @@ impl Committer {
         drop(self.input.heartbeats.lock().take());
         let alive = async {
             let may_send = || self.lock_waits.lock().allow_heartbeat(io.now());
-            keep_alive(&call, &self.input.cluster, primary, due, may_send).await;
+            keep_alive(&call, &self.input.cluster, primary, due, may_send, drop).await;
             pending().await
         };
         match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {

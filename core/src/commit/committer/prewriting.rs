@@ -14,7 +14,8 @@ use crate::commit::phase::CommitEvent;
 use crate::commit::prewrite::{LockConflicts, PrewriteParams};
 use crate::commit::{point, prewrite};
 use crate::dispatch::{
-    Batch, BatchOutcome, BatchWork, CommitGuard, FanOutPolicy, RequestKind, SendOptions, fan_out,
+    Batch, BatchOutcome, BatchWork, CommitGuard, FanOutMetrics, FanOutPolicy, RequestKind,
+    SendOptions, fan_out,
 };
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
@@ -36,6 +37,7 @@ impl Committer {
             concurrency: call.config().txn.commit_concurrency,
             first: is_primary_first.then(|| self.input.mutations.primary()),
             continue_on_error: false,
+            metrics: FanOutMetrics::All,
         };
         let mut is_resend = false;
         let progress = loop {

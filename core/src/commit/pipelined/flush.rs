@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::commit::mutation::Mutations;
 use crate::commit::prewrite::{LockConflicts, judge};
 use crate::dispatch::{
-    Batch, BatchOutcome, BatchWork, FanOutPolicy, RequestKind, SendOptions, fan_out,
+    Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, RequestKind, SendOptions, fan_out,
 };
 use crate::driver::Io;
 use crate::plant;
@@ -58,11 +58,19 @@ impl Flush<'_> {
             // Readers can bypass the other locks only once the primary is locked.
             first: self.is_first.then(|| self.mutations.primary()),
             continue_on_error: false,
+            metrics: FanOutMetrics::All,
         };
         let all = (0..self.mutations.len()).collect();
         let mut flushing = pin!(fan_out(self.cluster, call, self, all, policy));
         if self.is_first {
-            let alive = keep_alive(beats, self.cluster, self.primary.clone(), due, || true);
+            let alive = keep_alive(
+                beats,
+                self.cluster,
+                self.primary.clone(),
+                due,
+                || true,
+                drop,
+            );
             if let Either::Left((flushed, _)) = select(flushing.as_mut(), pin!(alive)).await {
                 return Ok(flushed?);
             }

@@ -20,7 +20,8 @@ use crate::commit::Mutations;
 use crate::commit::flushed::{FlushedLocks, REQUEST_SOURCE};
 use crate::commit::prewrite::check_age;
 use crate::dispatch::{
-    FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
+    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, presplit,
+    send_to, to_bytes,
 };
 use crate::driver::Io;
 use crate::routing::CachedRegion;
@@ -174,10 +175,15 @@ impl Pipeline {
         progress.flushed.plus(&self.buffer.lock())
     }
 
-    /// Whether the heartbeats have ended, although the transaction has not.
-    pub(crate) fn locks_expired(&self) -> bool {
+    /// Whether the locks are not kept alive, although the application has not ended the
+    /// transaction.
+    pub(crate) fn locks_expired(&self, now: Instant) -> bool {
         let progress = self.progress.lock();
-        (progress.heartbeats.as_ref()).is_some_and(Heartbeats::are_lost)
+        match &progress.heartbeats {
+            Some(heartbeats) => heartbeats.have_expired(now),
+            // A failed flush stops them, and removes the locks.
+            None => progress.failure.is_some(),
+        }
     }
 
     /// Whether a key may have been flushed as deleted.
@@ -385,6 +391,7 @@ impl Pipeline {
             concurrency: call_options.config.txn.commit_concurrency,
             first: None,
             continue_on_error: false,
+            metrics: FanOutMetrics::All,
         };
         let found = Mutex::new(Vec::new());
         let work = KeyWork {

@@ -140,6 +140,12 @@ impl PdClient {
         };
         match self.call_member(call, leader, request.clone()).await {
             Err(Error::Unsupported(_)) => {}
+            // PD's own text suggests a setting with which classic TiKV can lose writes.
+            Err(Error::Pd { call, message }) if message.contains("ErrGCOnInvalidKeyspace") => {
+                let message = "ErrGCOnInvalidKeyspace: this keyspace shares the safe point of the \
+                               cluster; run GC from a client without a keyspace";
+                return Err(Error::pd(call, message));
+            }
             response => return Ok(response?.into()),
         }
         if self.keyspace.get().is_some() {

@@ -26,6 +26,8 @@ pub(crate) struct RegionData {
     pub(crate) leader: Option<metapb::Peer>,
     /// Peers whose stores have sent PD no heartbeat for a while.
     pub(crate) down: Vec<metapb::Peer>,
+    /// Peers that lag behind the leader. The cache ignores them.
+    pub(crate) pending: Vec<metapb::Peer>,
     pub(crate) buckets: Option<Arc<Buckets>>,
 }
 
@@ -53,6 +55,12 @@ impl RegionData {
             .map(|peer| peer.store_id)
             .filter(|id| stores.get_or_add(*id).resolve_state() == ResolveState::Unresolved)
             .collect()
+    }
+
+    /// The peers that a cached region would have: those on TiKV, then the others.
+    pub(crate) fn usable_peers(&self, stores: &StoreTable) -> Vec<metapb::Peer> {
+        let Usable { tikv, others, .. } = Usable::among(self, stores);
+        tikv.iter().map(|own| own.peer).chain(others).collect()
     }
 
     /// The leader, if PD reported one.

@@ -28,6 +28,11 @@ pub enum AdminMeasure {
     ReadTimestampCheck,
     /// A step of `unsafe_destroy_range` has failed: `get_stores` or `send`.
     DestroyRangeFailed(&'static str),
+    /// A [`GcWorker`](crate::GcWorker) has started or stopped.
+    GcWorker {
+        /// Whether it has started.
+        is_running: bool,
+    },
     /// A range task has made progress.
     RangeTask {
         /// The name of the task.

@@ -6,6 +6,11 @@ use std::time::Duration;
 
 use crate::base::error::ErrorKind;
 use crate::base::{BackoffKind, Error, Why};
+use crate::telemetry::event::SLOW_CALL;
+
+/// The time for which TiKV holds a lock request before it reports the other transaction's lock
+/// (TiKV: the default of `wait-for-lock-timeout`).
+const SILENT_LOCK_WAIT: Duration = Duration::from_secs(1);
 
 /// A call that has ended, as a [`Measure`](super::Measure).
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +39,7 @@ pub enum CallResult {
     Conflict,
     /// A mistake of the caller, or an error of its own from the closure of `transact`.
     Invalid,
-    /// The deadline has passed.
+    /// The deadline has passed, or the caller has dropped a slow call that waited for a server.
     Timeout,
     /// The retries are used up, or a limit has refused the call.
     Unavailable,
@@ -68,6 +73,23 @@ impl CallResult {
             CallResult::Unavailable => "unavailable",
             CallResult::Undetermined => "undetermined",
             CallResult::Error => "error",
+        }
+    }
+
+    /// The result of a call that is dropped after `time`. A caller that gives up on a slow call has
+    /// a timeout of its own, which alerts must see.
+    pub(crate) fn of_dropped(call: &str, time: Duration, expects_wait: bool) -> Self {
+        let slow_after = match call {
+            // They run the application's code, or take long in a healthy cluster.
+            "transact" | "for_each" | "resolve_locks" | "split" | "gc_run" | "close" => {
+                Duration::MAX
+            }
+            "lock_keys" | "shared_lock_keys" => SLOW_CALL + SILENT_LOCK_WAIT,
+            _ => SLOW_CALL,
+        };
+        match time >= slow_after && !expects_wait {
+            true => CallResult::Timeout,
+            false => CallResult::Dropped,
         }
     }
 
@@ -105,7 +127,8 @@ impl CallResult {
     }
 }
 
-fn is_lock_wait(kind: BackoffKind) -> bool {
+/// Whether a backoff waits for another transaction.
+pub(crate) fn is_lock_wait(kind: BackoffKind) -> bool {
     matches!(
         kind,
         BackoffKind::TxnLock | BackoffKind::TxnLockFast | BackoffKind::LockTaken

@@ -31,8 +31,9 @@ use tikv_proto::resource_manager::Consumption;
 
 pub use self::admin::AdminMeasure;
 pub(crate) use self::call::ResultCell;
+pub(crate) use self::call::is_lock_wait;
 pub use self::call::{CallResult, EndedCall};
-pub use self::cluster::{ClusterState, StoreState};
+pub use self::cluster::{ClusterState, StoreReading};
 pub(crate) use self::request::PD_STORE_ID;
 pub use self::request::{EndedRequest, ReadFrom, RequestInfo, ResponseInfo};
 pub use self::routing::RoutingMeasure;
@@ -120,8 +121,17 @@ pub enum Measure<'a> {
     },
     /// A call has ended. Follows each [`Call`](Self::Call), and adds its result.
     CallEnded(&'a EndedCall),
-    /// A periodic reading of the stores and PD. It replaces the previous one.
+    /// A periodic reading of the stores and PD. It replaces the previous one of its client.
     Cluster(&'a ClusterState),
+    /// A store or PD has become unreachable or reachable since the client's last reading.
+    Liveness {
+        /// As [`ClusterState::client`].
+        client: usize,
+        /// The store id; `None` for PD.
+        store: Option<u64>,
+        /// The new state.
+        is_unreachable: bool,
+    },
     /// An event of a transaction or of the lock resolver.
     Txn(TxnMeasure),
     /// An event of the region cache, or of the choice of a replica.

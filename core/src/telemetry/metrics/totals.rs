@@ -37,6 +37,7 @@ impl StatsReport {
             Measure::Call { .. }
             | Measure::CallEnded(_)
             | Measure::Cluster(_)
+            | Measure::Liveness { .. }
             | Measure::Txn(_)
             | Measure::Routing(_)
             | Measure::Admin(_)

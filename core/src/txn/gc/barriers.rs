@@ -171,7 +171,7 @@ impl Collector {
     }
 
     async fn store_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<()> {
-        let scope = self.handle.begin("set_gc_barrier")?;
+        let scope = self.handle.begin_step("set_gc_barrier")?;
         let mut call = scope.call(budget::TSO_MS);
         let pd = &self.handle.cluster.pd;
         scope.end(

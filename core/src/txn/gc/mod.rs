@@ -57,6 +57,15 @@ impl Collector {
         self
     }
 
+    /// See [`ClientHandle::for_steps`].
+    pub(crate) fn for_steps(&self) -> Self {
+        let handle = self.handle.for_steps();
+        Collector {
+            handle,
+            ..self.clone()
+        }
+    }
+
     /// Returns a clone whose calls share one timeout, which starts now.
     pub(crate) fn with_one_deadline(&self) -> Self {
         let (mut gc, handle) = (self.clone(), &self.handle);

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable, select};
@@ -45,7 +45,7 @@ pub(crate) struct PrimaryLock {
 
 /// Extends a primary lock from `due` on, until it is lost or the deadline of the call has passed.
 /// Others may end the transaction once the lock has expired. A heartbeat is postponed as long as
-/// `may_send` returns `false`.
+/// `may_send` returns `false`. `on_extended` gets each new expiry of the lock.
 ///
 /// `due` is when half of the lock TTL is over, so that a short commit of any size sends none.
 /// (client-go: only for large transactions, as soon as the primary is locked)
@@ -55,6 +55,7 @@ pub(crate) async fn keep_alive(
     mut lock: PrimaryLock,
     due: Instant,
     may_send: impl Fn() -> bool,
+    on_extended: impl Fn(Instant),
 ) {
     let (io, ttl) = (call.io(), call.config().txn.lock_ttl);
     let (mut next, mut expires) = (due, due + lock.margin);
@@ -77,6 +78,7 @@ pub(crate) async fn keep_alive(
             Ok(true) => {
                 lock.is_locked = true;
                 (next, expires) = (began + ttl / 2, began + ttl);
+                on_extended(expires);
             }
             Ok(false) if lock.is_locked => return,
             Ok(false) | Err(_) => {}
@@ -169,7 +171,14 @@ async fn extend(
 /// Heartbeats that are sent in the background until this is dropped.
 pub(crate) struct Heartbeats {
     task: AbortHandle,
-    lost: Arc<AtomicBool>,
+    state: Arc<LockState>,
+}
+
+/// The state of a primary lock, as far as its heartbeats know it.
+struct LockState {
+    is_lost: AtomicBool,
+    /// An [`Instant`], in nanoseconds.
+    expires: AtomicU64,
 }
 
 impl Heartbeats {
@@ -182,21 +191,35 @@ impl Heartbeats {
         due: Instant,
     ) -> Self {
         let (task, registration) = AbortHandle::new_pair();
-        let lost = Arc::new(AtomicBool::new(false));
-        let noted = lost.clone();
+        // If the first one is overdue, it still gets its margin: the heartbeats of a long flush
+        // have extended the lock in the meantime.
+        let expires = due.max(io.now()) + lock.margin;
+        let state = Arc::new(LockState {
+            is_lost: AtomicBool::new(false),
+            expires: AtomicU64::new(expires.as_nanos()),
+        });
+        let noted = state.clone();
         io.spawn("heartbeat", move |io| async move {
             let call = Call::new(&io, &call_options, budget::UNLIMITED).in_background();
-            let beats = keep_alive(&call, &cluster, lock, due, || true);
+            let extended =
+                |until: Instant| noted.expires.store(until.as_nanos(), Ordering::Relaxed);
+            let beats = keep_alive(&call, &cluster, lock, due, || true, extended);
             if Abortable::new(beats, registration).await.is_ok() {
-                noted.store(true, Ordering::Relaxed);
+                noted.is_lost.store(true, Ordering::Relaxed);
             }
         });
-        Heartbeats { task, lost }
+        Heartbeats { task, state }
     }
 
     /// Whether the lock is gone, or has reached its maximum TTL.
     pub(crate) fn are_lost(&self) -> bool {
-        self.lost.load(Ordering::Relaxed)
+        self.state.is_lost.load(Ordering::Relaxed)
+    }
+
+    /// Whether they are lost, or the lock's TTL has passed since the last one that succeeded. A
+    /// later one may still extend the lock.
+    pub(crate) fn have_expired(&self, now: Instant) -> bool {
+        self.are_lost() || now.as_nanos() >= self.state.expires.load(Ordering::Relaxed)
     }
 }
 

@@ -15,7 +15,7 @@ use super::response::LockedValue;
 use crate::backoff::budget;
 use crate::base::{ConflictReason, Error, Key, Result, Timestamp, WriteConflict, boxed};
 use crate::call::{Call, CallOptions, TxnStage};
-use crate::dispatch::{Failed, FanOutPolicy, fan_out, key_of, presplit};
+use crate::dispatch::{Failed, FanOutMetrics, FanOutPolicy, fan_out, key_of, presplit};
 use crate::driver::Io;
 use crate::plant;
 use crate::replica::Isolation;
@@ -73,6 +73,7 @@ impl LockCall {
             first: self.is_first.then_some(0),
             // All requests must end before the locks are removed.
             continue_on_error: true,
+            metrics: FanOutMetrics::All,
         };
         let (work, all) = (Locking { call: self, io }, (0..self.keys.len()).collect());
         fan_out(cluster, &mut call, &work, all, policy).await?;

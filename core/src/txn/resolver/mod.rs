@@ -30,8 +30,8 @@ use crate::base::{BackoffKind, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
-    FanOutPolicy, KeyWork, RequestKind, SendOptions, concurrency, fan_out, key_of, send_to,
-    to_bytes,
+    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, concurrency, fan_out, key_of,
+    send_to, to_bytes,
 };
 use crate::driver::Io;
 use crate::routing::CachedRegion;
@@ -468,6 +468,7 @@ impl LockResolver {
             concurrency: CLEANUP_CONCURRENCY,
             first: None,
             continue_on_error: false,
+            metrics: FanOutMetrics::All,
         };
         let items = (0..keys.len()).collect();
         Ok(fan_out(&self.cluster, call, &work, items, policy).await?)

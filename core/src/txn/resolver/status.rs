@@ -150,10 +150,7 @@ impl LockResolver {
                 // The primary lock is missing, and may still be written. Its absence may only be
                 // made final once it is certain that nobody is about to write it.
                 Some(KeyFailure::TxnNotFound) if rollback_if_not_exist => {
-                    return Err(Error::protocol(format!(
-                        "TiKV did not find transaction {}, but did not roll it back either",
-                        lock.txn
-                    )));
+                    return Err(Error::not_rolled_back(lock.txn));
                 }
                 // Or it was rolled back, and its record removed with a later one: then the lock
                 // is gone by now, which the next request will find out.

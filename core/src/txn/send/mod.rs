@@ -49,7 +49,7 @@ use crate::dispatch::{
 };
 use crate::driver::{Endpoint, Io};
 use crate::routing::{CachedRegion, RegionError, RegionVerId, in_order};
-use crate::task::until;
+use crate::task::{attached, until};
 use crate::wire::{Command, Response};
 
 /// The response to a [`Request`](crate::Request), with its origin (client-go: `ResponseExt`,
@@ -221,17 +221,28 @@ impl Sender {
         }
     }
 
+    /// Runs a step of a stream in a task. Otherwise it would stand still while the consumer works
+    /// on another region's response, and its timeout would not.
+    fn in_task<T: Send + 'static>(
+        &self,
+        step: BoxFuture<'static, Result<T>>,
+    ) -> BoxFuture<'static, Result<T>> {
+        let (driver, label) = (self.handle.driver.clone(), self.label);
+        boxed(async move { attached(&Io::unmeasured(&driver, label), label, step).await })
+    }
+
     /// Sends the request to each region of its ranges.
     fn over(self) -> BoxStream<'static, Result<Reply<Response>>> {
         let (config, concurrency) = (self.handle.call_options.config.clone(), self.concurrency);
         // The call ends with the stream.
         let io = Io::owned(self.handle.driver.clone(), self.label);
+        let io = io.uncounted_if(self.handle.call_options.is_step);
         let sender = Arc::new(self);
-        let parts = stream::once(sender.clone().parts());
+        let parts = stream::once(sender.in_task(boxed(sender.clone().parts())));
         let parts = parts.map_ok(|parts| stream::iter(parts).map(Ok));
         let replies = run_parts(&config, concurrency, parts.try_flatten(), move |part| {
-            let sender = sender.clone();
-            async move { sender.send_part(part).await }
+            let own = sender.clone();
+            sender.in_task(boxed(async move { own.send_part(part).await }))
         });
         let replies = replies.map_ok(|replies| stream::iter(replies).map(Ok));
         io.end_with(replies.try_flatten().boxed()).boxed()
@@ -242,8 +253,9 @@ impl Sender {
     fn over_in_pages(self, order: ScanOrder) -> BoxStream<'static, Result<Reply<Response>>> {
         // The call ends with the stream.
         let io = Io::owned(self.handle.driver.clone(), self.label);
+        let io = io.uncounted_if(self.handle.call_options.is_step);
         let sender = Arc::new(self);
-        let parts = stream::once(sender.clone().parts());
+        let parts = stream::once(sender.in_task(boxed(sender.clone().parts())));
         let replies = parts.map_ok(move |parts| sender.clone().pages_of(parts, order));
         io.end_with(replies.try_flatten().boxed()).boxed()
     }
@@ -267,7 +279,7 @@ impl Sender {
                 while running.len() < at_once
                     && let Some(pages) = waiting.pop_front()
                 {
-                    running.push(sender.clone().send_page(pages));
+                    running.push(sender.in_task(sender.clone().send_page(pages)));
                 }
                 let Some((reply, pages)) = running.try_next().await? else {
                     return Ok(None);

@@ -28,8 +28,8 @@ use crate::base::{Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{
-    Batch, BatchOutcome, BatchWork, FanOutPolicy, Page, RequestKind, ScanCursor, SendOptions,
-    fan_out, index_of, response_to, send_to,
+    Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, Page, RequestKind, ScanCursor,
+    SendOptions, fan_out, index_of, response_to, send_to,
 };
 use crate::plant;
 use crate::replica::Isolation;
@@ -332,6 +332,7 @@ impl SnapshotReader {
             concurrency: BATCH_GET_CONCURRENCY,
             first: None,
             continue_on_error: false,
+            metrics: FanOutMetrics::All,
         };
         fan_out(&self.shared.cluster, call, &work, missing.clone(), policy).await?;
         self.check_safe_point(call, call.now()).await?;

@@ -419,7 +419,10 @@ impl Pd {
         request: &WatchKeyspacesRequest,
         seen: Option<usize>,
     ) -> Result<Option<(WatchKeyspacesResponse, usize)>, GrpcError> {
-        self.check(member, request.header.as_ref())?;
+        // A former leader keeps serving a stream that is open.
+        if seen.is_none() {
+            self.check(member, request.header.as_ref())?;
+        }
         let changes = &self.keyspaces.changes;
         let ids: Vec<u32> = match seen {
             None => self.keyspaces.by_id.keys().copied().collect(),

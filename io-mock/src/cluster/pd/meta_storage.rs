@@ -307,9 +307,19 @@ impl Pd {
         from: i64,
     ) -> Result<(Option<WatchResponse>, i64), GrpcError> {
         self.check_leader(member)?;
+        Ok(self.meta_changes(request, from))
+    }
+
+    /// As [`meta_watch`](Self::meta_watch) on a stream that is open, which a former leader keeps
+    /// serving.
+    pub(crate) fn meta_changes(
+        &self,
+        request: &WatchRequest,
+        from: i64,
+    ) -> (Option<WatchResponse>, i64) {
         let next = self.meta.revision + 1;
         if from == 0 {
-            return Ok((None, next));
+            return (None, next);
         }
         let mut response = WatchResponse {
             header: self.meta_header(),
@@ -327,7 +337,7 @@ impl Pd {
                     ),
                 });
             }
-            return Ok((Some(response), next));
+            return (Some(response), next);
         }
         let range = Range {
             start: request.key.clone(),
@@ -337,7 +347,7 @@ impl Pd {
         for event in &mut response.events {
             event.prev_kv = event.prev_kv.take().filter(|_| request.prev_kv).map(told);
         }
-        Ok(((!response.events.is_empty()).then_some(response), next))
+        ((!response.events.is_empty()).then_some(response), next)
     }
 }
 

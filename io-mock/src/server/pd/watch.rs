@@ -47,8 +47,12 @@ fn global_config(server: &PdServer, body: Bytes) -> Result<ResponseStream, Statu
 fn meta_storage(server: &PdServer, body: Bytes) -> Result<ResponseStream, Status> {
     let request = WatchRequest::decode(body).map_err(grpc::unreadable)?;
     let (member, from) = (server.member, from_on(server, request.start_revision));
+    let mut is_open = false;
     Ok(server.watch(from, move |cluster, from| {
-        cluster.pd().meta_watch(member, &request, from)
+        match std::mem::replace(&mut is_open, true) {
+            false => cluster.pd().meta_watch(member, &request, from),
+            true => Ok(cluster.pd().meta_changes(&request, from)),
+        }
     }))
 }
 

@@ -1,15 +1,17 @@
 //! The metrics of garbage collection, safe timestamps and range tasks.
 
+use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use tikv_core::Timestamp;
 use tikv_core::driver::{AdminMeasure, Event};
 
 use super::series::{Series, decimal};
+use crate::runtime::sync::lock;
 
 metrics! {
     SAFE_POINT: Gauge "gc_safe_point_timestamp_seconds" [] Seconds
-        "Unix time of the GC safe point of the last complete round of any process.";
+        "Unix time of the safe point of the last complete round of any process, while a worker runs.";
     LAST_ROUND: Gauge "gc_last_round_timestamp_seconds" [] Seconds
         "Unix time at which this process last finished a GC round.";
     ROUNDS: Counter "gc_rounds_total" ["result"] Count
@@ -78,18 +80,44 @@ pub(super) fn record(series: &Series, measure: AdminMeasure) {
     }
 }
 
-pub(super) fn on_event(series: &Series, event: &Event) {
-    let advance = |to| series.update(&SAFE_POINT, [], |known| known.max(unix_seconds(to)));
+/// The number of running GC workers. Only they keep the safe point current: without one, the alert
+/// on its age would fire although other processes collect.
+#[derive(Debug, Default)]
+pub(super) struct GcWorkers(Mutex<usize>);
+
+impl GcWorkers {
+    pub(super) fn count(&self, series: &Series, is_running: bool) {
+        let mut workers = lock(&self.0);
+        *workers = workers.saturating_add_signed(if is_running { 1 } else { -1 });
+        if *workers == 0 {
+            series.release(&SAFE_POINT, []);
+        }
+    }
+
+    pub(super) fn clear(&self, series: &Series) {
+        *lock(&self.0) = 0;
+        series.release(&SAFE_POINT, []);
+    }
+
+    fn advance(&self, series: &Series, to: Timestamp) {
+        let workers = lock(&self.0);
+        if *workers > 0 {
+            series.update(&SAFE_POINT, [], |known| known.max(unix_seconds(to)));
+        }
+    }
+}
+
+pub(super) fn on_event(series: &Series, workers: &GcWorkers, event: &Event) {
     let result = match *event {
         Event::GcSafePoint { collected, .. } => {
             // Before the first round, an alert on its age would fire at once.
             if !collected.is_zero() {
-                advance(collected);
+                workers.advance(series, collected);
             }
             return;
         }
         Event::GcFinished { safe_point, .. } => {
-            advance(safe_point);
+            workers.advance(series, safe_point);
             series.keep(&LAST_ROUND, [], unix_now());
             "ok"
         }

@@ -1,9 +1,10 @@
-//! The gauges of the stores and of PD.
+//! The gauges of the stores and of PD. Each shows the maximum of the clients of a driver, so that
+//! an idle client does not hide what a busy one has found.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use tikv_core::driver::{ClusterState, EndedRequest, Event};
+use tikv_core::driver::{ClusterState, EndedRequest};
 
 use super::series::{Series, decimal};
 use crate::runtime::sync::lock;
@@ -29,86 +30,164 @@ metrics! {
         "Maximum age of a low-resolution timestamp.";
 }
 
-/// The stores of the last reading.
+/// The last reading of each client.
 #[derive(Debug, Default)]
-pub(super) struct Stores(Mutex<BTreeMap<u64, KnownStore>>);
+pub(super) struct Stores(Mutex<Readings>);
 
 #[derive(Debug, Default)]
-struct KnownStore {
-    address: Arc<str>,
-    /// The reads since the last reading, in the order of `FLOW_TYPES`.
-    flows: [u64; 2],
+struct Readings {
+    of_clients: BTreeMap<usize, BTreeMap<GaugeId, u64>>,
+    /// The same values by gauge, each with its client.
+    of_gauges: BTreeMap<GaugeId, BTreeSet<(u64, usize)>>,
+    /// The reads of each store since the last reading, in the order of `FLOW_TYPES`.
+    flows: BTreeMap<u64, [u64; 2]>,
+}
+
+/// A series, with the id of its store.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum GaugeId {
+    Liveness(u64),
+    Info(u64, Arc<str>),
+    Slowness(u64),
+    Feedback(u64),
+    PdLiveness,
+    QueuedBytes,
+    TsoIntervalMicros,
 }
 
 const FLOW_TYPES: [&str; 2] = ["ToFollower", "ToLeader"];
 
 impl Stores {
     pub(super) fn record(&self, series: &Series, cluster: &ClusterState) {
-        let mut known = lock(&self.0);
-        let mut before = std::mem::take(&mut *known);
-        for store in &cluster.stores {
-            let (id, address) = (&*decimal(store.id), store.address.clone());
-            let old = before.remove(&store.id).unwrap_or_default();
-            if !old.address.is_empty() && old.address != address {
-                series.set(&INFO, [id, &old.address], 0.0);
-            }
-            series.keep(&INFO, [id, &address], 1.0);
-            series.keep(&LIVENESS, [id], store.is_down.into());
-            series.keep(&SLOWNESS, [id], if store.is_slow { 100.0 } else { 1.0 });
-            series.keep(&FEEDBACK, [id], store.slow_score.unwrap_or(0).into());
-            series.count(&FEEDBACK_OPS, [id, "tick"], 1);
-            for (kind, reads) in FLOW_TYPES.into_iter().zip(old.flows) {
-                series.keep(&FLOWS, [kind, id], reads as f64);
-            }
-            known.insert(
-                store.id,
-                KnownStore {
-                    address,
-                    flows: [0; 2],
-                },
-            );
+        let mut readings = lock(&self.0);
+        if cluster.is_closed {
+            return readings.remove(series, cluster.client);
         }
-        before
-            .iter()
-            .for_each(|(id, store)| forget(series, &decimal(*id), &store.address));
-        series.keep(&PD_LIVENESS, [], cluster.is_pd_down.into());
-        series.keep(&QUEUED_BYTES, [], cluster.queued_bytes as f64);
-        series.keep(
-            &TSO_INTERVAL,
-            [],
-            cluster.low_resolution_interval.as_secs_f64(),
-        );
+        let interval = cluster.low_resolution_interval.as_micros() as u64;
+        let mut values = BTreeMap::from([
+            (GaugeId::PdLiveness, u64::from(cluster.is_pd_down)),
+            (GaugeId::QueuedBytes, cluster.queued_bytes as u64),
+            (GaugeId::TsoIntervalMicros, interval),
+        ]);
+        for store in &cluster.stores {
+            let (id, label) = (store.id, &*decimal(store.id));
+            values.extend([
+                (GaugeId::Info(id, store.address.clone()), 1),
+                (GaugeId::Liveness(id), u64::from(store.is_unreachable)),
+                (GaugeId::Slowness(id), if store.is_slow { 100 } else { 1 }),
+                (GaugeId::Feedback(id), store.slow_score.map_or(0, u64::from)),
+            ]);
+            series.count(&FEEDBACK_OPS, [label, "tick"], 1);
+            let flows = readings.flows.remove(&id).unwrap_or_default();
+            for (kind, reads) in FLOW_TYPES.into_iter().zip(flows) {
+                series.keep(&FLOWS, [kind, label], reads as f64);
+            }
+        }
+        readings.replace(series, cluster.client, values);
     }
 
     pub(super) fn count_flow(&self, store: u64, is_leader: bool) {
-        lock(&self.0).entry(store).or_default().flows[usize::from(is_leader)] += 1;
+        lock(&self.0).flows.entry(store).or_default()[usize::from(is_leader)] += 1;
     }
 
-    /// Updates the liveness of a store or of PD before the next reading.
-    pub(super) fn on_event(&self, series: &Series, event: &Event) {
-        let (store, state) = match *event {
-            Event::StoreReachable { store, .. } => (store, 0.0),
-            Event::StoreUnreachable { store, .. } => (store, 1.0),
-            Event::PdAvailable { .. } => return series.keep(&PD_LIVENESS, [], 0.0),
-            Event::PdUnavailable { .. } => return series.keep(&PD_LIVENESS, [], 1.0),
-            _ => return,
+    /// Updates the liveness of a store, or of PD for `None`, before the client's next reading.
+    pub(super) fn set_liveness(
+        &self,
+        series: &Series,
+        client: usize,
+        store: Option<u64>,
+        is_unreachable: bool,
+    ) {
+        let mut readings = lock(&self.0);
+        // No reading follows for a client that is closed, or fails to connect.
+        let Some(values) = readings.of_clients.get_mut(&client) else {
+            return;
         };
-        // So that the next reading resets the gauge if the store is removed by then.
-        lock(&self.0).entry(store).or_default();
-        series.keep(&LIVENESS, [&decimal(store)], state);
+        let gauge = store.map_or(GaugeId::PdLiveness, GaugeId::Liveness);
+        let value = u64::from(is_unreachable);
+        let old = values.insert(gauge.clone(), value);
+        readings.change(series, client, &gauge, old, Some(value));
+    }
+
+    /// Forgets all clients.
+    pub(super) fn clear(&self, series: &Series) {
+        let mut readings = lock(&self.0);
+        while let Some(&client) = readings.of_clients.keys().next() {
+            readings.remove(series, client);
+        }
     }
 }
 
-/// Sets the gauges of a removed store to 0, and leaves them to the idle timeout.
-fn forget(series: &Series, id: &str, address: &str) {
-    for gauge in [&LIVENESS, &SLOWNESS, &FEEDBACK] {
-        series.set(gauge, [id], 0.0);
+impl Readings {
+    fn replace(&mut self, series: &Series, client: usize, values: BTreeMap<GaugeId, u64>) {
+        let mut before = self.of_clients.remove(&client).unwrap_or_default();
+        for (gauge, value) in &values {
+            self.change(series, client, gauge, before.remove(gauge), Some(*value));
+        }
+        for (gauge, old) in before {
+            self.change(series, client, &gauge, Some(old), None);
+        }
+        self.of_clients.insert(client, values);
+        let known = &self.of_gauges;
+        self.flows
+            .retain(|store, _| known.contains_key(&GaugeId::Liveness(*store)));
     }
-    for kind in FLOW_TYPES {
-        series.set(&FLOWS, [kind, id], 0.0);
+
+    fn remove(&mut self, series: &Series, client: usize) {
+        self.replace(series, client, BTreeMap::new());
+        self.of_clients.remove(&client);
     }
-    if !address.is_empty() {
-        series.set(&INFO, [id, address], 0.0);
+
+    /// Changes the value of one client, and exports the new maximum.
+    fn change(
+        &mut self,
+        series: &Series,
+        client: usize,
+        gauge: &GaugeId,
+        old: Option<u64>,
+        new: Option<u64>,
+    ) {
+        let values = self.of_gauges.entry(gauge.clone()).or_default();
+        if let Some(old) = old {
+            values.remove(&(old, client));
+        }
+        values.extend(new.map(|new| (new, client)));
+        let highest = values.last().map(|(value, _)| *value as f64);
+        if highest.is_none() {
+            self.of_gauges.remove(gauge);
+        }
+        gauge.export(series, highest);
+    }
+}
+
+impl GaugeId {
+    /// Writes the series; `None` if no client has it any more.
+    fn export(&self, series: &Series, value: Option<f64>) {
+        match self {
+            GaugeId::Liveness(store) => {
+                let store = &*decimal(*store);
+                series.keep_or_release(&LIVENESS, [store], value);
+                if value.is_none() {
+                    for kind in FLOW_TYPES {
+                        series.release(&FLOWS, [kind, store]);
+                    }
+                }
+            }
+            GaugeId::Info(store, address) => {
+                series.keep_or_release(&INFO, [&*decimal(*store), &**address], value);
+            }
+            GaugeId::Slowness(store) => {
+                series.keep_or_release(&SLOWNESS, [&*decimal(*store)], value);
+            }
+            GaugeId::Feedback(store) => {
+                series.keep_or_release(&FEEDBACK, [&*decimal(*store)], value);
+            }
+            GaugeId::PdLiveness => series.keep_or_release(&PD_LIVENESS, [], value),
+            GaugeId::QueuedBytes => series.keep_or_release(&QUEUED_BYTES, [], value),
+            GaugeId::TsoIntervalMicros => {
+                series.keep_or_release(&TSO_INTERVAL, [], value.map(|micros| micros / 1e6));
+            }
+        }
     }
 }
 

@@ -16,7 +16,7 @@ mod txn;
 
 use std::sync::Arc;
 
-use tikv_core::driver::{ClusterState, Event, Measure, RoutingMeasure};
+use tikv_core::driver::{AdminMeasure, Event, Measure, RoutingMeasure};
 
 pub(crate) use self::connections::PoolMeter;
 pub(crate) use self::series::Series;
@@ -31,6 +31,7 @@ pub(crate) struct Metrics {
     pub(crate) series: Arc<Series>,
     calls: calls::CallTypes,
     stores: cluster::Stores,
+    gc: admin::GcWorkers,
 }
 
 impl Metrics {
@@ -43,6 +44,7 @@ impl Metrics {
             series,
             calls: calls::CallTypes::new(),
             stores: cluster::Stores::default(),
+            gc: admin::GcWorkers::default(),
         }
     }
 
@@ -56,11 +58,21 @@ impl Metrics {
                 cluster::on_request(series, ended);
             }
             Measure::Cluster(cluster) => self.stores.record(series, cluster),
+            Measure::Liveness {
+                client,
+                store,
+                is_unreachable,
+            } => self
+                .stores
+                .set_liveness(series, client, store, is_unreachable),
             Measure::Routing(RoutingMeasure::PreferLeader { store, is_leader }) => {
                 self.stores.count_flow(store, is_leader)
             }
             Measure::Routing(measure) => routing::record(series, measure),
             Measure::Txn(measure) => txn::record(series, measure),
+            Measure::Admin(AdminMeasure::GcWorker { is_running }) => {
+                self.gc.count(series, is_running)
+            }
             Measure::Admin(measure) => admin::record(series, measure),
             _ => {
                 calls::record(series, measure);
@@ -71,8 +83,7 @@ impl Metrics {
 
     /// Updates the metrics that follow from a log event.
     pub(crate) fn on_event(&self, event: &Event) {
-        self.stores.on_event(&self.series, event);
-        admin::on_event(&self.series, event);
+        admin::on_event(&self.series, &self.gc, event);
     }
 
     /// Sets the gauges of the driver, and rewrites the series that must outlast an idle timeout.
@@ -86,9 +97,18 @@ impl Metrics {
 
     /// Resets the gauges after the driver has closed.
     pub(crate) fn on_closed(&self) {
-        self.stores.record(&self.series, &ClusterState::default());
+        self.stores.clear(&self.series);
+        self.gc.clear(&self.series);
         let nothing = IoStats::default();
         connections::record_driver(&self.series, &nothing, &nothing);
+    }
+}
+
+impl Drop for Metrics {
+    /// Another driver with the same labels would keep the last values alive.
+    fn drop(&mut self) {
+        self.stores.clear(&self.series);
+        self.gc.clear(&self.series);
     }
 }
 

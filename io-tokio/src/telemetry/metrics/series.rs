@@ -164,15 +164,40 @@ impl Series {
         self.with_key(&metric.0, &labels, &|key| {
             let mut kept = lock(&self.kept);
             let value = kept.entry(key.clone()).or_default();
-            *value = change(*value);
-            set(key, *value);
+            let old = std::mem::replace(value, change(*value));
+            match old == *value {
+                true => rewrite(key, *value),
+                false => set(key, *value),
+            }
         });
+    }
+
+    /// Resets a kept gauge to 0, and leaves it to the idle timeout.
+    pub(super) fn release<const N: usize>(&self, metric: &Metric<Gauge, N>, labels: [&str; N]) {
+        self.with_key(&metric.0, &labels, &|key| {
+            let mut kept = lock(&self.kept);
+            if kept.remove(key).is_some_and(|old| old != 0.0) {
+                set(key, 0.0);
+            }
+        });
+    }
+
+    pub(super) fn keep_or_release<const N: usize>(
+        &self,
+        metric: &Metric<Gauge, N>,
+        labels: [&str; N],
+        value: Option<f64>,
+    ) {
+        match value {
+            Some(value) => self.keep(metric, labels, value),
+            None => self.release(metric, labels),
+        }
     }
 
     pub(super) fn rewrite_kept(&self) {
         lock(&self.kept)
             .iter()
-            .for_each(|(key, value)| set(key, *value));
+            .for_each(|(key, value)| rewrite(key, *value));
     }
 
     fn with_key(&self, metric: &Description, values: &[&str], act: &dyn Fn(&Key)) {
@@ -189,6 +214,9 @@ impl Series {
         // A constant label with the name of one of these would make the series invalid.
         let constant = self.config.labels.iter();
         let constant = constant.filter(|(name, _)| !metric.labels.contains(&name.as_str()));
+        let is_histogram = matches!(metric.kind, Kind::Histogram);
+        let is_of_exporter = |name: &str| is_histogram && matches!(name, "le" | "quantile");
+        let constant = constant.filter(|(name, _)| !is_of_exporter(name));
         let constant = constant.map(|(name, value)| Label::new(name.clone(), value.clone()));
         let key = Key::from_parts(self.name(metric), own.chain(constant).collect::<Vec<_>>());
         act(&key);
@@ -214,6 +242,15 @@ impl Series {
 
 fn set(key: &Key, value: f64) {
     with_recorder(|recorder| recorder.register_gauge(key, &METADATA).set(value));
+}
+
+/// Keeps a series alive. A 0 is not written: it would hide the value of another driver with the
+/// same labels.
+fn rewrite(key: &Key, value: f64) {
+    match value == 0.0 {
+        true => with_recorder(|recorder| recorder.register_gauge(key, &METADATA).increment(0.0)),
+        false => set(key, value),
+    }
 }
 
 /// A number as the value of a label, without an allocation.

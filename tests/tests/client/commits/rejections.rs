@@ -31,6 +31,7 @@ fn key_errors_without_a_variant_can_be_matched() {
         .await?;
         assert!(matches!(error, Error::Aborted { .. }), "{error}");
         assert_eq!(flags(&error), (true, false));
+        let too_large = error;
         let error = commit(KeyError {
             txn_not_found: Some(Default::default()),
             ..Default::default()
@@ -38,6 +39,17 @@ fn key_errors_without_a_variant_can_be_matched() {
         .await?;
         assert!(matches!(error, Error::Protocol { .. }), "{error}");
         assert_eq!(flags(&error), (false, true));
+        // A store's text may be the same by accident.
+        for own in [too_large, error] {
+            let (Error::Aborted { message } | Error::Protocol { message }) = own else {
+                panic!("{own:?} has another variant");
+            };
+            let echo = KeyError {
+                abort: message.to_string(),
+                ..Default::default()
+            };
+            assert_eq!(flags(&commit(echo).await?), (false, false));
+        }
         let aborted = KeyError {
             abort: "another reason".into(),
             ..Default::default()
@@ -45,6 +57,30 @@ fn key_errors_without_a_variant_can_be_matched() {
         for other in [aborted, KeyError::default()] {
             assert_eq!(flags(&commit(other).await?), (false, false));
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_status_check_that_does_not_find_its_transaction_can_be_matched() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        sim.cluster().leave_lock("k", Duration::from_millis(1));
+        sim.sleep(Duration::from_secs(5)).await;
+        sim.cluster().on_request(|request| {
+            let error = KeyError {
+                txn_not_found: Some(Default::default()),
+                ..Default::default()
+            };
+            let reply = Response::CheckTxnStatus(kvrpcpb::CheckTxnStatusResponse {
+                error: Some(error.into()),
+                ..Default::default()
+            });
+            (request.command == "CheckTxnStatus").then(|| Failure::Reply(Box::new(reply)))
+        });
+        let error = client.snapshot().await?.get("k").await.unwrap_err();
+        assert!(matches!(error, Error::Protocol { .. }), "{error}");
+        assert!(error.is_txn_not_found() && !error.is_commit_ts_too_large());
         Ok(())
     });
 }

@@ -1,12 +1,14 @@
 //! A transaction learns that the heartbeats of its locks have ended.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use tikv_core::{Error, ErrorKind, Result, Transaction, TransactionClient, TransactionOptions};
+use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{calm, client_with};
+use crate::{calm, client_with, put};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -89,4 +91,56 @@ fn transact_starts_again_after_the_early_error() {
         assert_eq!(error.kind(), ErrorKind::InvalidArgument);
         Ok(())
     });
+}
+
+#[test]
+fn a_failed_flush_ends_the_heartbeats() {
+    calm(&[]).run(async |sim| {
+        let (client, other) = (short_lived(&sim).await?, sim.client().await?);
+        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+        txn.put("a", "1").await?;
+        txn.flush().await?;
+        put(&other, "conflict").await?;
+        txn.put("k", "1").await?;
+        assert!(!txn.locks_expired());
+        txn.flush().await.unwrap_err();
+        assert!(txn.locks_expired());
+        sim.sleep(30 * SECOND).await;
+        assert!(txn.locks_expired());
+        Ok(())
+    });
+}
+
+#[test]
+fn locks_are_expired_while_no_heartbeat_succeeds() {
+    let pessimistic = TransactionOptions::pessimistic().fail_on_expired_locks(true);
+    for (options, fails_early) in [
+        (pessimistic, true),
+        (TransactionOptions::pipelined(), false),
+    ] {
+        calm(&[]).run(async move |sim| {
+            let client = client_with(&sim, |config| config.txn.lock_ttl = SECOND).await?;
+            let txn = client.begin_with(options).await?;
+            txn.put("a", "1").await?;
+            txn.flush().await?;
+            sim.sleep(2 * SECOND).await;
+            let is_busy = Arc::new(AtomicBool::new(true));
+            let switch = is_busy.clone();
+            sim.cluster().on_request(move |request| {
+                let fails = request.command == "TxnHeartBeat" && is_busy.load(Ordering::Relaxed);
+                fails.then_some(Failure::ServerIsBusy)
+            });
+            assert!(!txn.locks_expired());
+            sim.sleep(SECOND).await;
+            assert!(txn.locks_expired());
+            assert_eq!(txn.put("b", "1").await.is_err(), fails_early);
+
+            // No other transaction has removed the lock.
+            switch.store(false, Ordering::Relaxed);
+            sim.sleep(20 * SECOND).await;
+            assert!(!txn.locks_expired());
+            txn.commit().await?;
+            Ok(())
+        });
+    }
 }

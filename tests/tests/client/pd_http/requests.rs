@@ -22,7 +22,10 @@ fn a_response_of_any_status_is_returned() {
         assert!(pd.keyspaces().await?.iter().any(|it| it.name == "shop"));
         let again = pd.http(create_keyspace("shop")).await?;
         let error = again.error_for_status().unwrap_err().to_string();
-        assert!(error.contains("status 500"), "{error}");
+        assert!(
+            error.contains("/pd/api/v2/keyspaces: status 500"),
+            "{error}"
+        );
         let missing = HttpRequest::get("/nothing").with_header("X-Caller-ID", "shop");
         assert_eq!(pd.http(missing).await?.status, 404);
 
@@ -174,4 +177,15 @@ async fn the_cluster_in_process_has_the_http_api() -> Result<()> {
     assert_eq!(pd.http(create_keyspace("shop")).await?.status, 200);
     assert!(pd.keyspaces().await?.iter().any(|it| it.name == "shop"));
     Ok(())
+}
+
+#[test]
+fn an_error_names_the_path_without_its_query() {
+    crate::calm(&[]).run(async |sim| {
+        let pd = sim.client().await?.pd();
+        let missing = pd.http(HttpRequest::get("/nothing?key=secret")).await?;
+        let error = missing.error_for_status().unwrap_err().to_string();
+        assert!(error.ends_with("failed: /nothing: status 404"), "{error}");
+        Ok(())
+    });
 }

@@ -247,3 +247,29 @@ fn the_stores_are_queried_if_the_http_api_fails() {
         }
     }
 }
+
+#[test]
+fn a_short_timeout_gets_the_cached_timestamp_while_pd_hangs() {
+    for (of_cluster, expected) in [(90, 90), (0, 80)] {
+        let run = calm(&[]).configure(|config| config.stores = 1);
+        run.run(async |sim| {
+            let mut config = ProtocolConfig::default();
+            config.oracle.safe_timestamps_from_pd = true;
+            let (driver, client) = Scripted::connect(&sim, config).await?;
+            let body = format!(
+                r#"{{"is_real_time": true, "min_resolved_ts": {of_cluster},
+                    "stores_min_resolved_ts": {{"1": 80}}}}"#
+            );
+            driver.script(move |_| Outcome::Response(200, body.clone()));
+            let oracle = client.with_timeout(SECOND / 4).oracle();
+            assert_eq!(oracle.safe_timestamp(None).await?.as_u64(), expected);
+            driver.script(|_| Outcome::Hangs);
+            let _outage = sim.cluster().stop_pd();
+            for _ in 0..40 {
+                assert_eq!(oracle.safe_timestamp(None).await?.as_u64(), expected);
+                sim.sleep(SECOND / 5).await;
+            }
+            Ok(())
+        });
+    }
+}

@@ -448,3 +448,43 @@ fn unsafe_read_timestamps_are_refused() {
         Ok(())
     });
 }
+
+#[test]
+fn a_lock_refuses_the_timestamp_of_a_read_that_may_have_missed_a_commit() {
+    for is_stale in [false, true] {
+        calm(&["m"]).run(async move |sim| {
+            let client = sim.client().await?;
+            sim.cluster().put("x", "0");
+            let delay = Mutex::new(Some(Failure::Delay(Duration::from_secs(1))));
+            sim.cluster().on_request(move |request| {
+                let is_secondary = request.command == "Commit" && request.keys() == ["x".into()];
+                delay
+                    .lock()
+                    .expect("nobody panics")
+                    .take_if(|_| is_secondary)
+            });
+            writing(&client, &["a", "x"]).await?.commit().await?;
+            let txn = client.begin_pessimistic().await?;
+            txn.set_stale_read(is_stale);
+            if is_stale {
+                txn.get("x").await?;
+            } else {
+                txn.set_isolation(Isolation::ReadCommitted);
+                assert_eq!(txn.get("x").await?, value("0"), "it misses the commit");
+            }
+            txn.set_stale_read(false);
+            txn.set_isolation(Isolation::Snapshot);
+            sim.sleep(Duration::from_secs(2)).await;
+            let lock = || txn.lock_keys(["x"]).for_update_ts(txn.read_timestamp());
+            let error = lock().await.unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
+
+            move_to_now(&client, &txn).await?;
+            assert_eq!(txn.get("x").await?, value("1"));
+            lock().await?;
+            txn.put("x", "2").await?;
+            txn.commit().await?;
+            Ok(())
+        });
+    }
+}

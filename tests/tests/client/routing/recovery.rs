@@ -122,3 +122,20 @@ fn an_epoch_error_that_names_no_usable_region_uses_up_the_budget() {
         Ok(())
     });
 }
+
+#[test]
+fn the_probes_of_a_hung_store_are_no_slow_calls() {
+    let requests = crate::Requests::default();
+    let run = calm(&[]).configure(|config| config.fault_duration = 600 * SECOND);
+    run.event_log(requests.clone()).run(async |sim| {
+        let client = sim.client().await?;
+        let leader = sim.with_cluster(|cluster, _| leader_of(cluster, "k").0);
+        sim.delay_replies(leader, 300 * SECOND);
+        let snapshot = client.with_timeout(60 * SECOND).snapshot().await?;
+        snapshot.get("k").await.unwrap_err();
+        sim.sleep(10 * SECOND).await;
+        assert_eq!(requests.count(&["reports StoreUnreachable"]), 1);
+        assert_eq!(requests.count(&["reports SlowCall", "probe_store"]), 0);
+        Ok(())
+    });
+}

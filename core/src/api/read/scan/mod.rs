@@ -486,6 +486,7 @@ impl Scan {
             let is_raw = matches!(source, ScanSource::Raw { .. });
             let io = Io::new(&driver, if is_raw { "raw_scan" } else { "scan" });
             let io = io.with_variant(cursor.reverse);
+            let io = io.uncounted_if(call_options.is_step);
             let mut call = Call::new(&io, &call_options, budget::READ_MS).with_deadline(deadline);
             io.end(source.page(&mut call, cursor, limit, left).await)
         })

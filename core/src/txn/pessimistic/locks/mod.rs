@@ -15,7 +15,9 @@ use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
-use crate::dispatch::{FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes};
+use crate::dispatch::{
+    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes,
+};
 use crate::driver::Io;
 use crate::task::{KeyQueues, QueuePermit, until};
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
@@ -205,6 +207,7 @@ impl TxnLocks {
             concurrency: call.config().txn.commit_concurrency,
             first: None,
             continue_on_error: true,
+            metrics: FanOutMetrics::All,
         };
         let work = KeyWork {
             items: &keys,
@@ -260,12 +263,13 @@ impl TxnLocks {
         self.state.lock().has_ended
     }
 
-    /// Whether the heartbeats of the primary have ended, although the transaction has not.
-    pub(crate) fn have_expired(&self) -> bool {
+    /// Whether the primary lock is not kept alive, although the transaction has not ended.
+    pub(crate) fn have_expired(&self, now: Instant) -> bool {
         let state = self.state.lock();
         // Those of an earlier attempt's primary do not count: the statement locks its keys again.
-        (state.heartbeats.as_ref())
-            .is_some_and(|(key, beats)| state.primary.as_ref() == Some(key) && beats.are_lost())
+        (state.heartbeats.as_ref()).is_some_and(|(key, beats)| {
+            state.primary.as_ref() == Some(key) && beats.have_expired(now)
+        })
     }
 
     pub(crate) fn for_update_ts(&self) -> Timestamp {

@@ -1,0 +1,43 @@
+//! Scans PD's regions until a response has no gap. (client-go: `batchScanRegions`)
+
+use super::region_loader::{RegionLoader, trace};
+use crate::base::{BackoffKind, Error, KeyRange, Result};
+use crate::call::Call;
+use crate::routing::{RegionData, covers};
+use crate::telemetry::metrics::RoutingMeasure;
+use crate::telemetry::trace::TraceEvent;
+
+impl RegionLoader {
+    /// Returns the first regions of sorted, disjoint ranges, `limit` at most, without caching them.
+    /// They leave no gap in the ranges. Some may hold none of the caller's keys.
+    pub(crate) async fn scan_page(
+        &self,
+        call: &mut Call<'_>,
+        ranges: &[KeyRange],
+        limit: usize,
+    ) -> Result<Vec<RegionData>> {
+        loop {
+            let found = self.pd.scan_regions(call, ranges, limit).await?;
+            let scanned = TraceEvent::RegionsScanned {
+                ranges: ranges.len(),
+                limit,
+                regions: found.len(),
+            };
+            trace(call, scanned);
+            let found = found.into_iter().filter_map(|one| self.decode(one));
+            let found: Vec<RegionData> = found.collect();
+            let found_ranges: Vec<KeyRange> = found.iter().map(|data| data.range.clone()).collect();
+            let end = found_ranges.last().and_then(KeyRange::end);
+            let is_before = end
+                .zip(ranges.first())
+                .is_some_and(|(end, first)| end <= first.start());
+            if !is_before && covers(ranges, &found_ranges, Some(limit)) {
+                return Ok(found);
+            }
+            // A region that was split or merged has sent PD no heartbeat since.
+            call.note(RoutingMeasure::StaleRegion);
+            let cause = Error::pd("BatchScanRegions", "a gap between the regions");
+            call.back_off(BackoffKind::PdRpc, cause).await?;
+        }
+    }
+}

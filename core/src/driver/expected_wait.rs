@@ -1,0 +1,47 @@
+//! Tracks whether a call waits for another transaction. If it is slow and its future is dropped,
+//! metrics then do not count it as a timeout.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::io::Io;
+
+impl<'d> Io<'d> {
+    /// Records whether the call waits for another transaction or for the application, so that its
+    /// duration is no sign of an outage.
+    pub(crate) fn expect_wait(&self, is_expected: bool) {
+        self.expects_wait.store(is_expected, Ordering::Relaxed);
+        if let Some(shared) = self.task_progress().and_then(|it| it.expects_wait.get()) {
+            shared.store(is_expected, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns a guard for the wait for a task, and a function to call with the task's `Io`. When
+    /// the guard is dropped, this call takes over what the task [expects](Self::expect_wait).
+    pub(crate) fn follow_task(
+        &self,
+    ) -> (
+        Follower<'_, 'd>,
+        impl FnOnce(&Io<'_>) + Send + 'static + use<>,
+    ) {
+        let shared: Option<Arc<AtomicBool>> = self.measures().then(Arc::default);
+        let of_task = shared.clone();
+        let link = move |task: &Io<'_>| {
+            if let Some((progress, shared)) = task.task_progress().zip(of_task) {
+                let _ = progress.expects_wait.set(shared);
+            }
+        };
+        (Follower(self, shared), link)
+    }
+}
+
+/// From [`Io::follow_task`].
+pub(crate) struct Follower<'a, 'd>(&'a Io<'d>, Option<Arc<AtomicBool>>);
+
+impl Drop for Follower<'_, '_> {
+    fn drop(&mut self) {
+        if let Some(shared) = &self.1 {
+            self.0.expect_wait(shared.load(Ordering::Relaxed));
+        }
+    }
+}
