@@ -80,7 +80,10 @@ fn raw_concurrency_limits_the_batches_in_flight() {
 
 #[test]
 fn a_store_that_is_slower_than_the_liveness_timeout_is_unreachable() {
-    for (timeout, expected) in [(20 * WAY, Liveness::Reachable), (WAY, Liveness::Unreachable)] {
+    for (timeout, expected) in [
+        (20 * WAY, Liveness::Reachable),
+        (WAY, Liveness::Unreachable),
+    ] {
         calm(&[]).run(async |sim| {
             let client = client_with(&sim, |it| it.stores.liveness_timeout = timeout).await?;
             let stores = client.regions().check_stores().await?;
