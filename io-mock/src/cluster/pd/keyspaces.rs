@@ -81,7 +81,6 @@ pub fn bounds(id: u32) -> [Bytes; 4] {
 }
 
 /// The id of a keyspace in a request.
-#[cfg(feature = "serve")]
 pub(crate) fn id_of(meta: &KeyspaceMeta) -> u32 {
     match &meta.keyspace {
         Some(keyspace_meta::Keyspace::Id(id)) => *id,
