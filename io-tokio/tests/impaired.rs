@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::common::simulated::*;
 use crate::common::*;
+use tikv::error::BackoffKind;
 use tikv::{Error, Result, TransactionClient};
 use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
@@ -221,6 +222,27 @@ async fn a_slow_link_is_connected_in_several_attempts() {
     client.await.unwrap().put("k", "v").await.unwrap();
     // After a second, another attempt began beside the first.
     assert_eq!(network.connections_made(near), 2);
+}
+
+/// Requests in batches time out at each replica, and the next one has the client's timeout.
+/// (client-go: TestTiKVClientReadTimeout)
+#[tokio::test(start_paused = true)]
+async fn tikv_client_read_timeout() {
+    let network = Network::new();
+    let cluster = serve_on(&network).await;
+    let config = config_on(&network);
+    let client = config.connect(cluster.pd_endpoints()).await.unwrap();
+    client.ready(PATIENCE).await.unwrap();
+    let (snapshot, stats) = (client.snapshot().await.unwrap(), tikv::stats::Stats::new());
+    for (store, _) in cluster.stores() {
+        cluster.set_store_latency(store, Duration::from_millis(100));
+    }
+    let hasty = snapshot.with_attempt_timeout(Duration::from_millis(10));
+    assert_eq!(hasty.with_stats(&stats).get("key").await.unwrap(), None);
+    let report = stats.report();
+    assert_eq!(report.commands["Get"].count, 4, "{report}");
+    assert_eq!(Vec::from_iter(report.errors), [("deadline", 3)]);
+    assert!(!report.backoffs.contains_key(&BackoffKind::TikvRpc));
 }
 
 /// At first, the address of each store leads to another one, as outdated DNS records do after a restart.

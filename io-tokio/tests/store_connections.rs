@@ -95,7 +95,13 @@ impl Setup {
 /// (client-go: `TestConn`, `TestGetConnAfterClose`)
 #[tokio::test(start_paused = true)]
 async fn conn() {
-    let setup = Setup::new().await;
+    for max_batch_size in [0, 128] {
+        let setup = Setup::with(|grpc| grpc.max_batch_size = max_batch_size).await;
+        check_lives_of_connections(setup, max_batch_size > 0).await;
+    }
+}
+
+async fn check_lives_of_connections(setup: Setup, is_batched: bool) {
     let (network, grpc) = (&setup.network, Config::default().grpc);
     let store = Endpoint::store(1, setup.address.clone());
     for life in 1..=3 {
@@ -103,8 +109,9 @@ async fn conn() {
         for _ in 0..10 {
             setup.ask(1_000).await.unwrap();
         }
-        if life == 2 {
-            // A late request to close the old connections leaves the new ones open.
+        if life == 2 && is_batched {
+            // A late request to close the old connections leaves the new ones open. Without
+            // batching it closes them, unlike in client-go.
             setup.driver.reconnect(&store);
             setup.ask(1_000).await.unwrap();
         }
@@ -128,6 +135,29 @@ async fn conn() {
         network.connections_made(&setup.address),
         3 * grpc.connections
     );
+}
+
+/// The response to an ordinary read brings the store's slow score. (client-go:
+/// `TestBatchClientReceiveHealthFeedback`)
+#[tokio::test(start_paused = true)]
+async fn batch_client_receive_health_feedback() -> tikv::Result<()> {
+    let Setup {
+        cluster, driver, ..
+    } = &Setup::new().await;
+    let (on, pd) = (shared(driver), cluster.pd_endpoints());
+    let client = tikv_core::TransactionClient::connect_on(on, pd, Default::default()).await?;
+    let get = to_leader(cluster, raw_get("k"), within(driver, 1_000));
+    let leader = get.rpc().to.store_id().unwrap();
+    let latest = client.snapshot_at(tikv_core::Timestamp::MAX);
+    for score in [1, 30, 50] {
+        cluster.with(|cluster, _| cluster.set_slow_score(leader, score));
+        // Each stream has feedback at most once a second.
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(latest.get("k").await?, None);
+        let known = client.regions().cached_store(leader).expect("it was used");
+        assert_eq!(known.slow_score, score.try_into().ok());
+    }
+    Ok(())
 }
 
 /// (client-go: `TestConcurrentCloseConnPanic`)

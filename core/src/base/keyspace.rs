@@ -302,6 +302,9 @@ mod tests {
             let codec = KeyCodec::new(mode, Some(0x01_02_03));
             assert_eq!(codec.prefix(), Some([first, 1, 2, 3]));
             assert_eq!(decode(codec, &stored), Some([1, 2, 3, 4].into()));
+            let public = crate::KeyspaceCodec::new(mode, Some(0x01_02_03)).unwrap();
+            assert_eq!(public.decode_key(&stored), Ok([1, 2, 3, 4].into()));
+            assert!(public.decode_key(&[b't', 1, 2, 3, 1, 2, 3, 4]).is_err());
         }
         // A key without a prefix belongs to no keyspace, and API v1 leaves it as it is.
         let (stored, v1) = (
@@ -349,7 +352,10 @@ mod tests {
             assert_eq!(codec.prefix(), Some(*prefix));
             assert_eq!(codec.end(), Some(*end));
             assert_eq!(codec.keyspace(), Some(id));
+            let public = crate::KeyspaceCodec::new(mode, Some(id)).unwrap();
+            assert_eq!(public.keyspace_id(), Some(id));
         }
+        assert!(crate::KeyspaceCodec::new(KeyMode::Raw, Some(u32::MAX)).is_err());
         assert_eq!(Keyspace::Id(u32::MAX).range(KeyMode::Raw), None);
     }
 

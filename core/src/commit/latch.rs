@@ -172,9 +172,16 @@ mod tests {
         let a = latches.hold(1, &["a", "b", "c"]);
         let of_b = ["a", "c", "d", "e"];
         let mut b = Box::pin(latches.acquire(2.into(), keys(&of_b)));
-        assert!(b.as_mut().now_or_never().is_none());
+        let (signal, woken) = mpsc::channel();
+        let waker = Waker::from(Arc::new(Signal(signal)));
+        let mut context = Context::from_waker(&waker);
+        assert!(b.as_mut().poll(&mut context).is_pending());
+        assert!(woken.try_recv().is_err());
         a.release_committed(3.into());
+        assert!(woken.try_recv().is_ok());
         assert_eq!(conflict_of(b.now_or_never()), ("a".into(), 1, 3));
+        assert!(woken.try_recv().is_err());
+        assert_eq!(latches.key_queues.first_busy(|_| true), None);
         // It began again.
         latches.hold(4, &of_b);
     }
@@ -219,15 +226,17 @@ mod tests {
         assert_eq!(latches.key_queues.first_busy(|_| true), None);
     }
 
+    struct Signal(mpsc::Sender<()>);
+
+    impl Wake for Signal {
+        fn wake(self: Arc<Self>) {
+            // The future may have ended.
+            let _ = self.0.send(());
+        }
+    }
+
     /// Runs a future on this thread, and polls it only after it has been woken.
     fn run_when_woken(future: impl Future<Output = ()>) {
-        struct Signal(mpsc::Sender<()>);
-        impl Wake for Signal {
-            fn wake(self: Arc<Self>) {
-                // The future may have ended.
-                let _ = self.0.send(());
-            }
-        }
         let (signal, woken) = mpsc::channel();
         let waker = Waker::from(Arc::new(Signal(signal)));
         let (mut future, mut context) = (Box::pin(future), Context::from_waker(&waker));

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use tikv::driver::{Action, Driver, Endpoint, Io, Responder, Rpc, Task, Ticket, TokioDriver};
+use tikv::error::BackoffKind;
 use tikv::request::Command;
 use tikv::{Error, Priority};
 use tokio::time::timeout;
@@ -109,6 +110,26 @@ async fn without_batching_a_queued_request_can_be_withdrawn() {
     assert!(both.await[0].is_ok());
     sleep(secs(5)).await;
     assert_eq!(setup.cluster.cluster().requests(), 1);
+}
+
+/// (client-go: TestKVReadTimeoutWithDisableBatchClient)
+#[tokio::test(start_paused = true)]
+async fn kv_read_timeout_with_disable_batch_client() {
+    let setup = Setup::new().await;
+    let client = unbatched(&setup).connect(&setup.pd).await.unwrap();
+    client.ready(secs(5)).await.unwrap();
+    let (snapshot, stats) = (client.snapshot().await.unwrap(), tikv::stats::Stats::new());
+    snapshot.get("probe").await.unwrap();
+    setup
+        .cluster
+        .set_store_latency(1, Duration::from_millis(100));
+    let hasty = snapshot.with_attempt_timeout(Duration::from_millis(10));
+    assert_eq!(hasty.with_stats(&stats).get("a").await.unwrap(), None);
+    // The second attempt has the client's timeout. The store does not count as failed.
+    let report = stats.report();
+    assert_eq!(report.commands["Get"].count, 2, "{report}");
+    assert_eq!(report.errors.values().sum::<u64>(), 1, "{report}");
+    assert!(!report.backoffs.contains_key(&BackoffKind::TikvRpc));
 }
 
 /// Records the tickets of a driver.

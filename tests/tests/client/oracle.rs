@@ -177,14 +177,14 @@ fn validate_read_ts_of_stale_reads() {
 /// (client-go: `TestValidateReadTSForStaleReadReusingGetTSResult`)
 #[test]
 fn validate_read_ts_for_stale_read_reusing_get_ts_result() {
-    for dropped in [None, Some(0), Some(1)] {
-        let seen = Requests::default();
-        let run = calm(&[]).configure(|config| config.batch_commands = true);
-        run.event_log(seen.clone()).run(async move |sim| {
-            let client = sim.client().await?;
+    let seen = Requests::default();
+    let run = calm(&[]).configure(|config| config.batch_commands = true);
+    run.event_log(seen.clone()).run(async move |sim| {
+        let client = sim.client().await?;
+        for (round, dropped) in (1..).zip([None, None, Some(0), Some(1)]) {
             assert!(is_valid(&client, client.current_timestamp().await?, true).await?);
             let asked = || (seen.count(&[" Tso: "]), seen.count(&[" Get "]));
-            let pd_ms = hold_pd_clock(&sim, 10_000);
+            let pd_ms = hold_pd_clock(&sim, round * 10_000);
             // The simulator has up to 16 requests to PD in flight. The checks wait behind those.
             let mut earlier = pin!(join_all((0..16).map(|_| client.current_timestamp())));
             assert!(earlier.as_mut().now_or_never().is_none());
@@ -216,9 +216,9 @@ fn validate_read_ts_for_stale_read_reusing_get_ts_result() {
             assert_eq!(results.into_iter().collect::<Result<Vec<_>>>()?, expected);
             assert_eq!(asked().0, before.0 + 1, "they share one request");
             assert!(asked().1 > before.1);
-            Ok(())
-        });
-    }
+        }
+        Ok(())
+    });
 }
 
 /// (client-go: `TestValidateReadTSForNormalReadDoNotAffectUpdateInterval`)

@@ -241,6 +241,25 @@ async fn waits_for_the_clock_of_pd_are_recorded(exporter: Exporter) {
     ]);
     let waited = exporter.sum(r#"txn_lag_commit_ts_wait_seconds_sum{result="ok"}"#);
     assert!((0.1..0.6).contains(&waited), "{waited}");
+
+    // Too large a lag in the other modes, and a wait that ends with the timeout.
+    let both = TransactionOptions::optimistic;
+    for (options, ahead_ms, failures) in [
+        (both(), 10_000, 3),
+        (both().causal_consistency(true), 10_000, 4),
+        (two_phases(), 900, 5),
+    ] {
+        let txn = writing(&client, options, &["a"]).await;
+        let after = Timestamp::new(txn.start_timestamp().physical_ms() + ahead_ms, 0);
+        txn.set_commit_after(after, SECOND);
+        txn.set_timeout(SECOND / 4);
+        txn.commit().await.unwrap_err();
+        sleep_ms(2000).await;
+        for name in ["wait_seconds", "attempt"] {
+            let series = |result| format!(r#"txn_lag_commit_ts_{name}_count{{result="{result}"}}"#);
+            exporter.expect(&[(&series("ok"), 1), (&series("err"), failures)]);
+        }
+    }
 }
 
 async fn flushes_are_recorded(exporter: Exporter) {

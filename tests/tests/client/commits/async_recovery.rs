@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::wire::Command;
-use tikv_core::{CommitMode, Error, KeyRange, Timestamp, TxnStatus};
+use tikv_core::{CommitMode, Error, KeyRange, Timestamp, TransactionOptions, TxnStatus};
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
@@ -39,8 +39,10 @@ fn a_status_check_makes_a_late_prewrite_fall_back() {
     for (is_checked, mode) in [(false, CommitMode::Async), (true, CommitMode::TwoPhase)] {
         calm(&[]).run(async |sim| {
             let client = client_with(&sim, |config| config.txn.commit_batch_bytes = 1).await?;
-            let txn = client.begin_with(two_phase().async_commit(true)).await?;
-            txn.batch_put([("a", "a"), ("z", "z")]).await?;
+            let options = TransactionOptions::pessimistic().one_pc(false);
+            let txn = client.begin_with(options).await?;
+            txn.buffer().put(b"a", b"a")?;
+            txn.buffer().put(b"z", b"z")?;
             sim.cluster().on_request(|request| {
                 let is_late = request.command == "Prewrite" && request.keys() == ["z".into()];
                 is_late.then_some(Failure::Delay(Duration::from_millis(2_700)))

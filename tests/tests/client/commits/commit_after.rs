@@ -40,7 +40,8 @@ fn set_commit_wait_until_tso() {
             let after = Timestamp::from(txn.start_timestamp().as_u64() + ahead);
             txn.put("k", "v").await?;
             txn.set_commit_after(after, max_lag);
-            let committed = txn.commit().await;
+            let committed = txn.clone().commit().await;
+            assert_eq!(txn.commit_after(), Some((after, max_lag)));
             let report = stats.report();
             let backoffs = report.backoffs.get(&BackoffKind::CommitTsLag);
             assert_eq!(backoffs.map_or(0, |it| it.count), retries.unwrap_or(0));
@@ -79,7 +80,7 @@ fn set_commit_wait_until_tso() {
     });
 }
 
-/// The limit has no default and no getter: each call names it, and the last one applies.
+/// The limit has no default: each call names it, and the last one applies.
 // client-go: testOptionSuite/TestSetCommitWaitUntilTSOTimeout
 #[test]
 fn set_commit_wait_until_tso_timeout() {
@@ -88,8 +89,10 @@ fn set_commit_wait_until_tso_timeout() {
         for (limits, commits) in [(&[1][..], false), (&[1, 2], true), (&[2, 1], false)] {
             let txn = writing(&client, &["k"]).await?;
             let after = Timestamp::new(txn.start_timestamp().physical_ms() + 1_500, 0);
+            assert_eq!(txn.commit_after(), None);
             for seconds in limits {
                 txn.set_commit_after(after, SECOND * *seconds);
+                assert_eq!(txn.commit_after(), Some((after, SECOND * *seconds)));
             }
             match txn.commit().await {
                 Ok(committed) => assert!(commits && committed.commit_ts > Some(after)),

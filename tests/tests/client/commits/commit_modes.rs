@@ -401,6 +401,8 @@ fn async_commit_prewrite_cancelled() {
         txn.put("a", "a").await?;
         txn.put("z", "z").await?;
         commit(&client, one_pc(), &[("a", "other")]).await?;
+        // The other prewrite is still in flight when the conflict is reported.
+        sim.cluster().fail_next("z", Failure::Delay(5 * WAY));
         let error = txn.commit().await.unwrap_err();
         assert!(matches!(error, Error::WriteConflict(_)), "{error}");
         sim.sleep(Duration::from_secs(1)).await;

@@ -211,10 +211,12 @@ fn set_memory_footprint_change_hook() {
             })
         };
         let (txn, noted) = (client.begin().await?, seen.clone());
+        assert!(!txn.has_memory_hook());
         txn.set_memory_hook(move |memory| {
             noted.store(memory, Ordering::Relaxed);
             Ok(())
         })?;
+        assert!(txn.has_memory_hook());
         assert_eq!(reported(), 0);
         txn.put("a", "1").await?;
         assert_ne!(reported(), 0);

@@ -204,12 +204,7 @@ fn pipelined_dml_failed_by_pk_rollback() {
             seen.count(&[" TxnHeartBeat "]) - before
         };
         assert!(heartbeats_in_30_s().await > 0);
-        let rollback = kvrpcpb::BatchRollbackRequest {
-            start_version: txn.start_timestamp().as_u64(),
-            keys: vec!["key1".into()],
-            ..Default::default()
-        };
-        client.send(rollback).to_key("key1").await?;
+        assert_eq!(client.locks().resolve(..).roll_back_open().await?, 1);
         assert!(heartbeats_in_30_s().await > 0);
         assert_eq!(heartbeats_in_30_s().await, 0);
         let flushed = async {

@@ -225,8 +225,8 @@ fn transactions_below_the_safe_point_cannot_read() {
         txn.commit().await?;
         for read in ["get", "scan", "batch_get"] {
             let txn = client.begin().await?;
-            // Another key than below, where the transaction's cache would respond.
-            assert_eq!(txn.get(&keys[9]).await?, Some("1".into()));
+            assert_eq!(txn.get(&keys[0]).await?, Some("1".into()));
+            txn.snapshot().evict([&keys[0]]);
             sim.sleep(Duration::from_secs(5)).await;
             let start_ts = txn.start_timestamp();
             let safe_point = Timestamp::from(start_ts.as_u64() + 10);

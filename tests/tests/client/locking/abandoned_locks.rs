@@ -158,7 +158,9 @@ fn scan_lock_resolve_with_get() {
 fn scan_lock_resolve_with_seek() {
     calm(&["m"]).run(async |sim| {
         let txn = locked_alphabet(&sim).await?;
-        let rows = txn.scan("a".."z1").into_vec().await?;
+        let mut rows = txn.scan("a"..).into_vec().await?;
+        // The committed primaries follow the letters.
+        assert_eq!(rows.split_off(26).len(), 2);
         let found: Vec<_> = rows
             .iter()
             .map(|row| (&row.key()[..], &row.value()[..]))
@@ -175,9 +177,9 @@ fn scan_lock_resolve_with_seek() {
 fn scan_lock_resolve_with_seek_key_only() {
     calm(&["m"]).run(async |sim| {
         let txn = locked_alphabet(&sim).await?;
-        let rows = txn.scan("a".."z1").keys_only().into_vec().await?;
+        let rows = txn.scan("a"..).keys_only().into_vec().await?;
         let found: Vec<u8> = rows.iter().flat_map(|row| row.key().to_vec()).collect();
-        assert_eq!(found, (b'a'..=b'z').collect::<Vec<_>>());
+        assert_eq!(found, b"abcdefghijklmnopqrstuvwxyzz1z4");
         assert!(rows.iter().all(|row| row.value().is_empty()));
         Ok(())
     });
@@ -474,6 +476,17 @@ fn batch_resolve_txn_fallen_back_from_async_commit() {
         assert_eq!(found, [None, None]);
         Ok(())
     });
+    // Only the expired lock of the primary is among those to resolve.
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        leave_fallen_back(&client, 1).await?;
+        let forced = client.locks().resolve(KeyRange::prefix("fb1"));
+        assert_eq!(forced.roll_back_open().await?, 1);
+        assert_eq!(lock_on(&sim, "fb1"), None);
+        assert_eq!(value(&client, "fb1").await?, None);
+        assert_eq!(value(&client, "fb2").await?, None);
+        Ok(())
+    });
 }
 
 /// All keys of the second transaction are locked for async commit, so it is committed, and stays
@@ -636,6 +649,43 @@ fn batch_lite_resolve_locks_for_read_ignores_inline_cleanup_error() {
         assert_eq!(lock_on(&sim, "key"), None);
         Ok(())
     });
+    // At the limit of clean-ups in flight, client-go's reader sends the request, and this one none.
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let start_ts = client.current_timestamp().await?;
+        let keys: Vec<String> = (0..10_000).map(|n| format!("z{n:04}")).collect();
+        send(&client, prewrite(start_ts, "primary", &["key", "primary"])).await?;
+        commit_key(&client, start_ts, "primary").await?;
+        let (locks, lock) = (client.locks(), lock_at(&client, "key").await?);
+        let others = keys.into_iter().map(|key| {
+            Lock::from(kvrpcpb::LockInfo {
+                key: key.into(),
+                primary_lock: "primary".into(),
+                lock_version: start_ts.as_u64(),
+                lock_ttl: LONG_MS,
+                txn_size: 1,
+                ..Default::default()
+            })
+        });
+        let version = client.current_timestamp().await?;
+        watch_resolves(&sim, Some(Failure::Delay(Duration::from_secs(5))));
+        locks.resolve_for_read(version, others).await?;
+        sim.sleep(Duration::from_secs(1)).await;
+
+        let seen = watch_resolves(&sim, Some(Failure::DiskFull));
+        let met = locks.resolve_for_read(version, [lock]).await?;
+        assert_eq!(
+            (met.wait, met.ignore, met.access),
+            (None, vec![], vec![start_ts])
+        );
+        sim.sleep(Duration::from_secs(1)).await;
+        assert_eq!(resolved(&seen, start_ts), []);
+        assert!(lock_on(&sim, "key").is_some());
+        sim.cluster().on_request(|_| None);
+        sim.client().await?.locks().resolve(..).await?;
+        assert_eq!(lock_on(&sim, "key"), None);
+        Ok(())
+    });
 }
 
 /// The locks of a large transaction are removed without a list of its keys.
@@ -698,24 +748,31 @@ fn try_async_resolve() {
         send(&client, prewrite(start_ts, "primary", &keys)).await?;
         commit_key(&client, start_ts, "primary").await?;
         let version = client.current_timestamp().await?;
-        let seen = watch_resolves(&sim, Some(Failure::Delay(Duration::from_secs(5))));
-        for (most, left) in [(MOST, 5), (5, 0)] {
-            let locks = all_locks(&client).await?;
-            assert_eq!(locks.len(), most + left);
-            // The second reader has nothing to do.
-            for _ in 0..2 {
-                let met = client
-                    .locks()
-                    .resolve_for_read(version, locks.clone())
-                    .await?;
-                assert!(met.access.contains(&start_ts));
-                sim.sleep(Duration::from_secs(1)).await;
-            }
-            let mut asked = resolved(&seen, start_ts);
-            assert_eq!(asked.len(), 1);
-            assert_eq!(asked.remove(0).1.len(), most);
+        let seen = watch_resolves(&sim, Some(Failure::Delay(Duration::from_secs(2))));
+        let locks = all_locks(&client).await?;
+        assert_eq!(locks.len(), MOST + 5);
+        for (part, accepted, pause_ms) in [
+            (&locks[..1], Some(1), 500),
+            // Its removal is in flight.
+            (&locks[..1], None, 500),
+            (&locks[1..], Some(MOST - 1), 250),
+            (&locks[MOST..], None, 250),
+            (&locks[MOST..], None, 750),
+            // The first task has ended, which makes room for one lock.
+            (&locks[MOST..], Some(1), 250),
+            (&locks[MOST + 1..], None, 3_000),
+            (&locks[MOST + 1..], Some(4), 3_000),
+        ] {
+            let met = client
+                .locks()
+                .resolve_for_read(version, part.to_vec())
+                .await?;
+            assert!(met.access.contains(&start_ts));
+            sim.sleep(Duration::from_millis(pause_ms)).await;
+            let asked = resolved(&seen, start_ts);
+            let sizes = Vec::from_iter(asked.iter().map(|(_, keys)| keys.len()));
+            assert_eq!(sizes, accepted.as_slice());
             seen.lock().expect("nobody panics").clear();
-            sim.sleep(Duration::from_secs(5)).await;
         }
         assert_eq!(all_locks(&client).await?, []);
         Ok(())

@@ -60,10 +60,16 @@ async fn is_free(client: &TransactionClient, key: &'static str) -> Result<bool> 
 // client-go: testCommitterSuite/TestCommitDeadLock
 #[test]
 fn commit_dead_lock() {
-    calm(&["m"]).run(async |sim| {
+    // Both have the same primary, or each has locked its own.
+    commit_against_each_other(&["a", "z"]);
+    commit_against_each_other(&["0", "a", "z"]);
+}
+
+fn commit_against_each_other(second_keys: &[&str]) {
+    calm(&["1", "m"]).run(async |sim| {
         let client = sim.client().await?;
         let first = writing(&client, &["a", "z"]).await?;
-        let second = writing(&client, &["a", "z"]).await?;
+        let second = writing(&client, second_keys).await?;
         let late = [
             (first.start_timestamp(), "z"),
             (second.start_timestamp(), "a"),
@@ -84,6 +90,7 @@ fn commit_dead_lock() {
         let mut failed = Vec::new();
         let blocked = [until_locked(&sim, "a").await, until_locked(&sim, "z").await];
         assert_ne!(blocked[0].start_ts, blocked[1].start_ts);
+        assert_eq!(blocked[1].primary, second_keys[0]);
         for commit in commits {
             failed.extend(commit.await.err());
         }

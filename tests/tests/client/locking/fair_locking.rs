@@ -25,7 +25,11 @@ pub(super) async fn write(
 /// The primaries that the locks on these keys name, once all that was released is gone.
 async fn primaries<const N: usize>(sim: &Sim, keys: [&str; N]) -> [Option<String>; N] {
     sim.sleep(WAY * 3).await;
-    keys.map(|key| Some(String::from_utf8_lossy(&lock_on(sim, key)?.primary).into_owned()))
+    keys.map(|key| {
+        let lock = lock_on(sim, key)?;
+        assert!(lock.is_pessimistic(), "{key}");
+        Some(String::from_utf8_lossy(&lock.primary).into_owned())
+    })
 }
 
 async fn locked<const N: usize>(sim: &Sim, keys: [&str; N]) -> [bool; N] {
@@ -96,6 +100,10 @@ fn aggressive_locking() {
             txn.lock_keys(["k1", "k2"]).await?;
             let statement = txn.fair_locking()?;
             lock_each(&txn, &["k2", "k3", "k4"]).await?;
+            assert_eq!(
+                keys.map(|key| statement.has_locked(key)),
+                [false, false, true, true, false, false]
+            );
             assert_eq!(
                 locked(&sim, keys).await,
                 [true, true, true, true, false, false]
@@ -223,6 +231,7 @@ fn aggressive_locking_lock_only_if_exists() {
             (true, false, Some(written_at))
         );
         assert_eq!(locked(&sim, ["k"]).await, [true]);
+        assert!(statement.has_locked("k"));
         assert_eq!(found.into_value("k").as_deref(), Some(&b"1"[..]));
         drop(statement);
         assert_eq!(locked(&sim, ["k"]).await, [false]);
@@ -237,6 +246,7 @@ fn aggressive_locking_lock_only_if_exists() {
         let absent = txn.lock_keys(["k"]).only_if_exists().await?;
         assert_eq!(absent.max_conflict_ts(), deleted_at);
         assert!(absent.get("k").is_some_and(|found| !found.exists));
+        assert!(!statement.has_locked("k"));
         assert_eq!(locked(&sim, ["k"]).await, [false]);
         statement.retry().await?;
         let absent = txn.lock_keys(["k"]).only_if_exists().await?;
@@ -256,7 +266,6 @@ fn aggressive_locking_switch_primary() {
         let statement = txn.fair_locking()?;
         lock_each(&txn, &["k1", "k2"]).await?;
         assert_eq!(primaries(&sim, ["k1", "k2"]).await, ["k1", "k1"].map(name));
-        assert!(lock_on(&sim, "k2").is_some_and(|lock| lock.is_pessimistic()));
 
         statement.retry().await?;
         lock_each(&txn, &["k1", "k3"]).await?;
@@ -286,8 +295,10 @@ fn aggressive_locking_switch_primary() {
 
         // The primary of the transaction stays the same.
         txn.lock_keys(["k1", "k2"]).await?;
+        assert_eq!(primaries(&sim, ["k1", "k2"]).await, ["k1"; 2].map(name));
         let statement = txn.fair_locking()?;
         lock_each(&txn, &["k2", "k3"]).await?;
+        assert_eq!(primaries(&sim, ["k2", "k3"]).await, ["k1"; 2].map(name));
         statement.retry().await?;
         lock_each(&txn, &["k3", "k4"]).await?;
         let found = primaries(&sim, ["k1", "k2", "k3", "k4"]).await;
@@ -360,6 +371,7 @@ fn aggressive_locking_exit_if_inapplicable() {
         lock_each(&txn, &["k1"]).await?;
         statement.retry().await?;
         lock_each(&txn, &["k2"]).await?;
+        assert!(statement.has_locked("k2"));
         let written_at = write(&client, &["k4"], "1").await?;
         let both = txn.lock_keys(["k3", "k4"]).await?;
         assert_eq!(both.max_conflict_ts(), Some(written_at));
@@ -367,6 +379,8 @@ fn aggressive_locking_exit_if_inapplicable() {
         // In client-go that call ends fair locking, and releases `k1`. Here the statement goes on,
         // and its next step does.
         assert_eq!(locked(&sim, ["k1", "k2", "k3", "k4"]).await, [true; 4]);
+        let owned = ["k1", "k2", "k3", "k4"].map(|key| statement.has_locked(key));
+        assert_eq!(owned, [false, true, false, false]);
         statement.retry().await?;
         assert_eq!(
             locked(&sim, ["k1", "k2", "k3", "k4"]).await,
@@ -441,10 +455,17 @@ fn aggressive_locking_keep_alive_after_multi_lock_keys_operation() {
             let statement = txn.fair_locking()?;
             if let Some(before) = before {
                 lock_each(&txn, &[before]).await?;
+                assert_eq!(primaries(&sim, [before]).await, [Some(before.to_owned())]);
                 statement.retry().await?;
             }
-            lock_each(&txn, &["k1", "k2"]).await?;
+            let owned = || ["k1", "k2"].map(|key| statement.has_locked(key));
             let name = Some("k1".to_owned());
+            lock_each(&txn, &["k1"]).await?;
+            assert_eq!(owned(), [true, false]);
+            assert_eq!(primaries(&sim, ["k1"]).await[0], name);
+            assert!(is_kept_alive(&sim, "k1").await);
+            lock_each(&txn, &["k2"]).await?;
+            assert_eq!(owned(), [true, true]);
             assert_eq!(primaries(&sim, ["k1", "k2"]).await, [name.clone(), name]);
             assert!(is_kept_alive(&sim, "k1").await);
             statement.finish().await?;
@@ -506,6 +527,8 @@ fn aggressive_locking_reset_primary_and_ttl_manager_after_exit() {
                 sim.sleep(Duration::from_secs(15)).await;
                 let has_beaten = seen.count(&[" TxnHeartBeat "]) > beats;
                 assert_eq!(has_beaten, kept.is_some(), "{attempts:?}");
+                // The statement is over, so another one can begin.
+                txn.fair_locking()?.finish().await?;
                 txn.rollback().await?;
             }
         }
@@ -544,7 +567,10 @@ fn pessimistic_lock_allow_lock_with_conflict() {
                 assert_eq!((key.exists, key.conflict_ts), (true, written_at));
                 let expected = (with_values || has_conflict).then_some(newest.as_bytes());
                 assert_eq!(key.value.as_deref(), expected);
-                drop(statement);
+                match has_conflict {
+                    true => drop(statement),
+                    false => statement.finish().await?,
+                }
                 txn.rollback().await?;
             }
         }
@@ -569,10 +595,12 @@ fn pessimistic_lock_allow_lock_with_conflict_error() {
             };
             let taken = lock().lock_timeout(10 * MS).await;
             assert!(matches!(taken, Err(Error::Locked(_))), "{taken:?}");
+            assert!(!statement.has_locked("k"));
             owner.rollback().await?;
             assert_eq!(locked(&sim, ["k"]).await, [false]);
             sim.cluster().fail_next("k", tikv_mock::Failure::NotLeader);
             lock().await?;
+            assert!(statement.has_locked("k"));
             assert_eq!(locked(&sim, ["k"]).await, [true]);
             drop(statement);
             assert_eq!(locked(&sim, ["k"]).await, [false]);

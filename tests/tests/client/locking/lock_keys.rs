@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use tikv_core::txn::buffer::{FlagOp, KeyFlags};
 use tikv_core::wire::Command;
-use tikv_core::{Error, Transaction, TransactionClient, TransactionOptions};
+use tikv_core::{Error, Transaction, TransactionClient, TransactionOptions, TxnStatus};
+use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb::Op;
 
 use crate::commits::sent::Sent;
-use crate::{Requests, WAY, calm, lock_on};
+use crate::locking::abandoned_locks::lock_of;
+use crate::{Requests, WAY, calm, client_with, lock_on};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -324,6 +326,14 @@ fn pessimistic_lock_if_exists() {
                 let named = lock_on(&sim, key).map(|lock| lock.primary);
                 assert_eq!(named, is_locked.then(|| expected[0].into()), "{key}");
             }
+            if expected.is_empty() {
+                // There is still no primary, which a call with several keys needs.
+                let both = txn.lock_keys(["key", "key3"]).only_if_exists().await;
+                assert!(
+                    matches!(both, Err(Error::InvalidArgument { .. })),
+                    "{both:?}"
+                );
+            }
             txn.commit().await?;
             sim.sleep(10 * WAY).await;
         }
@@ -506,6 +516,36 @@ fn start_heart_beat_after_locking_primary() {
         sim.sleep(Duration::from_secs(40)).await;
         assert!(lock_on(&sim, "b").is_some_and(|lock| lock.ttl > 100_000));
         held.rollback().await?;
+        Ok(())
+    });
+    // The other key has a conflict, and another client asks for the status of each primary.
+    calm(&["b"]).run(async |sim| {
+        let client = client_with(&sim, |config| config.txn.lock_ttl = 2_000 * MS).await?;
+        let txn = client.begin_pessimistic().await?;
+        let start_ts = txn.start_timestamp();
+        let ttl_of = async |key| {
+            // A new client has no cached status.
+            let locks = sim.client().await?.locks();
+            let (status, ttl) = locks
+                .status_with_ttl(&lock_of(start_ts, key, key, 1))
+                .await?;
+            assert!(!matches!(status, TxnStatus::Committed(_)));
+            Ok::<_, Error>(ttl)
+        };
+        sim.cluster().put("b", "newer");
+        sim.cluster().fail_next("b", Failure::Delay(2_500 * MS));
+        let lock = txn.lock_keys(["a", "b"]).for_update_ts(start_ts);
+        let lock = sim.spawn(lock.into_future());
+        sim.sleep(2_000 * MS).await;
+        assert!(ttl_of("a").await? > Some(2_400 * MS));
+        let failed = lock.await;
+        assert!(matches!(failed, Err(Error::WriteConflict(_))), "{failed:?}");
+
+        txn.lock_keys(["c", "d"]).await?;
+        sim.sleep(2_000 * MS).await;
+        assert_eq!(ttl_of("a").await?, None);
+        assert!(ttl_of("c").await? > Some(4_800 * MS));
+        txn.rollback().await?;
         Ok(())
     });
 }

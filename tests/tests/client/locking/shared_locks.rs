@@ -8,10 +8,11 @@ use tikv_core::{
     TransactionOptions, TxnStatus,
 };
 use tikv_mock::Failure;
+use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
 use crate::locking::abandoned_locks::{commit_key, prewrite, send};
-use crate::{WAY, calm, keep_busy};
+use crate::{WAY, calm, keep_busy, lock_on};
 
 /// A transaction that has locked its own key, and shares the lock on "shared".
 async fn sharing(client: &TransactionClient, own: &'static str) -> Result<Transaction> {
@@ -19,6 +20,13 @@ async fn sharing(client: &TransactionClient, own: &'static str) -> Result<Transa
     txn.lock_keys([own]).await?;
     txn.lock_keys(["shared"]).shared().await?;
     Ok(txn)
+}
+
+/// Checks that each of these keys is locked as the primary of its transaction.
+fn assert_primaries(sim: &Sim, keys: &[&'static str]) {
+    for key in keys {
+        assert_eq!(lock_on(sim, key).expect("it is locked").primary, *key);
+    }
 }
 
 /// The locks on "shared".
@@ -58,6 +66,7 @@ fn shared_lock_block_exclusive_lock() {
             assert!(flags.is_locked_in_share_mode());
             let txn = client.begin_pessimistic().await?;
             txn.lock_keys(["c"]).await?;
+            assert_primaries(&sim, &["a", "b", "c"]);
             let waiting = sim.spawn({
                 let (sim, txn) = (sim.clone(), txn.clone());
                 async move {
@@ -87,7 +96,8 @@ fn exclusive_lock_block_shared_lock() {
         calm(&["m"]).run(async |sim| {
             let client = sim.client().await?;
             let owner = client.begin_pessimistic().await?;
-            owner.lock_keys(["a", "shared"]).await?;
+            owner.lock_keys(["a"]).await?;
+            owner.lock_keys(["shared"]).await?;
             let waiting = ["b", "c"].map(|own| {
                 let (sim, client) = (sim.clone(), client.clone());
                 sim.clone().spawn(async move {
@@ -96,6 +106,7 @@ fn exclusive_lock_block_shared_lock() {
                 })
             });
             sim.sleep(Duration::from_millis(500)).await;
+            assert_primaries(&sim, &["a", "b", "c"]);
             let before = sim.now();
             end(owner, commits).await?;
             let mut txns = Vec::new();
@@ -126,21 +137,16 @@ fn resolve_shared_lock() {
         let left = locks(&client).await?;
         let left: Vec<_> = left
             .iter()
-            .map(|lock| {
-                (
-                    lock.held_by(),
-                    lock.primary().clone(),
-                    lock.is_pessimistic(),
-                )
-            })
+            .map(|lock| (lock.held_by(), lock.primary().clone(), lock.lock_type()))
             .collect();
-        assert_eq!(left, [(start_ts, "a".into(), false)]);
+        assert_eq!(left, [(start_ts, "a".into(), kvrpcpb::Op::Lock)]);
 
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(["a"]).await?;
         txn.lock_keys(["shared"]).await?;
         let held = locks(&client).await?;
         assert!(held.len() == 1 && held[0].is_pessimistic());
+        assert_eq!(held[0].lock_type(), kvrpcpb::Op::PessimisticLock);
         assert_eq!(held[0].held_by(), txn.start_timestamp());
         assert_eq!(held[0].primary(), &Key::from("a"));
         txn.rollback().await?;
@@ -159,9 +165,12 @@ fn scan_shared_lock() {
             txns.push(sharing(&client, own).await?);
         }
         let starts: Vec<_> = txns.iter().map(Transaction::start_timestamp).collect();
-        for count in 0..3 {
+        assert_primaries(&sim, &["a", "b", "c"]);
+        let after = |index: usize| Timestamp::from_u64(starts[index].as_u64() + 1);
+        let at_starts = (0..3).map(|index| (starts[index], index));
+        for (bound, count) in at_starts.chain((0..3).map(|index| (after(index), index + 1))) {
             let before = client.locks().scan(KeyRange::prefix("shared"));
-            let mut before = before.started_before(starts[count]);
+            let mut before = before.started_before(bound);
             let mut found = Vec::new();
             while let Some(lock) = before.try_next().await? {
                 found.push(lock.held_by());
@@ -193,6 +202,9 @@ fn gc_shared_lock() {
         driver.crash();
         let all = locks(&client).await?;
         assert!(all.len() == 3 && all.iter().all(Lock::is_pessimistic));
+        let types: Vec<_> = all.iter().map(Lock::lock_type).collect();
+        assert_eq!(types, [kvrpcpb::Op::PessimisticLock; 3]);
+        assert_primaries(&sim, &["a", "b", "c"]);
         sim.sleep(Duration::from_secs(30)).await;
         // client-go reports no time left as soon as one of the locks was removed.
         let writer = client.current_timestamp().await?;
@@ -237,6 +249,7 @@ fn prewrite_resolve_expired_shared_lock() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let expired = sharing(&sim.client().await?, "a").await?;
+        assert_primaries(&sim, &["a"]);
         sim.cluster().on_request(|request| {
             let ignored = tikv_core::wire::Response::TxnHeartBeat(Default::default());
             (request.command == "TxnHeartBeat").then(|| Failure::Reply(ignored.into()))
@@ -265,6 +278,7 @@ fn force_lock_retry_on_shared_lock() {
         let first = sharing(&client, "a").await?;
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(["b"]).await?;
+        assert_primaries(&sim, &["a", "b"]);
         let statement = txn.fair_locking()?;
         let waiting = sim.spawn({
             let txn = txn.clone();

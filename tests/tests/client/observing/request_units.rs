@@ -8,8 +8,8 @@ use tikv_core::wire::{Command, Response};
 use tikv_core::{Error, RequestSource, ResourceGroup, Timestamp};
 use tikv_proto::{coprocessor, kvrpcpb};
 
-use super::{detailed, plan, respond_once};
-use crate::calm;
+use super::{Tap, detailed, plan, respond_once};
+use crate::{calm, leader_of};
 
 fn counted(ru_v2: kvrpcpb::Ruv2) -> kvrpcpb::ExecDetailsV2 {
     kvrpcpb::ExecDetailsV2 {
@@ -138,6 +138,32 @@ fn cop_stream_response_recv_bypass() {
             assert_eq!(units.v2(&UnitWeights::default()) > 0.0, read_requests > 0);
             assert_eq!(stats.take().request_units.counters, UnitCounters::default());
         }
+        Ok(())
+    });
+}
+
+/// Resource control knows the store of each request: it tells a store what the others have done.
+///
+/// (client-go: `TestMakeRequestInfo`)
+#[test]
+fn make_request_info_store_id() {
+    calm(&["m"]).run(async |sim| {
+        let store = |key| sim.with_cluster(|cluster, _| leader_of(cluster, key).0);
+        if store("a") == store("z") {
+            assert!(sim.cluster().move_leader_of("z"));
+        }
+        let (tap, client) = Tap::connect(&sim, |_| {}).await?;
+        let group = ResourceGroup::new("g", 1000);
+        client.pd().put_resource_group(group).await?;
+        let client = client.with_resource_group("g");
+        for key in ["a", "a", "z", "z", "a", "z"] {
+            client.snapshot_at(Timestamp::MAX).get(key).await?;
+        }
+        let elsewhere = tap.sent().into_iter().map(|sent| {
+            let control = sent.context.resource_control_context.unwrap();
+            control.penalty.unwrap().kv_read_rpc_count
+        });
+        assert_eq!(Vec::from_iter(elsewhere), [0.0, 0.0, 0.0, 0.0, 2.0, 1.0]);
         Ok(())
     });
 }

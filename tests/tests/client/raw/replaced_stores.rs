@@ -107,7 +107,7 @@ fn replace_store() {
     calm_raw(&[]).run(async |sim| {
         let raw = sim.raw_client().await?;
         raw.put("test_key", "test_value").await?;
-        let (region, leader, _) = sim.with_cluster(|cluster, _| region(cluster));
+        let (region, leader, follower) = sim.with_cluster(|cluster, _| region(cluster));
         let new = sim.with_cluster(|cluster, now_ms| {
             let new = cluster.add_store(now_ms);
             cluster.add_peer(now_ms, region, new, metapb::PeerRole::Voter);
@@ -122,6 +122,7 @@ fn replace_store() {
             store.meta.address.clone()
         });
         move_to(&sim, new, &old);
+        sim.with_cluster(|cluster, _| cluster.stop_store(follower));
         raw.put("test_key", "test_value").await?;
         Ok(())
     });
@@ -144,10 +145,15 @@ fn column_family_for_client() {
             assert_eq!(get(raw, "in_lock").await?.as_deref(), in_lock);
             assert_eq!(get(raw, "in_write").await?.as_deref(), in_write);
         }
+        let reset = write.with_column_family(ColumnFamily::Default);
+        assert_eq!(get(&reset, "in_lock").await?, None);
+        assert_eq!(get(&reset, "in_write").await?, None);
         lock.delete("in_lock").await?;
+        assert_eq!(get(&lock, "in_lock").await?, None);
         assert_eq!(rows(&lock).await?, []);
         assert_eq!(rows(&write).await?, pairs([("in_write", "2")]));
         write.delete("in_write").await?;
+        assert_eq!(get(&write, "in_write").await?, None);
         assert_eq!(rows(&write).await?, []);
         Ok(())
     });
@@ -174,6 +180,7 @@ fn batch() {
         });
         assert_eq!(found, expected);
         raw.batch_delete(ROWS.map(|row| row.0)).await?;
+        assert_eq!(get(&raw, "db").await?, None);
         assert_eq!(rows(&raw).await?, []);
         Ok(())
     });
@@ -197,6 +204,7 @@ fn delete_range() {
     calm_raw(&[]).run(async |sim| {
         let raw = with_rows(&sim).await?;
         raw.delete_range("key3"..).await?;
+        assert_eq!(raw.scan("key3"..).limit(10).into_vec().await?, []);
         assert_eq!(rows(&raw).await?[..], pairs(ROWS)[..3]);
         raw.delete_range(..).await?;
         assert_eq!(rows(&raw).await?, []);
@@ -210,6 +218,9 @@ fn delete_range_empty_keys_multi_region() {
         let raw = sim.raw_client().await?;
         let raw = raw.with_column_family(ColumnFamily::Write);
         raw.batch_put(ROWS).await?;
+        let regions = raw.regions();
+        let (left, right) = (regions.locate("key1").await?, regions.locate("key4").await?);
+        assert!(left.id != right.id && left.range.end().is_some());
         split_raw_at(&sim, &["key1", "key4"]);
         assert_eq!(rows(&raw).await?, pairs(ROWS));
         raw.delete_range(KeyRange::all()).await?;

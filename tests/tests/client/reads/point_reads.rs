@@ -66,7 +66,7 @@ fn snapshot_cache_bypass_max_uint64() {
         let client = sim.client().await?;
         put_keys(&client, &["x", "y", "z"]).await?;
         let (now, sent) = (client.current_timestamp().await?, Sent::record(&sim));
-        for (version, again) in [(now, 0), (Timestamp::MAX, 2)] {
+        for (version, again, cached) in [(now, 0, 3), (Timestamp::MAX, 2, 0)] {
             let snapshot = client.snapshot_at(version);
             for requests in [2, again] {
                 assert_eq!(snapshot.get("x").await?, some("x"));
@@ -75,6 +75,7 @@ fn snapshot_cache_bypass_max_uint64() {
                     [some("y"), some("z")]
                 );
                 assert_eq!(sent.take().len(), requests);
+                assert_eq!(snapshot.cache_len(), cached);
             }
         }
         Ok(())
@@ -170,8 +171,11 @@ fn retry_point_get_resolve_ts() {
                     .map(|()| Failure::Delay(SECOND)),
                 _ => None,
             });
-        let commit = sim.spawn(writing(&client, &["k1", "k2"]).await?.commit());
+        let txn = writing(&client, &["k1", "k2"]).await?;
+        txn.set_causal_consistency(true)?;
+        let commit = sim.spawn(txn.commit());
         sim.sleep(20 * WAY).await;
+        assert_eq!(lock_on(&sim, "k2").expect("it is locked").primary, "k1");
         let initial = Timestamp::from_u64(*first.get().expect("the commit was sent"));
         assert_eq!(client.snapshot_at(Timestamp::MAX).get("k2").await?, None);
         assert_eq!(commit.await?.commit_ts, Some(initial));

@@ -376,11 +376,15 @@ fn tikv_recovered_from_down() {
         let near = near.with_labels([("zone", follower.to_string())]);
         // As often as it takes the region to be reloaded.
         for _ in 0..70 {
-            assert_ne!(seen.during(read(&near, "1")).await?, [follower]);
+            assert!(!seen.during(read(&near, "1")).await?.contains(&follower));
             sim.sleep(Duration::from_secs(10)).await;
         }
         report(false);
-        sim.sleep(Duration::from_secs(660)).await;
+        // The region is never idle, so only its down peer lets it expire.
+        for _ in 0..67 {
+            read(&near, "1").await?;
+            sim.sleep(Duration::from_secs(10)).await;
+        }
         assert_eq!(seen.during(read(&near, "1")).await?, [follower]);
         Ok(())
     });

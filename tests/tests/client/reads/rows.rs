@@ -260,13 +260,14 @@ fn request_priority() {
         assert_eq!(priorities(), [CommandPri::High; 2]);
 
         let txn = client.begin().await?;
-        for (key, priority, expected) in [
-            ("a", Priority::Low, CommandPri::Low),
-            ("b", Priority::Normal, CommandPri::Normal),
+        for (priority, expected) in [
+            (Priority::Low, CommandPri::Low),
+            (Priority::Normal, CommandPri::Normal),
         ] {
             txn.set_priority(priority);
-            assert_eq!(txn.get(key).await?, Some("1".into()));
+            assert_eq!(txn.get("a").await?, Some("1".into()));
             assert_eq!(priorities(), [expected]);
+            txn.snapshot().evict(["a"]);
         }
         txn.set_priority(Priority::High);
         assert_eq!(txn.scan("a"..).into_vec().await?.len(), 2);

@@ -240,6 +240,18 @@ fn non_future_stale_tso() {
             let lag = now.physical_ms() - stale.physical_ms();
             assert!(lag <= 100, "{lag} ms");
             sim.sleep(Duration::from_millis(round * 37)).await;
+
+            // Nor is it ahead of the clock just before or after the newest timestamp is replaced.
+            let other = client.clone();
+            let update = sim.spawn(async move { other.current_timestamp().await });
+            sim.sleep(WAY * 2 - Duration::from_millis(round % 3)).await;
+            for _ in 0..3 {
+                let stale = client.stale_snapshot(Duration::ZERO).await?.timestamp();
+                let clock_ms = sim.with_cluster(|_, now_ms| now_ms);
+                assert!(stale.physical_ms() <= clock_ms, "{stale} at {clock_ms}");
+                sim.sleep(Duration::from_millis(1)).await;
+            }
+            update.await?;
         }
         Ok(())
     });

@@ -200,6 +200,13 @@ impl World {
         Vec::from_iter(stores.collect::<BTreeSet<u64>>())
     }
 
+    /// The TiFlash stores that the client offers for a cached key, by id.
+    fn tiflash_stores(&self, key: &'static str) -> Vec<u64> {
+        let regions = self.client.regions();
+        let peers = regions.tiflash_peers(&regions.cached(key).unwrap(), |_| true);
+        Vec::from_iter(BTreeSet::from_iter(peers.iter().map(|peer| peer.store)))
+    }
+
     /// Checks the stores to which leader reads and follower reads of a key go.
     #[track_caller]
     fn assert_roles(&self, key: &'static str, leader: u64, followers: &[u64]) {

@@ -33,14 +33,16 @@ fn need_expire_region_after_ttl() {
     assert_eq!(loads(lost_store), 2);
 }
 
-/// The caller chooses among the peers on TiFlash. (client-go: `TestTiFlashRecoveredFromDown`)
+/// (client-go: `TestTiFlashRecoveredFromDown`)
 #[test]
 fn tiflash_recovered_from_down() {
     let world = World::new(4);
     world.servers().label(3, "engine", "tiflash");
     world.servers().label(4, "engine", "tiflash");
     let both = [peer(1, 3), peer(1, 4)];
-    let region = with_ttl(&world, 3_000).locate("a");
+    let world = with_ttl(&world, 3_000);
+    let region = world.locate("a");
+    assert_eq!(world.tiflash_stores("a"), [3, 4]);
     assert_eq!((region.id(), region.other_peers()), (1, &both[..]));
     assert!(!region.has_flag(Flag::ExpireAfterTtl));
 
@@ -50,12 +52,13 @@ fn tiflash_recovered_from_down() {
     assert!(region.has_flag(Flag::ExpireAfterTtl));
     let a_second_later = || {
         world.sleep(1_000);
-        world.locate("a")
+        world.locate("a");
+        world.tiflash_stores("a")
     };
-    (0..4).for_each(|_| assert_eq!(a_second_later().other_peers(), [peer(1, 4)]));
+    (0..4).for_each(|_| assert_eq!(a_second_later(), [4]));
     assert!(!Arc::ptr_eq(&world.locate("a"), &region));
     world.servers().region(1).down.clear();
-    assert!((0..4).any(|_| a_second_later().other_peers() == both));
+    assert!((0..4).any(|_| a_second_later() == [3, 4]));
 }
 
 /// (client-go: `TestBackgroundCacheGC`)

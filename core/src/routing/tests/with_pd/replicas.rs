@@ -282,6 +282,7 @@ fn region_epoch_on_tiflash() {
     for newer in [0, 1] {
         let region = world.locate("a");
         assert_eq!(region.other_peers()[0].store_id, 1);
+        assert_eq!(world.tiflash_stores("a"), [1]);
         assert_eq!(world.read("a", Leader), [3]);
         world.servers().region(1).epoch().version += newer;
         let mut current = [world.servers().region(1).meta.clone()];

@@ -360,8 +360,10 @@ fn reset() {
 fn discard_values() {
     let mut buffer = MemBuffer::new();
     buffer.put_with_flags(&[1], &[2], &[SetKeyLocked]).unwrap();
-    let handle = buffer.entry(&[1]).unwrap().handle().with_user_data(0x8007);
+    let first = buffer.iter_with_flags(..).next().unwrap();
+    let handle = first.handle().with_user_data(0x8007);
     assert_eq!(handle.user_data(), 0x8007);
+    assert_eq!(buffer.key_by_handle(handle), Some([1].into()));
     assert_eq!(buffer.value_by_handle(handle).unwrap(), [2].as_slice());
     let (len, size) = (buffer.len(), buffer.size());
     let stage = buffer.staging();

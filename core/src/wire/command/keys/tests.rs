@@ -258,6 +258,15 @@ fn encode_v2_key_ranges() {
     };
     let [none, a, c, e] = ["", "a", "c", "e"].map(Bytes::from);
     let [first, stored_a, stored_c, stored_e] = ["", "a", "c", "e"].map(stored);
+    let (z, stored_z) = (Bytes::from("z"), stored("z"));
+    for (start, stored_start) in [(&none, &first), (&a, &stored_a)] {
+        for (bound, stored_end) in [(&none, &end()), (&z, &stored_z)] {
+            assert_eq!(
+                sent(scans(&[(start, bound)], false)),
+                scans(&[(stored_start, stored_end)], false).into()
+            );
+        }
+    }
     let joined = [
         (&stored_a, &stored_c),
         (&stored_c, &stored_e),

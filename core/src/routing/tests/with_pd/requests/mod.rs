@@ -22,6 +22,7 @@
 //! | `budget5` `seed5` | the backoff budget in ms; equal replicas are drawn with this seed |
 //! | `wait` | the backoff before the region is located again is part of the request |
 //! | `dropped` `expired` | the caller gives up during, or before, the first attempt |
+//! | `stats` | the caller collects statistics |
 //! | `fwd` `nextgen` | options of the client |
 //! | `one` `two` `l2` `tiflash` | so many stores; store 2 leads; store 4 runs TiFlash |
 //! | `slow1` `lost1` `unknown1` | store 1 is slow, unreachable, or of unknown liveness |
@@ -50,12 +51,14 @@ use crate::base::Random;
 use crate::call::{CallOptions, RequestSource};
 use crate::dispatch::{RequestKind, SendOptions, SendOutcome, send};
 use crate::replica::ReplicaChoice;
+use crate::telemetry::stats::Stats;
 use crate::wire::{RegionResponse, TikvRequest};
 
 /// A client whose requests go to scripted stores.
 struct Sender {
     world: World,
     stores: Arc<Scripted>,
+    stats: Stats,
 }
 
 /// The record of one request.
@@ -108,7 +111,11 @@ impl Sender {
             }
         }
         let stores = Scripted::new(world.driver.clone());
-        Sender { world, stores }
+        Sender {
+            world,
+            stores,
+            stats: Stats::new(),
+        }
     }
 
     /// Sends a request to the current region.
@@ -119,12 +126,15 @@ impl Sender {
     fn send_to(&self, region: &Arc<CachedRegion>, request: &str) -> Report {
         let (end, cause) = if has_word(request, "write") {
             let message = PrewriteRequest::default();
-            self.run(region, request, message, RequestKind::Write)
+            self.run(region, request, message, RequestKind::Write, drop)
         } else if has_word(request, "put") {
             let message = RawPutRequest::default();
-            self.run(region, request, message, RequestKind::Write)
+            self.run(region, request, message, RequestKind::Write, drop)
         } else {
-            self.run(region, request, GetRequest::default(), RequestKind::Get)
+            let message = GetRequest::default();
+            self.run(region, request, message, RequestKind::Get, |response| {
+                assert_eq!(response.value, "value");
+            })
         };
         let (attempts, mut effects) = self.stores.take_record();
         if region.invalid_reason().is_some() {
@@ -144,6 +154,7 @@ impl Sender {
         request: &str,
         message: C,
         kind: RequestKind,
+        check_response: impl FnOnce(C::Response),
     ) -> (&'static str, Option<Error>) {
         let driver: Arc<dyn Driver> = self.stores.clone();
         let (io, options) = (Io::new(&driver, "test"), self.options(request));
@@ -157,7 +168,10 @@ impl Sender {
             return ("dropped", None);
         }
         match self.world.driver.block_on(sending).outcome {
-            Ok(SendOutcome::Response(_)) => ("ok", None),
+            Ok(SendOutcome::Response(response)) => {
+                check_response(response);
+                ("ok", None)
+            }
             Ok(SendOutcome::Relocate(again)) if has_word(request, "wait") => {
                 let waiting = again.back_off(&mut call);
                 ("again", self.world.driver.block_on(waiting).err())
@@ -172,6 +186,9 @@ impl Sender {
         let seed = number(request, "seed").unwrap_or(Random::ZEROS);
         let mut options = CallOptions::new(config, seed);
         options.set_source(&RequestSource::from("test"));
+        if has_word(request, "stats") {
+            options.set_observers(|observers| observers.set_stats(&self.stats));
+        }
         let reads = &mut options.reads;
         for word in request.split_whitespace() {
             match word {
@@ -196,6 +213,14 @@ impl Sender {
         let report = self.send(request);
         assert_eq!(report.mismatch(attempts, outcome), None, "{request}");
         report
+    }
+
+    /// Checks that the statistics since the last call have so many gets, and no other request.
+    #[track_caller]
+    fn assert_counted_gets(&self, count: u64) {
+        let commands = self.stats.take().commands;
+        let counts = commands.iter().map(|(name, tally)| (*name, tally.count));
+        assert_eq!(Vec::from_iter(counts), [("Get", count)]);
     }
 
     /// Drops the region from the cache, and loads it with this leader.

@@ -216,7 +216,13 @@ fn region_request_validate_read_ts() {
             let snapshot = world.client.snapshot_at(version).with_stale_read(stale);
             let read = world.driver.block_on(async { snapshot.get("k").await });
             let refusal = (!valid).then_some(ErrorKind::InvalidArgument);
-            assert_eq!(read.err().map(|it| it.kind()), refusal, "{version:?}");
+            let error = read.err();
+            assert_eq!(error.as_ref().map(Error::kind), refusal, "{version:?}");
+            let reason = match version == future {
+                true => "is in the future",
+                false => "a stale read needs the version of a timestamp",
+            };
+            assert!(error.is_none_or(|it| it.to_string().contains(reason)));
             let sent = std::mem::take(&mut world.servers().attempts);
             assert_eq!(sent.len(), usize::from(valid));
         }

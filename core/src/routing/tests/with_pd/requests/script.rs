@@ -178,6 +178,7 @@ impl Driver for Scripted {
 fn response(command: &Command, region_error: Option<Box<errorpb::Error>>) -> Response {
     match command {
         Command::Get(_) => Response::Get(kvrpcpb::GetResponse {
+            value: if region_error.is_none() { "value" } else { "" }.into(),
             region_error,
             ..Default::default()
         }),

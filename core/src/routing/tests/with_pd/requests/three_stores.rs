@@ -232,8 +232,10 @@ fn send_req_first_timeout() {
         ("mixed", "1L 2R 3R"),
         ("stale", "1s 2S 3S"),
     ] {
-        sender.expect(&format!("{read} T1"), attempts, "again");
-        sender.expect(&format!("{read} T"), &attempts[..2], "ok");
+        sender.expect(&format!("{read} T1 stats"), attempts, "again");
+        sender.assert_counted_gets(3);
+        sender.expect(&format!("{read} T stats"), &attempts[..2], "ok");
+        sender.assert_counted_gets(1);
     }
     // A write backs off after each timeout, until its budget is used up.
     sender.stores.answer(|_| "D!");
@@ -303,7 +305,10 @@ fn retry_request_source() {
 /// (client-go: TestStaleReadTryFollowerAfterTimeout)
 #[test]
 fn stale_read_try_follower_after_timeout() {
-    check("stale T @1 | D | 1s 2S | ok");
+    let sender = Sender::new("");
+    sender.stores.fail_with("D");
+    sender.expect("stale T @1 stats", "1s 2S", "ok");
+    sender.assert_counted_gets(2);
 }
 
 /// (client-go: TestDoNotTryUnreachableLeader)

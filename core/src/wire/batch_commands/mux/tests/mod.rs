@@ -137,7 +137,9 @@ fn priority() {
     mux.push(NOW, entry(30, 3)).unwrap();
     let last = mux.push(NOW, entry(40, 4)).unwrap();
     let link = connect(&mut mux, NOW)[0];
+    assert_eq!(mux.queued(), 7);
     assert_eq!(mux.cancel(NOW, last).unwrap().completion, 40);
+    assert_eq!(mux.queued(), 6);
     assert_eq!(tags(&mut mux, NOW, link), [5, 4]);
     // Equal ones in the order pushed, also when one of them came in between.
     mux.push(NOW, entry(31, 3)).unwrap();
@@ -173,6 +175,22 @@ fn priority_queue_take_all_leaves_no_references() {
         part.is_unique(),
         "it is in flight, but need not be sent again"
     );
+
+    // One of three is taken, and then the rest.
+    let mut mux = limited_mux(1);
+    let parts = [0, 1, 2].map(|_| Bytes::from(vec![0; 64]));
+    for part in &parts {
+        let mut entry = entry(1, 0);
+        entry.part = part.clone();
+        mux.push(NOW, entry).unwrap();
+    }
+    let link = connect(&mut mux, NOW)[0];
+    for taken in 1..=3 {
+        drop(mux.poll_frame(NOW, link, &mut Vec::new()).unwrap());
+        assert_eq!(mux.queued(), 3 - taken);
+        assert_eq!(parts.iter().filter(|it| it.is_unique()).count(), taken);
+        respond(&mut mux, NOW, link, &[taken as u64]);
+    }
 }
 
 // client-go: TestBatchCommandsBuilder
