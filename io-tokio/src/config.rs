@@ -147,8 +147,9 @@ pub struct GrpcConfig {
     /// slot at once. [`IoStats`](crate::stats::IoStats) counts them as tasks only.
     pub max_batch_size: usize,
     /// The maximum number of requests in flight on a connection. Others wait. Requests with
-    /// [`Priority::High`](tikv_core::Priority::High), and those that take or release locks, neither
-    /// wait nor count. Default none: no limit (client-go: `max-concurrency-request-limit`).
+    /// [`Priority::High`](tikv_core::Priority::High), and the lock, commit and clean-up requests
+    /// that are exempt from `stores.max_in_flight`, neither wait nor count. Default none: no limit
+    /// (client-go: `max-concurrency-request-limit`).
     pub max_in_flight: Option<usize>,
     /// The compression of requests to TiKV. Default [`Compression::None`]
     /// (client-go: `grpc-compression-type`).

@@ -97,11 +97,11 @@ impl Setup {
 async fn conn() {
     for max_batch_size in [0, 128] {
         let setup = Setup::with(|grpc| grpc.max_batch_size = max_batch_size).await;
-        check_lives_of_connections(setup, max_batch_size > 0).await;
+        check_lives_of_connections(setup).await;
     }
 }
 
-async fn check_lives_of_connections(setup: Setup, is_batched: bool) {
+async fn check_lives_of_connections(setup: Setup) {
     let (network, grpc) = (&setup.network, Config::default().grpc);
     let store = Endpoint::store(1, setup.address.clone());
     for life in 1..=3 {
@@ -109,9 +109,8 @@ async fn check_lives_of_connections(setup: Setup, is_batched: bool) {
         for _ in 0..10 {
             setup.ask(1_000).await.unwrap();
         }
-        if life == 2 && is_batched {
-            // A late request to close the old connections leaves the new ones open. Without
-            // batching it closes them, unlike in client-go.
+        if life == 2 {
+            // A late request to close the old connections leaves the new ones open.
             setup.driver.reconnect(&store);
             setup.ask(1_000).await.unwrap();
         }

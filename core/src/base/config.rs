@@ -192,8 +192,8 @@ pub struct RegionConfig {
 pub struct StoreConfig {
     /// The maximum number of this client's requests in flight to the regions of one store. More
     /// fail with [`Error::TooManyRequests`]. The limit does not apply to pessimistic lock requests,
-    /// commits, rollbacks, lock status checks and heartbeats. A call that sends many requests
-    /// lowers its own concurrency to this limit. Default none (client-go: `store-limit`).
+    /// commits, rollbacks, lock resolution, status checks and heartbeats. A call that sends many
+    /// requests lowers its own concurrency to this limit. Default none (client-go: `store-limit`).
     pub max_in_flight: Option<NonZeroU32>,
     /// The timeout of a health check of a store that may be unreachable. Default 1 s
     /// (client-go: `store-liveness-timeout`).

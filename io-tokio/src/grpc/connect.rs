@@ -22,6 +22,9 @@ use crate::net::tcp::Tcp;
 use crate::net::tls::{HttpVersion, Tls};
 use crate::runtime::tasks::{Tasks, catch_panic};
 
+/// The minimum time between two replacements of the connections to a store.
+pub(crate) const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The time without a result after which another attempt to connect begins.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent attempts.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::client::Grpc;
 use tonic::{Response, Status, Streaming};
 
-use super::connect::Dialer;
+use super::connect::{Dialer, RECONNECT_INTERVAL};
 use super::connection::Connection;
 use super::exchange::Exchange;
 use super::raw_codec::RawCodec;
@@ -54,6 +54,7 @@ struct UnaryState {
     /// Whether a task closes the connection when it is idle.
     is_watched: bool,
     failed_at: Option<Instant>,
+    reconnect_from: Option<Instant>,
 }
 
 impl UnaryState {
@@ -95,9 +96,14 @@ impl UnaryChannel {
         &self.dialer
     }
 
-    /// Makes the next request open a new connection.
+    /// Makes the next request open a new connection, unless that has just been done: many requests
+    /// find out at the same time.
     pub(crate) fn reconnect(&self) {
-        lock(&self.state).discard();
+        let (now, mut state) = (Instant::now(), lock(&self.state));
+        if state.reconnect_from.is_none_or(|from| now >= from) {
+            state.reconnect_from = Some(now + RECONNECT_INTERVAL);
+            state.discard();
+        }
     }
 
     /// Sends a request; the encoded response, at the latest at the deadline.

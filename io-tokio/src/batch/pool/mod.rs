@@ -24,7 +24,7 @@ use tikv_core::driver::{
 use tokio::sync::Notify;
 
 use self::measure::IS_MEASURED;
-use crate::grpc::connect::Dialer;
+use crate::grpc::connect::{Dialer, RECONNECT_INTERVAL};
 use crate::net::status;
 use crate::runtime::clock::Clock;
 use crate::runtime::deadlines::Deadlines;
@@ -36,8 +36,6 @@ use crate::telemetry::metrics::{PoolMeter, Series};
 use crate::telemetry::pool_event::{Outcome, PoolEvent};
 use crate::telemetry::stats::IoStats;
 
-/// The minimum time between two reconnects.
-const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a cancelled request counts as in flight if no limit depends on it. A store
 /// that hangs leaves an entry for each request of this period.
 const ABANDONED_TTL_WITHOUT_LIMIT: Duration = Duration::from_secs(20);
