@@ -47,13 +47,16 @@ groups:
             dashboard, and at the log event `slow call`.
 
       - alert: TikvUndeterminedWrites
-        # `transact` repeats the result of its commit.
+        # Contention alone can leave a write undetermined, when the caller's timeout passes during
+        # its commit. So this also needs a lost connection. `transact` repeats its commit's result.
         expr: |
           sum by (job) (increase(tikv_client_calls_total{result="undetermined", type!="transact"}[2m])) > 0
+            and
+          sum by (job) (increase(tikv_client_rpc_err_total{type=~"broken|connect", store!="0"}[2m])) > 0
         labels:
           severity: warning
         annotations:
-          summary: "Writes of {{ $labels.job }} have ended with an unknown outcome"
+          summary: "Writes of {{ $labels.job }} have ended with an unknown outcome during an outage"
           description: "Each of them may have been applied. The application got `Error::Undetermined`."
 
       - alert: TikvStoreRefusesRequests
