@@ -25,21 +25,24 @@ pub(crate) fn assertions(io: &Io<'_>, mutations: &Mutations, buffer: &MemBuffer)
     }
 }
 
-/// Records the end of a commit, in its task. `tried` is the protocol of its prewrites.
+/// Records the end of a commit, in its task. `tried` is the protocol of its prewrites. A pipelined
+/// commit has no `mutations`: its flushes have recorded them.
 pub(super) fn ended(
     call: &Call<'_>,
-    mutations: &Mutations,
+    mutations: Option<&Mutations>,
     tried: Option<CommitMode>,
     ended: &Result<Committed>,
 ) {
     if !call.is_measured() {
         return;
     }
-    call.note(TxnMeasure::Writes {
-        keys: mutations.len(),
-        bytes: mutations.size(),
-        is_internal: call.options().is_internal(),
-    });
+    if let Some(mutations) = mutations {
+        call.note(TxnMeasure::Writes {
+            keys: mutations.len(),
+            bytes: mutations.size(),
+            is_internal: call.options().is_internal(),
+        });
+    }
     let (count, time) = call.io().task_backoffs();
     call.note(TxnMeasure::CommitBackoff { count, time });
     if let Err(error) = ended {

@@ -278,4 +278,7 @@ async fn flushes_are_recorded(exporter: Exporter) {
         ("pipelined_flush_len_count", 2),
         ("pipelined_flush_len_sum", 3),
     ]);
+    // Its commit has only the primary key, which is not the size of the transaction.
+    let commits = exporter.scrape().sum("txn_write_kv_num_count");
+    assert_eq!(commits.unwrap_or_default(), 0.0);
 }

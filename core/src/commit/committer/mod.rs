@@ -162,7 +162,9 @@ pub(crate) async fn commit(
         if committer.input.purpose == Purpose::Commit {
             call.record(&Measure::Commit { mode });
             let tried = committer.tried.get().copied();
-            measure::ended(&call, &committer.input.mutations, tried, &ended);
+            let input = &committer.input;
+            let mutations = input.flushed.is_none().then_some(&input.mutations);
+            measure::ended(&call, mutations, tried, &ended);
         }
         let commit_ts = ended.as_ref().ok().and_then(|ended| ended.commit_ts);
         if let Some((latched, commit_ts)) = latched.zip(commit_ts) {
