@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
-use tikv_proto::{kvrpcpb, metapb};
+use tikv_proto::kvrpcpb;
 
 use super::endpoints::one_of;
 use super::{Closed, Endpoints};
@@ -15,7 +15,7 @@ use crate::base::{
     TransportError, Why, boxed,
 };
 use crate::call::{Call, CallOptions, Observers};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, with_heartbeat};
 use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
 use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
@@ -205,18 +205,6 @@ async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration
         call.back_off(BackoffKind::TikvRpc, cause).await?;
     }
 }
-
-/// Returns the stores that still sent heartbeats at the time of the newest one; PD counts others as
-/// disconnected.
-fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
-    let newest = listed.iter().map(|store| store.last_heartbeat).max();
-    let oldest = newest.unwrap_or(0).saturating_sub(DISCONNECTED_NANOS);
-    let connected = move |store: &&metapb::Store| store.last_heartbeat >= oldest;
-    listed.iter().filter(connected).map(|store| store.id)
-}
-
-/// The time without a heartbeat after which PD counts a store as disconnected.
-const DISCONNECTED_NANOS: i64 = 20_000_000_000;
 
 /// Rejects new calls, and waits up to `grace` for background tasks.
 pub(super) fn close(handle: &ClientHandle, grace: Duration) -> BoxFuture<'_, Closed> {

@@ -40,7 +40,7 @@ pub(crate) use oracle::TimestampSource;
 pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
 pub(crate) use resource_control::controller::ResourceGroups;
 pub(crate) use safe_timestamps::SafeTimestamps;
-pub(crate) use store_monitor::StoreMonitor;
+pub(crate) use store_monitor::{StoreMonitor, with_heartbeat};
 
 /// The parts of a client that all its transactions, snapshots and calls share.
 pub(crate) struct Cluster {

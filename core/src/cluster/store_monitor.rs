@@ -1,6 +1,7 @@
 //! Resolves stores with PD and checks their liveness. An unreachable store is probed until it
 //! recovers. (client-go: `storeCache`, `Store.requestLiveness`, `startHealthCheckLoopIfNeeded`)
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -32,6 +33,18 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of probes after which a store is resolved again: in a container, it may have
 /// restarted with another address. (client-go: 30)
 const PROBES_PER_RECHECK: u32 = 5;
+
+/// Returns the stores that still sent heartbeats at the time of the newest one; PD counts others as
+/// disconnected.
+pub(crate) fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
+    let newest = listed.iter().map(|store| store.last_heartbeat).max();
+    let oldest = newest.unwrap_or(0).saturating_sub(DISCONNECTED_NANOS);
+    let connected = move |store: &&metapb::Store| store.last_heartbeat >= oldest;
+    listed.iter().filter(connected).map(|store| store.id)
+}
+
+/// The time without a heartbeat after which PD counts a store as disconnected.
+const DISCONNECTED_NANOS: i64 = 20_000_000_000;
 
 /// The stores of a cluster.
 pub(crate) struct StoreMonitor {
@@ -119,12 +132,27 @@ impl StoreMonitor {
                 let mut call = Call::new(&io, &stores.call_options, budget::UNLIMITED);
                 call = call.with_deadline(Some(io.now() + interval));
                 // After a failure the next round tries again.
-                let _ = stores.list(&mut call).await;
+                let listed = stores.list(&mut call).await.unwrap_or_default();
+                if io.measures() {
+                    stores.probe_disconnected(&io, &listed).await;
+                }
                 if let Some(background) = background.upgrade() {
                     stores.measure(&io, &background);
                 }
             }
         });
+    }
+
+    /// Probes the stores that PD has lost. A store without leaders gets no requests, so the metrics
+    /// would not show its outage otherwise.
+    async fn probe_disconnected(self: &Arc<Self>, io: &Io<'_>, listed: &[metapb::Store]) {
+        let connected: BTreeSet<u64> = with_heartbeat(listed).collect();
+        let silent = listed.iter().filter(|store| !connected.contains(&store.id));
+        let silent = silent.map(|store| self.table.get_or_add(store.id));
+        let unwatched: Vec<_> = silent
+            .filter(|store| store.liveness() == Liveness::Reachable && store.endpoint().is_some())
+            .collect();
+        join_all(unwatched.iter().map(|store| self.probe(io, store))).await;
     }
 
     /// Passes the state of PD and of every store with an address to the metrics.

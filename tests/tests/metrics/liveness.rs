@@ -11,6 +11,7 @@ use super::scene::{Exporter, Scene, recorder, sleep_ms};
 
 scenarios!(
     outages_stay_visible_until_they_end,
+    the_outage_of_a_store_that_gets_no_requests_is_visible,
     an_idle_client_on_the_same_driver_hides_no_outage,
     an_idle_client_on_another_driver_hides_no_outage,
 );
@@ -51,6 +52,20 @@ async fn outages_stay_visible_until_they_end(exporter: Exporter) {
     );
     sleep_ms(25_000).await;
     exporter.expect(&[(&liveness, 0), (&info, 0)]);
+}
+
+async fn the_outage_of_a_store_that_gets_no_requests_is_visible(exporter: Exporter) {
+    let scene = Scene::start(GrpcCluster::builder().stores(3)).await;
+    let _client = scene.client().await;
+    let (store, _) = scene.served.stores().last().unwrap();
+    let liveness = format!(r#"store_liveness_state{{store="{store}"}}"#);
+
+    scene.served.stop_store(store).await;
+    sleep_ms(45_000).await;
+    exporter.expect(&[(&liveness, 1), ("store_liveness_state", 1)]);
+    scene.served.start_store(store).await.unwrap();
+    sleep_ms(5_000).await;
+    exporter.expect(&[(&liveness, 0)]);
 }
 
 async fn an_idle_client_on_the_same_driver_hides_no_outage(exporter: Exporter) {

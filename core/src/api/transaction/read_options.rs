@@ -264,7 +264,7 @@ impl Transaction {
             Some(inexact) if at <= inexact => Err(Error::invalid_argument(format!(
                 "`for_update_ts` must be above {inexact}: a stale or Isolation::ReadCommitted read \
                  at that timestamp may have missed a commit that is not detected as a conflict; \
-                 use `get_for_update`, or read again at a new timestamp without these options"
+                 call `get_for_update`, or read again at a new timestamp without these options"
             ))),
             _ => Ok(()),
         }

@@ -86,7 +86,7 @@ pub struct StatsReport {
     pub backoffs: BTreeMap<BackoffKind, Tally>,
     /// Reads, by kind of replica.
     pub reads: ReadStats,
-    /// Locks of other transactions, and the time spent checking the status of these transactions.
+    /// Locks of other transactions, and the time spent resolving them.
     pub resolved_locks: Tally,
     /// Commits.
     pub commit: CommitStats,
