@@ -278,6 +278,7 @@ mod tests {
     #[test]
     fn slow_score_stat() {
         let stores = [StoreHealth::default()];
+        assert!(!stores[0].is_slow(secs(0)));
         let up = (0..20).map(|n| 1 + 5 * n);
         for (n, ms) in up.clone().chain(up.rev()).enumerate() {
             let now = secs(n as u64 * 10);
