@@ -200,7 +200,7 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
     let timeout = is_limited.then_some(Duration::from_millis(millis));
     let source = timeout.map_or(source.clone(), |timeout| source.with_timeout(timeout));
     // Some of the reads with a timeout give up where they would back off.
-    let source = source.with_retries(!is_limited || millis % 4 != 0);
+    let source = source.with_retries(!is_limited || !millis.is_multiple_of(4));
     let caller = Caller::new(&sim, &driver, timeout);
     let (is_stale, age) = (rng.bool(), Duration::from_millis(rng.log_uniform(AGE_MS)));
 
