@@ -178,7 +178,7 @@ pub struct RegionConfig {
     /// end within `connect_timeout`, the client connects with those that it has. Default off
     /// (client-go: `EnablePreload`).
     pub preload: bool,
-    /// The pause between background reloads of all regions of the client's keys. Default none
+    /// The interval between background reloads of all regions of the client's keys. Default none
     /// (client-go: `RegionsRefreshInterval`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub refresh_interval: Option<Duration>,

@@ -28,7 +28,7 @@ where
     D: Deserializer<'de>,
     T: Deserialize<'de> + TryFrom<u64>,
 {
-    // These formats can't tell a number from a text.
+    // These formats don't distinguish numbers from strings.
     if !deserializer.is_human_readable() {
         return T::deserialize(deserializer);
     }

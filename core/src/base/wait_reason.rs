@@ -121,7 +121,7 @@ pub enum Why {
     /// Waiting for an earlier lock call of the transaction, which continues after its future is
     /// dropped.
     EarlierLockCall,
-    /// The pause between reloads of all regions from PD.
+    /// The interval between reloads of all regions from PD.
     RegionRefresh,
 }
 

@@ -25,7 +25,7 @@ use crate::txn::resolver::resolve_request;
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The default source of the requests that write and resolve flushed locks, so that TiKV's metrics
-/// tell them from those of small transactions (client-go: `PipelinedRequestSource`).
+/// separate them from those of small transactions (client-go: `PipelinedRequestSource`).
 pub(super) const REQUEST_SOURCE: &str = "pdml";
 
 /// The locks that a transaction has written.

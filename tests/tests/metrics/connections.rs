@@ -62,7 +62,7 @@ async fn streams_count_their_requests(exporter: Exporter) {
         (&stream("recv_tail_latency_seconds_count"), 1),
     ]);
 
-    // The client has forgotten the request by the time of its response.
+    // The client has dropped the request by the time of its response.
     scene.fail_once("RawGet", Failure::Delay(22 * SECOND));
     raw.with_timeout(SECOND / 2).get("a").await.unwrap_err();
     sleep_ms(23_000).await;

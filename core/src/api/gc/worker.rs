@@ -70,7 +70,7 @@ impl Gc {
     }
 }
 
-/// Tells the metrics that a worker runs, until it is dropped.
+/// Marks a worker as running in the metrics, until it is dropped.
 struct Running<'a>(&'a Arc<dyn Driver>);
 
 impl<'a> Running<'a> {

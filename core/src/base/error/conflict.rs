@@ -105,8 +105,8 @@ pub struct Deadlock {
     /// The cycle: each transaction waits for the next one, as far as TiKV reported.
     pub cycle: Vec<WaitFor>,
     /// Whether the cycle waits for a key that the failed call itself has locked. That lock is
-    /// released, so the call can be repeated in the same transaction after a short pause. Otherwise
-    /// the transaction must restart (client-go: `IsRetryable`).
+    /// released, so the call can be repeated in the same transaction after a short backoff.
+    /// Otherwise the transaction must restart (client-go: `IsRetryable`).
     pub is_call_retryable: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Classifies the end of a call for metrics, so that alerts can tell an outage from contention and
-//! from mistakes of the application.
+//! Classifies the end of a call for metrics, so that alerts can separate an outage from contention
+//! and from mistakes of the application.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;

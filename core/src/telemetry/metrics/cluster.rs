@@ -7,7 +7,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ClusterState {
-    /// Tells the clients of one driver apart. It may be reused after the last reading.
+    /// The id of the client, unique on its driver. It may be reused after the last reading.
     pub client: usize,
     /// Whether the client is closed. This is its last reading, and is empty.
     pub is_closed: bool,

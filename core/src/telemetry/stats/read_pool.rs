@@ -431,7 +431,7 @@ mod tests {
         assert_eq!(text(pool), expected);
     }
 
-    /// The count tells a fair queue without waits from none.
+    /// The count distinguishes a fair queue without waits from none.
     ///
     /// (client-go: `TestPoolTaskDetailsStringKeepsZeroFairQueueWait`)
     #[test]

@@ -54,7 +54,7 @@ metrics! {
     TRACKED: Counter "batch_stream_tracked_request_count" ["target", "conn", "forward"] Count
         "Requests sent on a stream.";
     RETIRED: Counter "batch_stream_retired_request_count" ["target", "conn", "forward"] Count
-        "Requests of a stream that are no longer in flight.";
+        "Requests of a stream that have ended.";
     COMPLETED: Counter "batch_stream_completed_response_count" ["target", "conn", "forward"] Count
         "Responses that matched a request.";
     OUTDATED: Counter "batch_stream_outdated_response_count" ["target", "conn", "forward"] Count

@@ -130,7 +130,7 @@ impl Series {
         self.observe(metric, labels, time.as_secs_f64());
     }
 
-    /// Sets a gauge once. It is no longer kept.
+    /// Sets a gauge once, and stops rewriting it.
     pub(super) fn set<const N: usize>(
         &self,
         metric: &Metric<Gauge, N>,

@@ -142,7 +142,7 @@ fn cop_stream_response_recv_bypass() {
     });
 }
 
-/// Resource control knows the store of each request: it tells a store what the others have done.
+/// Resource control knows the store of each request: it reports to a store the cost at the others.
 ///
 /// (client-go: `TestMakeRequestInfo`)
 #[test]

@@ -138,7 +138,7 @@ fn retry_max_ts_point_get_skip_lock() {
             send(&client, left).await
         };
         leave("v2", 1).await?;
-        // A later timestamp tells the client that these locks have expired.
+        // A later timestamp shows the client that these locks have expired.
         client.current_timestamp().await?;
         let gets = AtomicU32::new(0);
         sim.cluster().on_request(move |request| {

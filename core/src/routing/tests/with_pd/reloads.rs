@@ -165,7 +165,7 @@ fn insert_stale_region() {
     assert_eq!(world.locate("a").range(), &range("-b"));
 }
 
-/// Starts a read whose lookup PD answers at once, but the response takes half a second. The result
+/// Starts a read whose lookup PD serves at once, but the response takes half a second. The result
 /// waits for the region that serves the read.
 fn read_with_late_lookup(world: &World, key: &'static str) -> impl FnOnce() -> Option<u64> {
     let lookups = world.lookups();

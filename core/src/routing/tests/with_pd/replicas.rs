@@ -20,7 +20,7 @@ fn three_replicas() -> World {
     world
 }
 
-/// Starts the stopped stores, tells PD the leader, and waits until the client trusts them again.
+/// Starts the stopped stores, sets the leader in PD, and waits for their health checks to pass.
 fn recover(world: &World, leader: u64) {
     world.servers().stopped.clear();
     world.servers().region(1).leader = Some(leader);
@@ -234,7 +234,7 @@ fn filter_down_peers_or_peers_on_tombstone_or_dropped_stores() {
         change(&mut servers);
         World::connect(TimedDriver::new(servers), |_| {})
     };
-    fn bury(servers: &mut Servers, store: u64) {
+    fn make_tombstone(servers: &mut Servers, store: u64) {
         servers
             .store(store)
             .set_state(metapb::StoreState::Tombstone);
@@ -242,14 +242,14 @@ fn filter_down_peers_or_peers_on_tombstone_or_dropped_stores() {
     for (world, stores) in [
         (after(|_| {}), &[1, 2][..]),
         (after(|it| it.region(1).down = vec![1]), &[2]),
-        (after(|it| bury(it, 1)), &[2]),
+        (after(|it| make_tombstone(it, 1)), &[2]),
         (after(|it| drop(it.stores.remove(&1))), &[2]),
     ] {
         assert_eq!(stores_of(&world.locate("a")), stores);
         world.assert_roles("a", stores[0], &[2]);
         assert_eq!(world.cached(), [1]);
     }
-    let world = after(|it| (1..=2).for_each(|store| bury(it, store)));
+    let world = after(|it| (1..=2).for_each(|store| make_tombstone(it, store)));
     let error = world.try_locate("a").unwrap_err();
     assert!(error.to_string().contains("no available peers"), "{error}");
 }
