@@ -1,0 +1,1 @@
+//! The API of `tikv-client` 0.4 on the crate `tikv`.
