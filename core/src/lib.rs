@@ -53,6 +53,8 @@ mod raw;
 
 mod api;
 
+#[doc(hidden)] // For `transact_fn!`. Not a stable API.
+pub use api::share_closure;
 pub use api::{
     AssertionLevel, Barrier, Burstable, Closed, DiskFullPolicy, Endpoints, FairLocking, Gc,
     GcReport, GcRun, GcWorker, JoinHandle, KeyspaceInfo, Lock, LockKeys, LockScan, LockedKeys,

@@ -93,7 +93,7 @@ pub use tikv_core::{
     Page, PageIter, Pd, Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks,
     ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
     ScanForUpdate, Snapshot, Swap, Timestamp, TraceContext, TraceFlags, Transaction,
-    TransactionClient, TransactionOptions, Ttl, TxnStatus, Value, Watch, redact_keys,
+    TransactionClient, TransactionOptions, Ttl, TxnStatus, Value, Watch, redact_keys, transact_fn,
 };
 
 pub use tikv_core::codec;

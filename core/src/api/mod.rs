@@ -60,6 +60,7 @@ pub use read::scan::Scan;
 pub use read::snapshot::Snapshot;
 pub use runtime::{JoinHandle, Runtime};
 pub use send::{Replies, Request};
+pub use transact::share_closure;
 pub use transaction::lock_keys::{LockKeys, LockedKeys};
 pub use transaction::scan_for_update::ScanForUpdate;
 pub use transaction::{

@@ -43,12 +43,11 @@ async fn guide(client: TransactionClient, key: String) -> Result<()> {
 
     // ANCHOR: closure
     let mut attempts = 0;
-    let value = client.transact(|txn| {
+    let body = tikv::transact_fn!(async |txn| {
         attempts += 1;
-        let key = key.clone();
-        async move { txn.get(key).await }
+        txn.get(&key).await
     });
-    let value = value.await?;
+    let value = client.transact(body).await?;
     // ANCHOR_END: closure
 
     // ANCHOR: pessimistic

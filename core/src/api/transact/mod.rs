@@ -1,6 +1,7 @@
 //! `transact`: the loop that retries a transaction after conflicts. `queue` decides when an attempt
-//! waits for other calls of the same client.
+//! waits for other calls of the same client. `closure` adapts closures that have state.
 
+mod closure;
 mod queue;
 
 use std::borrow::Cow;
@@ -8,6 +9,8 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
+
+pub use self::closure::share_closure;
 
 use self::queue::QueuePolicy;
 use super::transaction::{Transaction, TransactionOptions};
@@ -100,11 +103,6 @@ impl TransactionClient {
     ///
     /// If the compiler cannot infer the error type, end `body` with `Ok::<_, tikv::Error>(())`.
     ///
-    /// The future of `body` cannot borrow from `body` itself. So an `async` closure that changes a
-    /// variable, or an `async move` closure that uses an owned value, "does not implement `FnMut`".
-    /// Write `|txn| { let key = key.clone(); async move { .. } }` instead. Give a wrapper of this
-    /// function the same bounds: with `AsyncFn(&Transaction)`, its future cannot be spawned.
-    ///
     /// Optimistic calls of one client that conflict on a key wait in a local queue, so that they do
     /// not starve each other. So `body` can run again even after it returned `Ok` without a
     /// conflict, if other calls are waiting for one of its keys. Pessimistic transactions do not
@@ -130,6 +128,48 @@ impl TransactionClient {
     ///     })
     ///     .await
     /// # }
+    /// ```
+    ///
+    /// # Closures
+    ///
+    /// | closure | pass it |
+    /// |---|---|
+    /// | `async` that only borrows variables immutably | as it is |
+    /// | not `async`, and returns an `async move` block | as it is |
+    /// | `async move` that uses an owned value | in [`transact_fn!`](crate::transact_fn) |
+    /// | `async` that changes a variable | in [`transact_fn!`](crate::transact_fn) |
+    ///
+    /// All of them can be spawned. Without the macro, the last two fail with:
+    ///
+    /// ```text
+    /// async closure does not implement `FnMut` because it captures state from its environment
+    /// ```
+    ///
+    /// Give a wrapper the bounds of this function. It then takes the same closures:
+    ///
+    /// ```
+    /// # use tikv_core::{Result, Transaction, TransactionClient};
+    /// async fn logged<T, Fut>(
+    ///     client: &TransactionClient,
+    ///     mut body: impl FnMut(Transaction) -> Fut,
+    /// ) -> Result<T>
+    /// where
+    ///     Fut: Future<Output = Result<T>>,
+    /// {
+    ///     let attempt = |txn| {
+    ///         println!("an attempt begins");
+    ///         body(txn)
+    ///     };
+    ///     client.transact(attempt).await
+    /// }
+    /// ```
+    ///
+    /// With a bound of `AsyncFn` or `AsyncFnMut`, `tokio::spawn` rejects the wrapper's future as
+    /// soon as the closure borrows a variable:
+    ///
+    /// ```text
+    /// implementation of `Send` is not general enough
+    /// implementation of `std::marker::Send` is not general enough
     /// ```
     ///
     /// # Errors

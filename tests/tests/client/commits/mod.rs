@@ -3,6 +3,7 @@
 mod assertions;
 mod async_recovery;
 mod background_work;
+mod closures;
 mod commit_after;
 mod commit_failures;
 mod commit_modes;
