@@ -24,7 +24,8 @@ use crate::start_versions::{no_member, no_store};
 
 /// A simulated TiKV cluster with PD. Cheap to clone; a clone is the same cluster.
 ///
-/// [`start`](Cluster::start) begins one in this process, in real time;
+/// [`start`](Cluster::start) begins one in this process, in real time or on tokio's [paused
+/// clock](crate::ClusterBuilder::start);
 /// [`Sim::cluster`](crate::Sim::cluster) is the one of a simulation. Methods select a region or
 /// store by a transactional key.
 ///

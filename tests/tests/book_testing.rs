@@ -29,6 +29,29 @@ async fn a_seat_is_booked_once() -> Result<()> {
 }
 // ANCHOR_END: unit
 
+// ANCHOR: paused
+#[tokio::test(start_paused = true)]
+async fn a_seat_is_freed_by_a_timer() -> Result<()> {
+    let cluster = Cluster::start();
+    let client = cluster.client().await?;
+    book(&client, "seat/7", "ann").await?;
+
+    let hour = std::time::Duration::from_secs(3_600);
+    let timer = tokio::spawn(async move {
+        tokio::time::sleep(hour).await;
+        client
+            .transact(async |txn| txn.delete("seat/7").await)
+            .await
+    });
+    tokio::time::timeout(hour * 2, timer)
+        .await
+        .unwrap()
+        .unwrap()?;
+    assert_eq!(cluster.get("seat/7"), None);
+    Ok(())
+}
+// ANCHOR_END: paused
+
 // ANCHOR: simulation
 #[test]
 fn no_seat_is_booked_twice() {
@@ -71,7 +94,8 @@ async fn a_booking_of_unknown_outcome_is_reported() -> Result<()> {
     let client = cluster.client().await?;
     let client = client.with_timeout(std::time::Duration::from_millis(200));
 
-    // A small transaction is committed by its first request, whose response is lost again and again.
+    // A small transaction is committed by its first request, whose response is lost again and
+    // again.
     cluster.on_request(|request| (request.command == "Prewrite").then_some(Failure::LoseReply));
     let error = book(&client, "seat/7", "ann").await.unwrap_err();
 

@@ -28,12 +28,13 @@ pub struct ClusterBuilder {
     split_encoded: Vec<Bytes>,
     from: Option<Box<ClusterState>>,
     seed: Option<u64>,
-    clock: Option<Clock>,
+    #[cfg(feature = "serve")]
+    is_on_tokio: bool,
 }
 
 impl Cluster {
     /// Starts a cluster of three stores and one region in this process. That takes microseconds and
-    /// needs neither a port nor a runtime.
+    /// needs neither a port nor a runtime. See [`ClusterBuilder::start`] for tokio's paused clock.
     pub fn start() -> Self {
         Cluster::builder().start()
     }
@@ -92,7 +93,7 @@ impl ClusterBuilder {
     /// Runs the cluster on the clock and the tasks of the present tokio runtime, with a fixed seed.
     #[cfg(feature = "serve")]
     pub(crate) fn on_tokio(mut self) -> Self {
-        self.clock = Some(Clock::Tokio(tokio::time::Instant::now()));
+        self.is_on_tokio = true;
         self.seed(0)
     }
 
@@ -133,14 +134,31 @@ impl ClusterBuilder {
 
     /// Starts the cluster.
     ///
+    /// # Paused time
+    ///
+    /// With the feature `tokio`, a cluster that starts while tokio's clock is paused follows that
+    /// clock, and so do the timers and background tasks of its clients. Any other cluster runs in
+    /// real time, even if `tokio::time::pause` is called later. In a paused runtime,
+    /// `tokio::time::timeout` around its calls can then fire at once.
+    ///
+    /// Only its own runtime can wait for a paused clock. So the cluster changes to real time, and
+    /// does not change back, when a client is used on another thread or runtime, `serve` is called,
+    /// the runtime shuts down, or its thread is blocked for 5 s while a client has work to do.
+    ///
     /// # Panics
     ///
     /// The name of a keyspace is not valid, or a version is set for a server that does not exist.
     pub fn start(self) -> Cluster {
+        #[cfg(feature = "serve")]
+        if self.is_on_tokio {
+            return self.start_on(Clock::Tokio(tokio::time::Instant::now()));
+        }
+        self.start_on(Clock::of_caller())
+    }
+
+    pub(super) fn start_on(self, clock: Clock) -> Cluster {
         let seed = self.seed;
         let seed = seed.unwrap_or_else(|| RandomState::new().build_hasher().finish());
-        let clock = self.clock;
-        let clock = clock.unwrap_or_else(|| Clock::System(std::time::Instant::now()));
         let shared = Shared::new(seed, clock, |now_ms| {
             let is_new = self.from.is_none();
             let mut cluster = match self.from {

@@ -48,8 +48,8 @@ const LOCK_WAIT: u64 = 1;
 
 impl LocalDriver {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        shared.adapt_to_caller();
         let (timer_thread, thread) = TimerThread::start(shared.clone());
-        shared.watch(&timer_thread);
         let seed = shared.next_seed();
         LocalDriver {
             client: Arc::new(Client {
@@ -69,6 +69,7 @@ impl Driver for LocalDriver {
             timer_thread,
             ..
         } = &*self.client;
+        shared.adapt_to_caller();
         match action {
             Action::Send(rpc) => match shared.serve(rpc, reply) {
                 Some(WaiterId(waiting)) => Ticket(waiting << 1 | LOCK_WAIT, 0),
@@ -118,6 +119,7 @@ impl Driver for LocalDriver {
     }
 
     fn spawn(&self, task: Task) {
+        self.client.shared.adapt_to_caller();
         self.client.timer_thread.spawn(task);
     }
 

@@ -7,6 +7,10 @@
 mod builder;
 mod clock;
 mod driver;
+#[cfg(feature = "tokio")]
+mod paused_clock;
+#[cfg(all(test, feature = "tokio"))]
+mod paused_tests;
 mod timer_thread;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +97,27 @@ impl Shared {
     /// The cluster's clock.
     pub(crate) fn now_ms(&self) -> u64 {
         self.epoch_ms.load(Ordering::Relaxed) + self.now().as_millis()
+    }
+
+    /// Stops following tokio's paused clock, if the cluster follows it.
+    #[cfg(any(feature = "serve", feature = "tokio"))]
+    pub(crate) fn use_real_time(&self) {
+        #[cfg(feature = "tokio")]
+        if let Clock::Paused(paused) = &self.clock
+            && paused.leave()
+        {
+            self.wake_threads();
+        }
+    }
+
+    /// Changes to real time if the caller cannot wait for the cluster's clock.
+    fn adapt_to_caller(&self) {
+        #[cfg(feature = "tokio")]
+        if let Clock::Paused(paused) = &self.clock
+            && !paused.record_use()
+        {
+            self.use_real_time();
+        }
     }
 
     fn next_seed(&self) -> u64 {

@@ -21,7 +21,7 @@ use super::tls;
 use crate::cluster::types::StoreId;
 use crate::cluster::{ClusterState, Config, key};
 use crate::handle::Cluster;
-use crate::in_process::ClusterBuilder;
+use crate::in_process::{self, ClusterBuilder};
 use crate::network::Network;
 use crate::start_versions::{StartVersions, version_setters};
 
@@ -166,10 +166,12 @@ impl GrpcClusterBuilder {
 impl Servers {
     async fn start(self, cluster: &Cluster) -> io::Result<GrpcCluster> {
         let host: Arc<dyn Any + Send + Sync> = cluster.host.clone();
-        let host = host.downcast().map_err(|_| {
+        let host: Arc<in_process::Shared> = host.downcast().map_err(|_| {
             let message = "the cluster of a simulation has no real time, so it can't be served";
             io::Error::new(io::ErrorKind::Unsupported, message)
         })?;
+        // A paused clock would jump ahead whenever the servers wait for a socket.
+        host.use_real_time();
         let state = SharedCluster::new(host);
         let tls = self.tls.as_deref().map(tls::acceptor).transpose()?;
         let (members, ids): (usize, Vec<StoreId>) = state.with(|cluster, _| {

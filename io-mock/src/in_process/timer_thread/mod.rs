@@ -1,6 +1,9 @@
 //! A thread for the timers and the background work of a client. On tokio's clock, a task replaces
 //! the thread.
 
+#[cfg(any(feature = "serve", feature = "tokio"))]
+mod on_tokio;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,6 +15,7 @@ use std::time::Duration;
 use tikv_core::driver::{Instant, Reply, Responder, Task as Work};
 
 use super::Shared;
+#[cfg(any(feature = "serve", feature = "tokio"))]
 use super::clock::Clock;
 
 /// The thread's queue.
@@ -19,8 +23,8 @@ pub(super) struct TimerThread {
     shared: Arc<Shared>,
     state: Mutex<State>,
     changed: Condvar,
-    #[cfg(feature = "serve")]
-    changed_on_tokio: tokio::sync::Notify,
+    #[cfg(any(feature = "serve", feature = "tokio"))]
+    task: on_tokio::Signal,
 }
 
 #[derive(Default)]
@@ -49,26 +53,33 @@ enum Next {
 }
 
 impl TimerThread {
-    /// Starts the thread.
+    /// Starts the thread. Returns its handle if it can be joined after [`stop`](Self::stop).
     pub(super) fn start(shared: Arc<Shared>) -> (Arc<TimerThread>, Option<JoinHandle<()>>) {
         let timer_thread = Arc::new(TimerThread {
             shared,
             state: Mutex::default(),
             changed: Condvar::new(),
-            #[cfg(feature = "serve")]
-            changed_on_tokio: tokio::sync::Notify::new(),
+            #[cfg(any(feature = "serve", feature = "tokio"))]
+            task: on_tokio::Signal::default(),
         });
+        timer_thread.shared.watch(&timer_thread);
         let run = timer_thread.clone();
-        #[cfg(feature = "serve")]
-        if let Clock::Tokio(_) = run.shared.clock {
-            tokio::spawn(run.run_on_tokio());
-            return (timer_thread, None);
-        }
-        let thread = thread::Builder::new()
-            .name("tikv-local".to_owned())
-            .spawn(move || run.run())
-            .expect("the system can start a thread");
-        (timer_thread, Some(thread))
+        let thread = match &timer_thread.shared.clock {
+            #[cfg(feature = "serve")]
+            Clock::Tokio(_) => {
+                tokio::spawn(run.run_on_tokio());
+                None
+            }
+            #[cfg(feature = "tokio")]
+            Clock::Paused(paused) if paused.is_followed() => {
+                paused.runtime.spawn(run.clone().run_on_tokio());
+                // The task may drop the client while the thread waits for it, so nobody joins.
+                spawn_thread(move || run.stand_by());
+                None
+            }
+            _ => Some(spawn_thread(move || run.run())),
+        };
+        (timer_thread, thread)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -122,13 +133,17 @@ impl TimerThread {
     pub(super) fn stop(&self) {
         self.lock().stopped = true;
         self.notify();
+        // A thread that stands by ends too.
+        self.changed.notify_one();
     }
 
     fn notify(&self) {
-        match self.shared.clock {
-            Clock::System(_) => self.changed.notify_one(),
-            #[cfg(feature = "serve")]
-            Clock::Tokio(_) => self.changed_on_tokio.notify_one(),
+        #[cfg(any(feature = "serve", feature = "tokio"))]
+        if !matches!(self.shared.clock, Clock::System(_)) {
+            self.task.notify();
+        }
+        if self.shared.clock.is_real() {
+            self.changed.notify_one();
         }
     }
 
@@ -152,23 +167,6 @@ impl TimerThread {
             };
         }
         drop(state);
-        self.drop_tasks();
-    }
-
-    #[cfg(feature = "serve")]
-    async fn run_on_tokio(self: Arc<Self>) {
-        while !self.lock().stopped {
-            let next = self.next(&mut self.lock());
-            let changed = self.changed_on_tokio.notified();
-            match next {
-                Ok(next) => {
-                    self.execute(next);
-                    tokio::task::yield_now().await;
-                }
-                Err(Some(idle)) => drop(tokio::time::timeout(idle, changed).await),
-                Err(None) => changed.await,
-            }
-        }
         self.drop_tasks();
     }
 
@@ -202,8 +200,11 @@ impl TimerThread {
     }
 
     fn drop_tasks(&self) {
-        let left = std::mem::take(&mut *self.lock());
-        self.lock().stopped = true;
+        let stopped = State {
+            stopped: true,
+            ..State::default()
+        };
+        let left = std::mem::replace(&mut *self.lock(), stopped);
         for task in left.tasks.values() {
             let work = task.lock().take();
             drop(work);
@@ -225,6 +226,11 @@ impl TimerThread {
             self.lock().tasks.remove(&task.id);
         }
     }
+}
+
+fn spawn_thread(run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
+    let builder = thread::Builder::new().name("tikv-local".to_owned());
+    builder.spawn(run).expect("the system can start a thread")
 }
 
 impl Task {
