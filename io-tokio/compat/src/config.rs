@@ -1,0 +1,136 @@
+//! The options of a client, and their translation to those of the native one.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The options of a client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Config {
+    /// The PEM file of the certificate authorities. TLS is used if all three paths are set.
+    pub ca_path: Option<PathBuf>,
+    /// The PEM file of the client's certificate.
+    pub cert_path: Option<PathBuf>,
+    /// The PEM file of the client's private key.
+    pub key_path: Option<PathBuf>,
+    /// The timeout of one request, from 10 ms to a day. Default 2 s. A call may take as long as all
+    /// attempts and delays of its [`Backoff`](crate::Backoff) together.
+    pub timeout: Duration,
+    /// Ignored: responses may have any size.
+    pub grpc_max_decoding_message_size: usize,
+    /// Ignored: requests may have any size.
+    pub grpc_max_encoding_message_size: usize,
+    /// The name of the keyspace, for clusters with API version 2. Default none.
+    pub keyspace: Option<String>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            ca_path: None,
+            cert_path: None,
+            key_path: None,
+            timeout: DEFAULT_TIMEOUT,
+            grpc_max_decoding_message_size: 4 << 20,
+            grpc_max_encoding_message_size: 4 << 20,
+            keyspace: None,
+        }
+    }
+}
+
+impl Config {
+    /// Uses TLS, with these PEM files.
+    #[must_use]
+    pub fn with_security(
+        self,
+        ca_path: impl Into<PathBuf>,
+        cert_path: impl Into<PathBuf>,
+        key_path: impl Into<PathBuf>,
+    ) -> Self {
+        let [ca_path, cert_path, key_path] =
+            [ca_path.into(), cert_path.into(), key_path.into()].map(Some);
+        Self {
+            ca_path,
+            cert_path,
+            key_path,
+            ..self
+        }
+    }
+
+    /// Sets the [`timeout`](Self::timeout) of one request.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Sets a size that is ignored.
+    #[must_use]
+    pub fn with_grpc_max_decoding_message_size(self, size: usize) -> Self {
+        Self {
+            grpc_max_decoding_message_size: size,
+            ..self
+        }
+    }
+
+    /// Sets a size that is ignored.
+    #[must_use]
+    pub fn with_grpc_max_encoding_message_size(self, size: usize) -> Self {
+        Self {
+            grpc_max_encoding_message_size: size,
+            ..self
+        }
+    }
+
+    /// Uses the keyspace `DEFAULT`, which every cluster with API version 2 has.
+    #[must_use]
+    pub fn with_default_keyspace(self) -> Self {
+        self.with_keyspace("DEFAULT")
+    }
+
+    /// Uses a keyspace, which must exist.
+    #[must_use]
+    pub fn with_keyspace(self, keyspace: &str) -> Self {
+        Self {
+            keyspace: Some(keyspace.into()),
+            ..self
+        }
+    }
+
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.timeout
+            .clamp(Duration::from_millis(10), Duration::from_secs(24 * 3600))
+    }
+
+    /// The native options, and the endpoints without their scheme: only the paths decide on TLS.
+    pub(crate) fn native(&self, endpoints: Vec<impl Into<String>>) -> (tikv::Config, Vec<String>) {
+        let endpoints: Vec<_> = endpoints.into_iter().map(without_scheme).collect();
+        let (mut native, timeout) = (tikv::Config::default(), self.request_timeout());
+        if let (Some(ca), Some(cert), Some(key)) = (&self.ca_path, &self.cert_path, &self.key_path)
+        {
+            native.tls = Some(tikv::Tls::ca_file(ca).identity_files(cert, key));
+        }
+        native.keyspace = self.keyspace.as_deref().map(Into::into);
+        // A request to each endpoint, one for the keyspace, and one for the stores.
+        native.connect_timeout = timeout.saturating_mul(endpoints.len() as u32 + 2);
+        native.pd.timeout = timeout;
+        native.requests.timeout = timeout;
+        native.requests.range_timeout = timeout;
+        native.requests.write_execution_limit = timeout - timeout / 10;
+        // TiKV's own limit applies, which may have been raised.
+        native.requests.max_key_bytes = tikv::buffer::KEY_SIZE_MAX;
+        (native, endpoints)
+    }
+}
+
+fn without_scheme(endpoint: impl Into<String>) -> String {
+    let endpoint = endpoint.into();
+    let text = endpoint.trim();
+    let bare = text
+        .strip_prefix("http://")
+        .or(text.strip_prefix("https://"));
+    bare.unwrap_or(text).to_owned()
+}

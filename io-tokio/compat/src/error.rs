@@ -1,0 +1,288 @@
+//! The error type of `tikv-client`, and the mapping of native errors to it.
+
+use tikv::Error as Native;
+use tikv::error::{ConflictReason, TransportError};
+use tikv::request::proto::kvrpcpb::write_conflict::Reason;
+use tonic::{Code, Status};
+
+use crate::proto::{self, ProtoKeyError, ProtoLockInfo, ProtoRegionError};
+use crate::range::BoundRange;
+
+/// The result of a call.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// The error of a call. It has all variants of `tikv-client`; those marked *unused* exist only so
+/// that programs which name them compile.
+#[derive(Debug, thiserror::Error)]
+#[allow(clippy::large_enum_variant, missing_docs)]
+pub enum Error {
+    /// Unused.
+    #[error("not implemented")]
+    Unimplemented,
+    /// The transaction has read or written a value of the key that it inserts.
+    #[error("the inserted key exists already")]
+    DuplicateKeyInsertion,
+    /// Another transaction held a lock for longer than the call could wait.
+    #[error("a key is locked by another transaction: {0:?}")]
+    ResolveLockError(Vec<ProtoLockInfo>),
+    /// Unused.
+    #[error("the call does not apply to this type of transaction")]
+    InvalidTransactionType,
+    /// A commit or a rollback has begun, or the transaction is read-only and has neither.
+    #[error("the transaction has ended, or is read-only")]
+    OperationAfterCommitError,
+    /// Unused: a one-phase commit falls back to two phases.
+    #[error("the one-phase commit failed")]
+    OnePcFailure,
+    /// A heartbeat was requested for a transaction without keys.
+    #[error("the transaction has no primary key")]
+    NoPrimaryKey,
+    /// The raw call needs an atomic client, or one that is not atomic.
+    #[error("the call is not supported in this mode of the client; see `with_atomic_for_cas`")]
+    UnsupportedMode,
+    /// Unused.
+    #[error("TiKV reported an outdated region epoch without the current regions")]
+    NoCurrentRegions,
+    /// Unused.
+    #[error("the region is not cached")]
+    EntryNotFoundInRegionCache,
+    /// Unused.
+    #[error("I/O failed: {0}")]
+    Io(#[from] std::io::Error),
+    /// Unused.
+    #[error("a channel was closed: {0}")]
+    Channel(#[from] tokio::sync::oneshot::error::RecvError),
+    /// No connection could be made. It has the native error.
+    #[error("cannot connect: {0}")]
+    Grpc(#[source] Native),
+    /// A request failed or timed out.
+    #[error("a request failed: {0}")]
+    GrpcAPI(#[from] Status),
+    /// Unused.
+    #[error("invalid address: {0}")]
+    Url(#[from] tonic::codegen::http::uri::InvalidUri),
+    /// Unused.
+    #[error("cancelled: {0}")]
+    Canceled(Native),
+    /// A region was not available, or refused the request.
+    #[error("region error: {}", .0.message)]
+    RegionError(Box<ProtoRegionError>),
+    /// The commit or the atomic write may have taken effect, or may still do so.
+    #[error("the outcome is undetermined: {0}")]
+    UndeterminedError(Box<Error>),
+    /// TiKV's error for one key.
+    #[error("{0:?}")]
+    KeyError(Box<ProtoKeyError>),
+    /// The errors of a raw write of many keys, or of a heartbeat.
+    #[error("{0:?}")]
+    ExtractedErrors(Vec<Error>),
+    /// The errors in a response, such as the write conflict of a commit.
+    #[error("{0:?}")]
+    MultipleKeyErrors(Vec<Error>),
+    /// No column family has this name.
+    #[error("there is no column family {0}; use default, lock or write")]
+    ColumnFamilyError(String),
+    /// Unused.
+    #[error("a task failed: {0}")]
+    JoinError(#[from] tokio::task::JoinError),
+    /// Unused.
+    #[error("no region holds the key {key:?}")]
+    RegionForKeyNotFound { key: Vec<u8> },
+    /// Unused.
+    #[error("no region holds the range {range:?}")]
+    RegionForRangeNotFound { range: BoundRange },
+    /// Unused.
+    #[error("PD did not return region {region_id}")]
+    RegionNotFoundInResponse { region_id: u64 },
+    /// Unused.
+    #[error("region {} has no leader", .region.id)]
+    LeaderNotFound { region: proto::RegionVerId },
+    /// The limit of a raw scan is too high.
+    #[error("the limit of the scan is {limit}, the maximum is {max_limit}")]
+    MaxScanLimitExceeded { limit: u32, max_limit: u32 },
+    /// The version requirement of a coprocessor is malformed.
+    #[error("invalid version requirement: {0}")]
+    InvalidSemver(semver::Error),
+    /// TiKV refused a raw request.
+    #[error("{message}")]
+    KvError { message: String },
+    /// Any other failure, such as one of PD.
+    #[error("{message}")]
+    InternalError { message: String },
+    /// An argument is invalid.
+    #[error("{0}")]
+    StringError(String),
+    /// A pessimistic transaction could not lock a key. `success_keys` is always empty.
+    #[error("cannot lock a key: {inner}")]
+    PessimisticLockError {
+        inner: Box<Error>,
+        success_keys: Vec<Vec<u8>>,
+    },
+    /// PD has no keyspace of this name.
+    #[error("keyspace {0} does not exist")]
+    KeyspaceNotFound(String),
+    /// Unused.
+    #[error("transaction {} was not found", .0.start_ts)]
+    TxnNotFound(proto::TxnNotFound),
+    /// A blocking call was made inside of a tokio runtime.
+    #[error("a blocking call cannot run inside of a tokio runtime; use `TransactionClient`{0}")]
+    NestedRuntimeError(String),
+}
+
+impl From<ProtoRegionError> for Error {
+    fn from(error: ProtoRegionError) -> Self {
+        Self::RegionError(error.into())
+    }
+}
+
+impl From<ProtoKeyError> for Error {
+    fn from(error: ProtoKeyError) -> Self {
+        Self::KeyError(error.into())
+    }
+}
+
+impl From<semver::Error> for Error {
+    fn from(error: semver::Error) -> Self {
+        Self::InvalidSemver(error)
+    }
+}
+
+impl From<Native> for Error {
+    /// Converts as for a transaction, so that `?` works on native calls.
+    fn from(error: Native) -> Self {
+        Call::Txn.error(error)
+    }
+}
+
+/// The kind of a call, which decides how `tikv-client` wraps its errors.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Call {
+    Txn,
+    /// A call of a pessimistic transaction that locks keys.
+    Lock,
+    Raw,
+    RawBatchWrite,
+}
+
+impl Call {
+    /// Maps a native error. The variant follows from its cause; the text is that of the whole.
+    pub(crate) fn error(self, native: Native) -> Error {
+        let text = native.to_string();
+        let key_error = |fill: &dyn Fn(&mut ProtoKeyError)| {
+            let mut error = ProtoKeyError::default();
+            match native.is_retryable() {
+                true => error.retryable = text.clone(),
+                false => error.abort = text.clone(),
+            }
+            fill(&mut error);
+            Error::MultipleKeyErrors(vec![error.into()])
+        };
+        let error = match cause(&native) {
+            Native::Undetermined(_) => {
+                return Error::UndeterminedError(Box::new(Status::unknown(text).into()));
+            }
+            Native::TransactionEnded => return Error::OperationAfterCommitError,
+            Native::KeyspaceNotFound { name } => Error::KeyspaceNotFound(name.to_string()),
+            Native::InvalidArgument { .. } => Error::StringError(text),
+            Native::Aborted { .. } | Native::KeyTooLarge { .. } if self == Call::Raw => {
+                Error::MultipleKeyErrors(vec![Error::KvError { message: text }])
+            }
+            Native::Aborted { .. } | Native::KeyTooLarge { .. } if self == Call::RawBatchWrite => {
+                Error::ExtractedErrors(vec![Error::KvError { message: text }])
+            }
+            Native::WriteConflict(conflict) => key_error(&|error| {
+                error.conflict = Some(proto::WriteConflict {
+                    start_ts: conflict.start_ts.into(),
+                    conflict_ts: conflict.conflict_start_ts.into(),
+                    key: conflict.key.to_vec(),
+                    primary: conflict.primary.to_vec(),
+                    conflict_commit_ts: conflict.conflict_commit_ts.into(),
+                    reason: reason(conflict.reason).into(),
+                });
+            }),
+            Native::KeyExists { key } => key_error(&|error| {
+                error.already_exist = Some(proto::AlreadyExist { key: key.to_vec() });
+            }),
+            Native::Deadlock(deadlock) => key_error(&|error| {
+                let (lock_ts, lock_key) = (deadlock.held_by.into(), deadlock.key.to_vec());
+                error.deadlock = Some(proto::Deadlock { lock_ts, lock_key });
+            }),
+            // Programs search the text for TiKV's name of the error.
+            Native::KeyTooLarge { .. } => key_error(&|it| it.abort.insert_str(0, "KeyTooLarge: ")),
+            Native::Restart { .. }
+            | Native::Aborted { .. }
+            | Native::AssertionFailed(_)
+            | Native::SnapshotTooOld { .. }
+            | Native::TransactionTooOld { .. } => key_error(&|_| ()),
+            Native::Locked(lock) => Error::ResolveLockError(vec![ProtoLockInfo {
+                key: lock.key.to_vec(),
+                primary_lock: lock.primary.to_vec(),
+                lock_version: lock.held_by.into(),
+                lock_ttl: lock.ttl.as_millis() as u64,
+                ..Default::default()
+            }]),
+            Native::Region(refusal) => region_error(refusal.error, text),
+            Native::NoReplica { .. } => region_error("", text),
+            Native::TooManyRequests { .. } | Native::Throttled { .. } => {
+                region_error("server_is_busy", text)
+            }
+            Native::EntryTooLarge { .. } | Native::TransactionTooLarge { .. } => {
+                region_error("raft_entry_too_large", text)
+            }
+            Native::Transport(failure) => match failure.error {
+                TransportError::Address { .. } | TransportError::Connect { .. } => {
+                    Error::Grpc(native.clone())
+                }
+                TransportError::Status { code, .. } => {
+                    Status::new(Code::from(code as i32), text).into()
+                }
+                TransportError::Deadline { .. } => Status::deadline_exceeded(text).into(),
+                _ => Status::unavailable(text).into(),
+            },
+            Native::DeadlineExceeded(_) => Status::deadline_exceeded(text).into(),
+            _ => Error::InternalError { message: text },
+        };
+        match self {
+            Call::Lock => Error::PessimisticLockError {
+                inner: Box::new(error),
+                success_keys: Vec::new(),
+            },
+            Call::Txn | Call::Raw | Call::RawBatchWrite => error,
+        }
+    }
+}
+
+/// The last failure of a call that has run out of retries or time.
+fn cause(error: &Native) -> &Native {
+    match error {
+        Native::Unavailable(unavailable) => cause(&unavailable.last),
+        Native::DeadlineExceeded(exceeded) => exceeded.last.as_ref().map_or(error, cause),
+        _ => error,
+    }
+}
+
+fn reason(native: ConflictReason) -> Reason {
+    match native {
+        ConflictReason::Optimistic => Reason::Optimistic,
+        ConflictReason::PessimisticRetry => Reason::PessimisticRetry,
+        ConflictReason::SelfRolledBack => Reason::SelfRolledBack,
+        _ => Reason::Unknown,
+    }
+}
+
+/// A region error whose field `name` is set, without its details.
+fn region_error(name: &str, message: String) -> Error {
+    let mut error = ProtoRegionError {
+        message,
+        ..Default::default()
+    };
+    macro_rules! set {
+        ($($field:ident)*) => {$(
+            error.$field = (name == stringify!($field)).then(Default::default);
+        )*};
+    }
+    set!(not_leader region_not_found key_not_in_region epoch_not_match server_is_busy stale_command
+        store_not_match raft_entry_too_large max_timestamp_not_synced disk_full
+        recovery_in_progress flashback_in_progress);
+    error.into()
+}

@@ -1,0 +1,459 @@
+//! The client of the raw API, which has no transactions.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::ops::Range;
+use std::time::Duration;
+
+use tikv::request::proto::kvrpcpb;
+
+use crate::backoff::{Backoff, DEFAULT_REGION_BACKOFF};
+use crate::config::{Config, DEFAULT_TIMEOUT};
+use crate::error::{Call, Error, Result};
+use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned, pair};
+use crate::proto::Region;
+use crate::range::{BoundRange, native_range};
+use crate::scan;
+
+const MAX_SCAN_LIMIT: u32 = 10_240;
+/// A batch of more keys may need many requests in sequence, so it has no deadline as a whole.
+const SMALL_BATCH: usize = 1024;
+
+/// A column family of TiKV. See the warning at [`tikv::ColumnFamily`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ColumnFamily {
+    /// The one that is used unless another is chosen.
+    Default,
+    /// That of the locks of transactions.
+    Lock,
+    /// That of the commit records of transactions.
+    Write,
+}
+
+impl ColumnFamily {
+    fn name_and_native(&self) -> (&'static str, tikv::ColumnFamily) {
+        match self {
+            Self::Default => ("default", tikv::ColumnFamily::Default),
+            Self::Lock => ("lock", tikv::ColumnFamily::Lock),
+            Self::Write => ("write", tikv::ColumnFamily::Write),
+        }
+    }
+}
+
+impl TryFrom<&str> for ColumnFamily {
+    type Error = Error;
+
+    fn try_from(name: &str) -> Result<Self> {
+        let mut all = [Self::Default, Self::Lock, Self::Write].into_iter();
+        let named = all.find(|family| family.name_and_native().0 == name);
+        named.ok_or_else(|| Error::ColumnFamilyError(name.into()))
+    }
+}
+
+impl TryFrom<String> for ColumnFamily {
+    type Error = Error;
+
+    fn try_from(name: String) -> Result<Self> {
+        name.as_str().try_into()
+    }
+}
+
+impl fmt::Display for ColumnFamily {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name_and_native().0)
+    }
+}
+
+/// A client of the raw API, over a [`tikv::RawClient`]. Cheap to clone.
+///
+/// A write that fails or is dropped may still be applied. Batches and ranges are not atomic.
+#[derive(Clone, Debug)]
+pub struct Client {
+    native: tikv::RawClient,
+    /// The same, with the deadline that follows from `backoff`.
+    timed: tikv::RawClient,
+    request_timeout: Duration,
+    backoff: Backoff,
+    is_atomic: bool,
+}
+
+impl From<tikv::RawClient> for Client {
+    /// Wraps a native client, with the default timeout and backoff.
+    fn from(native: tikv::RawClient) -> Self {
+        Self::wrap(native, DEFAULT_TIMEOUT)
+    }
+}
+
+impl Client {
+    /// Connects with the default options. Fails if no endpoint of PD responds in time.
+    pub async fn new<S: Into<String>>(pd_endpoints: Vec<S>) -> Result<Self> {
+        Self::new_with_config(pd_endpoints, Config::default()).await
+    }
+
+    /// Connects with these options. Fails if no endpoint of PD responds in time.
+    pub async fn new_with_config<S: Into<String>>(
+        pd_endpoints: Vec<S>,
+        config: Config,
+    ) -> Result<Self> {
+        let (native, endpoints) = config.native(pd_endpoints);
+        let native = native.connect_raw(endpoints).await?;
+        Ok(Self::wrap(native, config.request_timeout()))
+    }
+
+    fn wrap(native: tikv::RawClient, request_timeout: Duration) -> Self {
+        let backoff = DEFAULT_REGION_BACKOFF;
+        let timed = native.with_timeout(backoff.duration(request_timeout));
+        Self {
+            native,
+            timed,
+            request_timeout,
+            backoff,
+            is_atomic: false,
+        }
+    }
+
+    /// Returns the native client, with the column family and the mode of this one.
+    pub fn native(&self) -> &tikv::RawClient {
+        &self.native
+    }
+
+    /// Converts into the [native client](Self::native).
+    pub fn into_native(self) -> tikv::RawClient {
+        self.native
+    }
+
+    fn with_native(&self, native: tikv::RawClient, backoff: Backoff) -> Self {
+        let timed = native.with_timeout(backoff.duration(self.request_timeout));
+        Self {
+            native,
+            timed,
+            backoff,
+            ..*self
+        }
+    }
+
+    /// Returns a client that uses this column family.
+    #[must_use]
+    pub fn with_cf(&self, cf: ColumnFamily) -> Self {
+        let native = self.native.with_column_family(cf.name_and_native().1);
+        self.with_native(native, self.backoff.clone())
+    }
+
+    /// Returns a client whose calls retry for as long as this schedule could take.
+    #[must_use]
+    pub fn with_backoff(&self, backoff: Backoff) -> Self {
+        self.with_native(
+            self.native.with_retries(backoff.retries_left() > 0),
+            backoff,
+        )
+    }
+
+    /// Returns a client that has [`compare_and_swap`](Self::compare_and_swap), and whose writes are
+    /// atomic with respect to it. A write whose response is lost is [`Error::UndeterminedError`].
+    #[must_use]
+    pub fn with_atomic_for_cas(&self) -> Self {
+        let client = self.with_native(self.native.with_atomic(), self.backoff.clone());
+        Self {
+            is_atomic: true,
+            ..client
+        }
+    }
+
+    /// Reads the value of a key.
+    pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Value>> {
+        self.timed
+            .get(native_key(key))
+            .await
+            .map(owned)
+            .map_err(raw_error)
+    }
+
+    /// Reads many keys. Returns those that have a value, in key order.
+    pub async fn batch_get(
+        &self,
+        keys: impl IntoIterator<Item = impl Into<Key>>,
+    ) -> Result<Vec<KvPair>> {
+        let keys = native_keys(keys);
+        let values = self.for_batch(keys.len()).batch_get(&keys).await;
+        Ok(found(&keys, values.map_err(raw_error)?))
+    }
+
+    /// Returns the seconds until a key expires: zero if it never does, `None` if it has no value.
+    pub async fn get_key_ttl_secs(&self, key: impl Into<Key>) -> Result<Option<u64>> {
+        let ttl = self.timed.ttl(native_key(key)).await.map_err(raw_error)?;
+        Ok(ttl.map(|ttl| match ttl {
+            tikv::Ttl::Never => 0,
+            tikv::Ttl::In(time) => time.as_secs(),
+        }))
+    }
+
+    /// Writes a value.
+    pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
+        self.timed
+            .put(native_key(key), value.into())
+            .await
+            .map_err(raw_error)
+    }
+
+    /// Writes a value that expires after `ttl_secs`, or never for zero.
+    pub async fn put_with_ttl(
+        &self,
+        key: impl Into<Key>,
+        value: impl Into<Value>,
+        ttl_secs: u64,
+    ) -> Result<()> {
+        if ttl_secs == 0 {
+            return self.put(key, value).await;
+        }
+        let (key, ttl) = (native_key(key), Duration::from_secs(ttl_secs));
+        self.timed
+            .put_with_ttl(key, value.into(), ttl)
+            .await
+            .map_err(raw_error)
+    }
+
+    /// Writes many values.
+    pub async fn batch_put(
+        &self,
+        pairs: impl IntoIterator<Item = impl Into<KvPair>>,
+    ) -> Result<()> {
+        let pairs: Vec<(Key, Value)> = pairs.into_iter().map(|pair| pair.into().into()).collect();
+        self.for_batch(pairs.len())
+            .batch_put(pairs)
+            .await
+            .map_err(batch_error)
+    }
+
+    /// Writes many values, each with the next of `ttls`, as [`put_with_ttl`](Self::put_with_ttl)
+    /// does. Fails, and writes nothing, if there are fewer TTLs than pairs.
+    pub async fn batch_put_with_ttl(
+        &self,
+        pairs: impl IntoIterator<Item = impl Into<KvPair>>,
+        ttls: impl IntoIterator<Item = u64>,
+    ) -> Result<()> {
+        // The last write of a key must win, also across the two calls.
+        let rows: Option<BTreeMap<_, _>> = {
+            let mut ttls = ttls.into_iter().map(Duration::from_secs);
+            let row = |KvPair(key, value)| Some((key, (value, ttls.next()?)));
+            pairs.into_iter().map(Into::into).map(row).collect()
+        };
+        let rows =
+            rows.ok_or_else(|| Error::StringError("there are fewer TTLs than pairs".into()))?;
+        let client = self.for_batch(rows.len());
+        let (mut expiring, mut lasting) = (Vec::new(), Vec::new());
+        for (key, (value, ttl)) in rows {
+            match ttl.is_zero() {
+                true => lasting.push((key, value)),
+                false => expiring.push((key, value, ttl)),
+            }
+        }
+        client
+            .batch_put_with_ttl(expiring)
+            .await
+            .map_err(batch_error)?;
+        client.batch_put(lasting).await.map_err(batch_error)
+    }
+
+    /// Deletes a key, whether or not it exists.
+    pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
+        self.timed.delete(native_key(key)).await.map_err(raw_error)
+    }
+
+    /// Deletes many keys. [`Error::UnsupportedMode`] if the client is atomic.
+    pub async fn batch_delete(&self, keys: impl IntoIterator<Item = impl Into<Key>>) -> Result<()> {
+        self.require_atomic(false)?;
+        let keys = native_keys(keys);
+        self.for_batch(keys.len())
+            .batch_delete(keys)
+            .await
+            .map_err(batch_error)
+    }
+
+    /// Deletes all keys of a range. **With an empty end, that is every key from its start on.**
+    /// [`Error::UnsupportedMode`] if the client is atomic.
+    pub async fn delete_range(&self, range: impl Into<BoundRange>) -> Result<()> {
+        self.require_atomic(false)?;
+        self.native
+            .delete_range(native_range(range))
+            .await
+            .map_err(batch_error)
+    }
+
+    /// Reads the first `limit` pairs of a range. The limit may be at most 10,240 in all scans.
+    pub async fn scan(&self, range: impl Into<BoundRange>, limit: u32) -> Result<Vec<KvPair>> {
+        scan::pairs(self.scan_of(range, limit)?, limit)
+            .await
+            .map_err(raw_error)
+    }
+
+    /// Reads the last `limit` pairs of a range, in descending order.
+    pub async fn scan_reverse(
+        &self,
+        range: impl Into<BoundRange>,
+        limit: u32,
+    ) -> Result<Vec<KvPair>> {
+        scan::pairs(self.scan_of(range, limit)?.reverse(), limit)
+            .await
+            .map_err(raw_error)
+    }
+
+    /// Reads the first `limit` keys of a range.
+    pub async fn scan_keys(&self, range: impl Into<BoundRange>, limit: u32) -> Result<Vec<Key>> {
+        scan::keys(self.scan_of(range, limit)?, limit)
+            .await
+            .map_err(raw_error)
+    }
+
+    /// Reads the last `limit` keys of a range, in descending order.
+    pub async fn scan_keys_reverse(
+        &self,
+        range: impl Into<BoundRange>,
+        limit: u32,
+    ) -> Result<Vec<Key>> {
+        scan::keys(self.scan_of(range, limit)?.reverse(), limit)
+            .await
+            .map_err(raw_error)
+    }
+
+    /// Reads the first `each_limit` pairs of each range, one range after the other.
+    pub async fn batch_scan(
+        &self,
+        ranges: impl IntoIterator<Item = impl Into<BoundRange>>,
+        each_limit: u32,
+    ) -> Result<Vec<KvPair>> {
+        let (ranges, limit) = (native_ranges(ranges), check_limit(each_limit)?);
+        let lists = self.for_batch(ranges.len()).batch_scan(ranges, limit).await;
+        let rows = lists.map_err(raw_error)?.into_iter().flatten();
+        Ok(rows.map(|row| pair(row.key(), row.value())).collect())
+    }
+
+    /// Reads like [`batch_scan`](Self::batch_scan), but only the keys.
+    pub async fn batch_scan_keys(
+        &self,
+        ranges: impl IntoIterator<Item = impl Into<BoundRange>>,
+        each_limit: u32,
+    ) -> Result<Vec<Key>> {
+        let (ranges, limit) = (native_ranges(ranges), check_limit(each_limit)?);
+        let lists = self
+            .for_batch(ranges.len())
+            .batch_scan_keys(ranges, limit)
+            .await;
+        let keys = lists.map_err(raw_error)?.into_iter().flatten();
+        Ok(keys.map(|key| Key(key.to_vec())).collect())
+    }
+
+    /// Writes `new_value` if the key has `previous_value`, or no value for `None`. Returns the
+    /// value that it had, and whether it was written. [`Error::UnsupportedMode`] unless the client
+    /// is [atomic](Self::with_atomic_for_cas).
+    pub async fn compare_and_swap(
+        &self,
+        key: impl Into<Key>,
+        previous_value: impl Into<Option<Value>>,
+        new_value: impl Into<Value>,
+    ) -> Result<(Option<Value>, bool)> {
+        self.require_atomic(true)?;
+        let (key, previous, value) = (native_key(key), previous_value.into(), new_value.into());
+        let swap = self
+            .timed
+            .compare_and_swap(key, previous, value)
+            .await
+            .map_err(raw_error)?;
+        Ok((owned(swap.previous), swap.swapped))
+    }
+
+    /// Calls a coprocessor plugin in each region of the ranges, one after the other.
+    /// `request_builder` makes the request for a region and its part of the ranges. Returns these
+    /// parts with their responses.
+    pub async fn coprocessor(
+        &self,
+        copr_name: impl Into<String>,
+        copr_version_req: impl Into<String>,
+        ranges: impl IntoIterator<Item = impl Into<BoundRange>>,
+        request_builder: impl Fn(Region, Vec<Range<Key>>) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Result<Vec<(Vec<Range<Key>>, Vec<u8>)>> {
+        let (copr_name, copr_version_req) = (copr_name.into(), copr_version_req.into());
+        semver::VersionReq::parse(&copr_version_req)?;
+        let (mut responses, regions) = (Vec::new(), self.timed.regions());
+        let mut pending = VecDeque::from([(native_ranges(ranges), self.backoff.clone())]);
+        while let Some((ranges, backoff)) = pending.pop_front() {
+            for region in regions.locate_ranges(ranges.clone()).await? {
+                let parts = ranges.iter().map(|range| range.intersect(&region.range));
+                let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
+                let bounds =
+                    |it: &tikv::KeyRange| Key(it.start().to_vec())..Key(it.wire_end().to_vec());
+                let keys: Vec<_> = parts.iter().map(bounds).collect();
+                let on_wire = |part: &tikv::KeyRange| kvrpcpb::KeyRange {
+                    start_key: part.start().clone().into(),
+                    end_key: part.wire_end().into(),
+                };
+                let request = kvrpcpb::RawCoprocessorRequest {
+                    copr_name: copr_name.clone(),
+                    copr_version_req: copr_version_req.clone(),
+                    ranges: parts.iter().map(on_wire).collect(),
+                    data: request_builder(Region::from(&region), keys.clone()).into(),
+                    ..Default::default()
+                };
+                let mut backoff = backoff.clone();
+                match self.timed.send(request).to_region(&region).await {
+                    Ok(reply) if reply.message.error.is_empty() => {
+                        responses.push((keys, reply.message.data.to_vec()));
+                    }
+                    Ok(reply) => {
+                        let message = reply.message.error;
+                        return Err(Error::MultipleKeyErrors(vec![Error::KvError { message }]));
+                    }
+                    // The request was built for this version of the region, which has changed.
+                    Err(error @ (tikv::Error::Region(_) | tikv::Error::NoReplica { .. })) => {
+                        let delay = backoff.next_delay_duration().ok_or(error)?;
+                        self.native.runtime().sleep(delay).await;
+                        pending.push_back((parts, backoff));
+                    }
+                    Err(error) => return Err(raw_error(error)),
+                }
+            }
+        }
+        Ok(responses)
+    }
+
+    fn scan_of(&self, range: impl Into<BoundRange>, limit: u32) -> Result<tikv::Scan> {
+        check_limit(limit).map(|_| self.timed.scan(native_range(range)))
+    }
+
+    fn for_batch(&self, items: usize) -> &tikv::RawClient {
+        if items <= SMALL_BATCH {
+            &self.timed
+        } else {
+            &self.native
+        }
+    }
+
+    fn require_atomic(&self, is_atomic: bool) -> Result<()> {
+        if self.is_atomic == is_atomic {
+            Ok(())
+        } else {
+            Err(Error::UnsupportedMode)
+        }
+    }
+}
+
+fn native_ranges(ranges: impl IntoIterator<Item = impl Into<BoundRange>>) -> Vec<tikv::KeyRange> {
+    ranges.into_iter().map(native_range).collect()
+}
+
+fn check_limit(limit: u32) -> Result<usize> {
+    match limit {
+        ..=MAX_SCAN_LIMIT => Ok(limit as usize),
+        _ => Err(Error::MaxScanLimitExceeded {
+            limit,
+            max_limit: MAX_SCAN_LIMIT,
+        }),
+    }
+}
+
+fn raw_error(error: tikv::Error) -> Error {
+    Call::Raw.error(error)
+}
+
+fn batch_error(error: tikv::Error) -> Error {
+    Call::RawBatchWrite.error(error)
+}

@@ -1,0 +1,30 @@
+//! Reads a native scan into a list.
+
+use crate::kv::{Key, KvPair, pair};
+
+/// The rows of the largest request. A limit up to this costs one request for each region.
+const PAGE_ROWS: u32 = 1024;
+
+pub(crate) async fn pairs(scan: tikv::Scan, limit: u32) -> tikv::Result<Vec<KvPair>> {
+    rows(scan, limit, pair).await
+}
+
+pub(crate) async fn keys(scan: tikv::Scan, limit: u32) -> tikv::Result<Vec<Key>> {
+    rows(scan.keys_only(), limit, |key, _| Key(key.to_vec())).await
+}
+
+/// Reads page by page, so that the timeout applies to each, and each row is copied once.
+async fn rows<T>(
+    scan: tikv::Scan,
+    limit: u32,
+    row: impl Fn(&[u8], &[u8]) -> T,
+) -> tikv::Result<Vec<T>> {
+    let mut scan = scan
+        .limit(limit as usize)
+        .page_size(limit.clamp(1, PAGE_ROWS));
+    let mut rows = Vec::new();
+    while let Some(page) = scan.next_page().await? {
+        rows.extend(page.iter().map(|(key, value)| row(key, value)));
+    }
+    Ok(rows)
+}

@@ -1,0 +1,15 @@
+//! The transactional API: its client, transactions, snapshots and their blocking forms.
+
+mod blocking;
+mod client;
+mod limits;
+mod options;
+mod reads;
+mod txn;
+
+pub use self::blocking::{SyncSnapshot, SyncTransaction, SyncTransactionClient};
+pub use self::client::{Client, ResolveLocksOptions};
+pub use self::options::{CheckLevel, HeartbeatOption, TransactionOptions};
+pub use self::reads::Snapshot;
+pub use self::txn::{Mutation, Transaction};
+pub use crate::proto::ProtoLockInfo;

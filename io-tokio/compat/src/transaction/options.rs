@@ -1,0 +1,164 @@
+//! The options of a transaction, and their translation to the native ones.
+
+use std::time::Duration;
+
+use crate::backoff::Backoff;
+use crate::request::RetryOptions;
+
+/// The time for which TiKV lets one lock request wait, by default.
+const LOCK_REQUEST_WAIT: Duration = Duration::from_secs(1);
+
+/// The options of a transaction. The default is pessimistic, with a two-phase commit.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TransactionOptions {
+    is_pessimistic: bool,
+    async_commit: bool,
+    one_pc: bool,
+    pub(super) is_read_only: bool,
+    pub(super) retries: RetryOptions,
+    pub(super) on_drop: CheckLevel,
+    pub(super) heartbeats: HeartbeatOption,
+}
+
+/// The reaction to a transaction that is dropped before a commit or a rollback. It is rolled back
+/// in any case.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckLevel {
+    /// A panic, unless the thread is panicking already. The default.
+    Panic,
+    /// A warning through `tracing`.
+    Warn,
+    /// No reaction.
+    None,
+}
+
+/// Whether heartbeats keep the locks of a transaction alive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HeartbeatOption {
+    /// No heartbeats: other transactions may remove the locks after 20 s.
+    NoHeartbeat,
+    /// Heartbeats, which is the default. The interval is ignored: one is sent every 10 s.
+    FixedTime(Duration),
+}
+
+impl HeartbeatOption {
+    /// Returns whether heartbeats are sent.
+    pub fn is_auto_heartbeat(&self) -> bool {
+        *self != Self::NoHeartbeat
+    }
+}
+
+impl Default for TransactionOptions {
+    fn default() -> Self {
+        Self::new_pessimistic()
+    }
+}
+
+impl TransactionOptions {
+    /// Selects a transaction that checks for conflicts when it commits.
+    pub fn new_optimistic() -> Self {
+        Self {
+            is_pessimistic: false,
+            async_commit: false,
+            one_pc: false,
+            is_read_only: false,
+            retries: RetryOptions::default_optimistic(),
+            on_drop: CheckLevel::Panic,
+            heartbeats: HeartbeatOption::FixedTime(Duration::from_secs(10)),
+        }
+    }
+
+    /// Selects a transaction that locks each key before it writes it.
+    pub fn new_pessimistic() -> Self {
+        let options = Self::new_optimistic().retry_options(RetryOptions::default_pessimistic());
+        Self {
+            is_pessimistic: true,
+            ..options
+        }
+    }
+
+    /// Allows async commit.
+    #[must_use]
+    pub fn use_async_commit(self) -> Self {
+        Self {
+            async_commit: true,
+            ..self
+        }
+    }
+
+    /// Allows one-phase commit.
+    #[must_use]
+    pub fn try_one_pc(self) -> Self {
+        Self {
+            one_pc: true,
+            ..self
+        }
+    }
+
+    /// Makes it read-only: it is just dropped, and both its commit and its rollback fail.
+    #[must_use]
+    pub fn read_only(self) -> Self {
+        Self {
+            is_read_only: true,
+            ..self
+        }
+    }
+
+    /// Makes a call fail at once if it meets the lock of another transaction.
+    #[must_use]
+    pub fn no_resolve_locks(self) -> Self {
+        let retries = RetryOptions::new(self.retries.region_backoff, Backoff::no_backoff());
+        Self { retries, ..self }
+    }
+
+    /// Makes a call fail where it would back off after a failure.
+    #[must_use]
+    pub fn no_resolve_regions(self) -> Self {
+        let retries = RetryOptions::new(Backoff::no_backoff(), self.retries.lock_backoff);
+        Self { retries, ..self }
+    }
+
+    /// Sets for how long calls retry.
+    #[must_use]
+    pub fn retry_options(self, retries: RetryOptions) -> Self {
+        Self { retries, ..self }
+    }
+
+    /// Sets the reaction to a drop before a commit or a rollback.
+    #[must_use]
+    pub fn drop_check(self, on_drop: CheckLevel) -> Self {
+        Self { on_drop, ..self }
+    }
+
+    /// Turns heartbeats on or off.
+    #[must_use]
+    pub fn heartbeat_option(self, heartbeats: HeartbeatOption) -> Self {
+        Self { heartbeats, ..self }
+    }
+
+    /// Returns whether it selects a pessimistic transaction.
+    pub fn is_pessimistic(&self) -> bool {
+        self.is_pessimistic
+    }
+
+    pub(super) fn native(&self) -> tikv::TransactionOptions {
+        let native = match self.is_pessimistic {
+            true => tikv::TransactionOptions::pessimistic().lock_timeout(self.lock_timeout()),
+            false => tikv::TransactionOptions::optimistic(),
+        };
+        native.async_commit(self.async_commit).one_pc(self.one_pc)
+    }
+
+    fn lock_timeout(&self) -> Duration {
+        match self.retries.lock_backoff.retries_left() {
+            0 => Duration::ZERO,
+            _ => self.retries.lock_backoff.duration(LOCK_REQUEST_WAIT),
+        }
+    }
+
+    /// The timeout of a call: enough for all retries after failures, or for all lock waits.
+    pub(super) fn call_timeout(&self, request_timeout: Duration) -> Duration {
+        let failures = self.retries.region_backoff.duration(request_timeout);
+        failures.max(self.lock_timeout().saturating_add(request_timeout))
+    }
+}

@@ -1,0 +1,352 @@
+//! Transactions, with the life cycle that they have in `tikv-client`.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+use std::vec::IntoIter;
+
+use tikv::buffer::merge::Overlay;
+use tikv::error::Undetermined;
+use tikv::request::proto::kvrpcpb;
+
+use super::limits::LockWaitLimit;
+use super::options::{CheckLevel, TransactionOptions};
+use super::reads::reads;
+use crate::error::{Call, Error, Result};
+use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned};
+use crate::proto::{ProtoKeyError, TxnNotFound};
+use crate::range::{BoundRange, native_range};
+use crate::scan;
+use crate::timestamp::Timestamp;
+
+/// The time for which a heartbeat extends the primary lock.
+const HEARTBEAT_TTL_MS: u64 = 20_000;
+/// A commit gets the timeout of a call once more for each this many bytes.
+const BYTES_PER_TIMEOUT: u64 = 1 << 20;
+
+/// A write of [`Transaction::batch_mutate`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Mutation {
+    /// Writes a value.
+    Put(Key, Value),
+    /// Deletes a key.
+    Delete(Key),
+}
+
+impl Mutation {
+    /// Returns the key that it writes.
+    pub fn key(&self) -> &Key {
+        let (Self::Put(key, _) | Self::Delete(key)) = self;
+        key
+    }
+}
+
+/// A transaction, over a [`tikv::Transaction`]. Reads see its own writes.
+///
+/// It must end with [`commit`](Self::commit) or [`rollback`](Self::rollback), unless it is
+/// read-only: by default, [dropping](CheckLevel) it earlier panics. Calls after its end fail with
+/// [`Error::OperationAfterCommitError`]. In a pessimistic one, each write first locks its key, and
+/// fails with [`Error::PessimisticLockError`] if it cannot.
+#[derive(Debug)]
+pub struct Transaction {
+    native: tikv::Transaction,
+    client: Arc<tikv::TransactionClient>,
+    options: TransactionOptions,
+    call_timeout: Duration,
+    state: State,
+    /// The keys of which a get has returned a value, which `insert` refuses at once.
+    with_value: HashSet<tikv::Key>,
+}
+
+#[derive(Debug)]
+enum State {
+    Open,
+    /// The commit is running, or its future was dropped.
+    Committing,
+    CommitFailed(tikv::Error),
+    /// The commit had nothing to write, or the future of the rollback was dropped.
+    Discarded,
+    Ended,
+}
+
+impl Transaction {
+    pub(super) fn new(
+        native: tikv::Transaction,
+        client: Arc<tikv::TransactionClient>,
+        options: TransactionOptions,
+        call_timeout: Duration,
+    ) -> Self {
+        let (state, with_value) = (State::Open, HashSet::new());
+        Self {
+            native,
+            client,
+            options,
+            call_timeout,
+            state,
+            with_value,
+        }
+    }
+
+    reads!();
+
+    /// Returns the native transaction. Its reads and writes are part of this one; to end it, use
+    /// this one or [`into_native`](Self::into_native).
+    pub fn native(&self) -> &tikv::Transaction {
+        &self.native
+    }
+
+    /// Converts into the native transaction, which has no drop check.
+    pub fn into_native(mut self) -> tikv::Transaction {
+        self.state = State::Ended;
+        self.native.clone()
+    }
+
+    /// Returns the timestamp at which it reads.
+    pub fn start_timestamp(&self) -> Timestamp {
+        self.native.start_timestamp().into()
+    }
+
+    /// Fetches a new timestamp from PD, as in SurrealDB's fork of `tikv-client`.
+    pub async fn current_timestamp(&mut self) -> Result<Timestamp> {
+        self.open()?;
+        Ok(self.client.current_timestamp().await?.into())
+    }
+
+    /// Reads a key and protects it against other writers. A pessimistic transaction locks it and
+    /// returns its newest value; a later [`get`](Self::get) still reads at the start timestamp.
+    pub async fn get_for_update(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
+        if !self.options.is_pessimistic() {
+            let key = key.into();
+            self.lock_keys([key.clone()]).await?;
+            return self.get(key).await;
+        }
+        let value = self.open()?.get_for_update(native_key(key)).await;
+        self.locking(value).map(owned)
+    }
+
+    /// Reads many keys like [`get_for_update`](Self::get_for_update). Returns those that have a
+    /// value, in key order.
+    pub async fn batch_get_for_update(
+        &mut self,
+        keys: impl IntoIterator<Item = impl Into<Key>>,
+    ) -> Result<Vec<KvPair>> {
+        if !self.options.is_pessimistic() {
+            let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
+            self.lock_keys(keys.clone()).await?;
+            return Ok(self.batch_get(keys).await?.collect());
+        }
+        let keys = native_keys(keys);
+        let values = self.open()?.batch_get_for_update(&keys).await;
+        Ok(found(&keys, self.locking(values)?))
+    }
+
+    /// Protects keys against other writers, without writing them.
+    pub async fn lock_keys(
+        &mut self,
+        keys: impl IntoIterator<Item = impl Into<Key>>,
+    ) -> Result<()> {
+        let locked = self.open()?.lock_keys(native_keys(keys)).await;
+        self.locking(locked).map(drop)
+    }
+
+    /// Writes a value.
+    pub async fn put(&mut self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
+        let written = self.open()?.put(native_key(key), value.into()).await;
+        self.locking(written)
+    }
+
+    /// Writes a value for a key that must have none.
+    ///
+    /// Fails with [`Error::DuplicateKeyInsertion`] if the transaction has written a value of the
+    /// key, or a get has returned one. Any other value is a key error with `already_exist`: of
+    /// this call if the transaction is pessimistic, otherwise of the commit.
+    pub async fn insert(&mut self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
+        let (native, key) = (self.open()?, native_key(key));
+        let own_write = native.buffer().lookup(&key)?;
+        match own_write {
+            Overlay::Value(_) => Err(Error::DuplicateKeyInsertion),
+            Overlay::Unknown if self.with_value.contains(&key) => Err(Error::DuplicateKeyInsertion),
+            _ => self.locking(native.insert(key, value.into()).await),
+        }
+    }
+
+    /// Deletes a key, whether or not it exists.
+    pub async fn delete(&mut self, key: impl Into<Key>) -> Result<()> {
+        let deleted = self.open()?.delete(native_key(key)).await;
+        self.locking(deleted)
+    }
+
+    /// Applies writes in their order. A pessimistic transaction first locks all their keys.
+    pub async fn batch_mutate(
+        &mut self,
+        mutations: impl IntoIterator<Item = Mutation>,
+    ) -> Result<()> {
+        let mutations: Vec<_> = mutations.into_iter().collect();
+        let native = self.open()?;
+        if self.options.is_pessimistic() {
+            let keys = mutations.iter().map(|mutation| mutation.key().0.as_slice());
+            let locking = native.lock_keys(keys);
+            self.locking(locking.await)?;
+        }
+        for mutation in mutations {
+            self.locking(match mutation {
+                Mutation::Put(key, value) => native.put(key, value).await,
+                Mutation::Delete(key) => native.delete(key).await,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Commits all writes atomically. Returns the commit timestamp, or `None` if nothing was
+    /// written or locked.
+    ///
+    /// A write conflict is a key error with `conflict`, in [`Error::MultipleKeyErrors`]. After
+    /// [`Error::UndeterminedError`], or if the future is dropped, the transaction may be committed
+    /// now or later. After any other error it is rolled back. Another commit repeats the error.
+    pub async fn commit(&mut self) -> Result<Option<Timestamp>> {
+        self.check_can_end()?;
+        match &self.state {
+            State::CommitFailed(error) => return Err(error.clone().into()),
+            State::Discarded if self.native.key_count() == 0 => return Ok(None),
+            _ => self.open()?,
+        };
+        self.state = State::Committing;
+        self.limit_commit();
+        let committed = self.native.clone().commit().await.map(|it| it.commit_ts);
+        self.state = match &committed {
+            Ok(Some(_)) => State::Ended,
+            Ok(None) => State::Discarded,
+            Err(error) => State::CommitFailed(error.clone()),
+        };
+        Ok(committed?.map(Into::into))
+    }
+
+    /// Discards the writes, and removes the locks. It also succeeds after a failed commit, but
+    /// returns [`Error::UndeterminedError`] if that may have taken effect.
+    pub async fn rollback(&mut self) -> Result<()> {
+        self.check_can_end()?;
+        if let State::Open = std::mem::replace(&mut self.state, State::Discarded) {
+            self.native.clone().rollback().await?;
+        }
+        self.state = State::Ended;
+        Ok(())
+    }
+
+    /// Extends the primary lock to 20 s from now. Returns its TTL in milliseconds, which counts
+    /// from the start timestamp.
+    pub async fn send_heart_beat(&mut self) -> Result<u64> {
+        let first = self
+            .open()?
+            .buffer()
+            .iter_with_flags(..)
+            .next()
+            .map(|it| it.to_key());
+        let (key, start_ts) = (
+            first.ok_or(Error::NoPrimaryKey)?,
+            self.native.start_timestamp(),
+        );
+        // Only the locks name the key that the native transaction has chosen as its primary.
+        let lock = self.client.locks().scan(&key..=&key).try_next().await?;
+        let Some(lock) = lock.filter(|lock| lock.held_by() == start_ts) else {
+            let missing = TxnNotFound {
+                start_ts: start_ts.into(),
+                primary_key: key.to_vec(),
+            };
+            let error = ProtoKeyError {
+                txn_not_found: Some(missing),
+                ..Default::default()
+            };
+            return Err(Error::ExtractedErrors(vec![error.into()]));
+        };
+        let now = self.client.current_timestamp().await?;
+        let age_ms = now.physical_ms().saturating_sub(start_ts.physical_ms());
+        let request = kvrpcpb::TxnHeartBeatRequest {
+            primary_lock: lock.primary().clone().into(),
+            start_version: start_ts.into(),
+            advise_lock_ttl: age_ms + HEARTBEAT_TTL_MS,
+            ..Default::default()
+        };
+        let response = self
+            .client
+            .send(request)
+            .to_key(lock.primary())
+            .await?
+            .message;
+        match response.error {
+            Some(error) => Err(tikv::Error::from_key_error(*error).into()),
+            None => Ok(response.lock_ttl),
+        }
+    }
+
+    fn open(&self) -> Result<&tikv::Transaction> {
+        match self.state {
+            State::Open => Ok(&self.native),
+            _ => Err(Error::OperationAfterCommitError),
+        }
+    }
+
+    fn check_can_end(&self) -> Result<()> {
+        match &self.state {
+            _ if self.options.is_read_only => Err(Error::OperationAfterCommitError),
+            State::Ended => Err(Error::OperationAfterCommitError),
+            State::Committing => {
+                let cause = tikv::Error::invalid_argument("the future of the commit was dropped");
+                let outcome = Undetermined::new(self.native.start_timestamp(), 0.into(), cause);
+                Err(tikv::Error::Undetermined(outcome.into()).into())
+            }
+            State::CommitFailed(error) if error.is_undetermined() => Err(error.clone().into()),
+            State::Open | State::CommitFailed(_) | State::Discarded => Ok(()),
+        }
+    }
+
+    fn limit_commit(&self) {
+        let timeouts = u32::try_from(1 + self.native.size() / BYTES_PER_TIMEOUT);
+        if let Ok(timeouts @ 2..) = timeouts {
+            self.native
+                .set_timeout(self.call_timeout.saturating_mul(timeouts));
+        }
+        // A pessimistic transaction has waited for its keys already.
+        if !self.options.is_pessimistic() && self.native.key_count() > 0 {
+            let (own, backoff) = (
+                self.native.start_timestamp(),
+                &self.options.retries.lock_backoff,
+            );
+            self.native
+                .set_interceptor(LockWaitLimit::new(self.client.runtime(), own, backoff));
+        }
+    }
+
+    fn note_value(&mut self, key: tikv::Key) {
+        if !self.options.is_read_only {
+            self.with_value.insert(key);
+        }
+    }
+
+    /// Maps the result of a call that takes locks if the transaction is pessimistic.
+    fn locking<T>(&self, result: tikv::Result<T>) -> Result<T> {
+        let call = if self.options.is_pessimistic() {
+            Call::Lock
+        } else {
+            Call::Txn
+        };
+        result.map_err(|error| call.error(error))
+    }
+}
+
+impl Drop for Transaction {
+    #[allow(
+        clippy::panic,
+        reason = "`CheckLevel::Panic` is the default of `tikv-client`"
+    )]
+    fn drop(&mut self) {
+        const MESSAGE: &str = "an open transaction was dropped; commit it or roll it back";
+        if self.open().is_err() || self.options.is_read_only || std::thread::panicking() {
+            return;
+        }
+        match self.options.on_drop {
+            CheckLevel::Panic => panic!("{MESSAGE}"),
+            CheckLevel::Warn => tracing::warn!("{MESSAGE}"),
+            CheckLevel::None => {}
+        }
+    }
+}
