@@ -58,7 +58,7 @@ pub use in_process::ClusterBuilder;
 #[cfg(feature = "sim")]
 pub use sim::{Fault, Faults, Sim, Simulation};
 #[cfg(feature = "sim")]
-pub use simulate::simulate;
+pub use simulate::{simulate, simulate_with_error};
 
 /// The client types that tests need.
 pub use tikv_core::{

@@ -1,20 +1,22 @@
 //! Simulation tests: one body over many seeds, each checked, the first failure made small.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
-use std::panic::{self, PanicHookInfo};
+use std::panic;
 use std::str::FromStr;
-use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use std::{env, thread};
 
+use futures_util::future::LocalBoxFuture;
 use tikv_core::{KeyRange, Result};
 
 use crate::check::{CheckResult, Violation};
-use crate::sim::{Failure, FaultEvent, RunLimits, SeededRun, Sim, Simulation, shrink_fault_events};
+use crate::sim::runtime::panics::quietly;
+use crate::sim::{
+    Failure, FailureKind, FaultEvent, RunLimits, SeededRun, Sim, Simulation, shrink_fault_events,
+};
 
 /// Runs `body` with 200 seeds on all cores, under random faults in virtual time.
 ///
@@ -35,7 +37,17 @@ use crate::sim::{Failure, FaultEvent, RunLimits, SeededRun, Sim, Simulation, shr
 ///
 /// `name` must be the name of the test function: a failure prints the command that repeats it.
 /// `TIKV_SIM_SEED` repeats one run, and `TIKV_SIM_HTML=run.html` draws it; `TIKV_SIM_RUNS=5000`
-/// searches longer. More options: [`Simulation`].
+/// searches longer. More options: [`Simulation`]. For a body with another error type, use
+/// [`simulate_with_error`].
+///
+/// # tokio
+///
+/// With the feature `tokio`, the body runs on a current-thread runtime of its own, and
+/// `tokio::time` shows the virtual time in whole milliseconds. A panic in any task fails the run.
+/// Tasks that are left when the body returns are dropped, as at the end of `#[tokio::main]`.
+///
+/// tokio picks among the ready branches of `select!` at random. The seed only decides that in a
+/// build with `RUSTFLAGS="--cfg tokio_unstable"`. A failure that does not repeat says so.
 ///
 /// # Panics
 ///
@@ -47,6 +59,47 @@ where
     Simulation::new(name).run(body);
 }
 
+/// As [`simulate`], for a body that returns the application's own error. An error fails the run.
+///
+/// ```
+/// # fn example() {
+/// tikv_mock::simulate_with_error::<Box<dyn std::error::Error>>("name", async |sim| {
+///     let client = sim.client().await?;
+///     client.transact(async |txn| txn.put("stock", "7").await).await?;
+///     sim.start_faults();
+///     let stock = client.snapshot().await?.get("stock").await?.ok_or("no stock")?;
+///     assert_eq!(std::str::from_utf8(&stock)?.parse::<u32>()?, 7);
+///     Ok(())
+/// });
+/// # }
+/// ```
+///
+/// # Panics
+///
+/// If a run fails.
+pub fn simulate_with_error<E: fmt::Display>(
+    name: &str,
+    body: impl AsyncFn(Sim) -> Result<(), E> + Sync,
+) {
+    Simulation::new(name).run_with_error(body);
+}
+
+/// The body of a test, without its type: the search is compiled once, not for each test.
+type Body<'a> = &'a (dyn Fn(Sim) -> LocalBoxFuture<'a, CheckResult> + Sync);
+
+/// The number of times that a failed run is repeated. A failure that depends on one random choice
+/// between two passes as repeatable once in 2 to this power.
+const REPETITIONS: u32 = 10;
+
+/// Printed with a failure that does not repeat.
+const NOT_REPEATABLE: &str = "\n  This run does not repeat: something outside the seed decides it, \
+    such as the order of a `HashMap`, a system clock, a random number, a thread or a `static`.";
+
+/// Printed after that if tokio is not seeded.
+const SEED_TOKIO: &str = "\n  tokio is the likely cause: it picks at random among the ready \
+    branches of `select!` and the receivers of a `watch`. To let the seed decide, set \
+    RUSTFLAGS=\"--cfg tokio_unstable\" and run the test again.";
+
 impl Simulation {
     /// Runs `body` with every seed.
     ///
@@ -57,31 +110,53 @@ impl Simulation {
     where
         F: AsyncFn(Sim) -> Result<()> + Sync,
     {
-        if let Some(Repeat { seed, events }) = variable("TIKV_SIM_SEED") {
-            let limits = self.limits(events);
+        self.run_with_error(body);
+    }
+
+    /// As [`run`](Self::run), for a body that returns the application's own error; see
+    /// [`simulate_with_error`].
+    ///
+    /// # Panics
+    ///
+    /// If a run fails, or an environment variable can't be read.
+    pub fn run_with_error<E: fmt::Display>(self, body: impl AsyncFn(Sim) -> Result<(), E> + Sync) {
+        let body = &body;
+        let body: Body<'_> = &|sim| {
+            // The alternate form includes the causes of an `anyhow::Error`.
+            let failed = |error| Violation::new("the application failed", format!("{error:#}"));
+            Box::pin(async move { body(sim).await.map_err(failed) })
+        };
+        let failure = match variable("TIKV_SIM_SEED") {
+            Some(repeat) => outside_of_runtimes(|| self.replay(repeat, body)),
+            None => self.search(body),
+        };
+        if let Some(failure) = failure {
+            panic!("{failure}");
+        }
+    }
+
+    /// Repeats one run, and returns the report of its failure.
+    fn replay(&self, Repeat { seed, events }: Repeat, body: Body<'_>) -> Option<String> {
+        let limits = self.limits(events);
+        // A run that does not repeat may pass by chance.
+        let failure = (0..REPETITIONS).find_map(|_| {
             let page = variable::<String>("TIKV_SIM_HTML").map(|path| {
                 File::create(&path).unwrap_or_else(|error| panic!("TIKV_SIM_HTML={path}: {error}"))
             });
             // Prints the panic of the run as well, with its source location.
-            if let Err(failure) = self.run_once(seed, &limits, page, &body) {
-                panic!("{failure}");
-            }
-            return;
-        }
+            self.run_once(seed, &limits, page, body).err()
+        });
+        failure.map(|failure| failure.to_string())
+    }
+
+    /// Runs every seed, and returns the report of the smallest failure of the first that fails.
+    fn search(&self, body: Body<'_>) -> Option<String> {
         let runs = variable("TIKV_SIM_RUNS").unwrap_or(self.runs);
         assert!(runs > 0, "a simulation needs at least one run");
         let limits = self.limits(None);
-        let Some((seed, failure)) =
-            first_failure(runs, |seed| self.run_once(seed, &limits, None, &body))
-        else {
-            return;
-        };
-        let smallest = quietly(|| {
-            shrink_fault_events(limits, failure, |limits| {
-                self.run_once(seed, limits, None, &body).err()
-            })
-        });
-        panic!("{}", smallest.failure);
+        let (seed, failure) = first_failure(runs, |seed| self.run_once(seed, &limits, None, body))?;
+        let run = |limits: &RunLimits| quietly(|| self.run_once(seed, limits, None, body).err());
+        Some(outside_of_runtimes(|| report(limits, failure, run)))
     }
 
     fn limits(&self, fault_events: Option<BTreeSet<FaultEvent>>) -> RunLimits {
@@ -91,16 +166,13 @@ impl Simulation {
         }
     }
 
-    fn run_once<F>(
+    fn run_once(
         &self,
         seed: u64,
         limits: &RunLimits,
         page: Option<File>,
-        body: &F,
-    ) -> Result<(), Box<Failure>>
-    where
-        F: AsyncFn(Sim) -> Result<()>,
-    {
+        body: Body<'_>,
+    ) -> Result<(), Box<Failure>> {
         let events = limits.fault_events.clone();
         let repeat = Repeat { seed, events };
         let mut run = self
@@ -115,12 +187,53 @@ impl Simulation {
             .limits(limits)
             .start_without_faults()
             .replay_command(format!("TIKV_SIM_SEED={repeat} cargo test {}", self.name));
-        let result = run.try_run(async |sim| {
-            body(sim.clone()).await?;
-            check(&sim, &self.keyspaces).await
+        let result = run.try_execute(|runner, sim| {
+            sim.shared.lock().faults.awaits_aftermath = true;
+            if let Err(violation) = runner.run(body(sim.clone()))? {
+                return Ok(Err(violation));
+            }
+            runner.end_application();
+            // The checks have no timeouts, and a reset would discard late messages.
+            sim.shared.lock().faults.awaits_aftermath = false;
+            runner.run(check(&sim, &self.keyspaces))
         });
         result.map(drop)
     }
+}
+
+/// Makes a failed run as small as possible, or says that it does not repeat. `run` makes a run of
+/// the same seed.
+fn report(
+    limits: RunLimits,
+    failure: Box<Failure>,
+    run: impl Fn(&RunLimits) -> Option<Box<Failure>>,
+) -> String {
+    let repeats = |limits: &RunLimits, failure: &Failure| {
+        let is_same = |again: Box<Failure>| {
+            (again.report.digest, again.kind.rule()) == (failure.report.digest, failure.kind.rule())
+        };
+        (0..REPETITIONS).all(|_| run(limits).is_some_and(is_same))
+    };
+    // Each further run would take as long in real time.
+    if failure.kind == FailureKind::BusyTask {
+        return failure.to_string();
+    }
+    if !repeats(&limits, &failure) {
+        let is_unseeded = cfg!(all(feature = "tokio", not(tokio_unstable)));
+        let advice = if is_unseeded { SEED_TOKIO } else { "" };
+        return format!("{failure}{NOT_REPEATABLE}{advice}");
+    }
+    let smallest = shrink_fault_events(limits, failure.clone(), &run);
+    match repeats(&smallest.limits, &smallest.failure) {
+        true => smallest.failure.to_string(),
+        false => failure.to_string(),
+    }
+}
+
+/// Does something on a new thread: the caller may be an async test, in which tokio can't block.
+fn outside_of_runtimes<T: Send>(act: impl FnOnce() -> T + Send) -> T {
+    let result = thread::scope(|scope| scope.spawn(act).join());
+    result.unwrap_or_else(|payload| panic::resume_unwind(payload))
 }
 
 /// Ends all faults and checks what the clients of the simulation saw.
@@ -231,27 +344,6 @@ fn variable<T: FromStr<Err: fmt::Display>>(name: &str) -> Option<T> {
     }
 }
 
-thread_local! {
-    static IS_QUIET: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Does something without printing the panics of this thread: the run that fails reports its own.
-fn quietly<T>(act: impl FnOnce() -> T) -> T {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let print = panic::take_hook();
-        panic::set_hook(Box::new(move |info: &PanicHookInfo<'_>| {
-            if !IS_QUIET.get() {
-                print(info);
-            }
-        }));
-    });
-    let before = IS_QUIET.replace(true);
-    let result = act();
-    IS_QUIET.set(before);
-    result
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -297,8 +389,9 @@ mod tests {
         assert_eq!(name, "name");
         let Repeat { seed, events } = repeat.parse().unwrap();
         let test = Simulation::new("name");
-        let again = quietly(|| test.run_once(seed, &test.limits(events), None, &body));
-        assert_eq!(again.unwrap_err().to_string(), text);
+        let body: Body<'_> = &|sim| Box::pin(async move { Ok(body(sim).await?) });
+        let again = quietly(|| test.replay(Repeat { seed, events }, body));
+        assert_eq!(again, Some(text));
     }
 
     #[test]

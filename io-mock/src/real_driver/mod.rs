@@ -59,7 +59,7 @@ pub fn try_run(
 ) -> Result<Report, Box<Failure>> {
     let _entered = runtime.enter();
     let run = run.configure(|config| config.time_limit = config.time_limit.min(TIME_LIMIT));
-    run.try_execute(|executor, sim| {
+    run.try_execute(|runner, sim| {
         let world = World::new(sim.shared.clone());
         let weak = Arc::downgrade(&world);
         sim.shared.lock().network.real_drivers = Some(Arc::new(move |client| {
@@ -70,6 +70,7 @@ pub fn try_run(
             }
             driver
         }));
+        let executor = &mut runner.executor;
         runtime.block_on(execute(executor, &world, work(workload, sim, &world)))
     })
 }

@@ -1,5 +1,6 @@
 //! The handle of a running simulation: clients, time, tasks, faults and checkers.
 
+use std::cell::RefCell;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -41,6 +42,23 @@ const LATE_MESSAGES: Duration = Duration::from_secs(90);
 /// The same on real connections, which deliver their bytes when they are healed.
 const LATE_BYTES: Duration = Duration::from_secs(5);
 
+/// Longer than the TTL of an abandoned lock. Locks that last longer are kept alive on purpose.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
+
+thread_local! {
+    /// The simulation that this thread runs.
+    static CURRENT: RefCell<Option<Sim>> = const { RefCell::new(None) };
+}
+
+/// Restores the [current simulation](Sim::current) when it is dropped.
+pub(super) struct Entered(Option<Sim>);
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        CURRENT.set(self.0.take());
+    }
+}
+
 /// A dropped call is polled at most so often.
 const POLLS_BEFORE_CANCEL: u64 = 12;
 
@@ -73,6 +91,16 @@ impl Sim {
             recorder,
             rng: Arc::new(Mutex::new(SimRng::stream(seed, "application"))),
         }
+    }
+
+    /// Returns the simulation that this thread runs, for code that is not handed its clients.
+    pub fn current() -> Option<Sim> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    /// Makes this the current simulation.
+    pub(super) fn enter(&self) -> Entered {
+        Entered(CURRENT.replace(Some(self.clone())))
     }
 
     /// The simulated cluster, with the same methods as in unit tests.
@@ -237,6 +265,10 @@ impl Sim {
 
     /// Ends all faults, repairs their effects and waits until the cluster has recovered. From
     /// now on every call must end in time.
+    ///
+    /// In [`simulate`](crate::simulate), it also waits until delayed messages have arrived and
+    /// abandoned locks have expired, so that later calls are as fast as on a healthy cluster. That
+    /// takes seconds of virtual time, and in rare runs up to two minutes.
     pub async fn stop_faults(&self) {
         self.shared.lock().stop_faults();
         self.faults_ended().await;
@@ -245,8 +277,26 @@ impl Sim {
     /// Waits until the faults have ended, and until the clock has caught up with
     /// PD's timestamps: each change of PD's leader puts them ahead by up to 5 s, and until then no
     /// lock expires.
+    /// In [`simulate`](crate::simulate), it then waits as [`stop_faults`](Self::stop_faults) does.
     pub async fn faults_ended(&self) {
         while self.faults_active() || self.shared.lock().tso_ahead_of_clock() {
+            self.sleep(LOOK_AGAIN).await;
+        }
+        if self.shared.lock().faults.awaits_aftermath {
+            self.aftermath_passed().await;
+        }
+    }
+
+    /// Waits until no lost or late message and no abandoned lock delays a new call.
+    async fn aftermath_passed(&self) {
+        let arrived = {
+            let mut state = self.shared.lock();
+            state.reset_stalled_links();
+            state.in_flight_until()
+        };
+        self.sleep(arrived.since(self.now())).await;
+        let (before_ms, limit) = (self.shared.lock().now_ms(), self.now() + LOCK_WAIT_MAX);
+        while self.now() < limit && self.shared.lock().has_live_lock(before_ms) {
             self.sleep(LOOK_AGAIN).await;
         }
     }

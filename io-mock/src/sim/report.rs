@@ -11,6 +11,7 @@ use crate::sim::config::SimConfig;
 use crate::sim::digest::Digest;
 use crate::sim::fault_plan::events::FaultEvent;
 use crate::sim::runtime::executor::HaltReason;
+use crate::sim::runtime::panics;
 use crate::sim::state::SimState;
 use crate::sim::trace::coverage::Coverage;
 use crate::sim::trace::recorder::Stats;
@@ -100,19 +101,29 @@ pub enum FailureKind {
     Timeout,
     /// Tasks kept waking each other while no time passed.
     Livelock,
+    /// tokio's tasks kept running for 20 s of real time, so that no virtual time could pass.
+    BusyTask,
 }
 
 impl FailureKind {
     pub(crate) fn panicked(panic: &(dyn Any + Send)) -> Self {
-        let text = panic
-            .downcast_ref::<&str>()
-            .map(|text| (*text).to_owned())
-            .or_else(|| panic.downcast_ref::<String>().cloned());
-        FailureKind::Panic(text.unwrap_or_else(|| "of unknown content".to_owned()))
+        FailureKind::Panic(panics::message(panic))
     }
-}
 
-impl FailureKind {
+    /// Advice for the panics with which tokio rejects code in a simulation.
+    fn hint(&self) -> Option<&'static str> {
+        let FailureKind::Panic(text) = self else {
+            return None;
+        };
+        if text.contains("there is no reactor running") && !cfg!(feature = "tokio") {
+            Some("to run tokio's tasks and timers, enable the feature `tokio` of `tikv-mock`")
+        } else if text.contains("IO is disabled") {
+            Some("a simulation has no sockets and no signals; take clients from `sim.client()`")
+        } else {
+            None
+        }
+    }
+
     /// The violated rule. Two failures with the same rule count as the same.
     pub fn rule(&self) -> &'static str {
         match self {
@@ -121,6 +132,7 @@ impl FailureKind {
             FailureKind::Deadlock => "deadlock",
             FailureKind::Timeout => "not finished after faults ended",
             FailureKind::Livelock => "livelock",
+            FailureKind::BusyTask => "busy task",
         }
     }
 }
@@ -131,6 +143,8 @@ impl From<HaltReason> for FailureKind {
             HaltReason::Deadlock => FailureKind::Deadlock,
             HaltReason::Timeout => FailureKind::Timeout,
             HaltReason::Livelock => FailureKind::Livelock,
+            #[cfg(feature = "tokio")]
+            HaltReason::BusyTask => FailureKind::BusyTask,
         }
     }
 }
@@ -143,6 +157,11 @@ impl fmt::Display for FailureKind {
             FailureKind::Deadlock => write!(f, "stuck: nothing can go on, nothing will happen"),
             FailureKind::Timeout => write!(f, "faults have ended, but not what is pending"),
             FailureKind::Livelock => write!(f, "tasks wake each other without end"),
+            FailureKind::BusyTask => write!(
+                f,
+                "virtual time can't pass: a tokio task loops without waiting, or a blocking task \
+                 does not end"
+            ),
         }
     }
 }
@@ -178,6 +197,9 @@ impl fmt::Display for Failure {
         writeln!(f, "  at {} ms", self.at.as_millis())?;
         for line in config.to_string().lines().chain(self.versions.as_deref()) {
             writeln!(f, "  {line}")?;
+        }
+        if let Some(hint) = self.kind.hint() {
+            writeln!(f, "  hint: {hint}")?;
         }
         let pends = matches!(
             self.kind,

@@ -11,7 +11,8 @@ use super::context::Sim;
 use super::fault_plan::list::{Fault, Faults};
 use super::report::{Failure, FailureKind, Report};
 use super::rng::SimRng;
-use super::runtime::executor::{Executor, HaltReason};
+use super::runtime::executor::HaltReason;
+use super::runtime::runner::Runner;
 use super::shrink::RunLimits;
 use super::state::faults::upgrade::DrawnVersions;
 use super::state::{EPOCH_MS, Shared, SimState};
@@ -34,6 +35,7 @@ pub struct SeededRun {
     draws_versions: bool,
     upgrades: bool,
     calm: bool,
+    allows_tokio: bool,
     event_log: Option<Box<dyn Write + Send>>,
     timeline: Option<(Form, Box<dyn Write + Send>)>,
     replay: Option<String>,
@@ -52,6 +54,7 @@ impl SeededRun {
             draws_versions: false,
             upgrades: true,
             calm: false,
+            allows_tokio: true,
             event_log: None,
             timeline: None,
             replay: None,
@@ -137,6 +140,13 @@ impl SeededRun {
         self.allow(Faults::none())
     }
 
+    /// Starts no tokio runtime, which only costs time if the application does not use it.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn without_tokio(mut self) -> Self {
+        self.allows_tokio = false;
+        self
+    }
+
     pub(crate) fn versions(mut self, versions: StartVersions) -> Self {
         self.versions = versions;
         self
@@ -186,7 +196,8 @@ impl SeededRun {
         &self.config
     }
 
-    /// Runs `body` and everything that it spawns.
+    /// Runs `body` and everything that it spawns. With the feature `tokio`, that includes tokio's
+    /// tasks, unless the caller is inside a tokio runtime itself.
     ///
     /// # Panics
     ///
@@ -210,13 +221,13 @@ impl SeededRun {
     where
         F: AsyncFnOnce(Sim) -> Result<(), Violation>,
     {
-        self.try_execute(|executor, sim| executor.run(body(sim)))
+        self.try_execute(|runner, sim| runner.run(async { body(sim).await }))
     }
 
     /// Sets the run up, has `execute` drive it, and reports how it has ended.
     pub(crate) fn try_execute(
         self,
-        execute: impl FnOnce(&mut Executor, Sim) -> Result<Result<(), Violation>, HaltReason>,
+        execute: impl FnOnce(&mut Runner, Sim) -> Result<Result<(), Violation>, HaltReason>,
     ) -> Result<Report, Box<Failure>> {
         let (drawn, described) = (self.draw(), self.drawn_versions());
         let config = self.config;
@@ -250,13 +261,14 @@ impl SeededRun {
         recorder.timeline = self.timeline.is_some().then(HtmlTimeline::default);
         let shared = Shared::new(SimState::new(config, cluster, recorder));
         shared.lock().faults.upgrade = upgrade;
-        let mut executor = Executor::new(shared.clone());
+        let mut runner = Runner::new(&shared, self.allows_tokio);
         if !self.calm {
             shared.lock().start_faults();
         }
         let sim = Sim::new(shared.clone(), self.keyspaces.first());
+        let _current = sim.enter();
         // After a panic the state is only read.
-        let ended = catch_unwind(AssertUnwindSafe(|| execute(&mut executor, sim)));
+        let ended = catch_unwind(AssertUnwindSafe(|| execute(&mut runner, sim)));
         let result = match ended {
             Ok(Ok(Ok(()))) => {
                 let state = shared.lock();
@@ -284,7 +296,7 @@ impl SeededRun {
                 .write(form, &mut out, &title)
                 .and_then(|()| out.flush());
         }
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| executor.clear())) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| runner.clear())) {
             // The run has failed already; a second panic adds nothing.
             if result.is_ok() {
                 resume_unwind(panic);

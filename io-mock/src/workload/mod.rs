@@ -231,6 +231,7 @@ impl Workload {
             _ => run,
         };
         run.limits(&limits)
+            .without_tokio()
             .start_without_faults()
             .split_keys(self.split_keys())
             .configure(|config| self.configure(config))

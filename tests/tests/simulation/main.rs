@@ -1,6 +1,7 @@
 //! The simulator as a tool: server versions, determinism across processes, the checks that every
 //! run gets, and the reduction of a failure. The long searches are in `tikv_tests::searches`.
 
+mod applications;
 mod tokio_driver;
 
 use std::process::{Command, Output};

@@ -24,6 +24,9 @@ pub(crate) enum HaltReason {
     Timeout,
     /// Tasks wake each other while no time passes.
     Livelock,
+    /// tokio's tasks never all wait.
+    #[cfg(feature = "tokio")]
+    BusyTask,
 }
 
 /// The executor of one run.
@@ -71,9 +74,16 @@ impl Executor {
         }
     }
 
+    /// Makes sure that the root is polled, which may be a new future.
+    pub(crate) fn wake_root(&self) {
+        self.root.wake_by_ref();
+    }
+
     /// Runs all tasks until `root` ends.
-    pub(crate) fn run<T>(&mut self, root: impl Future<Output = T>) -> Result<T, HaltReason> {
-        let mut root = std::pin::pin!(root);
+    pub(crate) fn run<T>(
+        &mut self,
+        mut root: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<T, HaltReason> {
         loop {
             if let Some(result) = self.poll_ready(root.as_mut())? {
                 return Ok(result);
@@ -124,7 +134,7 @@ impl Executor {
     }
 
     /// Wakes `waker` once, when the next task is woken. For an executor that runs on another one.
-    #[cfg(all(feature = "serve", feature = "workloads"))]
+    #[cfg(any(feature = "tokio", all(feature = "serve", feature = "workloads")))]
     pub(crate) fn notify_on_wake(&self, waker: &Waker) {
         self.ready.lock().outer = Some(waker.clone());
     }

@@ -1,5 +1,12 @@
-//! Runs a simulation: the executor of its tasks, and the driver of its clients.
+//! Runs a simulation: the executor of its tasks, tokio's tasks beside them, and the driver of its
+//! clients.
 
 pub(crate) mod driver;
 pub(crate) mod executor;
 mod host;
+pub(crate) mod panics;
+#[cfg(feature = "tokio")]
+mod paused_tokio;
+pub(crate) mod runner;
+#[cfg(feature = "tokio")]
+mod watchdog;

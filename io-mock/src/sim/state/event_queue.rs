@@ -27,9 +27,15 @@ impl<E> EventQueue<E> {
         self.events.insert((at, self.scheduled), event);
     }
 
-    #[cfg(all(feature = "serve", feature = "workloads"))]
+    #[cfg(any(feature = "tokio", all(feature = "serve", feature = "workloads")))]
     pub(crate) fn next_time(&self) -> Option<Instant> {
         self.events.keys().next().map(|(at, _)| *at)
+    }
+
+    /// The time of the last event that is `wanted`.
+    pub(crate) fn last_time(&self, wanted: impl Fn(&E) -> bool) -> Option<Instant> {
+        let last = self.events.iter().rfind(|(_, event)| wanted(event));
+        last.map(|((at, _), _)| *at)
     }
 
     pub(crate) fn pop(&mut self) -> Option<(Instant, E)> {

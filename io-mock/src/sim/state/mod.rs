@@ -9,6 +9,7 @@
 //! own](crate::sim::state::transport::tso_stream). The scheduler in [`faults`] injects
 //! faults.
 
+mod aftermath;
 mod event_queue;
 pub(crate) mod faults;
 mod planted;
@@ -104,7 +105,13 @@ pub(crate) struct SimState {
     spawned: Vec<Spawned>,
     /// Raw writes in the order in which they were applied.
     pub(crate) raw_writes: Vec<(Key, RawWrite)>,
+    /// Called once, when the state is next locked. An executor that waits for tokio learns from
+    /// it that a tokio task uses the simulator.
+    pub(crate) on_access: Option<AccessHook>,
 }
+
+/// See [`SimState::on_access`].
+type AccessHook = Box<dyn FnOnce(&mut SimState) + Send>;
 
 /// A task to start.
 pub(crate) struct Spawned {
@@ -201,6 +208,7 @@ impl SimState {
             },
             spawned: Vec::new(),
             raw_writes: Vec::new(),
+            on_access: None,
             cluster,
             config,
         }
@@ -209,6 +217,11 @@ impl SimState {
     /// The cluster's clock.
     pub(crate) fn now_ms(&self) -> u64 {
         self.epoch_ms + self.now.as_millis()
+    }
+
+    /// Moves the clock forward; it never goes back.
+    pub(crate) fn advance_to(&mut self, time: Instant) {
+        self.now = self.now.max(time);
     }
 
     /// The writes that the cluster has applied so far.
@@ -480,7 +493,7 @@ impl SimState {
         let Some((at, event)) = self.queue.pop() else {
             return false;
         };
-        self.now = self.now.max(at);
+        self.advance_to(at);
         match event {
             Event::Arrive(key) => self.arrive(key),
             Event::Answer(key) => self.receive_reply(key),
@@ -688,7 +701,7 @@ fn died(address: &Arc<str>) -> TransportError {
 /// The state and its lock, which the executor, the drivers and the test's handle share.
 ///
 /// One thread runs everything, so the lock is never contended; it exists because a driver must be
-/// `Sync`. It is never held while a future is polled or a task is woken.
+/// `Sync`. It is never held while a future is polled or one of its tasks is woken.
 pub(crate) struct Shared {
     state: Mutex<SimState>,
 }
@@ -702,6 +715,10 @@ impl Shared {
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, SimState> {
         // After a panic the state is only read for the report.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(hook) = state.on_access.take() {
+            hook(&mut state);
+        }
+        state
     }
 }

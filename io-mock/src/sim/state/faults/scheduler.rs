@@ -39,9 +39,7 @@ impl SimState {
         self.fault_events.set_active(false);
         self.network.repair();
         if self.faults.resets_stalled_links {
-            for (client, node) in self.network.stalled_links(self.now) {
-                self.reset_link(client, node);
-            }
+            self.reset_stalled_links();
         }
         self.keep_tombstones_unreachable();
     }
