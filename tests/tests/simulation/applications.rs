@@ -1,6 +1,7 @@
 //! Applications as users write them, in `simulate`: with tokio's tasks and timers, their own error
 //! types, and timeouts.
 
+use std::num::NonZeroU32;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -249,7 +250,7 @@ fn tasks_end_with_the_body_and_their_locks_are_resolved() {
 #[test]
 fn a_call_that_hangs_in_a_tokio_task_fails_the_run() {
     let run = Simulation::seed(1).try_run(async |sim| {
-        let client = sim.client().await?.with_backoff_weight(1_000);
+        let client = sim.client().await?.with_backoff_weight(NonZeroU32::MAX);
         sim.stop_faults().await;
         let _outage = sim.cluster().stop_leader_of("k");
         Ok(tokio::spawn(async move { put(&client, "k").await }).await??)

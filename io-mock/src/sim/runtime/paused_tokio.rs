@@ -79,7 +79,7 @@ impl PausedTokio {
             let mut idle_since = None;
             poll_fn(|cx| {
                 let _running = self.watchdog.suspend(cx.waker())?;
-                self.shared.lock().on_access = None;
+                self.shared.on_next_access(None);
                 loop {
                     panics.resume();
                     let now = Instant::ZERO + self.started.elapsed();
@@ -137,13 +137,13 @@ impl PausedTokio {
         }
         let (executor, handle) = (cx.waker().clone(), self.runtime.handle().clone());
         let started = self.started;
-        self.shared.lock().on_access = Some(Box::new(move |state| {
+        self.shared.on_next_access(Some(Box::new(move |state| {
             // The caller may be another thread, which would read the system's clock.
             let _entered = handle.enter();
             state.advance_to(Instant::ZERO + started.elapsed());
             state.running = TOKIO_TASKS;
             executor.wake();
-        }));
+        })));
         Poll::Pending
     }
 

@@ -105,12 +105,11 @@ pub(crate) struct SimState {
     spawned: Vec<Spawned>,
     /// Raw writes in the order in which they were applied.
     pub(crate) raw_writes: Vec<(Key, RawWrite)>,
-    /// Called once, when the state is next locked. An executor that waits for tokio learns from
-    /// it that a tokio task uses the simulator.
-    pub(crate) on_access: Option<AccessHook>,
+    /// See [`Shared::on_next_access`].
+    on_access: Option<AccessHook>,
 }
 
-/// See [`SimState::on_access`].
+/// Sees the state before the caller of [`Shared::lock`] does.
 type AccessHook = Box<dyn FnOnce(&mut SimState) + Send>;
 
 /// A task to start.
@@ -714,11 +713,22 @@ impl Shared {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, SimState> {
-        // After a panic the state is only read for the report.
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.lock_without_hook();
         if let Some(hook) = state.on_access.take() {
             hook(&mut state);
         }
         state
+    }
+
+    /// Sets or removes a hook that is called once, when the state is next locked. An executor that
+    /// waits for tokio learns from it that a tokio task uses the simulator.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn on_next_access(&self, hook: Option<AccessHook>) {
+        self.lock_without_hook().on_access = hook;
+    }
+
+    fn lock_without_hook(&self) -> MutexGuard<'_, SimState> {
+        // After a panic the state is only read for the report.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
