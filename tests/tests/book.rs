@@ -1,5 +1,5 @@
-//! The book and the README hold together: links lead somewhere, printed code is that of tested files,
-//! tables name what the code has.
+//! The book and the README hold together: links lead somewhere, printed code is that of tested
+//! files, tables name what the code has.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -69,7 +69,14 @@ fn anchors(text: &str) -> BTreeSet<String> {
 }
 
 /// The folders of the published packages.
-const PUBLISHED: [&str; 5] = ["core", "io-mock", "io-tokio", "io-tokio/cli", "proto"];
+const PUBLISHED: [&str; 6] = [
+    "core",
+    "io-mock",
+    "io-tokio",
+    "io-tokio/cli",
+    "io-tokio/compat",
+    "proto",
+];
 
 /// All documents, by path from the root.
 fn documents() -> Vec<String> {

@@ -5,6 +5,7 @@ mod api_map;
 mod book_driver;
 mod book_migration;
 mod book_testing;
+mod compat;
 mod configuration;
 mod golden;
 mod invalid_responses;

@@ -125,5 +125,11 @@ fn draw(low: u64, high: u64) -> u64 {
 }
 
 fn random() -> u64 {
+    // A simulation must repeat.
+    #[cfg(feature = "sim")]
+    if let Some(sim) = tikv_mock::Sim::current() {
+        let stream = format!("backoff {}", sim.now().as_nanos());
+        return sim.rng(&stream).next_u64();
+    }
     RandomState::new().hash_one(())
 }

@@ -42,61 +42,46 @@ impl Default for Config {
     }
 }
 
+/// Writes builder methods that assign fields.
+macro_rules! setters {
+    ($($(#[$doc:meta])* $name:ident($($arg:ident: $Arg:ty),*): $($($field:ident).+ = $value:expr),+;)*) => {$(
+        $(#[$doc])*
+        #[must_use]
+        pub fn $name(mut self, $($arg: $Arg),*) -> Self {
+            $(self.$($field).+ = $value;)+
+            self
+        }
+    )*};
+}
+pub(crate) use setters;
+
 impl Config {
-    /// Uses TLS, with these PEM files.
-    #[must_use]
-    pub fn with_security(
-        self,
-        ca_path: impl Into<PathBuf>,
-        cert_path: impl Into<PathBuf>,
-        key_path: impl Into<PathBuf>,
-    ) -> Self {
-        let [ca_path, cert_path, key_path] =
-            [ca_path.into(), cert_path.into(), key_path.into()].map(Some);
-        Self {
-            ca_path,
-            cert_path,
-            key_path,
-            ..self
-        }
+    setters! {
+        /// Uses TLS, with these PEM files.
+        with_security(ca: impl Into<PathBuf>, cert: impl Into<PathBuf>, key: impl Into<PathBuf>):
+            ca_path = Some(ca.into()), cert_path = Some(cert.into()), key_path = Some(key.into());
+        /// Sets the timeout of one request.
+        with_timeout(timeout: Duration): timeout = timeout;
+        /// Sets a size that is ignored.
+        with_grpc_max_decoding_message_size(size: usize): grpc_max_decoding_message_size = size;
+        /// Sets a size that is ignored.
+        with_grpc_max_encoding_message_size(size: usize): grpc_max_encoding_message_size = size;
+        /// Uses the keyspace `DEFAULT`, which every cluster with API version 2 has.
+        with_default_keyspace(): keyspace = Some("DEFAULT".into());
+        /// Uses a keyspace, which must exist.
+        with_keyspace(name: &str): keyspace = Some(name.into());
     }
 
-    /// Sets the [`timeout`](Self::timeout) of one request.
-    #[must_use]
-    pub fn with_timeout(self, timeout: Duration) -> Self {
-        Self { timeout, ..self }
-    }
-
-    /// Sets a size that is ignored.
-    #[must_use]
-    pub fn with_grpc_max_decoding_message_size(self, size: usize) -> Self {
-        Self {
-            grpc_max_decoding_message_size: size,
-            ..self
-        }
-    }
-
-    /// Sets a size that is ignored.
-    #[must_use]
-    pub fn with_grpc_max_encoding_message_size(self, size: usize) -> Self {
-        Self {
-            grpc_max_encoding_message_size: size,
-            ..self
-        }
-    }
-
-    /// Uses the keyspace `DEFAULT`, which every cluster with API version 2 has.
-    #[must_use]
-    pub fn with_default_keyspace(self) -> Self {
-        self.with_keyspace("DEFAULT")
-    }
-
-    /// Uses a keyspace, which must exist.
-    #[must_use]
-    pub fn with_keyspace(self, keyspace: &str) -> Self {
-        Self {
-            keyspace: Some(keyspace.into()),
-            ..self
+    /// The cluster of the simulation that this thread runs, if there is one.
+    #[cfg(feature = "sim")]
+    pub(crate) fn simulated_cluster(&self) -> tikv::Result<Option<tikv_mock::Cluster>> {
+        let cluster = tikv_mock::Sim::current().map(|sim| sim.cluster().clone());
+        let (Some(cluster), Some(name)) = (&cluster, self.keyspace.as_deref()) else {
+            return Ok(cluster);
+        };
+        match cluster.with(|it, _| it.pd().keyspaces().any(|(_, meta)| meta.name == name)) {
+            true => Ok(Some(cluster.in_keyspace(name))),
+            false => Err(tikv::Error::KeyspaceNotFound { name: name.into() }),
         }
     }
 

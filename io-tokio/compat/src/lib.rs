@@ -2,11 +2,14 @@
 //! line of its manifest, and no source:
 //!
 //! ```toml
-//! tikv-client = { package = "tikv-client-compat", version = "0.1" }
+//! tikv-client = { package = "tikv-client-compat", path = "../tikv-client-rs/io-tokio/compat" }
 //! ```
 //!
 //! Each client, transaction and snapshot hands out its native object with `native()`, so a program
 //! can move to [`tikv`] call by call. The native methods document errors and cancellation.
+//! With the feature `sim`, clients that are created inside of `tikv_mock::simulate` connect to the
+//! simulated cluster.
+//!
 //! *Moving from `tikv-client`* in the book lists what is left out, and what behaves differently.
 
 #![cfg_attr(

@@ -67,6 +67,7 @@ impl fmt::Display for ColumnFamily {
 /// A client of the raw API, over a [`tikv::RawClient`]. Cheap to clone.
 ///
 /// A write that fails or is dropped may still be applied. Batches and ranges are not atomic.
+/// The limit of a scan may be at most 10,240.
 #[derive(Clone, Debug)]
 pub struct Client {
     native: tikv::RawClient,
@@ -78,10 +79,22 @@ pub struct Client {
 }
 
 impl From<tikv::RawClient> for Client {
-    /// Wraps a native client, with the default timeout and backoff.
+    /// Wraps a native client, with the default timeout and backoff. For compare-and-swap, call
+    /// [`with_atomic_for_cas`](Client::with_atomic_for_cas) on the result.
     fn from(native: tikv::RawClient) -> Self {
         Self::wrap(native, DEFAULT_TIMEOUT)
     }
+}
+
+macro_rules! scans {
+    ($($(#[$doc:meta])* $name:ident -> $Row:ty = $read:ident $(.$reverse:ident)?;)*) => {$(
+        $(#[$doc])*
+        pub async fn $name(&self, range: impl Into<BoundRange>, limit: u32) -> Result<Vec<$Row>> {
+            check_limit(limit)?;
+            let scan = self.timed.scan(native_range(range))$(.$reverse())?;
+            scan::$read(scan, limit).await.map_err(raw_error)
+        }
+    )*};
 }
 
 impl Client {
@@ -95,6 +108,11 @@ impl Client {
         pd_endpoints: Vec<S>,
         config: Config,
     ) -> Result<Self> {
+        #[cfg(feature = "sim")]
+        if let Some(cluster) = config.simulated_cluster()? {
+            let native = cluster.raw_client().await?;
+            return Ok(Self::wrap(native, config.request_timeout()));
+        }
         let (native, endpoints) = config.native(pd_endpoints);
         let native = native.connect_raw(endpoints).await?;
         Ok(Self::wrap(native, config.request_timeout()))
@@ -279,40 +297,15 @@ impl Client {
             .map_err(batch_error)
     }
 
-    /// Reads the first `limit` pairs of a range. The limit may be at most 10,240 in all scans.
-    pub async fn scan(&self, range: impl Into<BoundRange>, limit: u32) -> Result<Vec<KvPair>> {
-        scan::pairs(self.scan_of(range, limit)?, limit)
-            .await
-            .map_err(raw_error)
-    }
-
-    /// Reads the last `limit` pairs of a range, in descending order.
-    pub async fn scan_reverse(
-        &self,
-        range: impl Into<BoundRange>,
-        limit: u32,
-    ) -> Result<Vec<KvPair>> {
-        scan::pairs(self.scan_of(range, limit)?.reverse(), limit)
-            .await
-            .map_err(raw_error)
-    }
-
-    /// Reads the first `limit` keys of a range.
-    pub async fn scan_keys(&self, range: impl Into<BoundRange>, limit: u32) -> Result<Vec<Key>> {
-        scan::keys(self.scan_of(range, limit)?, limit)
-            .await
-            .map_err(raw_error)
-    }
-
-    /// Reads the last `limit` keys of a range, in descending order.
-    pub async fn scan_keys_reverse(
-        &self,
-        range: impl Into<BoundRange>,
-        limit: u32,
-    ) -> Result<Vec<Key>> {
-        scan::keys(self.scan_of(range, limit)?.reverse(), limit)
-            .await
-            .map_err(raw_error)
+    scans! {
+        /// Reads the first `limit` pairs of a range.
+        scan -> KvPair = pairs;
+        /// Reads the last `limit` pairs of a range, in descending order.
+        scan_reverse -> KvPair = pairs.reverse;
+        /// Reads the first `limit` keys of a range.
+        scan_keys -> Key = keys;
+        /// Reads the last `limit` keys of a range, in descending order.
+        scan_keys_reverse -> Key = keys.reverse;
     }
 
     /// Reads the first `each_limit` pairs of each range, one range after the other.
@@ -413,10 +406,6 @@ impl Client {
             }
         }
         Ok(responses)
-    }
-
-    fn scan_of(&self, range: impl Into<BoundRange>, limit: u32) -> Result<tikv::Scan> {
-        check_limit(limit).map(|_| self.timed.scan(native_range(range)))
     }
 
     fn for_batch(&self, items: usize) -> &tikv::RawClient {

@@ -66,6 +66,11 @@ impl Client {
         pd_endpoints: Vec<S>,
         config: Config,
     ) -> Result<Self> {
+        #[cfg(feature = "sim")]
+        if let Some(cluster) = config.simulated_cluster()? {
+            let native = cluster.client().await?;
+            return Ok(Self::wrap(native, config.request_timeout()));
+        }
         let (native, endpoints) = config.native(pd_endpoints);
         let native = native.connect(endpoints).await?;
         Ok(Self::wrap(native, config.request_timeout()))
@@ -163,32 +168,45 @@ impl Client {
     }
 
     /// Ends all transactions that began at or before `safepoint`, and lets TiKV remove the versions
-    /// that are not visible from then on. Returns `false` if the safe point was higher already.
+    /// that are not visible from then on. Returns whether the safe point has that value.
     ///
-    /// **This applies to all keyspaces, and ignores GC barriers and other readers.** Prefer
-    /// [`tikv::gc::Gc::run`], which respects them. A safe point in the future is an error.
+    /// **This applies to all keyspaces, and does not wait for other readers.** With PD 8.5 it also
+    /// ignores GC barriers. Prefer [`tikv::gc::Gc::run`], which respects both. A safe point in the
+    /// future is an error.
     pub async fn gc(&self, safepoint: Timestamp) -> Result<bool> {
-        let safe_point = safepoint.version();
-        if safe_point > self.timed.current_timestamp().await?.as_u64() {
+        let wanted = safepoint.version();
+        if wanted > self.timed.current_timestamp().await?.as_u64() {
             return Err(Error::StringError(format!(
-                "safe point {safe_point} is in the future"
+                "safe point {wanted} is in the future"
             )));
         }
-        // A lock that stayed in another keyspace could lose its commit record, and so its write.
         let pd = self.timed.pd();
+        // PD after 8.5 first needs the safe point of transactions, which stops at GC barriers.
+        let advance = pdpb::AdvanceTxnSafePointRequest {
+            target: wanted,
+            ..Default::default()
+        };
+        let safe_point = match pd.send(advance).await {
+            Ok(advanced) => advanced.new_txn_safe_point,
+            Err(tikv::Error::Unsupported(_)) => wanted,
+            Err(tikv::Error::Pd { message, .. }) if message.contains("Decreasing") => wanted,
+            Err(error) => return Err(error.into()),
+        };
+        // A lock that stayed in another keyspace could lose its commit record, and so its write.
         let members = pd.send(pdpb::GetMembersRequest::default()).await?.members;
         let endpoints: Vec<_> = members.into_iter().flat_map(|it| it.client_urls).collect();
         let driver = self.native.driver();
         let all =
             tikv::TransactionClient::connect_on(driver, endpoints, Default::default()).await?;
         let all = Self::wrap(all, self.request_timeout);
-        all.cleanup_locks(.., &safepoint, ResolveLocksOptions::default())
+        let reached = Timestamp::from_version(safe_point);
+        all.cleanup_locks(.., &reached, ResolveLocksOptions::default())
             .await?;
         let request = pdpb::UpdateGcSafePointRequest {
             safe_point,
             ..Default::default()
         };
-        Ok(pd.send(request).await?.new_safe_point == safe_point)
+        Ok(pd.send(request).await?.new_safe_point == wanted)
     }
 
     /// Removes the locks in a range of all transactions that began at or before `safepoint`. Those

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::backoff::Backoff;
+use crate::config::setters;
 use crate::request::RetryOptions;
 
 /// The time for which TiKV lets one lock request wait, by default.
@@ -77,63 +78,23 @@ impl TransactionOptions {
         }
     }
 
-    /// Allows async commit.
-    #[must_use]
-    pub fn use_async_commit(self) -> Self {
-        Self {
-            async_commit: true,
-            ..self
-        }
-    }
-
-    /// Allows one-phase commit.
-    #[must_use]
-    pub fn try_one_pc(self) -> Self {
-        Self {
-            one_pc: true,
-            ..self
-        }
-    }
-
-    /// Makes it read-only: it is just dropped, and both its commit and its rollback fail.
-    #[must_use]
-    pub fn read_only(self) -> Self {
-        Self {
-            is_read_only: true,
-            ..self
-        }
-    }
-
-    /// Makes a call fail at once if it meets the lock of another transaction.
-    #[must_use]
-    pub fn no_resolve_locks(self) -> Self {
-        let retries = RetryOptions::new(self.retries.region_backoff, Backoff::no_backoff());
-        Self { retries, ..self }
-    }
-
-    /// Makes a call fail where it would back off after a failure.
-    #[must_use]
-    pub fn no_resolve_regions(self) -> Self {
-        let retries = RetryOptions::new(Backoff::no_backoff(), self.retries.lock_backoff);
-        Self { retries, ..self }
-    }
-
-    /// Sets for how long calls retry.
-    #[must_use]
-    pub fn retry_options(self, retries: RetryOptions) -> Self {
-        Self { retries, ..self }
-    }
-
-    /// Sets the reaction to a drop before a commit or a rollback.
-    #[must_use]
-    pub fn drop_check(self, on_drop: CheckLevel) -> Self {
-        Self { on_drop, ..self }
-    }
-
-    /// Turns heartbeats on or off.
-    #[must_use]
-    pub fn heartbeat_option(self, heartbeats: HeartbeatOption) -> Self {
-        Self { heartbeats, ..self }
+    setters! {
+        /// Allows async commit.
+        use_async_commit(): async_commit = true;
+        /// Allows one-phase commit.
+        try_one_pc(): one_pc = true;
+        /// Makes it read-only: it is just dropped, and both its commit and its rollback fail.
+        read_only(): is_read_only = true;
+        /// Makes a call fail at once if it meets the lock of another transaction.
+        no_resolve_locks(): retries.lock_backoff = Backoff::no_backoff();
+        /// Makes a call fail where it would back off after a failure.
+        no_resolve_regions(): retries.region_backoff = Backoff::no_backoff();
+        /// Sets for how long calls retry.
+        retry_options(options: RetryOptions): retries = options;
+        /// Sets the reaction to a drop before a commit or a rollback.
+        drop_check(level: CheckLevel): on_drop = level;
+        /// Turns heartbeats on or off.
+        heartbeat_option(option: HeartbeatOption): heartbeats = option;
     }
 
     /// Returns whether it selects a pessimistic transaction.

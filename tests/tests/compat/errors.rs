@@ -1,0 +1,152 @@
+//! The mapping of native errors.
+
+use std::time::Duration;
+
+use tikv::Error as Native;
+use tikv::error::{BackoffKind, DeadlineExceeded, Deadlock, RegionRefusal};
+use tikv::error::{Unavailable, Undetermined, Why, WriteConflict};
+use tikv::request::proto::kvrpcpb::{KeyError, LockInfo};
+use tikv_client::Error;
+
+/// The variants of an error, and the fields that are set.
+fn shape(error: &Error) -> String {
+    let set = |fields: &[(&str, bool)]| {
+        let names = fields
+            .iter()
+            .filter(|(_, is_set)| *is_set)
+            .map(|(name, _)| *name);
+        names.collect::<Vec<_>>().join("+")
+    };
+    match error {
+        Error::MultipleKeyErrors(all) => format!("[{}]", all.iter().map(shape).collect::<String>()),
+        Error::KeyError(it) => set(&[
+            (
+                "conflict",
+                it.conflict.as_ref().is_some_and(|it| it.key == b"k"),
+            ),
+            (
+                "already_exist",
+                it.already_exist.as_ref().is_some_and(|it| it.key == b"k"),
+            ),
+            (
+                "deadlock",
+                it.deadlock.as_ref().is_some_and(|it| it.lock_ts == 7),
+            ),
+            ("retryable", !it.retryable.is_empty()),
+            ("abort", !it.abort.is_empty()),
+            ("KeyTooLarge", it.abort.contains("KeyTooLarge")),
+        ]),
+        Error::RegionError(it) => set(&[
+            ("region", true),
+            ("not_leader", it.not_leader.is_some()),
+            ("busy", it.server_is_busy.is_some()),
+            ("too_large", it.raft_entry_too_large.is_some()),
+        ]),
+        Error::ResolveLockError(locks) => format!("locked by {}", locks[0].lock_version),
+        Error::GrpcAPI(status) => format!("{:?}", status.code()),
+        other => format!("{other:?}")
+            .split(['(', ' '])
+            .next()
+            .unwrap()
+            .into(),
+    }
+}
+
+#[test]
+fn each_native_error_has_its_variant_and_keeps_its_text() {
+    let region = |name| Native::Region(RegionRefusal::new(1, 2, name, "").into());
+    let gave_up = |last| {
+        let gave_up = Unavailable::new(BackoffKind::RegionMiss, 3, Duration::ZERO, last, vec![]);
+        Native::Unavailable(gave_up.into())
+    };
+    let late =
+        |last| Native::DeadlineExceeded(DeadlineExceeded::new(Why::Response, 1, last).into());
+    let unknown = |cause| Native::Undetermined(Undetermined::new(5.into(), 0.into(), cause).into());
+    let conflict = Native::WriteConflict(WriteConflict::new("k".into(), 5.into(), 7.into()).into());
+    let deadlock = Native::Deadlock(Deadlock::new("k".into(), 7.into(), vec![]).into());
+    let lock = LockInfo {
+        lock_version: 7,
+        ..Default::default()
+    };
+    let locked = Native::from_key_error(KeyError {
+        locked: Some(lock.into()),
+        ..Default::default()
+    });
+    let (message, size, limit) = ("text", 9, 8);
+    // The last column: whether the variant has a place for the text.
+    for (native, expected, has_text) in [
+        (conflict.clone(), "[conflict+retryable]", true),
+        (deadlock, "[deadlock+retryable]", true),
+        (
+            Native::KeyExists { key: "k".into() },
+            "[already_exist+abort]",
+            true,
+        ),
+        (
+            Native::Restart {
+                message: message.into(),
+            },
+            "[retryable]",
+            true,
+        ),
+        (
+            Native::Aborted {
+                message: message.into(),
+            },
+            "[abort]",
+            true,
+        ),
+        (
+            Native::KeyTooLarge { size, limit },
+            "[abort+KeyTooLarge]",
+            true,
+        ),
+        (
+            Native::TransactionTooLarge { size, limit },
+            "region+too_large",
+            true,
+        ),
+        (region("raft_entry_too_large"), "region+too_large", true),
+        (gave_up(region("not_leader")), "region+not_leader", true),
+        (
+            late(Some(gave_up(region("server_is_busy")))),
+            "region+busy",
+            true,
+        ),
+        (
+            Native::TooManyRequests { store: 1, limit: 1 },
+            "region+busy",
+            true,
+        ),
+        (Native::NoReplica { region: 1 }, "region", true),
+        (late(None), "DeadlineExceeded", true),
+        (unknown(conflict), "UndeterminedError", true),
+        (unknown(late(None)), "UndeterminedError", true),
+        (
+            gave_up(unknown(region("not_leader"))),
+            "UndeterminedError",
+            true,
+        ),
+        (Native::invalid_argument(message), "StringError", true),
+        (Native::protocol(message), "InternalError", true),
+        (Native::Closed, "InternalError", true),
+        (locked.clone(), "locked by 7", false),
+        (late(Some(locked)), "locked by 7", false),
+        (Native::TransactionEnded, "OperationAfterCommitError", false),
+        (
+            Native::KeyspaceNotFound {
+                name: "shop".into(),
+            },
+            "KeyspaceNotFound",
+            false,
+        ),
+    ] {
+        let (text, error) = (native.to_string(), Error::from(native));
+        assert_eq!(shape(&error), expected, "{text}");
+        assert_eq!(
+            error.to_string().contains(&text),
+            has_text,
+            "{error} / {text}"
+        );
+    }
+}
