@@ -295,7 +295,8 @@ impl Sim {
             state.in_flight_until()
         };
         self.sleep(arrived.since(self.now())).await;
-        let (before_ms, limit) = (self.shared.lock().now_ms(), self.now() + LOCK_WAIT_MAX);
+        let before_ms = self.shared.lock().now_ms();
+        let limit = self.now() + LOCK_WAIT_MAX;
         while self.now() < limit && self.shared.lock().has_live_lock(before_ms) {
             self.sleep(LOOK_AGAIN).await;
         }
