@@ -3,6 +3,7 @@
 mod clients;
 mod errors;
 mod raw;
+mod simulated;
 mod transactions;
 mod types;
 
