@@ -59,7 +59,7 @@ peers-go *args:
 parity checkout *args:
     go -C tests/peers/go run ./inventory {{ args }} "$(realpath {{ quote(checkout) }})"
 
-# This client, client-go and tikv-client against the same server; needs a Go toolchain
+# This client, client-go, tikv-client and the compatibility layer against the same server; needs a Go toolchain
 compare *args:
     go -C tests/peers/go build -o ../target/go-load ./load
     cargo bench --locked --manifest-path tests/peers/Cargo.toml --bench compare -- --go target/go-load {{ args }}

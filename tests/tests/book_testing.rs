@@ -177,15 +177,15 @@ async fn seats_are_booked_when_a_port_closes() -> Result<(), Box<dyn std::error:
 
 // ANCHOR: runtime
 use std::time::Duration;
-use tikv::JoinHandle;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Frees a seat after an hour, in the background.
-fn free_later(client: &TransactionClient, seat: &'static str) -> JoinHandle<Result<()>> {
-    let (client, runtime) = (client.clone(), client.runtime());
-    client.runtime().spawn(async move {
-        runtime.sleep(HOUR).await;
+fn free_later(client: TransactionClient, seat: &'static str) -> JoinHandle<Result<()>> {
+    tokio::spawn(async move {
+        sleep(HOUR).await;
         client.transact(async |txn| txn.delete(seat).await).await
     })
 }
@@ -193,14 +193,14 @@ fn free_later(client: &TransactionClient, seat: &'static str) -> JoinHandle<Resu
 #[test]
 fn a_seat_is_free_after_an_hour() {
     // Each run simulates an hour, so 10 runs replace the usual 200.
-    let simulation = tikv_mock::Simulation::new("a_seat_is_free_after_an_hour");
-    simulation.runs(10).run(async |sim| {
+    let simulation = tikv_mock::Simulation::new("a_seat_is_free_after_an_hour").runs(10);
+    simulation.run_with_error::<Box<dyn std::error::Error>>(async |sim| {
         let client = sim.client().await?;
         book(&client, "seat/7", "ann").await?;
-        let freed = free_later(&client, "seat/7");
+        let freed = free_later(client, "seat/7");
 
         sim.start_faults();
-        sim.sleep(HOUR / 2).await;
+        sleep(HOUR / 2).await;
         assert_eq!(sim.cluster().get("seat/7"), Some("ann".into()));
         freed.await??;
         assert_eq!(sim.cluster().get("seat/7"), None);

@@ -27,6 +27,7 @@ pub struct Load {
 pub enum Client {
     Tikv,
     TikvClient,
+    Compat,
 }
 
 /// Each read has a new snapshot of the same version, so that no client answers from a cache.
@@ -53,12 +54,8 @@ impl Load {
                 let version = client.current_timestamp().await.unwrap();
                 self.report(Own { client, version }).await;
             }
-            Client::TikvClient => {
-                let client = tikv_client::TransactionClient::new(vec![self.pd.clone()]);
-                let client = client.await.unwrap();
-                let version = client.current_timestamp().await.unwrap();
-                self.report(Other { client, version }).await;
-            }
+            Client::TikvClient => self.report(original::Other::connect(&self.pd).await).await,
+            Client::Compat => self.report(layer::Other::connect(&self.pd).await).await,
         }
     }
 
@@ -157,49 +154,13 @@ impl Operate for Own {
     }
 }
 
-struct Other {
-    client: tikv_client::TransactionClient,
-    version: tikv_client::Timestamp,
+mod original {
+    include!("other.rs");
 }
 
-impl Operate for Other {
-    async fn operate(&self, operation: Operation, n: usize) {
-        let options = tikv_client::TransactionOptions::new_optimistic;
-        let snapshot = || self.client.snapshot(self.version.clone(), options());
-        match operation {
-            Operation::Get => assert!(snapshot().get(key(n)).await.unwrap().is_some()),
-            Operation::BatchGet => {
-                assert_eq!(
-                    snapshot().batch_get(batch(n)).await.unwrap().count(),
-                    BATCH_KEYS
-                );
-            }
-            Operation::RoundTrips => {
-                for _ in 0..2 {
-                    let version = self.client.current_timestamp().await.unwrap();
-                    let mut snapshot = self.client.snapshot(version, options());
-                    assert!(snapshot.get(key(n)).await.unwrap().is_some());
-                }
-            }
-            Operation::Scan | Operation::ScanPage => {
-                let range = key(n % (KEYS - SCAN_ROWS))..;
-                let rows = snapshot().scan(range, SCAN_ROWS as u32).await.unwrap();
-                assert_eq!(rows.count(), SCAN_ROWS);
-            }
-            Operation::TwoPhase | Operation::OnePhase => {
-                let options = match operation {
-                    Operation::OnePhase => options().try_one_pc(),
-                    _ => options(),
-                };
-                let mut txn = self.client.begin_with_options(options).await.unwrap();
-                for key in written(n) {
-                    txn.put(key, VALUE).await.unwrap();
-                }
-                txn.commit().await.unwrap();
-            }
-            Operation::Timestamp => drop(self.client.current_timestamp().await.unwrap()),
-        }
-    }
+mod layer {
+    use compat as tikv_client;
+    include!("other.rs");
 }
 
 /// Writes the keys that are read.

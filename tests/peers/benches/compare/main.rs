@@ -1,4 +1,4 @@
-//! This client, client-go and `tikv-client` 0.4 against the same server in one run.
+//! This client, client-go, `tikv-client` 0.4 and the compatibility layer against the same server in one run.
 //!
 //! ```text
 //! just compare
@@ -87,7 +87,10 @@ async fn main() {
 }
 
 async fn print_table(args: &Args, threads: usize) {
-    println!("\nThreads: {threads}. Each cell: this client · client-go · tikv-client 0.4\n");
+    println!(
+        "\nThreads: {threads}. Each cell: this client · client-go · tikv-client 0.4 · the layer"
+    );
+    println!("Ratios: this client to client-go · to tikv-client 0.4 · the layer to this client\n");
     println!("| operation | callers | per second | ratio | p50, µs | p99, µs | CPU, µs |");
     println!("|---|---|---|---|---|---|---|");
     for (name, operation, callers) in CASES {
@@ -101,6 +104,7 @@ async fn print_table(args: &Args, threads: usize) {
                 rust(Client::Tikv),
                 Command::new(&args.go),
                 rust(Client::TikvClient),
+                rust(Client::Compat),
             ] {
                 program.envs(
                     ["TOKIO_WORKER_THREADS", "GOMAXPROCS"].map(|name| (name, threads.to_string())),
@@ -110,7 +114,7 @@ async fn print_table(args: &Args, threads: usize) {
             rounds.push(round);
         }
         let median = |figure: usize| {
-            [0, 1, 2].map(|client| {
+            [0, 1, 2, 3].map(|client| {
                 let mut all: Vec<f64> = rounds.iter().map(|round| round[client][figure]).collect();
                 all.sort_by(f64::total_cmp);
                 all[all.len() / 2]
@@ -121,8 +125,8 @@ async fn print_table(args: &Args, threads: usize) {
                 .map(|it| format!("{it:.digits$}"))
                 .join(" · ")
         };
-        let [own, go, other] = median(0);
-        let ratio = format!("{:.2} · {:.2}", own / go, own / other);
+        let [own, go, other, layer] = median(0);
+        let ratio = format!("{:.2} · {:.2} · {:.2}", own / go, own / other, layer / own);
         let cells = [cell(0, 0), ratio, cell(1, 0), cell(2, 0), cell(3, 1)];
         println!("| {name} | {callers} | {} |", cells.join(" | "));
     }
