@@ -120,7 +120,7 @@ fn a_simulated_client_is_in_its_keyspace() {
                 Err(Error::KeyspaceNotFound(_))
             ));
             sim.start_faults();
-        tokio::time::sleep(Duration::from_secs(10)).await;
+            tokio::time::sleep(Duration::from_secs(10)).await;
             sim.stop_faults().await;
             let blog = connect("blog").await?;
             blog.put(key("a"), "1").await?;
