@@ -237,6 +237,24 @@ async fn faster_commits_are_used_only_on_request() -> Result<()> {
     Ok(())
 }
 
+/// SurrealDB's tests depend on it.
+#[tokio::test]
+async fn blind_writes_with_a_faster_commit_do_not_conflict() -> Result<()> {
+    let (tikv, client) = start().await;
+    let options = Options::new_optimistic().use_async_commit().try_one_pc();
+    let mut writers = Vec::new();
+    for value in ["2", "3", "4"] {
+        let mut txn = client.begin_with_options(options.clone()).await?;
+        txn.put(key("a"), value).await?;
+        writers.push(txn);
+    }
+    for mut txn in writers {
+        txn.commit().await?;
+    }
+    assert_eq!(tikv.get("a").unwrap(), "4");
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
 async fn lock_waits_end_with_their_schedule() -> Result<()> {
     for (options, millis) in [

@@ -253,7 +253,8 @@ fn a_call_that_hangs_in_a_tokio_task_fails_the_run() {
         let client = sim.client().await?.with_backoff_weight(NonZeroU32::MAX);
         sim.stop_faults().await;
         let _outage = sim.cluster().stop_leader_of("k");
-        Ok(tokio::spawn(async move { put(&client, "k").await }).await??)
+        tokio::spawn(async move { client.snapshot().await?.get("k").await }).await??;
+        Ok(())
     });
     let failure = run.unwrap_err();
     assert_eq!(failure.kind, FailureKind::Timeout, "{failure}");

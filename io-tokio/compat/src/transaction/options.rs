@@ -79,9 +79,10 @@ impl TransactionOptions {
     }
 
     setters! {
-        /// Allows async commit.
+        /// Allows async commit, with [causal
+        /// consistency](tikv::TransactionOptions::causal_consistency).
         use_async_commit(): async_commit = true;
-        /// Allows one-phase commit.
+        /// Allows one-phase commit, with the same consistency.
         try_one_pc(): one_pc = true;
         /// Makes it read-only: it is just dropped, and both its commit and its rollback fail.
         read_only(): is_read_only = true;
@@ -107,6 +108,9 @@ impl TransactionOptions {
             true => tikv::TransactionOptions::pessimistic().lock_timeout(self.lock_timeout()),
             false => tikv::TransactionOptions::optimistic(),
         };
+        // `tikv-client` takes no timestamp before these commits, and programs depend on it: writes
+        // to a key that nobody has read then succeed if they commit in the order of their begins.
+        let native = native.causal_consistency(true);
         native.async_commit(self.async_commit).one_pc(self.one_pc)
     }
 
