@@ -2,9 +2,12 @@
 //!
 //! | entry point | use | feature |
 //! |---|---|---|
-//! | [`Cluster`] | unit tests with injected failures, in real time | |
+//! | [`Cluster`] | unit tests with injected failures | |
 //! | `simulate` | deterministic runs with virtual time and random faults | `sim` (default) |
 //! | `server::GrpcCluster` | the same cluster over gRPC | `serve` |
+//!
+//! With the feature `tokio`, `Cluster` follows tokio's paused clock, and `simulate` runs code that
+//! uses tokio's tasks and timers.
 //!
 //! [`cluster`] is the state machine behind all three. Its models of MVCC, PD and regions, the
 //! single checkers and the built-in workloads are public too, but only the feature `internal-docs`

@@ -31,7 +31,7 @@
 //! | `protocol_checks` | checks of the requests that clients send |
 //! | `lock_expiry` | the check that no lock expires in a run without faults |
 //! | `state` | virtual time, the cluster, messages in flight, and the injection of faults |
-//! | `runtime` | the executor of tasks, tokio's paused runtime around it, and the driver of clients |
+//! | `runtime` | the executor of tasks, tokio's runtime around it, and the driver of clients |
 //!
 //! # Determinism
 //!

@@ -59,7 +59,13 @@ fn the_book_lists_the_layers_in_order() {
 #[test]
 fn no_folder_has_an_import_circle() {
     let mut broken = Vec::new();
-    let others = ["io-mock/src", "io-tokio/cli/src", "tests/src", "fuzz/src"];
+    let others = [
+        "io-mock/src",
+        "io-tokio/cli/src",
+        "io-tokio/compat/src",
+        "tests/src",
+        "fuzz/src",
+    ];
     for folder in LAYERED.into_iter().chain(others) {
         let mut imports = between_siblings(folder);
         // An import is in no circle if nothing leads to it, or nothing leads on from it.

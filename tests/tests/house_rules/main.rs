@@ -76,8 +76,16 @@ fn the_core_is_pure() {
 fn the_simulator_is_deterministic() {
     let parts = ["sim", "cluster", "check", "workload"].map(|part| format!("io-mock/src/{part}"));
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+    let mut broken = impurities(&rust(&parts));
+    // tokio's paused clock is virtual, and the watchdog only ends a run that would never end.
+    let allowed = [("paused_tokio.rs", "a clock"), ("watchdog.rs", "thread")];
+    broken.retain(|it| {
+        !allowed
+            .iter()
+            .any(|(file, what)| it.contains(file) && it.contains(what))
+    });
     none(
-        impurities(&rust(&parts)),
+        broken,
         "One seed must be one run: time comes from the simulation, chance from one of its streams, \
          and maps are ordered.",
     );
@@ -180,6 +188,7 @@ fn no_file_is_too_long() {
         "core/src",
         "io-mock/src",
         "io-tokio/src",
+        "io-tokio/compat/src",
         "tests/src",
     ]) {
         if source.is_test() {

@@ -2,7 +2,12 @@
 
 use crate::source::{files, none, rust};
 
-const LIBRARIES: [&str; 3] = ["core/src", "io-tokio/src", "io-mock/src"];
+const LIBRARIES: [&str; 4] = [
+    "core/src",
+    "io-tokio/src",
+    "io-tokio/compat/src",
+    "io-mock/src",
+];
 
 #[test]
 fn nothing_is_left_unfinished_or_belongs_elsewhere() {

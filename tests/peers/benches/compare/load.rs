@@ -54,8 +54,14 @@ impl Load {
                 let version = client.current_timestamp().await.unwrap();
                 self.report(Own { client, version }).await;
             }
-            Client::TikvClient => self.report(original::Other::connect(&self.pd).await).await,
-            Client::Compat => self.report(layer::Other::connect(&self.pd).await).await,
+            Client::TikvClient => {
+                self.report(original::other::Other::connect(&self.pd).await)
+                    .await
+            }
+            Client::Compat => {
+                self.report(layer::other::Other::connect(&self.pd).await)
+                    .await
+            }
         }
     }
 
@@ -154,13 +160,17 @@ impl Operate for Own {
     }
 }
 
+#[path = "."]
 mod original {
-    include!("other.rs");
+    use tikv_client;
+    pub mod other;
 }
 
+#[path = "."]
+#[allow(clippy::duplicate_mod)]
 mod layer {
     use compat as tikv_client;
-    include!("other.rs");
+    pub mod other;
 }
 
 /// Writes the keys that are read.

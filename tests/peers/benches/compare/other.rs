@@ -1,6 +1,7 @@
-// The calls with the API of `tikv-client`. `load.rs` includes this once for each crate that has it.
+//! The calls with the API of `tikv-client`. This is compiled once for each crate that has it.
 
-use super::{BATCH_KEYS, KEYS, Operate, Operation, SCAN_ROWS, VALUE, batch, key, written};
+use super::tikv_client;
+use crate::load::{BATCH_KEYS, KEYS, Operate, Operation, SCAN_ROWS, VALUE, batch, key, written};
 
 pub struct Other {
     client: tikv_client::TransactionClient,
