@@ -2,8 +2,8 @@
 
 use crate::kv::{Key, KvPair, pair};
 
-/// The rows of the largest request. A limit up to this costs one request for each region.
-const PAGE_ROWS: u32 = 1024;
+/// A limit up to this costs one request for each region, unless own deletions hide rows.
+const ONE_PAGE_ROWS: u32 = 1024;
 
 pub(crate) async fn pairs(scan: tikv::Scan, limit: u32) -> tikv::Result<Vec<KvPair>> {
     rows(scan, limit, pair).await
@@ -19,9 +19,10 @@ async fn rows<T>(
     limit: u32,
     row: impl Fn(&[u8], &[u8]) -> T,
 ) -> tikv::Result<Vec<T>> {
-    let mut scan = scan
-        .limit(limit as usize)
-        .page_size(limit.clamp(1, PAGE_ROWS));
+    let mut scan = scan.limit(limit as usize);
+    if limit <= ONE_PAGE_ROWS {
+        scan = scan.page_size(ONE_PAGE_ROWS);
+    }
     let mut rows = Vec::new();
     while let Some(page) = scan.next_page().await? {
         rows.extend(page.iter().map(|(key, value)| row(key, value)));

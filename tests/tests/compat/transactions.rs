@@ -62,6 +62,39 @@ async fn reads_see_own_writes_and_snapshots_do_not() -> Result<()> {
 }
 
 #[tokio::test]
+async fn scans_take_few_requests() -> Result<()> {
+    let (tikv, client) = start().await;
+    let row = |index: u32| key(&format!("row{index:05}"));
+    let mut txn = client.begin_optimistic().await?;
+    txn.batch_mutate((0..1024).map(|index| Mutation::Put(row(index), Vec::new())))
+        .await?;
+    txn.commit().await?;
+    let limits = Arc::new(Mutex::new(Vec::new()));
+    let record = limits.clone();
+    tikv.on_request(move |request| {
+        if let Command::Scan(scan) = request.message {
+            record.lock().unwrap().push(scan.limit);
+        }
+        None
+    });
+    for (deleted, limit, expected) in [
+        (0, 1024, &[1024][..]),
+        (20, 1, &[1, 2, 4, 8, 16]),
+        // The native pages, which keep growing.
+        (0, u32::MAX, &[256, 512, 1024]),
+    ] {
+        let mut txn = client.begin_optimistic().await?;
+        txn.batch_mutate((0..deleted).map(row).map(Mutation::Delete))
+            .await?;
+        let rows = txn.scan(row(0).., limit).await?;
+        assert_eq!(rows.len(), limit.min(1024) as usize);
+        assert_eq!(std::mem::take(&mut *limits.lock().unwrap()), expected);
+        txn.rollback().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn futures_are_send_and_iterators_outlive_their_transaction() -> Result<()> {
     let (_tikv, client) = start().await;
     let task = tokio::spawn(async move {
@@ -252,6 +285,21 @@ async fn blind_writes_with_a_faster_commit_do_not_conflict() -> Result<()> {
         txn.commit().await?;
     }
     assert_eq!(tikv.get("a").unwrap(), "4");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_faster_pessimistic_commit_is_later_than_its_writes() -> Result<()> {
+    let pessimistic = Options::new_pessimistic;
+    for options in [pessimistic().use_async_commit(), pessimistic().try_one_pc()] {
+        let (_tikv, client) = start().await;
+        let mut txn = client.begin_with_options(options.clone()).await?;
+        client.current_timestamp().await?;
+        let mut before = client.snapshot(client.current_timestamp().await?, options);
+        txn.put(key("a"), "2").await?;
+        txn.commit().await?;
+        assert_eq!(before.get(key("a")).await?, Some(b"1".into()));
+    }
     Ok(())
 }
 

@@ -79,7 +79,7 @@ impl TransactionOptions {
     }
 
     setters! {
-        /// Allows async commit, with [causal
+        /// Allows async commit. An optimistic transaction then has only [causal
         /// consistency](tikv::TransactionOptions::causal_consistency).
         use_async_commit(): async_commit = true;
         /// Allows one-phase commit, with the same consistency.
@@ -108,9 +108,10 @@ impl TransactionOptions {
             true => tikv::TransactionOptions::pessimistic().lock_timeout(self.lock_timeout()),
             false => tikv::TransactionOptions::optimistic(),
         };
-        // `tikv-client` takes no timestamp before these commits, and programs depend on it: writes
-        // to a key that nobody has read then succeed if they commit in the order of their begins.
-        let native = native.causal_consistency(true);
+        // An optimistic transaction of `tikv-client` takes no timestamp before these commits, and
+        // programs depend on it: writes to a key that nobody has read then succeed if they commit
+        // in start timestamp order. A pessimistic one takes a timestamp for each lock.
+        let native = native.causal_consistency(!self.is_pessimistic);
         native.async_commit(self.async_commit).one_pc(self.one_pc)
     }
 
