@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
-use std::panic;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -43,7 +42,7 @@ use crate::sim::{
 /// # tokio
 ///
 /// With the feature `tokio`, the body runs on a current-thread runtime of its own, and
-/// `tokio::time` shows the virtual time in whole milliseconds. A panic in any task fails the run.
+/// `tokio::time` shows the virtual time in whole milliseconds. A panic in a task fails the run.
 /// Tasks that are left when the body returns are dropped, as at the end of `#[tokio::main]`.
 ///
 /// tokio picks among the ready branches of `select!` at random. The seed only decides that in a
@@ -91,9 +90,12 @@ type Body<'a> = &'a (dyn Fn(Sim) -> LocalBoxFuture<'a, CheckResult> + Sync);
 /// between two passes as repeatable once in 2 to this power.
 const REPETITIONS: u32 = 10;
 
+const TOKIO_IS_UNSEEDED: bool = cfg!(all(feature = "tokio", not(tokio_unstable)));
+
 /// Printed with a failure that does not repeat.
 const NOT_REPEATABLE: &str = "\n  This run does not repeat: something outside the seed decides it, \
-    such as the order of a `HashMap`, a system clock, a random number, a thread or a `static`.";
+    such as the order of a `HashMap`, a system clock, a random number, a `static`, a thread or \
+    `spawn_blocking`.";
 
 /// Printed after that if tokio is not seeded.
 const SEED_TOKIO: &str = "\n  tokio is the likely cause: it picks at random among the ready \
@@ -138,8 +140,9 @@ impl Simulation {
     /// Repeats one run, and returns the report of its failure.
     fn replay(&self, Repeat { seed, events }: Repeat, body: Body<'_>) -> Option<String> {
         let limits = self.limits(events);
-        // A run that does not repeat may pass by chance.
-        let failure = (0..REPETITIONS).find_map(|_| {
+        // With tokio's own random choices, it may pass by chance.
+        let runs = if TOKIO_IS_UNSEEDED { REPETITIONS } else { 1 };
+        let failure = (0..runs).find_map(|_| {
             let page = variable::<String>("TIKV_SIM_HTML").map(|path| {
                 File::create(&path).unwrap_or_else(|error| panic!("TIKV_SIM_HTML={path}: {error}"))
             });
@@ -188,13 +191,11 @@ impl Simulation {
             .start_without_faults()
             .replay_command(format!("TIKV_SIM_SEED={repeat} cargo test {}", self.name));
         let result = run.try_execute(|runner, sim| {
-            sim.shared.lock().faults.awaits_aftermath = true;
+            sim.shared.lock().faults.full_recovery = Some(self.keyspaces.clone());
             if let Err(violation) = runner.run(body(sim.clone()))? {
                 return Ok(Err(violation));
             }
             runner.end_application();
-            // The checks have no timeouts, and a reset would discard late messages.
-            sim.shared.lock().faults.awaits_aftermath = false;
             runner.run(check(&sim, &self.keyspaces))
         });
         result.map(drop)
@@ -219,8 +220,7 @@ fn report(
         return failure.to_string();
     }
     if !repeats(&limits, &failure) {
-        let is_unseeded = cfg!(all(feature = "tokio", not(tokio_unstable)));
-        let advice = if is_unseeded { SEED_TOKIO } else { "" };
+        let advice = if TOKIO_IS_UNSEEDED { SEED_TOKIO } else { "" };
         return format!("{failure}{NOT_REPEATABLE}{advice}");
     }
     let smallest = shrink_fault_events(limits, failure.clone(), &run);
@@ -230,10 +230,15 @@ fn report(
     }
 }
 
-/// Does something on a new thread: the caller may be an async test, in which tokio can't block.
+/// Runs `act`, on a new thread if the caller is an async test, in which tokio can't block. Other
+/// callers keep their thread-local state, such as a `tracing` subscriber.
 fn outside_of_runtimes<T: Send>(act: impl FnOnce() -> T + Send) -> T {
-    let result = thread::scope(|scope| scope.spawn(act).join());
-    result.unwrap_or_else(|payload| panic::resume_unwind(payload))
+    #[cfg(feature = "tokio")]
+    if tokio::runtime::Handle::try_current().is_ok() {
+        let result = thread::scope(|scope| scope.spawn(act).join());
+        return result.unwrap_or_else(|payload| std::panic::resume_unwind(payload));
+    }
+    act()
 }
 
 /// Ends all faults and checks what the clients of the simulation saw.
@@ -242,7 +247,9 @@ async fn check(sim: &Sim, keyspaces: &[String]) -> CheckResult {
         let detail = "no fault happened; call `Sim::race` or `Sim::start_faults`";
         return Err(Violation::new("nothing to check", detail));
     }
-    sim.stop_faults().await;
+    // The checks have no timeouts, so they need no full recovery.
+    sim.shared.lock().stop_faults();
+    sim.cluster_repaired().await;
     // Messages that are still in flight may leave another lock.
     sim.late_messages_arrived().await;
     resolve_all_locks(sim, keyspaces).await?;
@@ -259,10 +266,7 @@ const LOCK_SCAN_PAUSE: Duration = Duration::from_secs(5);
 ///
 /// A lock is left.
 async fn resolve_all_locks(sim: &Sim, keyspaces: &[String]) -> CheckResult {
-    let mut clients = vec![sim.client_on(&sim.driver()).await?];
-    for name in keyspaces.iter().skip(1) {
-        clients.push(sim.cluster().in_keyspace(name).client().await?);
-    }
+    let clients = sim.clients_of(keyspaces).await?;
     let mut tries = 0;
     loop {
         for client in &clients {
@@ -347,6 +351,7 @@ fn variable<T: FromStr<Err: fmt::Display>>(name: &str) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::panic;
     use tikv_core::TransactionClient;
 
     #[test]
@@ -392,6 +397,15 @@ mod tests {
         let body: Body<'_> = &|sim| Box::pin(async move { Ok(body(sim).await?) });
         let again = quietly(|| test.replay(Repeat { seed, events }, body));
         assert_eq!(again, Some(text));
+    }
+
+    #[test]
+    fn a_replay_runs_on_the_thread_of_the_test() {
+        let (test, repeat) = (thread::current().id(), "0".parse().unwrap());
+        let body: Body<'_> =
+            &|_| Box::pin(async move { panic!("{}", thread::current().id() == test) });
+        let replay = || quietly(|| Simulation::new("name").replay(repeat, body));
+        assert!(outside_of_runtimes(replay).unwrap().contains("panic: true"));
     }
 
     #[test]

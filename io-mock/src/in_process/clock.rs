@@ -56,7 +56,7 @@ impl Clock {
             #[cfg(feature = "serve")]
             Clock::Tokio(_) => false,
             #[cfg(feature = "tokio")]
-            Clock::Paused(paused) => !paused.is_followed(),
+            Clock::Paused(paused) => !paused.is_virtual(),
         }
     }
 }

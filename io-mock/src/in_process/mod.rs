@@ -104,7 +104,7 @@ impl Shared {
     pub(crate) fn use_real_time(&self) {
         #[cfg(feature = "tokio")]
         if let Clock::Paused(paused) = &self.clock
-            && paused.leave()
+            && paused.switch_to_real_time()
         {
             self.wake_threads();
         }

@@ -57,16 +57,16 @@ impl PausedClock {
         reading.elapsed + real.unwrap_or_default()
     }
 
-    pub(super) fn is_followed(&self) -> bool {
+    pub(super) fn is_virtual(&self) -> bool {
         self.read().real_since.is_none()
     }
 
     /// Continues in real time. Returns `false` if the clock has changed before.
-    pub(super) fn leave(&self) -> bool {
+    pub(super) fn switch_to_real_time(&self) -> bool {
         let mut reading = self.read();
-        let was_followed = reading.real_since.is_none();
+        let was_virtual = reading.real_since.is_none();
         reading.real_since.get_or_insert_with(Instant::now);
-        was_followed
+        was_virtual
     }
 
     /// Counts a use of the cluster, and returns whether the caller runs on the clock's runtime.

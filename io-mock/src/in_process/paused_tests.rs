@@ -199,6 +199,18 @@ async fn a_call_that_blocks_the_runtime_gets_real_time() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_blocking_task_that_stops_the_clock_gets_real_time() -> Result<()> {
+    let mut clock = PausedClock::current().unwrap();
+    clock.check_interval = Duration::from_millis(2);
+    let cluster = Cluster::builder().start_on(Clock::Paused(clock));
+    let client = cluster.client().await?;
+    let (_done, waits) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || waits.recv());
+    write_with_delay(&cluster, &client).await;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn background_work_ends_with_the_last_client() {
     let driver = Cluster::start().driver();
     let (held, dropped) = tokio::sync::oneshot::channel::<()>();

@@ -42,9 +42,6 @@ const LATE_MESSAGES: Duration = Duration::from_secs(90);
 /// The same on real connections, which deliver their bytes when they are healed.
 const LATE_BYTES: Duration = Duration::from_secs(5);
 
-/// Longer than the TTL of an abandoned lock. Locks that last longer are kept alive on purpose.
-const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
-
 thread_local! {
     /// The simulation that this thread runs.
     static CURRENT: RefCell<Option<Sim>> = const { RefCell::new(None) };
@@ -267,8 +264,8 @@ impl Sim {
     /// now on every call must end in time.
     ///
     /// In [`simulate`](crate::simulate), it also waits until delayed messages have arrived and
-    /// abandoned locks have expired, so that later calls are as fast as on a healthy cluster. That
-    /// takes seconds of virtual time, and in rare runs up to two minutes.
+    /// abandoned locks have expired, and resolves those locks, so that later calls are as fast as
+    /// on a healthy cluster. That takes seconds of virtual time, and in rare runs a few minutes.
     pub async fn stop_faults(&self) {
         self.shared.lock().stop_faults();
         self.faults_ended().await;
@@ -279,25 +276,16 @@ impl Sim {
     /// lock expires.
     /// In [`simulate`](crate::simulate), it then waits as [`stop_faults`](Self::stop_faults) does.
     pub async fn faults_ended(&self) {
-        while self.faults_active() || self.shared.lock().tso_ahead_of_clock() {
-            self.sleep(LOOK_AGAIN).await;
-        }
-        if self.shared.lock().faults.awaits_aftermath {
-            self.aftermath_passed().await;
+        self.cluster_repaired().await;
+        let keyspaces = self.shared.lock().faults.full_recovery.clone();
+        if let Some(keyspaces) = keyspaces {
+            self.wait_for_recovery(&keyspaces).await;
         }
     }
 
-    /// Waits until no lost or late message and no abandoned lock delays a new call.
-    async fn aftermath_passed(&self) {
-        let arrived = {
-            let mut state = self.shared.lock();
-            state.reset_stalled_links();
-            state.in_flight_until()
-        };
-        self.sleep(arrived.since(self.now())).await;
-        let before_ms = self.shared.lock().now_ms();
-        let limit = self.now() + LOCK_WAIT_MAX;
-        while self.now() < limit && self.shared.lock().has_live_lock(before_ms) {
+    /// Waits until the faults have ended and locks can expire.
+    pub(crate) async fn cluster_repaired(&self) {
+        while self.faults_active() || self.shared.lock().tso_ahead_of_clock() {
             self.sleep(LOOK_AGAIN).await;
         }
     }

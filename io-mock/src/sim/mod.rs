@@ -54,6 +54,7 @@ mod protocol_checks;
     allow(dead_code, unreachable_pub)
 )]
 pub(crate) mod real_driver;
+mod recovery;
 mod report;
 mod rng;
 pub(crate) mod runtime;

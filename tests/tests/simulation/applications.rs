@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tikv::{Result, TransactionClient};
+use futures_util::FutureExt;
+use tikv::{Result, TransactionClient, TransactionOptions};
 use tikv_mock::sim::FailureKind;
-use tikv_mock::{Faults, Sim, Simulation};
+use tikv_mock::{Fault, Faults, Sim, Simulation};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, interval, sleep, timeout};
 
@@ -187,12 +188,33 @@ fn a_failure_that_depends_on_an_earlier_run_says_so() {
 
 #[test]
 fn a_panic_in_a_detached_task_fails_the_run() {
-    let run = Simulation::seed(1).try_run(async |sim| {
-        tokio::spawn(async { panic!("planted") });
-        sim.sleep(SECOND).await;
+    for task in ["spawned", "blocking", "local"] {
+        let run = Simulation::seed(1).try_run(async |sim| {
+            let local = tokio::task::LocalSet::new();
+            let plant = || panic!("planted");
+            let _detached: tokio::task::JoinHandle<()> = match task {
+                "spawned" => tokio::spawn(async move { plant() }),
+                "blocking" => tokio::task::spawn_blocking(plant),
+                _ => local.spawn_local(async move { plant() }),
+            };
+            sim.sleep(SECOND).await;
+            local.await;
+            Ok(())
+        });
+        let kind = run.expect_err(task).kind;
+        assert_eq!(kind, FailureKind::Panic("planted".into()));
+    }
+}
+
+#[test]
+fn the_body_has_no_task_budget() {
+    Simulation::seed(1).run(async |_| {
+        let (sender, mut queue) = mpsc::unbounded_channel();
+        (0..300).for_each(|n| sender.send(n).unwrap());
+        let ready = std::iter::from_fn(|| queue.recv().now_or_never());
+        assert_eq!(ready.count(), 300);
         Ok(())
     });
-    assert_eq!(run.unwrap_err().kind, FailureKind::Panic("planted".into()));
 }
 
 #[test]
@@ -296,12 +318,17 @@ fn a_body_returns_its_own_error() {
 #[test]
 fn calls_with_a_production_timeout_succeed_after_stop_faults() {
     let test = Simulation::new("calls_with_a_production_timeout_succeed_after_stop_faults");
-    test.runs(40).run(async |sim| {
+    test.runs(24).run(async |sim| {
+        let mode = match sim.config().seed % 2 {
+            0 => TransactionOptions::optimistic,
+            _ => TransactionOptions::pessimistic,
+        };
         let client = sim.client().await?.with_timeout(SECOND * 2);
         let keys = ["a", "b", "c", "d"];
         let write_all = async || {
             let rows = keys.map(|key| (key, "v"));
-            client.transact(async |txn| txn.batch_put(rows).await).await
+            let write = client.transact_with(mode(), async |txn| txn.batch_put(rows).await);
+            write.await
         };
         let write = async |n: usize| {
             for _ in 0..3 {
@@ -314,4 +341,52 @@ fn calls_with_a_production_timeout_succeed_after_stop_faults() {
         client.snapshot().await?.batch_get(keys).await?;
         write_all().await
     });
+}
+
+#[test]
+fn stop_faults_resolves_the_locks_of_a_crashed_client() {
+    let test = Simulation::new("stop_faults_resolves_the_locks_of_a_crashed_client");
+    test.runs(3).run(async |sim| {
+        let (driver, keys) = (sim.driver(), ["a", "b", "c"]);
+        let crashed = sim.client_on(&driver).await?.begin_pessimistic().await?;
+        crashed.lock_keys(keys).await?;
+        driver.crash();
+        let client = sim.client().await?.with_timeout(SECOND);
+        sim.start_faults();
+        sim.stop_faults().await;
+        let txn = client.begin_pessimistic().await?;
+        txn.lock_keys(keys).await?;
+        txn.rollback().await
+    });
+}
+
+#[test]
+fn stop_faults_waits_for_a_write_that_arrives_after_its_timeout() {
+    let test = Simulation::new("stop_faults_waits_for_a_write_that_arrives_after_its_timeout");
+    let test = test.runs(12).faults(Faults::none().with(Fault::Delay));
+    let [after_stop, after_sleep] = [true, false].map(|stops| {
+        let arrived = AtomicU64::new(0);
+        test.clone().run(async |sim| {
+            let raw = sim.raw_client().await?.with_timeout(SECOND / 4);
+            sim.start_faults();
+            for key in (0..30).map(|n| format!("k{n}")) {
+                if raw.put(&key, "late").await.is_err() {
+                    match stops {
+                        true => sim.stop_faults().await,
+                        false => sim.sleep(SECOND * 120).await,
+                    }
+                    let is_written = sim.raw_client().await?.get(&key).await?.is_some();
+                    arrived.fetch_or(
+                        u64::from(is_written) << sim.config().seed,
+                        Ordering::Relaxed,
+                    );
+                    break;
+                }
+            }
+            Ok(())
+        });
+        arrived.into_inner()
+    });
+    assert_ne!(after_sleep, 0);
+    assert_eq!(after_stop, after_sleep);
 }

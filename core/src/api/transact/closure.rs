@@ -16,6 +16,8 @@ use crate::api::transaction::Transaction;
 /// The argument is an `AsyncFnMut(Transaction)`, and the result is an `FnMut(Transaction)` that
 /// returns a future. Each attempt sees the changes of those before it. The future is `Send` if the
 /// closure and its future are, so the call can be spawned. The adapter costs one allocation.
+/// Its clones share the closure, so their attempts run one at a time: give each concurrent call an
+/// adapter of its own.
 ///
 /// ```
 /// # use tikv_core::{Result, TransactionClient, transact_fn};

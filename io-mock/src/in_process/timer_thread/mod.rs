@@ -71,10 +71,10 @@ impl TimerThread {
                 None
             }
             #[cfg(feature = "tokio")]
-            Clock::Paused(paused) if paused.is_followed() => {
+            Clock::Paused(paused) if paused.is_virtual() => {
                 paused.runtime.spawn(run.clone().run_on_tokio());
                 // The task may drop the client while the thread waits for it, so nobody joins.
-                spawn_thread(move || run.stand_by());
+                spawn_thread(move || run.watch_for_blocked_runtime());
                 None
             }
             _ => Some(spawn_thread(move || run.run())),

@@ -21,7 +21,7 @@ const BLOCKED_CHECKS: u32 = 5;
 #[derive(Default)]
 pub(super) struct Signal {
     changed: Notify,
-    /// The task has been notified and has not run since.
+    /// The task has been notified and has not run since, or it waits for a timer.
     is_pending: AtomicBool,
 }
 
@@ -63,7 +63,10 @@ impl TimerThread {
                         this.execute(next);
                         tokio::task::yield_now().await;
                     }
-                    Err(Some(idle)) => drop(tokio::time::timeout(idle, changed).await),
+                    Err(Some(idle)) => {
+                        this.task.is_pending.store(true, Ordering::Relaxed);
+                        drop(tokio::time::timeout(idle, changed).await);
+                    }
                     Err(None) => changed.await,
                 }
             }
@@ -72,26 +75,28 @@ impl TimerThread {
 
     /// Waits on a thread while the task runs the queue, and takes over in real time.
     ///
-    /// A blocking call inside of the runtime keeps the task from running, and would never return.
-    /// So this also changes to real time if the task is due and no client makes progress.
+    /// A blocking call inside of the runtime keeps the task from running, and a task of
+    /// `spawn_blocking` stops the clock. So this also changes to real time if the task has work,
+    /// and neither a client nor the clock makes progress.
     #[cfg(feature = "tokio")]
-    pub(super) fn stand_by(self: Arc<Self>) {
+    pub(super) fn watch_for_blocked_runtime(self: Arc<Self>) {
         let Clock::Paused(clock) = &self.shared.clock else {
             return;
         };
-        let (mut uses, mut checks) = (clock.uses(), 0);
+        let progress = || (clock.uses(), clock.elapsed());
+        let (mut last, mut checks) = (progress(), 0);
         while checks < BLOCKED_CHECKS {
-            let is_unchanged = |state: &mut super::State| !state.stopped && clock.is_followed();
+            let is_unchanged = |state: &mut super::State| !state.stopped && clock.is_virtual();
             let waited =
                 (self.changed).wait_timeout_while(self.lock(), clock.check_interval, is_unchanged);
             let is_stopped = waited.unwrap_or_else(PoisonError::into_inner).0.stopped;
-            if !clock.is_followed() {
+            if !clock.is_virtual() {
                 break;
             }
             if is_stopped {
                 return;
             }
-            let is_idle = std::mem::replace(&mut uses, clock.uses()) == uses;
+            let is_idle = std::mem::replace(&mut last, progress()) == last;
             let is_blocked = is_idle && self.task.is_pending.load(Ordering::Relaxed);
             checks = if is_blocked { checks + 1 } else { 0 };
         }

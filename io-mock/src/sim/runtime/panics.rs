@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::panic::{self, PanicHookInfo};
 use std::sync::Once;
+#[cfg(feature = "tokio")]
+use std::sync::{Arc, OnceLock};
 
 thread_local! {
     static IS_QUIET: Cell<bool> = const { Cell::new(false) };
@@ -23,7 +25,7 @@ fn install_hook() {
     });
 }
 
-/// Does something without printing the panics of this thread: the run that fails reports its own.
+/// Runs `act` without printing the panics of this thread: the run that fails reports its own.
 pub(crate) fn quietly<T>(act: impl FnOnce() -> T) -> T {
     install_hook();
     let before = IS_QUIET.replace(true);
@@ -34,37 +36,37 @@ pub(crate) fn quietly<T>(act: impl FnOnce() -> T) -> T {
 
 #[cfg(feature = "tokio")]
 thread_local! {
-    /// The message of the first panic in a tokio task of this thread.
-    static TASK_PANIC: Cell<Option<String>> = const { Cell::new(None) };
+    /// The record of the runtime that this thread belongs to.
+    static TASK_PANICS: Cell<Option<TaskPanics>> = const { Cell::new(None) };
 }
 
-/// The panics of this thread's tokio tasks. tokio hands them to the task's handle, so a failed
-/// assertion in a detached task would go unnoticed.
+/// The message of the first panic in the tasks of a runtime. tokio hands panics to the task's
+/// handle, so a failed assertion in a detached task would go unnoticed.
 #[cfg(feature = "tokio")]
-pub(super) struct TaskPanics(());
+#[derive(Clone, Default)]
+pub(super) struct TaskPanics(Arc<OnceLock<String>>);
 
 #[cfg(feature = "tokio")]
 impl TaskPanics {
-    /// Ignores the panics up to now.
-    pub(super) fn watch() -> Self {
+    /// Records the panics of the tasks on this thread.
+    pub(super) fn watch_thread(&self) {
         install_hook();
-        TASK_PANIC.set(None);
-        TaskPanics(())
+        TASK_PANICS.set(Some(self.clone()));
     }
 
     fn record(info: &PanicHookInfo<'_>) {
-        if tokio::task::try_id().is_some() {
-            // The variable is gone if the thread is ending.
-            let _ = TASK_PANIC.try_with(|first| {
-                first.set(first.take().or_else(|| Some(message(info.payload()))));
-            });
+        // The variable is gone if the thread is ending.
+        if tokio::task::try_id().is_some()
+            && let Ok(Some(first)) = TASK_PANICS.try_with(Cell::take)
+        {
+            first.0.get_or_init(|| message(info.payload()));
         }
     }
 
     /// Continues the first panic, if there was one, in the caller.
     pub(super) fn resume(&self) {
-        if let Some(message) = TASK_PANIC.take() {
-            panic::resume_unwind(Box::new(message));
+        if let Some(message) = self.0.get() {
+            panic::resume_unwind(Box::new(message.clone()));
         }
     }
 }

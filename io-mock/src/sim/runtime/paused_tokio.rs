@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tikv_core::driver::Instant;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::unconstrained;
 use tokio::time::{Sleep, sleep};
 
 use super::executor::{Executor, HaltReason};
@@ -36,6 +37,7 @@ pub(super) struct PausedTokio {
     /// tokio's time at the start of the run.
     started: tokio::time::Instant,
     watchdog: Watchdog,
+    panics: TaskPanics,
 }
 
 impl PausedTokio {
@@ -47,7 +49,10 @@ impl PausedTokio {
         let watchdog = Watchdog::start();
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
-        builder.on_thread_unpark(watchdog.feeder());
+        builder.on_thread_unpark(watchdog.on_idle());
+        let panics = TaskPanics::default();
+        let of_blocking_tasks = panics.clone();
+        builder.on_thread_start(move || of_blocking_tasks.watch_thread());
         #[cfg(tokio_unstable)]
         builder.rng_seed(tokio::runtime::RngSeed::from_bytes(
             &shared.lock().config.seed.to_le_bytes(),
@@ -58,6 +63,7 @@ impl PausedTokio {
             started: runtime.block_on(async { tokio::time::Instant::now() }),
             runtime,
             watchdog,
+            panics,
         })
     }
 
@@ -72,16 +78,17 @@ impl PausedTokio {
         executor: &mut Executor,
         root: impl Future<Output = T>,
     ) -> Result<T, HaltReason> {
-        let panics = TaskPanics::watch();
-        // All in one future, so that `root` is also dropped inside the runtime.
-        self.runtime.block_on(async {
+        self.panics.watch_thread();
+        // All in one future, so that `root` is also dropped inside the runtime. The executor's
+        // tasks would share one budget of tokio, and see ready channels as empty.
+        let result = self.runtime.block_on(unconstrained(async {
             let (mut root, mut timer) = (pin!(root), pin!(sleep(Duration::ZERO)));
             let mut idle_since = None;
             poll_fn(|cx| {
                 let _running = self.watchdog.suspend(cx.waker())?;
                 self.shared.on_next_access(None);
                 loop {
-                    panics.resume();
+                    self.panics.resume();
                     let now = Instant::ZERO + self.started.elapsed();
                     if idle_since.is_some_and(|since| now >= since + LONGEST_TIMER) {
                         return Poll::Ready(Err(HaltReason::Deadlock));
@@ -101,19 +108,16 @@ impl PausedTokio {
                         continue;
                     }
                     drop(state);
-                    let until = match self.has_tasks() {
-                        true => next
-                            .unwrap_or(Instant::FAR_FUTURE)
-                            .min(now + CHECK_INTERVAL),
-                        false => next.unwrap_or(now + LONGEST_TIMER),
-                    };
+                    let until = next_wake(now, next, self.has_tasks());
                     idle_since = next.is_none().then_some(now);
                     executor.notify_on_wake(cx.waker());
                     ready!(self.wait(timer.as_mut(), until, cx));
                 }
             })
             .await
-        })
+        }));
+        self.panics.resume();
+        result
     }
 
     /// Whether a call or the run has exceeded its time limit.
@@ -155,5 +159,34 @@ impl PausedTokio {
         // A blocking task may never end.
         self.runtime.shutdown_background();
         executor.clear();
+    }
+}
+
+/// The time until which the executor sleeps if no task wakes it.
+fn next_wake(now: Instant, next_event: Option<Instant>, has_tokio_tasks: bool) -> Instant {
+    match (next_event, has_tokio_tasks) {
+        (Some(event), true) => event.min(now + CHECK_INTERVAL),
+        (None, true) => now + CHECK_INTERVAL,
+        (Some(event), false) => event,
+        (None, false) => now + LONGEST_TIMER,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_executor_wakes_for_events_and_checks() {
+        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
+        for (event, has_tokio_tasks, wake) in [
+            (Some(at(2)), true, at(2)),
+            (Some(at(100)), true, at(61)),
+            (None, true, at(61)),
+            (Some(at(100)), false, at(100)),
+            (None, false, at(1) + LONGEST_TIMER),
+        ] {
+            assert_eq!(next_wake(at(1), event, has_tokio_tasks), wake);
+        }
     }
 }

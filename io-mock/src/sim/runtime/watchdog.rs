@@ -1,7 +1,8 @@
-//! Ends a run in which tokio never gets idle, so that virtual time can't pass.
+//! Ends a run in which tokio is never idle, so that virtual time can't pass.
 //!
-//! tokio does not tell how often it has polled its tasks, so this is the one limit in real time.
+//! tokio does not expose how often it has polled its tasks, so this is the one limit in real time.
 
+use std::io::{self, Write};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
@@ -11,10 +12,13 @@ use std::time::Duration;
 use super::executor::HaltReason;
 
 /// The interval of the checks. They are counted, so a stop in a debugger is only one of them.
-const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 250 });
+const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 250 });
 
 /// The number of consecutive checks that may find tokio busy.
 const BUSY_CHECKS_MAX: u32 = 80;
+
+const BLOCKED: &str = "tikv-mock: the simulation is stuck: a tokio task blocks the thread, or loops \
+    over awaits that are always ready";
 
 /// Watches one runtime from a thread, which ends when this is dropped.
 pub(super) struct Watchdog {
@@ -24,8 +28,9 @@ pub(super) struct Watchdog {
 
 #[derive(Default)]
 struct Activity {
-    /// The number of checks since tokio was last idle.
+    /// The number of checks since virtual time last passed.
     busy_checks: u32,
+    virtual_time: Option<tokio::time::Instant>,
     /// The executor, unless it is running: it counts its own polls.
     executor: Option<Waker>,
 }
@@ -43,6 +48,10 @@ impl Watchdog {
                 if activity.busy_checks > BUSY_CHECKS_MAX {
                     activity.executor.iter().for_each(Waker::wake_by_ref);
                 }
+                // The executor has not run since then. Not `eprintln!`, which tests capture.
+                if activity.busy_checks == 2 * BUSY_CHECKS_MAX {
+                    let _ = writeln!(io::stderr(), "{BLOCKED}");
+                }
             }
         });
         Watchdog {
@@ -52,12 +61,13 @@ impl Watchdog {
     }
 
     /// Returns the function to call whenever tokio has been idle.
-    pub(super) fn feeder(&self) -> impl Fn() + Send + Sync + 'static {
+    pub(super) fn on_idle(&self) -> impl Fn() + Send + Sync + 'static {
         let activity = self.activity.clone();
         move || {
             let mut activity = lock(&activity);
-            // A runtime that waits for a blocking task is also unparked by the watchdog.
-            if activity.busy_checks <= BUSY_CHECKS_MAX {
+            // While a blocking task runs, tokio is idle too, but its clock stands still.
+            let now = Some(tokio::time::Instant::now());
+            if std::mem::replace(&mut activity.virtual_time, now) != now {
                 activity.busy_checks = 0;
             }
         }
@@ -105,6 +115,18 @@ mod tests {
                 }
             });
             Ok(spins.await?)
+        });
+        assert_eq!(run.unwrap_err().kind, FailureKind::BusyTask);
+    }
+
+    #[test]
+    fn a_blocking_task_that_waits_for_virtual_time_fails_the_run() {
+        let run = Simulation::seed(1).try_run(async |sim| {
+            let (done, waits) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || waits.recv());
+            sim.sleep(std::time::Duration::from_millis(5)).await;
+            drop(done);
+            Ok(())
         });
         assert_eq!(run.unwrap_err().kind, FailureKind::BusyTask);
     }

@@ -9,10 +9,10 @@
 //! own](crate::sim::state::transport::tso_stream). The scheduler in [`faults`] injects
 //! faults.
 
-mod aftermath;
 mod event_queue;
 pub(crate) mod faults;
 mod planted;
+mod recovery;
 mod stale_reads;
 pub(crate) mod transport;
 

@@ -39,8 +39,9 @@ pub(crate) struct FaultState {
     pub(crate) competing_writes_allowed: bool,
     /// Whether stalled connections are reset when faults end.
     pub(crate) resets_stalled_links: bool,
-    /// Whether the application waits until the effects of faults have passed, too.
-    pub(crate) awaits_aftermath: bool,
+    /// The keyspaces of the run, if `Sim::stop_faults` also waits for late messages and resolves
+    /// abandoned locks.
+    pub(crate) full_recovery: Option<Vec<String>>,
     pub(crate) reads_on_unknown_leaders: Vec<ReadOnUnknownLeader>,
     /// `None` unless the seed has drawn versions.
     pub(crate) upgrade: Option<RollingUpgrade>,

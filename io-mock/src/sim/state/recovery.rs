@@ -1,5 +1,7 @@
 //! The effects of faults that outlast them: lost and late messages, and abandoned locks.
 
+use std::ops::RangeInclusive;
+
 use tikv_core::Timestamp;
 use tikv_core::driver::Instant;
 
@@ -41,10 +43,23 @@ impl SimState {
     /// Whether a transaction that began before `before_ms` on the cluster's clock has a lock that
     /// has not expired.
     pub(crate) fn has_live_lock(&self, before_ms: u64) -> bool {
-        let began = |start_ts: Timestamp| start_ts.physical_ms();
-        GroundTruth::locks_of(&self.cluster).iter().any(|lock| {
-            let expires_ms = began(lock.start_ts).saturating_add(lock.ttl_ms);
-            began(lock.start_ts) <= before_ms && expires_ms >= self.now_ms()
+        let mut locks = self.lock_lifetimes();
+        locks.any(|ms| *ms.start() <= before_ms && *ms.end() >= self.now_ms())
+    }
+
+    pub(crate) fn has_expired_lock(&self) -> bool {
+        self.lock_lifetimes().any(|ms| *ms.end() < self.now_ms())
+    }
+
+    /// The start and the expiry of each lock, stored or in the memory of a leader, in milliseconds.
+    fn lock_lifetimes(&self) -> impl Iterator<Item = RangeInclusive<u64>> {
+        let stored = GroundTruth::locks_of(&self.cluster).into_iter();
+        let stored = stored.map(|lock| (lock.start_ts, lock.ttl_ms));
+        let regions = self.cluster.regions().iter();
+        let in_memory = regions.flat_map(|region| region.memory_locks.iter());
+        let in_memory = in_memory.map(|(_, lock)| (Timestamp::from(lock.start_ts), lock.ttl));
+        stored.chain(in_memory).map(|(start_ts, ttl_ms)| {
+            start_ts.physical_ms()..=start_ts.physical_ms().saturating_add(ttl_ms)
         })
     }
 }

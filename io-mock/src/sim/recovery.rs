@@ -1,0 +1,58 @@
+//! The wait of `Sim::stop_faults` in `simulate`, after which calls are as fast as on a healthy
+//! cluster.
+
+use std::time::Duration;
+
+use tikv_core::{Result, TransactionClient};
+
+use super::context::Sim;
+
+/// The interval of checks whether locks have expired.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Longer than the TTL of an abandoned lock. Locks that last longer are kept alive on purpose.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Limits the resolution of locks in a cluster that the test itself has broken.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Sim {
+    /// Waits until no lost or late message and no abandoned lock delays a new call.
+    pub(super) async fn wait_for_recovery(&self, keyspaces: &[String]) {
+        // Before the reset, which would discard writes that arrive after their timeout.
+        let arrived = self.shared.lock().in_flight_until();
+        self.sleep(arrived.since(self.now())).await;
+        self.shared.lock().reset_stalled_links();
+
+        let before_ms = self.shared.lock().now_ms();
+        let limit = self.now() + LOCK_WAIT_MAX;
+        while self.now() < limit && self.shared.lock().has_live_lock(before_ms) {
+            self.sleep(CHECK_INTERVAL).await;
+        }
+        // TiKV makes a lock request wait a second for each lock, also for one that has expired.
+        if self.shared.lock().has_expired_lock() {
+            // The final checks report a lock that can't be resolved.
+            let _ = self.resolve_locks(keyspaces).await;
+        }
+    }
+
+    async fn resolve_locks(&self, keyspaces: &[String]) -> Result<()> {
+        for client in self.clients_of(keyspaces).await? {
+            client
+                .with_timeout(RESOLVE_TIMEOUT)
+                .locks()
+                .resolve(..)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Connects one client for each keyspace of the run, or one for a run without keyspaces.
+    pub(crate) async fn clients_of(&self, keyspaces: &[String]) -> Result<Vec<TransactionClient>> {
+        let mut clients = vec![self.client_on(&self.driver()).await?];
+        for name in keyspaces.iter().skip(1) {
+            clients.push(self.cluster().in_keyspace(name).client().await?);
+        }
+        Ok(clients)
+    }
+}
