@@ -117,8 +117,9 @@ impl Cluster {
         cluster
     }
 
-    /// The configuration of new clients.
-    pub(crate) fn client_config(&self) -> ProtocolConfig {
+    /// Returns the configuration of new clients: their keyspace, and in a simulation the options
+    /// that the seed has drawn. Change it to connect a client on a [`driver`](Self::driver).
+    pub fn client_config(&self) -> ProtocolConfig {
         let mut config = self.host.client_config();
         config.keyspace = self.keyspace.clone();
         config

@@ -11,7 +11,7 @@ use futures_core::Stream;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
-use tikv_proto::coprocessor;
+use tikv_proto::{coprocessor, kvrpcpb};
 
 use super::admin::regions::{Peer, Region, Regions, Store};
 use crate::base::{Key, KeyRange, Result, boxed};
@@ -19,7 +19,7 @@ use crate::dispatch::ClientHandle;
 use crate::replica::{ReadOptions, ReplicaChoice, ReplicaRead};
 use crate::txn::send::{Destination, Reply, ScanOrder, Sender};
 use crate::txn::snapshot::ReadServices;
-use crate::wire::{Response, TikvRequest};
+use crate::wire::{Command, Response, TikvRequest};
 
 /// An arbitrary request to TiKV or TiFlash, from `send` of a client. It needs a destination, and is
 /// then awaited for one [`Reply`] or read as a [`stream`](Request::stream). (client-go:
@@ -310,6 +310,24 @@ impl Request<coprocessor::Request> {
     pub fn paged_in_reverse(mut self) -> Self {
         self.sender.paging = Some(ScanOrder::Descending);
         self
+    }
+}
+
+impl Request<kvrpcpb::RawCoprocessorRequest> {
+    /// Sends the request [`over`](Self::over) ranges, with the `data` that `build` returns for each
+    /// region and its part of the ranges. `build` is called again if the request is retried, as
+    /// after a split.
+    pub fn over_with<R: Into<KeyRange>>(
+        mut self,
+        ranges: impl IntoIterator<Item = R>,
+        build: impl Fn(&Region, &[KeyRange]) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Self {
+        self.sender.for_region = Some(Box::new(move |command, region, ranges| {
+            if let Command::RawCoprocessor(request) = command {
+                request.data = build(&Region::of(region), ranges).into();
+            }
+        }));
+        self.over(ranges)
     }
 }
 

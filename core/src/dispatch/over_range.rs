@@ -176,9 +176,9 @@ impl RegionPart {
         take(&mut self.0.clone(), region.end(), max)
     }
 
-    /// Marks the ranges that [`ranges_in`](Self::ranges_in) returns as done.
-    pub(crate) fn advance(&mut self, region: &CachedRegion, max: usize) {
-        take(&mut self.0, region.end(), max);
+    /// Marks the ranges that [`ranges_in`](Self::ranges_in) returns as done, and returns them.
+    pub(crate) fn advance(&mut self, region: &CachedRegion, max: usize) -> VecDeque<KeyRange> {
+        take(&mut self.0, region.end(), max)
     }
 }
 

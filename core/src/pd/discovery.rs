@@ -225,6 +225,13 @@ impl PdClient {
         is_on.then(|| self.members.read().forwarder().cloned())?
     }
 
+    /// The URLs with which another client finds this PD, and whether they need TLS.
+    pub(crate) fn endpoints(&self) -> (Vec<String>, bool) {
+        let members = self.members.read();
+        let urls = members.urls().iter().chain(members.fallbacks());
+        (urls.map(|url| url.to_string()).collect(), members.has_tls())
+    }
+
     /// Notes that a server has responded at `url`.
     pub(super) fn on_reached(&self, url: &Arc<str>) {
         if self.members.read().was_never_reached(url) {

@@ -90,6 +90,11 @@ impl Members {
         self.given.iter().filter(|url| !self.urls.contains(url))
     }
 
+    /// Whether connections to the members are encrypted.
+    pub(crate) fn has_tls(&self) -> bool {
+        self.scheme == "https"
+    }
+
     /// Whether a URL was learned from PD, and no server has ever responded there.
     pub(crate) fn was_never_reached(&self, url: &Arc<str>) -> bool {
         !self.reached.contains(url) && !self.given.contains(url)

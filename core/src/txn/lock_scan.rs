@@ -30,6 +30,8 @@ pub(crate) struct LockScanner {
     pub(crate) cursor: ScanCursor,
     /// If set, the locks of transactions that began at or after it are skipped.
     pub(crate) started_before: Option<Timestamp>,
+    /// Whether the locks of two-phase commits and pessimistic locks are skipped.
+    pub(crate) only_async_commits: bool,
     found: VecDeque<TxnLock>,
 }
 
@@ -40,6 +42,7 @@ impl LockScanner {
             resolver,
             cursor: ScanCursor::new(range, false, true),
             started_before: None,
+            only_async_commits: false,
             found: VecDeque::new(),
         }
     }
@@ -88,7 +91,9 @@ impl LockScanner {
                 remove_repeated(&mut locks);
                 let part = self.cursor.part(region.range());
                 let found = locks.into_iter().flat_map(TxnLock::expand);
-                self.found.extend(found);
+                let takes_all = !self.only_async_commits;
+                self.found
+                    .extend(found.filter(|lock| takes_all || lock.use_async_commit));
                 self.cursor.advance(&part, last, is_full);
                 Ok(())
             };

@@ -1,5 +1,6 @@
 //! The API that lists locks, checks their transactions and resolves them.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::IntoFuture;
 use std::sync::Arc;
@@ -266,6 +267,26 @@ impl Locks {
         Ok(resolved.expiry_ms.map(Duration::from_millis))
     }
 
+    /// Resolves locks like [`resolve_for_write`](Self::resolve_for_write), and returns the start
+    /// timestamps of the transactions whose locks remain. Up to 32 are checked at once.
+    ///
+    /// # Errors
+    ///
+    /// As [`resolve_for_read`](Self::resolve_for_read).
+    ///
+    /// # Dropping the future
+    ///
+    /// Some of the locks may have been removed.
+    pub async fn try_resolve(
+        &self,
+        start_ts: Timestamp,
+        locks: impl IntoIterator<Item = Lock>,
+    ) -> Result<BTreeSet<Timestamp>> {
+        let locks = locks.into_iter().map(|lock| lock.0).collect();
+        let caller = LockCaller::Writer { start_ts };
+        Ok(self.resolve_blocking(caller, locks).await?.live)
+    }
+
     /// Resolves the locks that a read at `version` has met, so that you can retry the read.
     /// [`send`](crate::TransactionClient::send) does this by itself for coprocessor requests.
     /// (client-go: `ResolveLocksForRead`)
@@ -447,6 +468,12 @@ impl ResolveLocks {
     /// Selects only the locks of transactions that began before `at`. Default: all transactions.
     pub fn started_before(mut self, at: Timestamp) -> Self {
         self.scan = self.scan.started_before(at);
+        self
+    }
+
+    /// Selects only the locks of [async commits](Lock::is_async_commit). Default: all locks.
+    pub fn only_async_commits(mut self) -> Self {
+        self.scan.scanner.only_async_commits = true;
         self
     }
 

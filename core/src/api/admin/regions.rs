@@ -550,7 +550,7 @@ impl Regions {
 }
 
 impl Region {
-    fn of(region: &routing::CachedRegion) -> Self {
+    pub(crate) fn of(region: &routing::CachedRegion) -> Self {
         let RegionVerId { id, conf_ver, ver } = region.ver_id();
         let leads = region.has_leader().then(|| region.leader_index());
         let leader = leads.and_then(|index| region.peers().get(index));

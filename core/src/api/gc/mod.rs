@@ -2,17 +2,18 @@
 //!
 //! | File | Content |
 //! |---|---|
-//! | `mod` | safe points, single rounds, range deletion |
+//! | `mod` | safe points, range deletion |
 //! | `barrier` | barriers and their renewal |
+//! | `round` | single rounds |
 //! | `status` | the safe points and barriers, for operators |
 //! | `worker` | periodic rounds |
 
 mod barrier;
+mod round;
 mod status;
 mod worker;
 
 use std::fmt;
-use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tikv_proto::kvrpcpb;
 
 pub use self::barrier::Barrier;
+pub use self::round::GcRun;
 pub use self::status::GcStatus;
 pub use self::worker::GcWorker;
 use super::admin::range_task::RangeTask;
@@ -28,11 +30,9 @@ use super::send::Request;
 use super::transaction_client::TransactionClient;
 use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
 use crate::call::RequestSource;
-use crate::dispatch::{OnProgress, Progress};
 use crate::routing::Engine;
 use crate::telemetry::metrics::AdminMeasure;
-use crate::txn::gc::{Collector, GcReport};
-use crate::txn::timestamps::before;
+use crate::txn::gc::Collector;
 
 /// The timeout for a store to destroy a range (client-go: `UnsafeDestroyRangeTimeout`).
 const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -54,10 +54,11 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 /// ```
 ///
 /// All [keyspaces](crate::Keyspace) share the safe point of the cluster. Clients in a keyspace can
-/// set barriers, but rounds need a client without a keyspace. Only next-generation clusters
-/// ([`next_gen`](crate::ProtocolConfig::next_gen)) can collect a keyspace by its own safe point. On
-/// others, do not create a keyspace with `gc_management_type = keyspace_level`: TiKV ignores its
-/// safe point, and with PD `master`, rounds are refused until it is archived.
+/// set barriers, but rounds need a client without a keyspace, or [`GcRun::all_keyspaces`]. Only
+/// next-generation clusters ([`next_gen`](crate::ProtocolConfig::next_gen)) can collect a keyspace
+/// by its own safe point. On others, do not create a keyspace with
+/// `gc_management_type = keyspace_level`: TiKV ignores its safe point, and with PD `master`, rounds
+/// are refused until it is archived.
 #[derive(Clone)]
 pub struct Gc {
     collector: Collector,
@@ -77,25 +78,6 @@ impl TransactionClient {
 }
 
 impl Gc {
-    /// Collects garbage once, which takes at least 100 s. See [`GcRun`].
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// let report = client.gc().run(Duration::from_secs(3600)).await?;
-    /// assert!(client.gc().safe_point().await? >= report.safe_point);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn run(&self, keep: Duration) -> GcRun {
-        GcRun {
-            gc: self.clone(),
-            keep,
-            concurrency: 8,
-            on_progress: Box::new(|_| ()),
-        }
-    }
-
     /// Returns the safe point for transactions. Snapshots below it may read incomplete data, so
     /// their reads fail with [`Error::SnapshotTooOld`].
     ///
@@ -306,101 +288,8 @@ impl Gc {
     }
 }
 
-/// One round of garbage collection, from [`Gc::run`]. It begins when it is awaited.
-///
-/// Snapshots and transactions older than `keep` fail from then on; open transactions are rolled
-/// back. A [`Barrier`] keeps what is needed for longer. The round takes at least 100 s, until all
-/// clients know of the new safe point; TiKV removes the old versions in the time after it. The
-/// client's timeout applies to each call to PD and to each page of locks, not to the round. Test it
-/// in the simulator, where these 100 s take no time.
-///
-/// Beside TiDB it is not needed: TiDB's rounds cover all keys. If both run, the shorter retention
-/// applies to all data, TiDB's too; a round stays below TiDB's open transactions.
-///
-/// ```
-/// # use std::time::Duration;
-/// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-/// // Keeps the versions of the last hour.
-/// let round = client.gc().run(Duration::from_secs(3600)).concurrency(4);
-/// let report = round.on_progress(|done| println!("{} regions", done.regions)).await?;
-/// if let Some(blocker) = &report.blocker {
-///     println!("the safe point stopped at {}: {blocker}", report.safe_point);
-/// }
-/// # Ok(())
-/// # }
-/// ```
-///
-/// # Errors
-///
-/// PD did not respond, or a region was not available within the budget. The next round finishes the
-/// work. [`Error::Pd`]: an earlier round has advanced the safe point further than `keep` allows.
-/// [`Error::Unsupported`], or [`Error::Pd`] from PD `master`: the round would need a safe point for
-/// one keyspace; see [`Gc`].
-///
-/// # Dropping the future
-///
-/// Has the same effect as an error.
-#[must_use = "nothing is collected until this is awaited"]
-pub struct GcRun {
-    gc: Gc,
-    keep: Duration,
-    concurrency: usize,
-    on_progress: OnProgress<'static>,
-}
-
-impl GcRun {
-    /// Sets the number of parts of the key space in which locks are resolved concurrently. Default
-    /// 8; at most `stores.max_in_flight`.
-    pub fn concurrency(mut self, parts: usize) -> Self {
-        self.concurrency = parts;
-        self
-    }
-
-    /// Calls `report` whenever a part of the keys has been searched for locks.
-    pub fn on_progress(mut self, report: impl FnMut(&Progress) + Send + Sync + 'static) -> Self {
-        self.on_progress = Box::new(report);
-        self
-    }
-
-    async fn run(self) -> Result<GcReport> {
-        if self.concurrency == 0 {
-            return Err(Error::invalid_argument(
-                "the concurrency of GC is 0, the minimum is 1",
-            ));
-        }
-        let gc = self.gc.collector.for_steps();
-        let target = before(gc.current_timestamp().await?, self.keep)?;
-        let ranges = gc.ranges().await?;
-        let advanced = gc.advance(target).await?;
-        gc.collect(&ranges, advanced, self.concurrency, self.on_progress)
-            .await
-    }
-}
-
-impl IntoFuture for GcRun {
-    type Output = Result<GcReport>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        boxed(async move {
-            let handle = self.gc.collector.handle.clone();
-            let scope = handle.begin("gc_run")?;
-            scope.end(self.run().await)
-        })
-    }
-}
-
 impl fmt::Debug for Gc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Gc").finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for GcRun {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GcRun")
-            .field("keep", &self.keep)
-            .field("concurrency", &self.concurrency)
-            .finish_non_exhaustive()
     }
 }

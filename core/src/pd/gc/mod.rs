@@ -25,7 +25,7 @@ use tikv_proto::pdpb;
 pub use self::barrier_list::BarrierInfo;
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
 pub(crate) use self::state::{Advanced, GcAdvance, GcState};
-use super::{PdClient, has_message};
+use super::{KeyspaceFound, PdClient, has_message};
 use crate::backoff::budget;
 use crate::base::{Error, Feature, Result, Timestamp, Why};
 use crate::call::Call;
@@ -50,6 +50,13 @@ impl PdClient {
     /// Whether PD is known to have no `GetGCState`.
     pub(crate) fn lacks_gc_state(&self) -> bool {
         self.support.lacks_gc_state()
+    }
+
+    /// Whether the client is in a keyspace to which the safe point of the cluster applies.
+    pub(crate) fn is_in_shared_keyspace(&self) -> bool {
+        let is_exempt =
+            |found: &KeyspaceFound| found.has_own_gc && self.call_options.config.next_gen;
+        self.keyspace.get().is_some_and(|found| !is_exempt(found))
     }
 
     async fn gc_state_at(

@@ -76,6 +76,8 @@ pub(crate) struct Resolved {
     pub(crate) wait_ms: Option<u64>,
     /// The milliseconds until the first of the live transactions expires.
     pub(crate) expiry_ms: Option<u64>,
+    /// The live transactions that the caller has to wait for.
+    pub(crate) live: BTreeSet<Timestamp>,
     /// Transactions whose locks the read ignores (`resolved_locks`).
     pub(crate) ignore: Vec<Timestamp>,
     /// Committed transactions whose locked values it reads (`committed_locks`).
@@ -89,6 +91,7 @@ impl Resolved {
             LockAction::Ignore => self.ignore.push(txn),
             LockAction::Access => self.access.push(txn),
             LockAction::Wait(ms) => {
+                self.live.insert(txn);
                 let least = self.expiry_ms.map_or(ms, |least| least.min(ms));
                 self.expiry_ms = Some(least);
                 self.wait_ms = Some(least.min(RECHECK_MS));

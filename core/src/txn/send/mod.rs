@@ -40,7 +40,7 @@ use super::resolver::Resolved;
 use super::snapshot::ReadServices;
 use crate::backoff::budget;
 use crate::base::error::refusal::rejection;
-use crate::base::{Error, Key, Result, Timestamp, Undetermined, Why, boxed};
+use crate::base::{Error, Key, KeyRange, Result, Timestamp, Undetermined, Why, boxed};
 use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{
@@ -61,6 +61,9 @@ pub struct Reply<T> {
     pub message: T,
     /// The id of the region that served the request, `None` if the request went to a store.
     pub region: Option<u64>,
+    /// The ranges that this response covers, for a request [over ranges](crate::Request::over)
+    /// that is not paged. Empty for other requests.
+    pub ranges: Vec<KeyRange>,
     /// The id of the store that responded.
     pub store: u64,
     /// The address of that store.
@@ -83,6 +86,7 @@ impl Reply<Response> {
         Ok(Reply {
             message,
             region: self.region,
+            ranges: self.ranges,
             store: self.store,
             address: self.address,
             attempts: self.attempts,
@@ -94,6 +98,9 @@ impl Reply<Response> {
 /// The default limit of requests in flight over ranges.
 const CONCURRENCY: usize = 16;
 
+/// Completes the message for a region and its part of the ranges.
+pub(crate) type ForRegion = Box<dyn Fn(&mut Command, &CachedRegion, &[KeyRange]) + Send + Sync>;
+
 /// A request without the type of its message.
 pub(crate) struct Sender {
     pub(crate) handle: ClientHandle,
@@ -103,6 +110,8 @@ pub(crate) struct Sender {
     pub(crate) concurrency: usize,
     /// Set if a request over ranges continues after each page.
     pub(crate) paging: Option<ScanOrder>,
+    /// Applies to each attempt of a request over ranges that is not paged.
+    pub(crate) for_region: Option<ForRegion>,
     /// The name of the call in logs and metrics.
     pub(crate) label: &'static str,
 }
@@ -116,6 +125,7 @@ impl Sender {
             to: Destination::Missing,
             concurrency: CONCURRENCY,
             paging: None,
+            for_region: None,
             label: "send",
         }
     }
@@ -340,11 +350,16 @@ impl Sender {
             let scope = self.handle.begin_step(self.label)?;
             let mut call = scope.call(budget::READ_MS);
             let request = |region: &CachedRegion| {
-                with_ranges(self.command.clone(), &part.ranges_in(region, max))
+                let mut ranges = part.ranges_in(region, max);
+                let mut command = with_ranges(self.command.clone(), &ranges);
+                if let Some(complete) = &self.for_region {
+                    complete(&mut command, region, ranges.make_contiguous());
+                }
+                command
             };
             let sent = self.send_to_region(&mut call, To::RegionOf(LookupKey::At(&start)), request);
-            let (region, reply) = sent.await?;
-            part.advance(&region, max);
+            let (region, mut reply) = sent.await?;
+            reply.ranges = part.advance(&region, max).into();
             replies.push(reply);
         }
         Ok(replies)
@@ -556,6 +571,7 @@ impl Sender {
             refusal: message.refusal_text().map(rejection),
             message,
             region: None,
+            ranges: Vec::new(),
             store: id,
             address: to.address().clone(),
             attempts,
@@ -569,6 +585,7 @@ impl Sender {
             refusal: message.refusal_text().map(rejection),
             message,
             region,
+            ranges: Vec::new(),
             store,
             address: known.and_then(|it| it.address()).unwrap_or_default(),
             attempts: call.attempts(),

@@ -201,7 +201,15 @@ async fn whole_round(client: &mut RecordedClient) -> CheckResult {
     sim.sleep(TIKV_INTERVAL).await;
     let txn = client.begin().await?;
     txn.scan(&KeyRange::all(), usize::MAX, false, 256).await?;
-    Ok(txn.commit().await?)
+    txn.commit().await?;
+    // A round up to the present safe point changes nothing, so it needs no grace period.
+    let at = call!(caller, gc.safe_point()).await?;
+    let again = call!(caller, gc.run_to(at).grace_period(Duration::ZERO)).await?;
+    if again.safe_point != at {
+        let detail = format!("{again:?} from a round up to {at}");
+        return Err(Violation::new("a round missed its safe point", detail));
+    }
+    Ok(())
 }
 
 /// Writes, reads old snapshots, and keeps transactions open.
