@@ -55,6 +55,21 @@ macro_rules! setters {
 }
 pub(crate) use setters;
 
+/// Sets the options that a native configuration and a simulated one have in common.
+macro_rules! apply {
+    ($config:expr, $native:ident, $endpoints:ident) => {
+        let timeout = $config.request_timeout();
+        // A request to each endpoint, one for the keyspace, and one for the stores.
+        $native.connect_timeout = timeout.saturating_mul($endpoints.len() as u32 + 2);
+        $native.pd.timeout = timeout;
+        $native.requests.timeout = timeout;
+        $native.requests.range_timeout = timeout;
+        $native.requests.write_execution_limit = timeout - timeout / 10;
+        // TiKV's own limit applies, which may have been raised.
+        $native.requests.max_key_bytes = tikv::buffer::KEY_SIZE_MAX;
+    };
+}
+
 impl Config {
     setters! {
         /// Uses TLS, with these PEM files.
@@ -72,17 +87,22 @@ impl Config {
         with_keyspace(name: &str): keyspace = Some(name.into());
     }
 
-    /// The cluster of the simulation that this thread runs, if there is one.
+    /// The cluster of the simulation that this thread runs, if there is one, and the options for
+    /// it.
     #[cfg(feature = "sim")]
-    pub(crate) fn simulated_cluster(&self) -> tikv::Result<Option<tikv_mock::Cluster>> {
-        let cluster = tikv_mock::Sim::current().map(|sim| sim.cluster().clone());
-        let (Some(cluster), Some(name)) = (&cluster, self.keyspace.as_deref()) else {
-            return Ok(cluster);
-        };
-        match cluster.with(|it, _| it.pd().keyspaces().any(|(_, meta)| meta.name == name)) {
-            true => Ok(Some(cluster.in_keyspace(name))),
-            false => Err(tikv::Error::KeyspaceNotFound { name: name.into() }),
-        }
+    pub(crate) fn simulated(&self) -> Option<(tikv_mock::Cluster, tikv_mock::ProtocolConfig)> {
+        let cluster = tikv_mock::Sim::current()?.cluster().clone();
+        let (mut drawn, endpoints) = (cluster.client_config(), cluster.pd_endpoints());
+        apply!(self, drawn, endpoints);
+        // By id if it exists: PD finds no name after a fault has merged regions across its bounds.
+        drawn.keyspace = self.keyspace.as_deref().map(|name| {
+            let id = cluster.with(|it, _| {
+                let found = it.pd().keyspaces().find(|(_, meta)| meta.name == name);
+                found.map(|(id, _)| id)
+            });
+            id.map_or(name.into(), tikv::Keyspace::Id)
+        });
+        Some((cluster, drawn))
     }
 
     pub(crate) fn request_timeout(&self) -> Duration {
@@ -93,20 +113,13 @@ impl Config {
     /// The native options, and the endpoints without their scheme: only the paths decide on TLS.
     pub(crate) fn native(&self, endpoints: Vec<impl Into<String>>) -> (tikv::Config, Vec<String>) {
         let endpoints: Vec<_> = endpoints.into_iter().map(without_scheme).collect();
-        let (mut native, timeout) = (tikv::Config::default(), self.request_timeout());
+        let mut native = tikv::Config::default();
         if let (Some(ca), Some(cert), Some(key)) = (&self.ca_path, &self.cert_path, &self.key_path)
         {
             native.tls = Some(tikv::Tls::ca_file(ca).identity_files(cert, key));
         }
         native.keyspace = self.keyspace.as_deref().map(Into::into);
-        // A request to each endpoint, one for the keyspace, and one for the stores.
-        native.connect_timeout = timeout.saturating_mul(endpoints.len() as u32 + 2);
-        native.pd.timeout = timeout;
-        native.requests.timeout = timeout;
-        native.requests.range_timeout = timeout;
-        native.requests.write_execution_limit = timeout - timeout / 10;
-        // TiKV's own limit applies, which may have been raised.
-        native.requests.max_key_bytes = tikv::buffer::KEY_SIZE_MAX;
+        apply!(self, native, endpoints);
         (native, endpoints)
     }
 }

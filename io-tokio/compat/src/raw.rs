@@ -1,6 +1,6 @@
 //! The client of the raw API, which has no transactions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use crate::error::{Call, Error, Result};
 use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned, pair};
 use crate::proto::Region;
 use crate::range::{BoundRange, native_range};
+use crate::request::backoff_weight;
 use crate::scan;
 
 const MAX_SCAN_LIMIT: u32 = 10_240;
@@ -24,9 +25,9 @@ const SMALL_BATCH: usize = 1024;
 pub enum ColumnFamily {
     /// The one that is used unless another is chosen.
     Default,
-    /// That of the locks of transactions.
+    /// The column family of locks.
     Lock,
-    /// That of the commit records of transactions.
+    /// The column family of commit records.
     Write,
 }
 
@@ -72,7 +73,7 @@ impl fmt::Display for ColumnFamily {
 pub struct Client {
     native: tikv::RawClient,
     /// The same, with the deadline that follows from `backoff`.
-    timed: tikv::RawClient,
+    with_timeout: tikv::RawClient,
     request_timeout: Duration,
     backoff: Backoff,
     is_atomic: bool,
@@ -91,7 +92,7 @@ macro_rules! scans {
         $(#[$doc])*
         pub async fn $name(&self, range: impl Into<BoundRange>, limit: u32) -> Result<Vec<$Row>> {
             check_limit(limit)?;
-            let scan = self.timed.scan(native_range(range))$(.$reverse())?;
+            let scan = self.with_timeout.scan(native_range(range))$(.$reverse())?;
             scan::$read(scan, limit).await.map_err(raw_error)
         }
     )*};
@@ -109,8 +110,9 @@ impl Client {
         config: Config,
     ) -> Result<Self> {
         #[cfg(feature = "sim")]
-        if let Some(cluster) = config.simulated_cluster()? {
-            let native = cluster.raw_client().await?;
+        if let Some((cluster, native)) = config.simulated() {
+            let (driver, endpoints) = (cluster.driver(), cluster.pd_endpoints());
+            let native = tikv::RawClient::connect_on(driver, endpoints, native).await?;
             return Ok(Self::wrap(native, config.request_timeout()));
         }
         let (native, endpoints) = config.native(pd_endpoints);
@@ -120,10 +122,10 @@ impl Client {
 
     fn wrap(native: tikv::RawClient, request_timeout: Duration) -> Self {
         let backoff = DEFAULT_REGION_BACKOFF;
-        let timed = native.with_timeout(backoff.duration(request_timeout));
+        let with_timeout = native.with_timeout(backoff.duration(request_timeout));
         Self {
             native,
-            timed,
+            with_timeout,
             request_timeout,
             backoff,
             is_atomic: false,
@@ -141,10 +143,10 @@ impl Client {
     }
 
     fn with_native(&self, native: tikv::RawClient, backoff: Backoff) -> Self {
-        let timed = native.with_timeout(backoff.duration(self.request_timeout));
+        let with_timeout = native.with_timeout(backoff.duration(self.request_timeout));
         Self {
             native,
-            timed,
+            with_timeout,
             backoff,
             ..*self
         }
@@ -160,10 +162,9 @@ impl Client {
     /// Returns a client whose calls retry for as long as this schedule could take.
     #[must_use]
     pub fn with_backoff(&self, backoff: Backoff) -> Self {
-        self.with_native(
-            self.native.with_retries(backoff.retries_left() > 0),
-            backoff,
-        )
+        let weight = backoff_weight(backoff.duration(self.request_timeout));
+        let native = self.native.with_retries(backoff.retries_left() > 0);
+        self.with_native(native.with_backoff_weight(weight), backoff)
     }
 
     /// Returns a client that has [`compare_and_swap`](Self::compare_and_swap), and whose writes are
@@ -179,11 +180,8 @@ impl Client {
 
     /// Reads the value of a key.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Value>> {
-        self.timed
-            .get(native_key(key))
-            .await
-            .map(owned)
-            .map_err(raw_error)
+        let value = self.with_timeout.get(native_key(key)).await;
+        value.map(owned).map_err(raw_error)
     }
 
     /// Reads many keys. Returns those that have a value, in key order.
@@ -198,8 +196,8 @@ impl Client {
 
     /// Returns the seconds until a key expires: zero if it never does, `None` if it has no value.
     pub async fn get_key_ttl_secs(&self, key: impl Into<Key>) -> Result<Option<u64>> {
-        let ttl = self.timed.ttl(native_key(key)).await.map_err(raw_error)?;
-        Ok(ttl.map(|ttl| match ttl {
+        let ttl = self.with_timeout.ttl(native_key(key)).await;
+        Ok(ttl.map_err(raw_error)?.map(|ttl| match ttl {
             tikv::Ttl::Never => 0,
             tikv::Ttl::In(time) => time.as_secs(),
         }))
@@ -207,10 +205,8 @@ impl Client {
 
     /// Writes a value.
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        self.timed
-            .put(native_key(key), value.into())
-            .await
-            .map_err(raw_error)
+        let write = self.with_timeout.put(native_key(key), value.into());
+        write.await.map_err(raw_error)
     }
 
     /// Writes a value that expires after `ttl_secs`, or never for zero.
@@ -224,10 +220,8 @@ impl Client {
             return self.put(key, value).await;
         }
         let (key, ttl) = (native_key(key), Duration::from_secs(ttl_secs));
-        self.timed
-            .put_with_ttl(key, value.into(), ttl)
-            .await
-            .map_err(raw_error)
+        let write = self.with_timeout.put_with_ttl(key, value.into(), ttl);
+        write.await.map_err(raw_error)
     }
 
     /// Writes many values.
@@ -236,10 +230,8 @@ impl Client {
         pairs: impl IntoIterator<Item = impl Into<KvPair>>,
     ) -> Result<()> {
         let pairs: Vec<(Key, Value)> = pairs.into_iter().map(|pair| pair.into().into()).collect();
-        self.for_batch(pairs.len())
-            .batch_put(pairs)
-            .await
-            .map_err(batch_error)
+        let write = self.for_batch(pairs.len()).batch_put(pairs);
+        write.await.map_err(batch_error)
     }
 
     /// Writes many values, each with the next of `ttls`, as [`put_with_ttl`](Self::put_with_ttl)
@@ -265,36 +257,31 @@ impl Client {
                 false => expiring.push((key, value, ttl)),
             }
         }
-        client
-            .batch_put_with_ttl(expiring)
-            .await
-            .map_err(batch_error)?;
+        let write = client.batch_put_with_ttl(expiring);
+        write.await.map_err(batch_error)?;
         client.batch_put(lasting).await.map_err(batch_error)
     }
 
     /// Deletes a key, whether or not it exists.
     pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
-        self.timed.delete(native_key(key)).await.map_err(raw_error)
+        let write = self.with_timeout.delete(native_key(key));
+        write.await.map_err(raw_error)
     }
 
     /// Deletes many keys. [`Error::UnsupportedMode`] if the client is atomic.
     pub async fn batch_delete(&self, keys: impl IntoIterator<Item = impl Into<Key>>) -> Result<()> {
         self.require_atomic(false)?;
         let keys = native_keys(keys);
-        self.for_batch(keys.len())
-            .batch_delete(keys)
-            .await
-            .map_err(batch_error)
+        let write = self.for_batch(keys.len()).batch_delete(keys);
+        write.await.map_err(batch_error)
     }
 
     /// Deletes all keys of a range. **With an empty end, that is every key from its start on.**
     /// [`Error::UnsupportedMode`] if the client is atomic.
     pub async fn delete_range(&self, range: impl Into<BoundRange>) -> Result<()> {
         self.require_atomic(false)?;
-        self.native
-            .delete_range(native_range(range))
-            .await
-            .map_err(batch_error)
+        let write = self.native.delete_range(native_range(range));
+        write.await.map_err(batch_error)
     }
 
     scans! {
@@ -327,11 +314,8 @@ impl Client {
         each_limit: u32,
     ) -> Result<Vec<Key>> {
         let (ranges, limit) = (native_ranges(ranges), check_limit(each_limit)?);
-        let lists = self
-            .for_batch(ranges.len())
-            .batch_scan_keys(ranges, limit)
-            .await;
-        let keys = lists.map_err(raw_error)?.into_iter().flatten();
+        let lists = self.for_batch(ranges.len()).batch_scan_keys(ranges, limit);
+        let keys = lists.await.map_err(raw_error)?.into_iter().flatten();
         Ok(keys.map(|key| Key(key.to_vec())).collect())
     }
 
@@ -346,17 +330,14 @@ impl Client {
     ) -> Result<(Option<Value>, bool)> {
         self.require_atomic(true)?;
         let (key, previous, value) = (native_key(key), previous_value.into(), new_value.into());
-        let swap = self
-            .timed
-            .compare_and_swap(key, previous, value)
-            .await
-            .map_err(raw_error)?;
+        let swap = self.with_timeout.compare_and_swap(key, previous, value);
+        let swap = swap.await.map_err(raw_error)?;
         Ok((owned(swap.previous), swap.swapped))
     }
 
-    /// Calls a coprocessor plugin in each region of the ranges, one after the other.
+    /// Calls a coprocessor plugin in each region of the ranges, up to 16 at once.
     /// `request_builder` makes the request for a region and its part of the ranges. Returns these
-    /// parts with their responses.
+    /// parts with their responses, in key order.
     pub async fn coprocessor(
         &self,
         copr_name: impl Into<String>,
@@ -364,53 +345,31 @@ impl Client {
         ranges: impl IntoIterator<Item = impl Into<BoundRange>>,
         request_builder: impl Fn(Region, Vec<Range<Key>>) -> Vec<u8> + Send + Sync + 'static,
     ) -> Result<Vec<(Vec<Range<Key>>, Vec<u8>)>> {
-        let (copr_name, copr_version_req) = (copr_name.into(), copr_version_req.into());
-        semver::VersionReq::parse(&copr_version_req)?;
-        let (mut responses, regions) = (Vec::new(), self.timed.regions());
-        let mut pending = VecDeque::from([(native_ranges(ranges), self.backoff.clone())]);
-        while let Some((ranges, backoff)) = pending.pop_front() {
-            for region in regions.locate_ranges(ranges.clone()).await? {
-                let parts = ranges.iter().map(|range| range.intersect(&region.range));
-                let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
-                let bounds =
-                    |it: &tikv::KeyRange| Key(it.start().to_vec())..Key(it.wire_end().to_vec());
-                let keys: Vec<_> = parts.iter().map(bounds).collect();
-                let on_wire = |part: &tikv::KeyRange| kvrpcpb::KeyRange {
-                    start_key: part.start().clone().into(),
-                    end_key: part.wire_end().into(),
-                };
-                let request = kvrpcpb::RawCoprocessorRequest {
-                    copr_name: copr_name.clone(),
-                    copr_version_req: copr_version_req.clone(),
-                    ranges: parts.iter().map(on_wire).collect(),
-                    data: request_builder(Region::from(&region), keys.clone()).into(),
-                    ..Default::default()
-                };
-                let mut backoff = backoff.clone();
-                match self.timed.send(request).to_region(&region).await {
-                    Ok(reply) if reply.message.error.is_empty() => {
-                        responses.push((keys, reply.message.data.to_vec()));
-                    }
-                    Ok(reply) => {
-                        let message = reply.message.error;
-                        return Err(Error::MultipleKeyErrors(vec![Error::KvError { message }]));
-                    }
-                    // The request was built for this version of the region, which has changed.
-                    Err(error @ (tikv::Error::Region(_) | tikv::Error::NoReplica { .. })) => {
-                        let delay = backoff.next_delay_duration().ok_or(error)?;
-                        self.native.runtime().sleep(delay).await;
-                        pending.push_back((parts, backoff));
-                    }
-                    Err(error) => return Err(raw_error(error)),
-                }
+        let request = kvrpcpb::RawCoprocessorRequest {
+            copr_name: copr_name.into(),
+            copr_version_req: copr_version_req.into(),
+            ..Default::default()
+        };
+        semver::VersionReq::parse(&request.copr_version_req)?;
+        let request = self.with_timeout.send(request);
+        let request = request.over_with(native_ranges(ranges), move |region, parts| {
+            request_builder(region.into(), key_ranges(parts))
+        });
+        let (mut replies, mut responses) = (request.stream(), Vec::new());
+        while let Some(reply) = replies.try_next().await.map_err(raw_error)? {
+            let message = reply.message.error;
+            if !message.is_empty() {
+                return Err(Error::MultipleKeyErrors(vec![Error::KvError { message }]));
             }
+            responses.push((key_ranges(&reply.ranges), reply.message.data.to_vec()));
         }
+        responses.sort_by_cached_key(|(parts, _)| parts.first().map(|it| it.start.clone()));
         Ok(responses)
     }
 
     fn for_batch(&self, items: usize) -> &tikv::RawClient {
         if items <= SMALL_BATCH {
-            &self.timed
+            &self.with_timeout
         } else {
             &self.native
         }
@@ -427,6 +386,11 @@ impl Client {
 
 fn native_ranges(ranges: impl IntoIterator<Item = impl Into<BoundRange>>) -> Vec<tikv::KeyRange> {
     ranges.into_iter().map(native_range).collect()
+}
+
+fn key_ranges(native: &[tikv::KeyRange]) -> Vec<Range<Key>> {
+    let bounds = |it: &tikv::KeyRange| Key(it.start().to_vec())..Key(it.wire_end().to_vec());
+    native.iter().map(bounds).collect()
 }
 
 fn check_limit(limit: u32) -> Result<usize> {

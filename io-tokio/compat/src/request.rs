@@ -1,6 +1,9 @@
 //! The retry options of a transaction, and the result of a lock clean-up. There are no request
 //! plans: use `send` of a native client.
 
+use std::num::NonZeroU32;
+use std::time::Duration;
+
 use crate::backoff::{Backoff, DEFAULT_REGION_BACKOFF, OPTIMISTIC_BACKOFF, PESSIMISTIC_BACKOFF};
 
 /// The schedules that limit for how long the calls of a transaction retry.
@@ -35,6 +38,12 @@ impl RetryOptions {
     pub const fn none() -> Self {
         Self::new(Backoff::no_backoff(), Backoff::no_backoff())
     }
+}
+
+/// The weight with which no native backoff budget ends before `timeout`. The smallest one is 15 s,
+/// and the native default of the weight is 2.
+pub(crate) fn backoff_weight(timeout: Duration) -> NonZeroU32 {
+    NonZeroU32::MIN.saturating_add((timeout.as_secs() / 15).clamp(1, u32::MAX.into()) as u32)
 }
 
 /// The one type of `tikv-client`'s request plans that its clients return.

@@ -1,11 +1,16 @@
 //! Connecting, blocking calls, and the maintenance of locks and old versions.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use tikv::request::Command;
+use tikv::request::proto::kvrpcpb::{Mutation, PrewriteRequest};
 use tikv_client::transaction::ResolveLocksOptions;
-use tikv_client::{Backoff, Config, Error, RawClient, Result, SyncTransactionClient};
+use tikv_client::{Backoff, Config, Error, RawClient, Result, RetryOptions, SyncTransactionClient};
 use tikv_client::{Timestamp, TimestampExt, TransactionClient, TransactionOptions};
-use tikv_mock::Cluster;
+use tikv_mock::{Cluster, Failure, Simulation};
+use tokio::time::Instant;
 
 use super::{key, key_error, names, start};
 
@@ -103,6 +108,104 @@ async fn resolving_spares_live_locks_and_a_cleanup_does_not() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_locks_of_many_transactions_are_resolved_concurrently() -> Result<()> {
+    let (tikv, client) = start().await;
+    for number in 0..64 {
+        let ttl = Duration::from_secs(if number == 63 { 600 } else { 1 });
+        tikv.leave_lock(format!("k{number:02}"), ttl);
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let now = client.current_timestamp().await?;
+    let locks = client.scan_locks(&now, .., 1024).await?;
+    let delay = Duration::from_millis(100);
+    tikv.on_request(move |it| it.store.map(|_| Failure::Delay(delay)));
+    let began = Instant::now();
+    let live = client.resolve_locks(locks.clone(), now.clone(), Backoff::no_backoff());
+    assert_eq!(live.await?, locks[63..]);
+    assert!(began.elapsed() < 8 * delay, "{:?}", began.elapsed());
+    assert_eq!(client.scan_locks(&now, .., 1024).await?, locks[63..]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cleanup_of_async_commits_scans_each_region_once() -> Result<()> {
+    let (tikv, client) = start().await;
+    tikv.leave_lock("c", Duration::from_secs(600));
+    for name in ["d", "e", "f"] {
+        let request = PrewriteRequest {
+            mutations: vec![Mutation {
+                key: name.into(),
+                value: "2".into(),
+                ..Default::default()
+            }],
+            primary_lock: name.into(),
+            start_version: client.current_timestamp().await?.version(),
+            lock_ttl: 600_000,
+            use_async_commit: true,
+            ..Default::default()
+        };
+        client.native().send(request).to_key(name).await?;
+    }
+    let scans = Arc::new(AtomicUsize::new(0));
+    let counted = scans.clone();
+    tikv.on_request(move |it| {
+        counted.fetch_add((it.command == "ScanLock").into(), Ordering::Relaxed);
+        None
+    });
+    let options = ResolveLocksOptions {
+        async_commit_only: true,
+        ..Default::default()
+    };
+    let now = client.current_timestamp().await?;
+    let result = client.cleanup_locks(.., &now, options).await?;
+    assert_eq!(result.resolved_locks, 3);
+    assert_eq!(scans.load(Ordering::Relaxed), 2);
+    assert_eq!(tikv.get("e"), Some("2".into()));
+    let left = client.scan_locks(&now, .., 1024).await?;
+    assert_eq!(names(left.into_iter().map(|lock| lock.key)), "c");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn gc_is_refused_beside_a_keyspace_with_its_own_safe_point() -> Result<()> {
+    let tikv = Cluster::builder()
+        .server_version("master")
+        .keyspace("shop")
+        .start();
+    let own = [("gc_management_type".to_owned(), "keyspace_level".to_owned())];
+    tikv.with(|cluster, now_ms| cluster.create_keyspace(now_ms, "own", own.into()))
+        .unwrap();
+    for name in ["shop", "own"] {
+        let client = TransactionClient::from(tikv.in_keyspace(name).client().await?);
+        let error = client
+            .gc(client.current_timestamp().await?)
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("keyspace own"), "{error}");
+        assert!(client.native().gc().safe_point().await?.is_zero());
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn gc_stops_at_a_barrier_and_takes_seconds() -> Result<()> {
+    for version in ["8.5.7", "master"] {
+        let tikv = Cluster::builder().server_version(version).start();
+        let client = TransactionClient::from(tikv.client().await?);
+        let (gc, at) = (
+            client.native().gc(),
+            client.native().current_timestamp().await?,
+        );
+        let _barrier = gc.barrier("backup", at, Duration::from_secs(600)).await?;
+        let began = Instant::now();
+        assert!(!client.gc(client.current_timestamp().await?).await?);
+        assert_eq!(gc.collected_safe_point().await?, at.previous());
+        assert_eq!(began.elapsed().as_secs(), 2);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn gc_resolves_the_locks_of_all_keyspaces() -> Result<()> {
     for version in ["8.5.7", "master"] {
         let tikv = Cluster::builder()
@@ -123,8 +226,10 @@ async fn gc_resolves_the_locks_of_all_keyspaces() -> Result<()> {
             client.gc(future).await,
             Err(Error::StringError(_))
         ));
-        assert!(client.gc(now).await?);
+        assert!(client.gc(now.clone()).await?);
         tikv.assert_no_locks();
+        let collected = client.native().gc().collected_safe_point().await?;
+        assert_eq!(collected.as_u64(), now.version());
         assert!(!client.gc(old).await?);
     }
     Ok(())
@@ -144,4 +249,49 @@ async fn destroying_a_range_with_an_empty_end_has_no_end() -> Result<()> {
         assert_eq!(names(snapshot.scan(.., 9).await?), left);
     }
     Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_retries_to_the_end_of_a_long_schedule() -> Result<()> {
+    let (tikv, client) = start().await;
+    let long = Backoff::no_jitter_backoff(30_000, 30_000, 3);
+    let options = TransactionOptions::new_optimistic()
+        .retry_options(RetryOptions::new(long, Backoff::no_backoff()));
+    let mut snapshot = client.snapshot(client.current_timestamp().await?, options);
+    tikv.on_request(|it| (it.command == "Get").then_some(Failure::NotLeader));
+    let began = Instant::now();
+    snapshot.get(key("a")).await.unwrap_err();
+    assert_eq!(began.elapsed().as_secs(), 3 * 30 + 4 * 2);
+    Ok(())
+}
+
+#[test]
+fn a_simulated_client_has_its_timeout_and_the_options_of_the_seed() {
+    let name = "a_simulated_client_has_its_timeout_and_the_options_of_the_seed";
+    Simulation::new(name)
+        .runs(2)
+        .run_with_error(async |sim| -> Result<()> {
+            sim.start_faults();
+            sim.sleep(Duration::from_secs(3)).await;
+            sim.stop_faults().await;
+            let client = TransactionClient::new(Vec::<String>::new()).await?;
+            let snapshot = client.snapshot(client.current_timestamp().await?, Default::default());
+            let (page_size, scans) = (sim.config().scan_page_size, AtomicUsize::new(0));
+            sim.cluster().on_request(move |it| {
+                let Command::Scan(scan) = it.message else {
+                    return None;
+                };
+                assert!(scan.limit <= page_size, "{} > {page_size}", scan.limit);
+                let is_first = scans.fetch_add(1, Ordering::Relaxed) == 0;
+                is_first.then_some(Failure::Delay(Duration::from_secs(15)))
+            });
+            let began = Instant::now();
+            assert!(snapshot.native().scan(..).try_next().await?.is_none());
+            assert!(
+                (2..10).contains(&began.elapsed().as_secs()),
+                "{:?}",
+                began.elapsed()
+            );
+            Ok(())
+        });
 }

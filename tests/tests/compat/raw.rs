@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tikv::request::Command;
 use tikv::request::proto::kvrpcpb::RawCoprocessorRequest;
 use tikv_client::{Backoff, Error, IntoOwnedRange, RawClient, Result};
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
@@ -180,6 +181,17 @@ async fn retries_end_with_their_schedule() -> Result<()> {
     endless.put(key("a"), "2").await
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_long_schedule_outlasts_the_native_budget() -> Result<()> {
+    let (tikv, client) = start().await?;
+    tikv.on_request(|it| (it.command == "RawGet").then_some(Failure::NotLeader));
+    let client = client.with_backoff(Backoff::no_jitter_backoff(30_000, 30_000, 10));
+    let began = Instant::now();
+    client.get(key("a")).await.unwrap_err();
+    assert_eq!(began.elapsed().as_secs(), 10 * 30 + 11 * 2);
+    Ok(())
+}
+
 /// Responds with the request, or fails if that is empty.
 struct Echo;
 
@@ -226,5 +238,36 @@ async fn a_coprocessor_request_is_built_for_each_current_region() -> Result<()> 
         call("one", true).await,
         Err(Error::InvalidSemver(_))
     ));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_coprocessor_runs_in_all_regions_at_once_and_responds_in_key_order() -> Result<()> {
+    let tikv = Cluster::builder()
+        .coprocessor(Echo)
+        .split_raw_at(["b", "c", "d"])
+        .start();
+    let client = RawClient::from(tikv.raw_client().await?);
+    tikv.on_request(|it| {
+        let Command::RawCoprocessor(request) = it.message else {
+            return None;
+        };
+        let millis = if request.data == "a" { 900 } else { 500 };
+        Some(Failure::Delay(Duration::from_millis(millis)))
+    });
+    let began = Instant::now();
+    let responses = client.coprocessor("echo", "*", [key("a")..], |region, parts| {
+        assert!(region.start_key <= Vec::from(parts[0].start.clone()));
+        parts[0].start.clone().into()
+    });
+    assert_eq!(
+        names(responses.await?.into_iter().map(|(_, data)| data)),
+        "a b c d"
+    );
+    assert!(
+        began.elapsed() < Duration::from_secs(1),
+        "{:?}",
+        began.elapsed()
+    );
     Ok(())
 }

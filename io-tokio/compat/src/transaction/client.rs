@@ -1,10 +1,8 @@
 //! The transactional client: it begins transactions, and maintains locks and old versions.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-
-use tikv::request::proto::pdpb;
 
 use super::limits::{LockWaitLimit, NoHeartbeats};
 use super::options::TransactionOptions;
@@ -12,12 +10,17 @@ use super::reads::Snapshot;
 use super::txn::Transaction;
 use crate::backoff::Backoff;
 use crate::config::{Config, DEFAULT_TIMEOUT};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::proto::ProtoLockInfo;
 use crate::range::{BoundRange, native_range};
-use crate::request::RetryOptions;
+use crate::request::backoff_weight;
 use crate::request::plan::CleanupLocksResult;
-use crate::timestamp::{Timestamp, TimestampExt};
+use crate::timestamp::Timestamp;
+
+/// Enough for native clients that reach PD to learn of a safe point. `tikv-client` does not wait.
+const GC_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The number of locks that [`Client::resolve_locks`] resolves within one timeout.
+const LOCKS_PER_CALL: usize = 1024;
 
 /// The options of [`Client::cleanup_locks`].
 #[derive(Clone, Copy, Debug)]
@@ -42,10 +45,17 @@ impl Default for ResolveLocksOptions {
 pub struct Client {
     native: tikv::TransactionClient,
     /// The same, with `call_timeout`.
-    timed: Arc<tikv::TransactionClient>,
+    with_timeout: Arc<tikv::TransactionClient>,
     request_timeout: Duration,
     /// The timeout of a call with the default retry options.
     call_timeout: Duration,
+}
+
+/// The native settings in which a transaction or a snapshot differs from its client.
+struct Retries {
+    timeout: Option<Duration>,
+    are_off: bool,
+    lock_limit: Option<LockWaitLimit>,
 }
 
 impl From<tikv::TransactionClient> for Client {
@@ -67,8 +77,9 @@ impl Client {
         config: Config,
     ) -> Result<Self> {
         #[cfg(feature = "sim")]
-        if let Some(cluster) = config.simulated_cluster()? {
-            let native = cluster.client().await?;
+        if let Some((cluster, native)) = config.simulated() {
+            let (driver, endpoints) = (cluster.driver(), cluster.pd_endpoints());
+            let native = tikv::TransactionClient::connect_on(driver, endpoints, native).await?;
             return Ok(Self::wrap(native, config.request_timeout()));
         }
         let (native, endpoints) = config.native(pd_endpoints);
@@ -78,10 +89,10 @@ impl Client {
 
     pub(super) fn wrap(native: tikv::TransactionClient, request_timeout: Duration) -> Self {
         let call_timeout = TransactionOptions::default().call_timeout(request_timeout);
-        let timed = Arc::new(native.with_timeout(call_timeout));
+        let with_timeout = Arc::new(native.with_timeout(call_timeout));
         Self {
             native,
-            timed,
+            with_timeout,
             request_timeout,
             call_timeout,
         }
@@ -111,102 +122,75 @@ impl Client {
 
     /// Begins a transaction with these options.
     pub async fn begin_with_options(&self, options: TransactionOptions) -> Result<Transaction> {
-        let native = self.timed.begin_with(options.native()).await?;
+        let native = self.with_timeout.begin_with(options.native()).await?;
         // Only TiKV limits the size of entries and transactions.
         native.buffer().set_limits(0, 0);
-        let mut call_timeout = self.call_timeout;
-        if options.retries != RetryOptions::default_pessimistic() {
-            call_timeout = options.call_timeout(self.request_timeout);
-            native.set_timeout(call_timeout);
-            if options.retries.region_backoff.retries_left() == 0 {
-                native.set_retries(false);
-            }
-            if let Some(limit) = self.no_lock_waits(native.start_timestamp(), &options) {
-                native.set_interceptor(limit);
-            }
+        let retries = self.retries(native.start_timestamp(), &options);
+        if let Some(timeout) = retries.timeout {
+            native.set_timeout(timeout);
+            native.set_backoff_weight(backoff_weight(timeout));
+        }
+        if retries.are_off {
+            native.set_retries(false);
+        }
+        if let Some(limit) = retries.lock_limit {
+            native.set_interceptor(limit);
         }
         if !options.heartbeats.is_auto_heartbeat() {
             native.set_interceptor(NoHeartbeats);
         }
-        Ok(Transaction::new(
-            native,
-            self.timed.clone(),
-            options,
-            call_timeout,
-        ))
+        let timeout = retries.timeout.unwrap_or(self.call_timeout);
+        let client = self.with_timeout.clone();
+        Ok(Transaction::new(native, client, options, timeout))
     }
 
     /// Returns a view of the data at `timestamp`. Of the options, only those for retries apply.
     pub fn snapshot(&self, timestamp: Timestamp, options: TransactionOptions) -> Snapshot {
-        let mut native = self.timed.snapshot_at((&timestamp).into());
-        if options.retries != RetryOptions::default_pessimistic() {
-            native = native.with_timeout(options.call_timeout(self.request_timeout));
-            if options.retries.region_backoff.retries_left() == 0 {
-                native = native.with_retries(false);
-            }
-            if let Some(limit) = self.no_lock_waits(tikv::Timestamp::ZERO, &options) {
-                native = native.with_interceptor(limit);
-            }
+        let mut native = self.with_timeout.snapshot_at((&timestamp).into());
+        let retries = self.retries(tikv::Timestamp::ZERO, &options);
+        if let Some(timeout) = retries.timeout {
+            native = native.with_timeout(timeout);
+            native = native.with_backoff_weight(backoff_weight(timeout));
+        }
+        if retries.are_off {
+            native = native.with_retries(false);
+        }
+        if let Some(limit) = retries.lock_limit {
+            native = native.with_interceptor(limit);
         }
         native.into()
     }
 
-    fn no_lock_waits(
-        &self,
-        own: tikv::Timestamp,
-        options: &TransactionOptions,
-    ) -> Option<LockWaitLimit> {
-        let backoff = &options.retries.lock_backoff;
-        backoff
-            .is_none()
-            .then(|| LockWaitLimit::new(self.native.runtime(), own, backoff))
+    /// Translates the retry options of the transaction `own`.
+    fn retries(&self, own: tikv::Timestamp, options: &TransactionOptions) -> Retries {
+        let timeout = options.call_timeout(self.request_timeout);
+        let locks = &options.retries.lock_backoff;
+        let lock_limit = || LockWaitLimit::new(self.native.runtime(), own, locks);
+        Retries {
+            timeout: (timeout != self.call_timeout).then_some(timeout),
+            are_off: options.retries.region_backoff.retries_left() == 0,
+            lock_limit: locks.is_none().then(lock_limit),
+        }
     }
 
     /// Fetches a new timestamp from PD.
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
-        Ok(self.timed.current_timestamp().await?.into())
+        Ok(self.with_timeout.current_timestamp().await?.into())
     }
 
-    /// Ends all transactions that began at or before `safepoint`, and lets TiKV remove the versions
-    /// that are not visible from then on. Returns whether the safe point has that value.
+    /// Ends all transactions that began before `safepoint`, and lets TiKV remove the versions that
+    /// are not visible from then on. Returns whether the safe point has that value: it stops at GC
+    /// barriers, and never goes back. A safe point in the future is an error.
     ///
-    /// **This applies to all keyspaces, and does not wait for other readers.** With PD 8.5 it also
-    /// ignores GC barriers. Prefer [`tikv::gc::Gc::run`], which respects both. A safe point in the
-    /// future is an error.
+    /// **This applies to all keyspaces, and waits only 2 s for other readers.** Prefer
+    /// [`tikv::gc::Gc::run`], which waits until all clients know the safe point.
     pub async fn gc(&self, safepoint: Timestamp) -> Result<bool> {
-        let wanted = safepoint.version();
-        if wanted > self.timed.current_timestamp().await?.as_u64() {
-            return Err(Error::StringError(format!(
-                "safe point {wanted} is in the future"
-            )));
+        let wanted = tikv::Timestamp::from(&safepoint);
+        let round = self.with_timeout.gc().run_to(wanted).all_keyspaces();
+        match round.grace_period(GC_GRACE_PERIOD).await {
+            Err(tikv::Error::SnapshotTooOld { .. }) => Ok(false),
+            report => Ok(report?.safe_point == wanted),
         }
-        let pd = self.timed.pd();
-        // PD after 8.5 first needs the safe point of transactions, which stops at GC barriers.
-        let advance = pdpb::AdvanceTxnSafePointRequest {
-            target: wanted,
-            ..Default::default()
-        };
-        let safe_point = match pd.send(advance).await {
-            Ok(advanced) => advanced.new_txn_safe_point,
-            Err(tikv::Error::Unsupported(_)) => wanted,
-            Err(tikv::Error::Pd { message, .. }) if message.contains("Decreasing") => wanted,
-            Err(error) => return Err(error.into()),
-        };
-        // A lock that stayed in another keyspace could lose its commit record, and so its write.
-        let members = pd.send(pdpb::GetMembersRequest::default()).await?.members;
-        let endpoints: Vec<_> = members.into_iter().flat_map(|it| it.client_urls).collect();
-        let driver = self.native.driver();
-        let all =
-            tikv::TransactionClient::connect_on(driver, endpoints, Default::default()).await?;
-        let all = Self::wrap(all, self.request_timeout);
-        let reached = Timestamp::from_version(safe_point);
-        all.cleanup_locks(.., &reached, ResolveLocksOptions::default())
-            .await?;
-        let request = pdpb::UpdateGcSafePointRequest {
-            safe_point,
-            ..Default::default()
-        };
-        Ok(pd.send(request).await?.new_safe_point == wanted)
     }
 
     /// Removes the locks in a range of all transactions that began at or before `safepoint`. Those
@@ -217,20 +201,13 @@ impl Client {
         safepoint: &Timestamp,
         options: ResolveLocksOptions,
     ) -> Result<CleanupLocksResult> {
-        let (range, before) = (native_range(range), tikv::Timestamp::from(safepoint).next());
-        let locks = self.timed.locks();
-        let resolve = |range| locks.resolve(range).started_before(before).roll_back_open();
-        if !options.async_commit_only {
-            return Ok(CleanupLocksResult::of(resolve(range).await? as usize));
+        let before = tikv::Timestamp::from(safepoint).next();
+        let resolve = self.with_timeout.locks().resolve(native_range(range));
+        let mut resolve = resolve.started_before(before).roll_back_open();
+        if options.async_commit_only {
+            resolve = resolve.only_async_commits();
         }
-        let (mut scan, mut resolved) = (locks.scan(range).started_before(before), 0);
-        while let Some(lock) = scan.try_next().await? {
-            if lock.is_async_commit() {
-                resolve((lock.key()..=lock.key()).into()).await?;
-                resolved += 1;
-            }
-        }
-        Ok(CleanupLocksResult::of(resolved))
+        Ok(CleanupLocksResult::of(resolve.await? as usize))
     }
 
     /// Returns all locks in a range of transactions that began at or before `safepoint`. The batch
@@ -241,7 +218,7 @@ impl Client {
         range: impl Into<BoundRange>,
         _batch_size: u32,
     ) -> Result<Vec<ProtoLockInfo>> {
-        let scan = self.timed.locks().scan(native_range(range));
+        let scan = self.with_timeout.locks().scan(native_range(range));
         let mut scan = scan.started_before(tikv::Timestamp::from(safepoint).next());
         let mut locks = Vec::new();
         while let Some(lock) = scan.try_next().await? {
@@ -254,26 +231,21 @@ impl Client {
     /// again after each delay of `backoff`. Returns the locks that remain.
     pub async fn resolve_locks(
         &self,
-        locks: Vec<ProtoLockInfo>,
+        mut locks: Vec<ProtoLockInfo>,
         timestamp: Timestamp,
         mut backoff: Backoff,
     ) -> Result<Vec<ProtoLockInfo>> {
-        let mut by_holder = BTreeMap::<u64, Vec<_>>::new();
-        for lock in locks {
-            by_holder.entry(lock.lock_version).or_default().push(lock);
-        }
-        let (resolver, caller) = (self.timed.locks(), tikv::Timestamp::from(&timestamp));
-        let mut live: Vec<_> = by_holder.into_values().collect();
+        let (resolver, caller) = (self.with_timeout.locks(), (&timestamp).into());
         loop {
-            for locks in std::mem::take(&mut live) {
-                let native: Vec<_> = locks.iter().map(tikv::Lock::from).collect();
-                if resolver.resolve_for_write(caller, native).await?.is_some() {
-                    live.push(locks);
-                }
+            let mut live = BTreeSet::new();
+            for page in locks.chunks(LOCKS_PER_CALL) {
+                let page: Vec<_> = page.iter().map(tikv::Lock::from).collect();
+                live.extend(resolver.try_resolve(caller, page).await?);
             }
+            locks.retain(|lock| live.contains(&tikv::Timestamp::from(lock.lock_version)));
             match backoff.next_delay_duration() {
-                Some(delay) if !live.is_empty() => self.native.runtime().sleep(delay).await,
-                _ => return Ok(live.concat()),
+                Some(delay) if !locks.is_empty() => self.native.runtime().sleep(delay).await,
+                _ => return Ok(locks),
             }
         }
     }
@@ -281,10 +253,7 @@ impl Client {
     /// Removes all versions of all keys in a range, outside of any transaction. **With an empty
     /// end, that is every key from its start on.** See [`tikv::gc::Gc::unsafe_destroy_range`].
     pub async fn unsafe_destroy_range(&self, range: impl Into<BoundRange>) -> Result<()> {
-        Ok(self
-            .timed
-            .gc()
-            .unsafe_destroy_range(native_range(range))
-            .await?)
+        let gc = self.with_timeout.gc();
+        Ok(gc.unsafe_destroy_range(native_range(range)).await?)
     }
 }
