@@ -56,6 +56,8 @@ impl Tls {
             return Err(format!("{ca} has no valid certificate"));
         }
         let provider = CryptoProvider::get_default().cloned();
+        // Later versions of rustls prefer a provider that needs a larger C build.
+        #[allow(deprecated)]
         let provider = provider.unwrap_or_else(|| Arc::new(ring::default_provider()));
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

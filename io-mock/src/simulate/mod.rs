@@ -1,16 +1,19 @@
 //! Simulation tests: one body over many seeds, each checked, the first failure made small.
 
+mod progress;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use std::{env, thread};
+use std::{env, io, thread};
 
 use futures_util::future::LocalBoxFuture;
 use tikv_core::{KeyRange, Result};
 
+use self::progress::Progress;
 use crate::check::{CheckResult, Violation};
 use crate::sim::runtime::panics::quietly;
 use crate::sim::{
@@ -90,6 +93,8 @@ type Body<'a> = &'a (dyn Fn(Sim) -> LocalBoxFuture<'a, CheckResult> + Sync);
 /// between two passes as repeatable once in 2 to this power.
 const REPETITIONS: u32 = 10;
 
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+
 const TOKIO_IS_UNSEEDED: bool = cfg!(all(feature = "tokio", not(tokio_unstable)));
 
 /// Printed with a failure that does not repeat.
@@ -157,9 +162,14 @@ impl Simulation {
         let runs = variable("TIKV_SIM_RUNS").unwrap_or(self.runs);
         assert!(runs > 0, "a simulation needs at least one run");
         let limits = self.limits(None);
-        let (seed, failure) = first_failure(runs, |seed| self.run_once(seed, &limits, None, body))?;
-        let run = |limits: &RunLimits| quietly(|| self.run_once(seed, limits, None, body).err());
-        Some(outside_of_runtimes(|| report(limits, failure, run)))
+        // Tests do not capture this `stderr`.
+        Progress::report(&self.name, PROGRESS_INTERVAL, io::stderr(), |progress| {
+            let run = |seed, limits: &RunLimits| self.run_once(seed, limits, None, body);
+            let tracked = |seed| progress.track(seed, || run(seed, &limits));
+            let (seed, failure) = first_failure(runs, tracked)?;
+            let again = |limits: &RunLimits| quietly(|| run(seed, limits).err());
+            Some(outside_of_runtimes(|| report(limits, failure, again)))
+        })
     }
 
     fn limits(&self, fault_events: Option<BTreeSet<FaultEvent>>) -> RunLimits {
