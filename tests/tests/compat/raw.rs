@@ -30,7 +30,7 @@ async fn reads_leave_out_missing_keys_and_keep_empty_values() -> Result<()> {
     assert_eq!(client.get(key("x")).await?, None);
     let found = client.batch_get(["e", "x", "a"].map(key)).await?;
     assert_eq!(found, [pair("a", "a"), pair("e", "")]);
-    assert_eq!(client.batch_get([key(""); 0]).await?, []);
+    assert_eq!(client.batch_get(Vec::<String>::new()).await?, []);
     Ok(())
 }
 
