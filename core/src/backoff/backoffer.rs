@@ -186,6 +186,12 @@ impl Backoffer {
         self.history.as_ref().map_or(Duration::ZERO, |h| h.total)
     }
 
+    /// The total backoff time of one kind.
+    pub(crate) fn waited_for(&self, kind: BackoffKind) -> Duration {
+        let history = self.history.as_ref();
+        history.map_or(Duration::ZERO, |h| h.kinds[kind as usize])
+    }
+
     /// Counts a request that is about to be sent.
     pub(crate) fn count_attempt(&mut self) {
         self.attempts = self.attempts.saturating_add(1);
@@ -220,11 +226,10 @@ impl Backoffer {
         // The excluded kind is reported only if its own limit was reached.
         let budget = Duration::from_millis(self.budget_ms.into());
         let is_budget_used = history.is_some_and(|h| h.total - h.excluded >= budget);
-        let waited = |kind| history.map_or(Duration::ZERO, |h| h.kinds[kind as usize]);
         let dominant = BackoffKind::ALL
             .into_iter()
             .filter(|kind| is_budget_used && !is_excluded(*kind))
-            .map(|kind| (waited(kind), kind))
+            .map(|kind| (self.waited_for(kind), kind))
             .filter(|(waited, _)| !waited.is_zero())
             .reduce(|most, other| if other.0 > most.0 { other } else { most })
             .map_or(kind, |(_, kind)| kind);

@@ -47,6 +47,12 @@ fn locked(waited: Duration) -> Error {
         held_by: 7.into(),
         ttl: Duration::from_secs(3),
         waited,
+        lock_type: Default::default(),
+        txn_size: 1,
+        for_update_ts: None,
+        min_commit_ts: 8.into(),
+        is_async_commit: false,
+        is_txn_file: false,
     }))
 }
 

@@ -446,6 +446,11 @@ impl<'a> Call<'a> {
         })
     }
 
+    /// The time that the call has spent in backoffs of this kind.
+    pub(crate) fn backed_off(&self, kind: BackoffKind) -> Duration {
+        self.backoff.waited_for(kind)
+    }
+
     /// Counts the time since `began` as backoff, after a shared load ran out of retries. Returns
     /// whether some of the budget is left. The next load is then awaited whole, so it may overshoot
     /// the budget.

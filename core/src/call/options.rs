@@ -26,6 +26,12 @@ pub(crate) struct CallOptions {
     pub(crate) until: Option<Instant>,
     /// Whether calls back off and retry, instead of failing.
     pub(crate) retries: bool,
+    /// Whether calls fail at the lock of another transaction, instead of resolving it.
+    pub(crate) fails_on_locks: bool,
+    /// The limit of a writer's backoffs for the locks of live transactions.
+    pub(crate) commit_lock_timeout: Option<Duration>,
+    /// Whether locks are kept alive in the background.
+    pub(crate) heartbeats: bool,
     /// Whether calls are steps of another call, which is the only one that metrics count.
     pub(crate) is_step: bool,
     /// Set by `transact`, which waits for these calls at `until`.
@@ -58,6 +64,9 @@ impl CallOptions {
             timeout: None,
             until: None,
             retries: true,
+            fails_on_locks: false,
+            commit_lock_timeout: None,
+            heartbeats: true,
             is_step: false,
             pending: None,
             reads: ReadOptions::default(),

@@ -122,6 +122,12 @@ impl Snapshot {
         self.with(|call_options| call_options.set_context(|context| context.task_id = task))
     }
 
+    /// Returns a clone whose reads, if `on`, fail with [`Error::Locked`](crate::Error::Locked) at a
+    /// lock, without checking whether its transaction has ended. Default off.
+    pub fn with_fail_on_locks(&self, on: bool) -> Self {
+        self.with(|call_options| call_options.fails_on_locks = on)
+    }
+
     /// Returns a clone with filling of TiKV's block cache on or off. Turn this off for large scans,
     /// so that they do not evict other data. Default on (client-go: `SetNotFillCache`).
     pub fn with_fill_cache(&self, on: bool) -> Self {

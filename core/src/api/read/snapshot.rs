@@ -175,6 +175,11 @@ impl Snapshot {
         self.reads.cache_len()
     }
 
+    /// Returns whether the [cache](Self::cache_len) has a value of the key. Sends no request.
+    pub fn has_cached_value(&self, key: impl Into<Key>) -> bool {
+        self.reads.has_cached_value(&key.into())
+    }
+
     /// Removes keys from the [cache](Self::cache_len), so that their next read goes to TiKV
     /// (client-go: `CleanCache`).
     pub fn evict<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) {

@@ -158,6 +158,7 @@ impl Transaction {
     ) -> Self {
         let (driver, mut call_options) = (client.driver.clone(), client.call_options.clone());
         options.set_context(&mut call_options);
+        options.set_lock_options(&mut call_options);
         let mut buffer = MemBuffer::new();
         let config = &call_options.config;
         let max_bytes = match options.mode {
@@ -228,7 +229,11 @@ impl Transaction {
 
     /// The time that each call may wait for the locks of other transactions.
     pub(super) fn lock_timeout(&self) -> Duration {
-        let own = self.inner.options.lock().lock_timeout;
+        let own = {
+            let options = self.inner.options.lock();
+            let no_wait = options.fail_on_locks.then_some(Duration::ZERO);
+            no_wait.or(options.lock_timeout)
+        };
         own.unwrap_or_else(|| self.options().config.txn.lock_timeout)
     }
 

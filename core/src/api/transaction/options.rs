@@ -40,6 +40,9 @@ pub struct TransactionOptions {
     pub(super) pipeline: PipelineOptions,
     /// Whether a commit treats another transaction's lock as a write conflict.
     pub(super) locks_conflict: bool,
+    pub(super) fail_on_locks: bool,
+    commit_lock_timeout: Option<Duration>,
+    omits_heartbeats: bool,
     /// `None` for that of the client, as for `txn_source`.
     disk_full: Option<DiskFullPolicy>,
     txn_source: Option<u64>,
@@ -242,6 +245,35 @@ impl TransactionOptions {
         self
     }
 
+    /// Sets whether reads, lock calls and the commit fail with [`Error::Locked`] at the lock of
+    /// another transaction, without checking whether that has ended. A lock that is a write
+    /// conflict remains one. Default off. It cannot be on for
+    /// [`transact`](crate::TransactionClient::transact).
+    pub fn fail_on_locks(mut self, on: bool) -> Self {
+        self.fail_on_locks = on;
+        self
+    }
+
+    /// Sets how long each request of the commit, or of a flush, may back off for the locks of live
+    /// transactions. It then fails with [`Error::Locked`]. Locks of transactions that have ended or
+    /// expired are resolved in any case. Default: until the timeout, or the end of the backoff
+    /// budget.
+    ///
+    /// An async commit that has rolled back after 2 s, since its own locks blocked readers, waits
+    /// this long again before it reports the lock.
+    pub fn commit_lock_timeout(mut self, wait: Duration) -> Self {
+        self.commit_lock_timeout = Some(wait);
+        self
+    }
+
+    /// Sets whether heartbeats keep the transaction's locks alive. If off, others may roll it back
+    /// once its locks have expired; [`send_heartbeat`](crate::Transaction::send_heartbeat) extends
+    /// them. Default on. It cannot be off for pipelined transactions.
+    pub fn heartbeats(mut self, on: bool) -> Self {
+        self.omits_heartbeats = !on;
+        self
+    }
+
     /// Sets whether the transaction may write while TiKV's disks are almost full. For transactions
     /// that free space. Default [`DiskFullPolicy::NotAllowedOnFull`] (client-go: `SetDiskFullOpt`).
     pub fn disk_full(mut self, policy: DiskFullPolicy) -> Self {
@@ -353,6 +385,8 @@ impl TransactionOptions {
              transactions only"
         } else if mode == Mode::Pipelined && self.locks_conflict {
             "a pipelined transaction resolves the locks that it meets: `resolve_locks` can't be off"
+        } else if mode == Mode::Pipelined && self.omits_heartbeats {
+            "a pipelined transaction keeps its locks alive: `heartbeats` can't be off"
         } else if mode == Mode::Pipelined && self.hooks.mutation_filter.is_some() {
             "a pipelined transaction can't have a `mutation_filter`: it may have sent an earlier value of the key"
         } else if pipeline.flush_concurrency == 0 || pipeline.resolve_concurrency == 0 {
@@ -370,6 +404,8 @@ impl TransactionOptions {
         let problem = if self.locks_conflict {
             // Every attempt would meet the lock of a crashed client.
             "`transact` resolves the locks that it meets: `resolve_locks` can't be off"
+        } else if self.fail_on_locks {
+            "`transact` resolves the locks that it meets: `fail_on_locks` can't be on"
         } else if self.start_ts.is_some() {
             // TiKV would treat all attempts as one transaction.
             "each attempt of `transact` needs a new timestamp: `start_ts` can't be set"
@@ -377,6 +413,16 @@ impl TransactionOptions {
             return Ok(());
         };
         Err(Error::invalid_argument(problem))
+    }
+
+    /// Sets the call options that concern locks. Most transactions share those of their client.
+    pub(super) fn set_lock_options(&self, call_options: &mut Arc<CallOptions>) {
+        if self.fail_on_locks || self.commit_lock_timeout.is_some() || self.omits_heartbeats {
+            let own = Arc::make_mut(call_options);
+            own.fails_on_locks = self.fail_on_locks;
+            own.commit_lock_timeout = self.commit_lock_timeout;
+            own.heartbeats = !self.omits_heartbeats;
+        }
     }
 
     /// Sets the context fields that all requests of the transaction carry.

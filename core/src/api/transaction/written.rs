@@ -9,8 +9,9 @@ use futures_util::future::BoxFuture;
 
 use super::{Mode, Transaction, TransactionOptions};
 use crate::api::shared::Shared;
+use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, Mutex, Result, boxed};
-use crate::call::CallOptions;
+use crate::call::{Call, CallOptions};
 use crate::commit::pipelined::{FlushedRead, Pipeline, WriteTotals};
 use crate::driver::Io;
 use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
@@ -136,6 +137,33 @@ impl Transaction {
             WrittenState::Locks(locks) => locks.have_expired(now),
             WrittenState::Pipeline(pipeline) => pipeline.locks_expired(now),
         }
+    }
+
+    /// Extends the primary lock of a pessimistic transaction to
+    /// [`lock_ttl`](crate::config::TxnConfig::lock_ttl) from now. For transactions without
+    /// automatic [heartbeats](TransactionOptions::heartbeats) (client-go: `sendTxnHeartBeat`).
+    ///
+    /// Returns the TTL of the lock, which counts from the start timestamp. `None`: the transaction
+    /// has no pessimistic lock, another has removed it, or it is older than
+    /// [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl).
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended, or PD or the region of the lock is unavailable.
+    ///
+    /// # Dropping the future
+    ///
+    /// The lock may still be extended.
+    pub async fn send_heartbeat(&self) -> Result<Option<Duration>> {
+        self.check_open()?;
+        let Some(locks) = self.inner.written.locks() else {
+            return Ok(None);
+        };
+        let io = Io::unmeasured(&self.inner.driver, "heartbeat");
+        let call_options = self.options();
+        let _pending = call_options.enter();
+        let call = Call::new(&io, &call_options, budget::HEARTBEAT_MS);
+        self.errors().note(boxed(locks.send_heartbeat(&call)).await)
     }
 
     /// Returns the total time that writes, [`flush`](Self::flush) and the commit have waited for

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use tikv_proto::kvrpcpb;
+
 use crate::base::key::Key;
 use crate::base::time::Timestamp;
 
@@ -148,6 +150,18 @@ pub struct Locked {
     pub ttl: Duration,
     /// The time that the call waited for the lock.
     pub waited: Duration,
+    /// The kind of write that the lock stands for, as TiKV names it.
+    pub lock_type: kvrpcpb::Op,
+    /// The number of keys that its transaction locks in the region, as that reported it.
+    pub txn_size: u64,
+    /// The timestamp at which the key was locked; `None` if its transaction is optimistic.
+    pub for_update_ts: Option<Timestamp>,
+    /// The lowest timestamp at which its transaction can commit.
+    pub min_commit_ts: Timestamp,
+    /// Whether its transaction uses async commit.
+    pub is_async_commit: bool,
+    /// Whether its transaction is file-based.
+    pub is_txn_file: bool,
 }
 
 impl fmt::Display for Locked {

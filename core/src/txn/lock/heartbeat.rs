@@ -57,6 +57,10 @@ pub(crate) async fn keep_alive(
     may_send: impl Fn() -> bool,
     on_extended: impl Fn(Instant),
 ) {
+    if !call.options().heartbeats {
+        // A return would mean that the lock is lost.
+        return pending().await;
+    }
     let (io, ttl) = (call.io(), call.config().txn.lock_ttl);
     let (mut next, mut expires) = (due, due + lock.margin);
     // Most commits end before their first heartbeat, and are not recorded.
@@ -117,7 +121,8 @@ fn resend_after(left: Duration) -> Duration {
     (left / 2).max(RETRY)
 }
 
-/// Sends one heartbeat. `false`: there is no lock to extend, or it has reached its maximum TTL.
+/// Sends one heartbeat in the background. `false`: there is no lock to extend, or it has reached
+/// its maximum TTL.
 async fn extend(
     call: &Call<'_>,
     cluster: &Arc<Cluster>,
@@ -128,6 +133,17 @@ async fn extend(
         let step = call.step(budget::HEARTBEAT_MS).in_background();
         step.with_deadline(timeout.map(|timeout| call.now() + timeout))
     };
+    Ok(send_one(call, step, cluster, lock).await?.is_some())
+}
+
+/// Sends one heartbeat, with a new `step` of the call for each request. Returns the TTL of the
+/// lock, or `None` if there is no lock to extend, or it has reached its maximum TTL.
+pub(crate) async fn send_one<'a>(
+    call: &Call<'a>,
+    step: impl Fn() -> Call<'a>,
+    cluster: &Arc<Cluster>,
+    lock: &PrimaryLock,
+) -> Result<Option<Duration>> {
     let ttl = call.config().txn.lock_ttl;
     let now = cluster.oracle.timestamp(&mut step()).await?;
     let age_ms = now
@@ -136,7 +152,7 @@ async fn extend(
     let age = Duration::from_millis(age_ms);
     if age > lock.max_life {
         call.note(TxnMeasure::LifetimeReached);
-        return Ok(false);
+        return Ok(None);
     }
     let min_commit_ts = match lock.raises_min_commit_ts {
         true => now,
@@ -165,7 +181,7 @@ async fn extend(
         };
         broadcast(call.io(), cluster, Duration::ZERO, status);
     }
-    Ok(is_locked)
+    Ok(is_locked.then(|| Duration::from_millis(reply.lock_ttl)))
 }
 
 /// Heartbeats that are sent in the background until this is dropped.
@@ -179,6 +195,12 @@ struct LockState {
     is_lost: AtomicBool,
     /// An [`Instant`], in nanoseconds.
     expires: AtomicU64,
+}
+
+impl LockState {
+    fn extend_to(&self, until: Instant) {
+        self.expires.fetch_max(until.as_nanos(), Ordering::Relaxed);
+    }
 }
 
 impl Heartbeats {
@@ -201,14 +223,18 @@ impl Heartbeats {
         let noted = state.clone();
         io.spawn("heartbeat", move |io| async move {
             let call = Call::new(&io, &call_options, budget::UNLIMITED).in_background();
-            let extended =
-                |until: Instant| noted.expires.store(until.as_nanos(), Ordering::Relaxed);
+            let extended = |until| noted.extend_to(until);
             let beats = keep_alive(&call, &cluster, lock, due, || true, extended);
             if Abortable::new(beats, registration).await.is_ok() {
                 noted.is_lost.store(true, Ordering::Relaxed);
             }
         });
         Heartbeats { task, state }
+    }
+
+    /// Records that another heartbeat has extended the lock.
+    pub(crate) fn note_extended(&self, until: Instant) {
+        self.state.extend_to(until);
     }
 
     /// Whether the lock is gone, or has reached its maximum TTL.

@@ -108,6 +108,12 @@ pub(crate) fn locked(locks: &[TxnLock]) -> Error {
             held_by: lock.txn,
             ttl: Duration::from_millis(lock.ttl_ms),
             waited: Duration::ZERO,
+            lock_type: lock.op,
+            txn_size: lock.txn_size,
+            for_update_ts: lock.for_update_ts,
+            min_commit_ts: lock.min_commit_ts,
+            is_async_commit: lock.use_async_commit,
+            is_txn_file: lock.is_txn_file,
         })),
         None => Error::protocol("the response reports a locked key but contains no lock"),
     }

@@ -219,7 +219,8 @@ impl LockResolver {
     ///
     /// # Errors
     ///
-    /// Statuses could not be checked within the budget; for writers also: clean-up failed.
+    /// The call fails on locks, or statuses could not be checked within the budget; for writers
+    /// also: clean-up failed.
     pub(crate) async fn resolve(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -228,6 +229,9 @@ impl LockResolver {
     ) -> Result<Resolved> {
         if locks.is_empty() {
             return Ok(Resolved::default());
+        }
+        if call.options().fails_on_locks {
+            return Err(locked(&locks));
         }
         self.list_wait(call, caller.start_ts(), &locks);
         let (count, timer) = (locks.len() as u64, call.timer());
@@ -273,15 +277,22 @@ impl LockResolver {
     ) -> Result<()> {
         let cause = locked(&locks);
         let resolved = self.resolve(call, caller, locks.clone()).await?;
-        let cap = resolved.wait_ms.map(Duration::from_millis);
+        let mut cap = resolved.wait_ms.map(Duration::from_millis);
+        let kind = BackoffKind::TxnLockFast;
+        if let Some(limit) = call.options().commit_lock_timeout
+            && let Some(live) = locks.iter().find(|lock| resolved.live.contains(&lock.txn))
+        {
+            let waited = call.backed_off(kind);
+            if waited >= limit {
+                return Err(locked(std::slice::from_ref(live)).after_waiting(waited));
+            }
+            cap = cap.min(Some(limit - waited));
+        }
         // Locks that reappear were not removed, although the store reported success.
         let is_stuck = cap.is_none() && locks == *cleared;
         *cleared = if cap.is_none() { locks } else { Vec::new() };
         match cap.is_some() || is_stuck {
-            true => {
-                let kind = BackoffKind::TxnLockFast;
-                call.back_off_at_most(cap, kind, cause).await
-            }
+            true => call.back_off_at_most(cap, kind, cause).await,
             false => Ok(()),
         }
     }

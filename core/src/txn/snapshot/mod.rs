@@ -126,6 +126,11 @@ impl SnapshotReader {
         self.cache.lock().len()
     }
 
+    pub(crate) fn has_cached_value(&self, key: &Key) -> bool {
+        let found = self.cache.lock().find(key, ValueRequest::Value);
+        found.flatten().is_some()
+    }
+
     pub(crate) fn evict(&self, key: &Key) {
         self.cache.lock().remove(key);
     }

@@ -153,6 +153,8 @@ pub(super) async fn commit_and_read(admin: &mut Admin) -> Result<()> {
         true => call!(caller, client.begin()).await?,
         false => call!(caller, client.begin_pessimistic()).await?,
     };
+    let ttl = call!(caller, txn.send_heartbeat()).await?;
+    admin.expect("`send_heartbeat` without a lock", ttl, None);
     call!(caller, txn.batch_put(pairs.clone())).await?;
     admin.unfinished_commits += 1;
     let committed = call!(caller, txn.commit()).await?;

@@ -144,3 +144,60 @@ fn locks_are_expired_while_no_heartbeat_succeeds() {
         });
     }
 }
+
+#[test]
+fn without_automatic_heartbeats_only_calls_extend_the_locks() {
+    calm(&[]).run(async |sim| {
+        let client = short_lived(&sim).await?;
+        let options = TransactionOptions::pessimistic().heartbeats(false);
+        let txn = client.begin_with(options).await?;
+        assert_eq!(txn.send_heartbeat().await?, None);
+        txn.put("a", "1").await?;
+        sim.sleep(SECOND * 3 / 2).await;
+        assert!(txn.locks_expired());
+        assert!(txn.send_heartbeat().await? >= Some(SECOND * 5 / 2));
+        assert!(!txn.locks_expired());
+        sim.sleep(SECOND * 11 / 10).await;
+        let other = client.begin().await?;
+        other.put("a", "2").await?;
+        other.commit().await?;
+        assert_eq!(txn.send_heartbeat().await?, None);
+        txn.clone().rollback().await?;
+        assert_eq!(txn.send_heartbeat().await, Err(Error::TransactionEnded));
+        let pipelined = TransactionOptions::pipelined().heartbeats(false);
+        let refused = client.begin_with(pipelined).await;
+        assert!(matches!(refused, Err(Error::InvalidArgument { .. })));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_commit_waits_only_for_live_locks_and_names_one() {
+    for limit in [Duration::ZERO, SECOND / 2] {
+        calm(&[]).run(async move |sim| {
+            let client = short_lived(&sim).await?;
+            let pessimistic = TransactionOptions::pessimistic;
+            let dead = client.begin_with(pessimistic().heartbeats(false)).await?;
+            dead.put("a", "1").await?;
+            sim.sleep(2 * SECOND).await;
+            let live = client.begin_with(pessimistic()).await?;
+            live.put("b", "1").await?;
+            let strict = TransactionOptions::optimistic().fail_on_locks(true);
+            let limited = TransactionOptions::optimistic().commit_lock_timeout(limit);
+            for (options, holder, waited) in
+                [(strict, &dead, Duration::ZERO), (limited, &live, limit)]
+            {
+                let txn = client.begin_with(options).await?;
+                txn.batch_put([("a", "2"), ("b", "2")]).await?;
+                let Err(Error::Locked(lock)) = txn.commit().await else {
+                    panic!("the commit has not failed at a lock");
+                };
+                let found = (lock.held_by, lock.waited);
+                assert_eq!(found, (holder.start_timestamp(), waited));
+            }
+            dead.rollback().await?;
+            live.commit().await?;
+            Ok(())
+        });
+    }
+}

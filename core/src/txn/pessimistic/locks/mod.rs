@@ -21,7 +21,7 @@ use crate::dispatch::{
 use crate::driver::Io;
 use crate::task::{KeyQueues, QueuePermit, until};
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
-use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock};
+use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock, send_one};
 use crate::txn::pessimistic::statement::Statement;
 use crate::txn::resolver::{LockResolver, rolled_back};
 use crate::txn::unattended;
@@ -371,18 +371,39 @@ impl TxnLocks {
         let Some(key) = state.primary.clone() else {
             return;
         };
-        let lock = PrimaryLock {
-            key: key.clone(),
-            start_ts: self.start_ts,
-            is_locked: true,
-            raises_min_commit_ts: false,
-            max_life: call_options.config.txn.max_lock_ttl,
-            margin: call_options.config.txn.lock_ttl / 2,
-        };
+        let lock = self.primary_lock(key.clone(), &call_options);
         // The TTL counts from when the request was sent, which may have waited for another lock
         // since.
         let due = sent_at + call_options.config.txn.lock_ttl / 2;
         let heartbeats = Heartbeats::start(io, call_options, self.cluster.clone(), lock, due);
         state.heartbeats = Some((key, heartbeats));
+    }
+
+    /// Extends the lock of the primary once. Returns its TTL, or `None` if there is none to extend.
+    pub(crate) async fn send_heartbeat(&self, call: &Call<'_>) -> Result<Option<Duration>> {
+        let Some(key) = self.primary() else {
+            return Ok(None);
+        };
+        let lock = self.primary_lock(key, call.options());
+        let until = call.now() + call.config().txn.lock_ttl;
+        let step = || call.step(budget::HEARTBEAT_MS);
+        let ttl = send_one(call, step, &self.cluster, &lock).await?;
+        if let (Some(_), Some((key, heartbeats))) = (ttl, &self.state.lock().heartbeats)
+            && *key == lock.key
+        {
+            heartbeats.note_extended(until);
+        }
+        Ok(ttl)
+    }
+
+    fn primary_lock(&self, key: Key, call_options: &CallOptions) -> PrimaryLock {
+        PrimaryLock {
+            key,
+            start_ts: self.start_ts,
+            is_locked: true,
+            raises_min_commit_ts: false,
+            max_life: call_options.config.txn.max_lock_ttl,
+            margin: call_options.config.txn.lock_ttl / 2,
+        }
     }
 }
