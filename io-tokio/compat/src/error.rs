@@ -177,6 +177,7 @@ impl Call {
             fill(&mut error);
             Error::MultipleKeyErrors(vec![error.into()])
         };
+        let region_error = |name, text| ProtoRegionError::named(name, text).into();
         let error = match cause(&native) {
             Native::Undetermined(_) => {
                 return Error::UndeterminedError(Box::new(Status::unknown(text).into()));
@@ -201,6 +202,7 @@ impl Call {
                 });
             }),
             Native::KeyExists { key } => key_error(&|error| {
+                error.abort.clear();
                 error.already_exist = Some(proto::AlreadyExist { key: key.to_vec() });
             }),
             Native::Deadlock(deadlock) => key_error(&|error| {
@@ -214,13 +216,7 @@ impl Call {
             | Native::AssertionFailed(_)
             | Native::SnapshotTooOld { .. }
             | Native::TransactionTooOld { .. } => key_error(&|_| ()),
-            Native::Locked(lock) => Error::ResolveLockError(vec![ProtoLockInfo {
-                key: lock.key.to_vec(),
-                primary_lock: lock.primary.to_vec(),
-                lock_version: lock.held_by.into(),
-                lock_ttl: lock.ttl.as_millis() as u64,
-                ..Default::default()
-            }]),
+            Native::Locked(lock) => Error::ResolveLockError(vec![lock.as_ref().into()]),
             Native::Region(refusal) => region_error(refusal.error, text),
             Native::NoReplica { .. } => region_error("", text),
             Native::TooManyRequests { .. } | Native::Throttled { .. } => {
@@ -268,21 +264,4 @@ fn reason(native: ConflictReason) -> Reason {
         ConflictReason::SelfRolledBack => Reason::SelfRolledBack,
         _ => Reason::Unknown,
     }
-}
-
-/// A region error whose field `name` is set, without its details.
-fn region_error(name: &str, message: String) -> Error {
-    let mut error = ProtoRegionError {
-        message,
-        ..Default::default()
-    };
-    macro_rules! set {
-        ($($field:ident)*) => {$(
-            error.$field = (name == stringify!($field)).then(Default::default);
-        )*};
-    }
-    set!(not_leader region_not_found key_not_in_region epoch_not_match server_is_busy stale_command
-        store_not_match raft_entry_too_large max_timestamp_not_synced disk_full
-        recovery_in_progress flashback_in_progress);
-    error.into()
 }

@@ -3,12 +3,53 @@
 
 #![allow(missing_docs, reason = "the fields are those of kvproto")]
 
-use tikv::request::proto::{kvrpcpb, metapb};
+use tikv::request::proto::{errorpb, kvrpcpb, metapb};
 
-pub use tikv::request::proto::errorpb::Error as ProtoRegionError;
+macro_rules! region_errors {
+    ($($field:ident: $Detail:ty),*) => {
+        /// TiKV's error for a region (`errorpb.Error`). The field that is set has no details.
+        #[derive(Clone, Debug, Default, PartialEq)]
+        pub struct ProtoRegionError {
+            pub message: String,
+            $(pub $field: Option<$Detail>,)*
+        }
+
+        impl ProtoRegionError {
+            /// Sets the field of a native error name. A test of each field pins the names.
+            pub(crate) fn named(name: &str, message: String) -> Self {
+                let name = name.trim_start_matches("peer_");
+                Self { message, $($field: (name == stringify!($field)).then(Default::default)),* }
+            }
+        }
+    };
+}
+
+region_errors! {
+    not_leader: errorpb::NotLeader, region_not_found: errorpb::RegionNotFound,
+    key_not_in_region: KeyNotInRegion, epoch_not_match: errorpb::EpochNotMatch,
+    server_is_busy: errorpb::ServerIsBusy, stale_command: errorpb::StaleCommand,
+    store_not_match: errorpb::StoreNotMatch, raft_entry_too_large: errorpb::RaftEntryTooLarge,
+    max_timestamp_not_synced: errorpb::MaxTimestampNotSynced, disk_full: errorpb::DiskFull,
+    read_index_not_ready: errorpb::ReadIndexNotReady, data_is_not_ready: errorpb::DataIsNotReady,
+    proposal_in_merging_mode: errorpb::ProposalInMergingMode, is_witness: errorpb::IsWitness,
+    region_not_initialized: errorpb::RegionNotInitialized,
+    recovery_in_progress: errorpb::RecoveryInProgress, mismatch_peer_id: errorpb::MismatchPeerId,
+    flashback_in_progress: errorpb::FlashbackInProgress,
+    flashback_not_prepared: errorpb::FlashbackNotPrepared,
+    bucket_version_not_match: errorpb::BucketVersionNotMatch
+}
+
+/// A key outside of the range of a region.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct KeyNotInRegion {
+    pub key: Vec<u8>,
+    pub region_id: u64,
+    pub start_key: Vec<u8>,
+    pub end_key: Vec<u8>,
+}
 
 /// TiKV's error for one key (`kvrpcpb.KeyError`). `retryable` or `abort` has the native error's
-/// text.
+/// text, unless `already_exist` is set.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProtoKeyError {
     pub locked: Option<ProtoLockInfo>,
@@ -17,7 +58,7 @@ pub struct ProtoKeyError {
     pub conflict: Option<WriteConflict>,
     pub already_exist: Option<AlreadyExist>,
     pub deadlock: Option<Deadlock>,
-    pub commit_ts_expired: Option<kvrpcpb::CommitTsExpired>,
+    pub commit_ts_expired: Option<CommitTsExpired>,
     pub txn_not_found: Option<TxnNotFound>,
     pub commit_ts_too_large: Option<kvrpcpb::CommitTsTooLarge>,
     pub assertion_failed: Option<kvrpcpb::AssertionFailed>,
@@ -46,6 +87,15 @@ pub struct AlreadyExist {
 pub struct Deadlock {
     pub lock_ts: u64,
     pub lock_key: Vec<u8>,
+}
+
+/// A commit timestamp that is too low for a lock.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct CommitTsExpired {
+    pub start_ts: u64,
+    pub attempted_commit_ts: u64,
+    pub key: Vec<u8>,
+    pub min_commit_ts: u64,
 }
 
 /// A transaction of which TiKV has no lock.
@@ -86,6 +136,24 @@ impl From<&tikv::Lock> for ProtoLockInfo {
             use_async_commit: lock.is_async_commit(),
             min_commit_ts: lock.min_commit_ts().as_u64(),
             is_txn_file: lock.is_txn_file(),
+            ..Default::default()
+        }
+    }
+}
+
+impl From<&tikv::error::Locked> for ProtoLockInfo {
+    fn from(lock: &tikv::error::Locked) -> Self {
+        ProtoLockInfo {
+            primary_lock: lock.primary.to_vec(),
+            lock_version: lock.held_by.into(),
+            key: lock.key.to_vec(),
+            lock_ttl: lock.ttl.as_millis() as u64,
+            txn_size: lock.txn_size,
+            lock_type: lock.lock_type.into(),
+            lock_for_update_ts: lock.for_update_ts.map_or(0, u64::from),
+            use_async_commit: lock.is_async_commit,
+            min_commit_ts: lock.min_commit_ts.into(),
+            is_txn_file: lock.is_txn_file,
             ..Default::default()
         }
     }

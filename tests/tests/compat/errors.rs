@@ -5,8 +5,12 @@ use std::time::Duration;
 use tikv::Error as Native;
 use tikv::error::{BackoffKind, DeadlineExceeded, Deadlock, RegionRefusal};
 use tikv::error::{Unavailable, Undetermined, Why, WriteConflict};
+use tikv::request::proto::errorpb;
 use tikv::request::proto::kvrpcpb::{KeyError, LockInfo};
-use tikv_client::Error;
+use tikv_client::{Error, ProtoKeyError, ProtoRegionError, TransactionOptions};
+use tikv_mock::cluster::inject::InjectedError;
+
+use super::{key, start};
 
 /// The variants of an error, and the fields that are set.
 fn shape(error: &Error) -> String {
@@ -79,8 +83,8 @@ fn each_native_error_has_its_variant_and_keeps_its_text() {
         (deadlock, "[deadlock+retryable]", true),
         (
             Native::KeyExists { key: "k".into() },
-            "[already_exist+abort]",
-            true,
+            "[already_exist]",
+            false,
         ),
         (
             Native::Restart {
@@ -149,4 +153,45 @@ fn each_native_error_has_its_variant_and_keeps_its_text() {
             "{error} / {text}"
         );
     }
+}
+
+/// The error of a read for which TiKV keeps reporting `error`.
+async fn read_error(error: errorpb::Error) -> Error {
+    let (tikv, client) = start().await;
+    let mut injected = InjectedError::once(error);
+    injected.times = u32::MAX;
+    tikv.with(|cluster, _| cluster.inject_region_error(injected));
+    let now = client.current_timestamp().await.unwrap();
+    let mut snapshot = client.snapshot(now, TransactionOptions::default().no_resolve_regions());
+    snapshot.get(key("a")).await.unwrap_err()
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_region_error_of_tikv_sets_its_field() {
+    let mut missing = Vec::new();
+    macro_rules! check {
+        ($($field:ident)*) => {$(
+            let $field = Some(Default::default());
+            let error = read_error(errorpb::Error { $field, ..Default::default() }).await;
+            if !matches!(&error, Error::RegionError(it) if it.$field.is_some()) {
+                missing.push((stringify!($field), error.to_string()));
+            }
+        )*};
+    }
+    check!(not_leader region_not_found key_not_in_region epoch_not_match server_is_busy
+        stale_command store_not_match raft_entry_too_large max_timestamp_not_synced disk_full
+        read_index_not_ready data_is_not_ready proposal_in_merging_mode is_witness
+        region_not_initialized recovery_in_progress mismatch_peer_id flashback_in_progress
+        flashback_not_prepared bucket_version_not_match);
+    assert_eq!(missing, []);
+}
+
+#[test]
+fn the_keys_in_errors_are_vectors() {
+    let (mut region, mut key) = (ProtoRegionError::default(), ProtoKeyError::default());
+    let keys: [Vec<u8>; 2] = [
+        region.key_not_in_region.take().unwrap_or_default().key,
+        key.commit_ts_expired.take().unwrap_or_default().key,
+    ];
+    assert_eq!(keys.concat(), b"");
 }

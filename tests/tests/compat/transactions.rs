@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tikv::request::Command;
 use tikv_client::transaction::{HeartbeatOption, Mutation};
-use tikv_client::{CheckLevel, Error, Result, TransactionOptions as Options};
+use tikv_client::{
+    Backoff, CheckLevel, Error, Result, RetryOptions, TransactionOptions as Options,
+};
 use tikv_mock::Failure;
 use tokio::time::{Instant, sleep};
 
@@ -336,6 +338,124 @@ async fn lock_waits_end_with_their_schedule() -> Result<()> {
         sleep(Duration::from_secs(1)).await;
         tikv.assert_no_locks();
         assert_eq!(tikv.get("a").unwrap(), "1");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_lock_wait_has_the_lock() -> Result<()> {
+    let strict = both_modes().map(Options::no_resolve_locks);
+    for options in both_modes().into_iter().chain(strict) {
+        let (_tikv, client) = start().await;
+        let mut holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["a", "c"].map(key)).await?;
+        let mut txn = client.begin_with_options(options).await?;
+        let error = match txn.put(key("c"), "3").await {
+            Err(error) => lock_error(error),
+            Ok(()) => txn.commit().await.unwrap_err(),
+        };
+        txn.rollback().await?;
+        let Error::ResolveLockError(locks) = error else {
+            panic!("{error}");
+        };
+        let now = client.current_timestamp().await?;
+        assert_eq!(locks, client.scan_locks(&now, key("c").., 9).await?);
+        let live = client.resolve_locks(locks, now, Backoff::no_backoff());
+        assert_eq!(live.await?.len(), 1);
+        holder.commit().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_locks_and_slow_requests_are_no_lock_waits() -> Result<()> {
+    let (tikv, client) = start().await;
+    for name in ["a", "c"] {
+        tikv.leave_lock(name, Duration::from_secs(1));
+        sleep(Duration::from_secs(5)).await;
+    }
+    tikv.on_request(|it| {
+        let is_slow = it.command == "Prewrite" && it.keys()[0] == "c".into();
+        is_slow.then_some(Failure::Delay(Duration::from_millis(1700)))
+    });
+    let mut txn = client.begin_optimistic().await?;
+    txn.put(key("a"), "2").await?;
+    txn.put(key("c"), "2").await?;
+    assert!(txn.commit().await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_schedule_outlasts_the_native_backoff_budget() -> Result<()> {
+    let (tikv, client) = start().await;
+    tikv.leave_lock("a", Duration::from_secs(100));
+    let long = Backoff::no_jitter_backoff(1000, 1000, 300);
+    let options = Options::new_optimistic().retry_options(RetryOptions::new(long.clone(), long));
+    let mut txn = client.begin_with_options(options).await?;
+    txn.put(key("a"), "2").await?;
+    assert!(txn.commit().await?.is_some());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failed_batch_of_mutations_writes_nothing() -> Result<()> {
+    for options in both_modes() {
+        let (tikv, client) = start().await;
+        let mut txn = client.begin_with_options(options).await?;
+        txn.put(key("a"), "2").await?;
+        let batch = [
+            Mutation::Put(key("a"), "3".into()),
+            Mutation::Delete(key("b")),
+            Mutation::Delete(vec![1; 70_000].into()),
+        ];
+        let error = txn.batch_mutate(batch).await.unwrap_err();
+        assert!(error.to_string().contains("KeyTooLarge"), "{error}");
+        txn.commit().await?;
+        assert_eq!(tikv.get("a").unwrap(), "2");
+        assert_eq!(tikv.get("b").unwrap(), "1");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_the_native_cache_remembers_values_for_insertions() -> Result<()> {
+    let (_tikv, client) = start().await;
+    let mut txn = client.begin_optimistic().await?;
+    assert_eq!(txn.batch_get(["a", "b", "x"].map(key)).await?.len(), 2);
+    txn.native().snapshot().evict(["b"]);
+    let mut is_duplicate = Vec::new();
+    for name in ["a", "b", "x"] {
+        let inserted = txn.insert(key(name), "2").await;
+        is_duplicate.push(matches!(inserted, Err(Error::DuplicateKeyInsertion)));
+    }
+    let exists = key_error(txn.commit().await.unwrap_err()).already_exist;
+    assert_eq!(is_duplicate, [true, false, false]);
+    assert_eq!(exists.unwrap().key, b"b");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_heartbeat_is_one_request_and_needs_a_lock() -> Result<()> {
+    for options in both_modes() {
+        let ((tikv, client), sent) = (start().await, Arc::new(Mutex::new(Vec::new())));
+        let mut txn = client.begin_with_options(options.clone()).await?;
+        txn.put(key("c"), "2").await?;
+        let record = sent.clone();
+        tikv.on_request(move |it| {
+            record.lock().unwrap().extend(it.store.map(|_| it.command));
+            None
+        });
+        let (ttl, sent) = (txn.send_heart_beat().await, sent.lock().unwrap().clone());
+        txn.rollback().await?;
+        if options.is_pessimistic() {
+            assert_eq!((ttl? / 1000, sent), (20, vec!["TxnHeartBeat"]));
+        } else {
+            let Err(Error::ExtractedErrors(all)) = ttl else {
+                panic!("{ttl:?}");
+            };
+            let missing = key_error(Error::MultipleKeyErrors(all)).txn_not_found;
+            assert_eq!(missing.unwrap().primary_key, b"c");
+        }
     }
     Ok(())
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::limits::{LockWaitLimit, NoHeartbeats};
 use super::options::TransactionOptions;
 use super::reads::Snapshot;
 use super::txn::Transaction;
@@ -49,13 +48,6 @@ pub struct Client {
     request_timeout: Duration,
     /// The timeout of a call with the default retry options.
     call_timeout: Duration,
-}
-
-/// The native settings in which a transaction or a snapshot differs from its client.
-struct Retries {
-    timeout: Option<Duration>,
-    are_off: bool,
-    lock_limit: Option<LockWaitLimit>,
 }
 
 impl From<tikv::TransactionClient> for Client {
@@ -125,21 +117,14 @@ impl Client {
         let native = self.with_timeout.begin_with(options.native()).await?;
         // Only TiKV limits the size of entries and transactions.
         native.buffer().set_limits(0, 0);
-        let retries = self.retries(native.start_timestamp(), &options);
-        if let Some(timeout) = retries.timeout {
+        let timeout = options.call_timeout(self.request_timeout);
+        if timeout != self.call_timeout {
             native.set_timeout(timeout);
             native.set_backoff_weight(backoff_weight(timeout));
         }
-        if retries.are_off {
+        if options.retries.region_backoff.retries_left() == 0 {
             native.set_retries(false);
         }
-        if let Some(limit) = retries.lock_limit {
-            native.set_interceptor(limit);
-        }
-        if !options.heartbeats.is_auto_heartbeat() {
-            native.set_interceptor(NoHeartbeats);
-        }
-        let timeout = retries.timeout.unwrap_or(self.call_timeout);
         let client = self.with_timeout.clone();
         Ok(Transaction::new(native, client, options, timeout))
     }
@@ -147,30 +132,18 @@ impl Client {
     /// Returns a view of the data at `timestamp`. Of the options, only those for retries apply.
     pub fn snapshot(&self, timestamp: Timestamp, options: TransactionOptions) -> Snapshot {
         let mut native = self.with_timeout.snapshot_at((&timestamp).into());
-        let retries = self.retries(tikv::Timestamp::ZERO, &options);
-        if let Some(timeout) = retries.timeout {
+        let timeout = options.call_timeout(self.request_timeout);
+        if timeout != self.call_timeout {
             native = native.with_timeout(timeout);
             native = native.with_backoff_weight(backoff_weight(timeout));
         }
-        if retries.are_off {
+        if options.retries.region_backoff.retries_left() == 0 {
             native = native.with_retries(false);
         }
-        if let Some(limit) = retries.lock_limit {
-            native = native.with_interceptor(limit);
+        if options.retries.lock_backoff.is_none() {
+            native = native.with_fail_on_locks(true);
         }
         native.into()
-    }
-
-    /// Translates the retry options of the transaction `own`.
-    fn retries(&self, own: tikv::Timestamp, options: &TransactionOptions) -> Retries {
-        let timeout = options.call_timeout(self.request_timeout);
-        let locks = &options.retries.lock_backoff;
-        let lock_limit = || LockWaitLimit::new(self.native.runtime(), own, locks);
-        Retries {
-            timeout: (timeout != self.call_timeout).then_some(timeout),
-            are_off: options.retries.region_backoff.retries_left() == 0,
-            lock_limit: locks.is_none().then(lock_limit),
-        }
     }
 
     /// Fetches a new timestamp from PD.

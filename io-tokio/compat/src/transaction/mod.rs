@@ -2,7 +2,6 @@
 
 mod blocking;
 mod client;
-mod limits;
 mod options;
 mod reads;
 mod txn;

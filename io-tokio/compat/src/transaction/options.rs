@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tikv::TransactionOptions as Native;
+
 use crate::backoff::Backoff;
 use crate::config::setters;
 use crate::request::RetryOptions;
@@ -18,7 +20,7 @@ pub struct TransactionOptions {
     pub(super) is_read_only: bool,
     pub(super) retries: RetryOptions,
     pub(super) on_drop: CheckLevel,
-    pub(super) heartbeats: HeartbeatOption,
+    heartbeats: HeartbeatOption,
 }
 
 /// The reaction to a transaction that is dropped before a commit or a rollback. It is rolled back
@@ -103,11 +105,14 @@ impl TransactionOptions {
         self.is_pessimistic
     }
 
-    pub(super) fn native(&self) -> tikv::TransactionOptions {
+    pub(super) fn native(&self) -> Native {
+        let locks = &self.retries.lock_backoff;
         let native = match self.is_pessimistic {
-            true => tikv::TransactionOptions::pessimistic().lock_timeout(self.lock_timeout()),
-            false => tikv::TransactionOptions::optimistic(),
+            true => Native::pessimistic().lock_timeout(self.lock_timeout()),
+            false => Native::optimistic().commit_lock_timeout(locks.duration(Duration::ZERO)),
         };
+        let native = native.fail_on_locks(locks.is_none());
+        let native = native.heartbeats(self.heartbeats.is_auto_heartbeat());
         // An optimistic transaction of `tikv-client` takes no timestamp before these commits, and
         // programs depend on it: writes to a key that nobody has read then succeed if they commit
         // in start timestamp order. A pessimistic one takes a timestamp for each lock.

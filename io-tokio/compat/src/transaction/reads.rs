@@ -7,21 +7,17 @@ use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned};
 use crate::range::{BoundRange, native_range};
 use crate::scan;
 
-/// Writes the reads of a type that has `open`, which returns the native object, and `note_value`.
+/// Writes the reads of a type that has `ensure_open`, which returns the native object.
 macro_rules! reads {
     () => {
         /// Reads the value of a key.
         pub async fn get(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
-            let key = native_key(key);
-            let value = self.open()?.get(&key).await?;
-            Ok(owned(value.inspect(|_| self.note_value(key))))
+            Ok(owned(self.ensure_open()?.get(native_key(key)).await?))
         }
 
         /// Returns whether a key has a value.
         pub async fn key_exists(&mut self, key: impl Into<Key>) -> Result<bool> {
-            let key = native_key(key);
-            let value = self.open()?.get(&key).await?;
-            Ok(value.inspect(|_| self.note_value(key)).is_some())
+            Ok(self.ensure_open()?.key_exists(native_key(key)).await?)
         }
 
         /// Reads many keys. Returns those that have a value, in key order.
@@ -30,9 +26,7 @@ macro_rules! reads {
             keys: impl IntoIterator<Item = impl Into<Key>>,
         ) -> Result<IntoIter<KvPair>> {
             let keys = native_keys(keys);
-            let values = self.open()?.batch_get(&keys).await?;
-            let with_value = keys.iter().zip(&values).filter(|(_, value)| value.is_some());
-            with_value.for_each(|(key, _)| self.note_value(key.clone()));
+            let values = self.ensure_open()?.batch_get(&keys).await?;
             Ok(found(&keys, values).into_iter())
         }
 
@@ -48,7 +42,7 @@ macro_rules! reads {
             range: impl Into<BoundRange>,
             limit: u32,
         ) -> Result<IntoIter<$Row>> {
-            let scan = self.open()?.scan(native_range(range))$(.$reverse())?;
+            let scan = self.ensure_open()?.scan(native_range(range))$(.$reverse())?;
             Ok(scan::$collect(scan, limit).await?.into_iter())
         }
     };
@@ -78,9 +72,7 @@ impl Snapshot {
         self.0
     }
 
-    fn open(&self) -> Result<&tikv::Snapshot> {
+    fn ensure_open(&self) -> Result<&tikv::Snapshot> {
         Ok(&self.0)
     }
-
-    fn note_value(&self, _: tikv::Key) {}
 }

@@ -1,15 +1,12 @@
 //! Transactions, with the life cycle that they have in `tikv-client`.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use std::vec::IntoIter;
 
 use tikv::buffer::merge::Overlay;
 use tikv::error::Undetermined;
-use tikv::request::proto::kvrpcpb;
 
-use super::limits::LockWaitLimit;
 use super::options::{CheckLevel, TransactionOptions};
 use super::reads::reads;
 use crate::error::{Call, Error, Result};
@@ -19,8 +16,6 @@ use crate::range::{BoundRange, native_range};
 use crate::scan;
 use crate::timestamp::Timestamp;
 
-/// The time for which a heartbeat extends the primary lock.
-const HEARTBEAT_TTL_MS: u64 = 20_000;
 /// A commit gets the timeout of a call once more for each this many bytes.
 const BYTES_PER_TIMEOUT: u64 = 1 << 20;
 
@@ -54,8 +49,6 @@ pub struct Transaction {
     options: TransactionOptions,
     call_timeout: Duration,
     state: State,
-    /// The keys of which a get has returned a value, which `insert` refuses at once.
-    with_value: HashSet<tikv::Key>,
 }
 
 #[derive(Debug)]
@@ -76,14 +69,12 @@ impl Transaction {
         options: TransactionOptions,
         call_timeout: Duration,
     ) -> Self {
-        let (state, with_value) = (State::Open, HashSet::new());
         Self {
             native,
             client,
             options,
             call_timeout,
-            state,
-            with_value,
+            state: State::Open,
         }
     }
 
@@ -108,7 +99,7 @@ impl Transaction {
 
     /// Fetches a new timestamp from PD, as in SurrealDB's fork of `tikv-client`.
     pub async fn current_timestamp(&mut self) -> Result<Timestamp> {
-        self.open()?;
+        self.ensure_open()?;
         Ok(self.client.current_timestamp().await?.into())
     }
 
@@ -120,8 +111,8 @@ impl Transaction {
             self.lock_keys([key.clone()]).await?;
             return self.get(key).await;
         }
-        let value = self.open()?.get_for_update(native_key(key)).await;
-        self.locking(value).map(owned)
+        let value = self.ensure_open()?.get_for_update(native_key(key)).await;
+        self.map_lock_error(value).map(owned)
     }
 
     /// Reads many keys like [`get_for_update`](Self::get_for_update). Returns those that have a
@@ -136,8 +127,8 @@ impl Transaction {
             return Ok(self.batch_get(keys).await?.collect());
         }
         let keys = native_keys(keys);
-        let values = self.open()?.batch_get_for_update(&keys).await;
-        Ok(found(&keys, self.locking(values)?))
+        let values = self.ensure_open()?.batch_get_for_update(&keys).await;
+        Ok(found(&keys, self.map_lock_error(values)?))
     }
 
     /// Protects keys against other writers, without writing them.
@@ -145,54 +136,64 @@ impl Transaction {
         &mut self,
         keys: impl IntoIterator<Item = impl Into<Key>>,
     ) -> Result<()> {
-        let locked = self.open()?.lock_keys(native_keys(keys)).await;
-        self.locking(locked).map(drop)
+        let locked = self.ensure_open()?.lock_keys(native_keys(keys)).await;
+        self.map_lock_error(locked).map(drop)
     }
 
     /// Writes a value.
     pub async fn put(&mut self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        let written = self.open()?.put(native_key(key), value.into()).await;
-        self.locking(written)
+        let written = self.ensure_open()?.put(native_key(key), value.into()).await;
+        self.map_lock_error(written)
     }
 
     /// Writes a value for a key that must have none.
     ///
     /// Fails with [`Error::DuplicateKeyInsertion`] if the transaction has written a value of the
-    /// key, or a get has returned one. Any other value is a key error with `already_exist`: of
-    /// this call if the transaction is pessimistic, otherwise of the commit.
+    /// key, or the [cache](tikv::Snapshot::cache_len) of its gets has one. Any other value is a key
+    /// error with `already_exist`: of this call if the transaction is pessimistic, otherwise of the
+    /// commit.
     pub async fn insert(&mut self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        let (native, key) = (self.open()?, native_key(key));
+        let (native, key) = (self.ensure_open()?, native_key(key));
         let own_write = native.buffer().lookup(&key)?;
-        match own_write {
-            Overlay::Value(_) => Err(Error::DuplicateKeyInsertion),
-            Overlay::Unknown if self.with_value.contains(&key) => Err(Error::DuplicateKeyInsertion),
-            _ => self.locking(native.insert(key, value.into()).await),
+        let has_value = match own_write {
+            Overlay::Value(_) => true,
+            Overlay::Deleted => false,
+            Overlay::Unknown => native.snapshot().has_cached_value(&key),
+        };
+        match has_value {
+            true => Err(Error::DuplicateKeyInsertion),
+            false => self.map_lock_error(native.insert(key, value.into()).await),
         }
     }
 
     /// Deletes a key, whether or not it exists.
     pub async fn delete(&mut self, key: impl Into<Key>) -> Result<()> {
-        let deleted = self.open()?.delete(native_key(key)).await;
-        self.locking(deleted)
+        let deleted = self.ensure_open()?.delete(native_key(key)).await;
+        self.map_lock_error(deleted)
     }
 
-    /// Applies writes in their order. A pessimistic transaction first locks all their keys.
+    /// Applies writes in their order, all or none. A pessimistic transaction first locks all their
+    /// keys.
     pub async fn batch_mutate(
         &mut self,
         mutations: impl IntoIterator<Item = Mutation>,
     ) -> Result<()> {
         let mutations: Vec<_> = mutations.into_iter().collect();
-        let native = self.open()?;
+        let native = self.ensure_open()?;
         if self.options.is_pessimistic() {
             let keys = mutations.iter().map(|mutation| mutation.key().0.as_slice());
             let locking = native.lock_keys(keys);
-            self.locking(locking.await)?;
+            self.map_lock_error(locking.await)?;
         }
+        let before = native.savepoint();
         for mutation in mutations {
-            self.locking(match mutation {
+            let written = match mutation {
                 Mutation::Put(key, value) => native.put(key, value).await,
                 Mutation::Delete(key) => native.delete(key).await,
-            })?;
+            };
+            self.map_lock_error(
+                written.or_else(|error| native.rollback_to(before).and(Err(error))),
+            )?;
         }
         Ok(())
     }
@@ -208,10 +209,10 @@ impl Transaction {
         match &self.state {
             State::CommitFailed(error) => return Err(error.clone().into()),
             State::Discarded if self.native.key_count() == 0 => return Ok(None),
-            _ => self.open()?,
+            _ => self.ensure_open()?,
         };
         self.state = State::Committing;
-        self.limit_commit();
+        self.set_commit_timeouts();
         let committed = self.native.clone().commit().await.map(|it| it.commit_ts);
         self.state = match &committed {
             Ok(Some(_)) => State::Ended,
@@ -235,50 +236,24 @@ impl Transaction {
     /// Extends the primary lock to 20 s from now. Returns its TTL in milliseconds, which counts
     /// from the start timestamp.
     pub async fn send_heart_beat(&mut self) -> Result<u64> {
-        let first = self
-            .open()?
-            .buffer()
-            .iter_with_flags(..)
-            .next()
-            .map(|it| it.to_key());
-        let (key, start_ts) = (
-            first.ok_or(Error::NoPrimaryKey)?,
-            self.native.start_timestamp(),
-        );
-        // Only the locks name the key that the native transaction has chosen as its primary.
-        let lock = self.client.locks().scan(&key..=&key).try_next().await?;
-        let Some(lock) = lock.filter(|lock| lock.held_by() == start_ts) else {
-            let missing = TxnNotFound {
-                start_ts: start_ts.into(),
-                primary_key: key.to_vec(),
-            };
-            let error = ProtoKeyError {
-                txn_not_found: Some(missing),
-                ..Default::default()
-            };
-            return Err(Error::ExtractedErrors(vec![error.into()]));
-        };
-        let now = self.client.current_timestamp().await?;
-        let age_ms = now.physical_ms().saturating_sub(start_ts.physical_ms());
-        let request = kvrpcpb::TxnHeartBeatRequest {
-            primary_lock: lock.primary().clone().into(),
-            start_version: start_ts.into(),
-            advise_lock_ttl: age_ms + HEARTBEAT_TTL_MS,
+        let native = self.ensure_open()?;
+        if let Some(ttl) = native.send_heartbeat().await? {
+            return Ok(ttl.as_millis() as u64);
+        }
+        let buffer = native.buffer();
+        let first = buffer.iter_with_flags(..).next();
+        let txn_not_found = Some(TxnNotFound {
+            start_ts: native.start_timestamp().into(),
+            primary_key: first.ok_or(Error::NoPrimaryKey)?.key().to_vec(),
+        });
+        let error = ProtoKeyError {
+            txn_not_found,
             ..Default::default()
         };
-        let response = self
-            .client
-            .send(request)
-            .to_key(lock.primary())
-            .await?
-            .message;
-        match response.error {
-            Some(error) => Err(tikv::Error::from_key_error(*error).into()),
-            None => Ok(response.lock_ttl),
-        }
+        Err(Error::ExtractedErrors(vec![error.into()]))
     }
 
-    fn open(&self) -> Result<&tikv::Transaction> {
+    fn ensure_open(&self) -> Result<&tikv::Transaction> {
         match self.state {
             State::Open => Ok(&self.native),
             _ => Err(Error::OperationAfterCommitError),
@@ -299,37 +274,20 @@ impl Transaction {
         }
     }
 
-    fn limit_commit(&self) {
+    fn set_commit_timeouts(&self) {
         let timeouts = u32::try_from(1 + self.native.size() / BYTES_PER_TIMEOUT);
         if let Ok(timeouts @ 2..) = timeouts {
             self.native
                 .set_timeout(self.call_timeout.saturating_mul(timeouts));
         }
-        // A pessimistic transaction has waited for its keys already.
-        if !self.options.is_pessimistic() && self.native.key_count() > 0 {
-            let (own, backoff) = (
-                self.native.start_timestamp(),
-                &self.options.retries.lock_backoff,
-            );
-            self.native
-                .set_interceptor(LockWaitLimit::new(self.client.runtime(), own, backoff));
-        }
-    }
-
-    fn note_value(&mut self, key: tikv::Key) {
-        if !self.options.is_read_only {
-            self.with_value.insert(key);
-        }
     }
 
     /// Maps the result of a call that takes locks if the transaction is pessimistic.
-    fn locking<T>(&self, result: tikv::Result<T>) -> Result<T> {
-        let call = if self.options.is_pessimistic() {
-            Call::Lock
-        } else {
-            Call::Txn
-        };
-        result.map_err(|error| call.error(error))
+    fn map_lock_error<T>(&self, result: tikv::Result<T>) -> Result<T> {
+        result.map_err(|error| match self.options.is_pessimistic() {
+            true => Call::Lock.error(error),
+            false => error.into(),
+        })
     }
 }
 
@@ -340,7 +298,7 @@ impl Drop for Transaction {
     )]
     fn drop(&mut self) {
         const MESSAGE: &str = "an open transaction was dropped; commit it or roll it back";
-        if self.open().is_err() || self.options.is_read_only || std::thread::panicking() {
+        if self.ensure_open().is_err() || self.options.is_read_only || std::thread::panicking() {
             return;
         }
         match self.options.on_drop {
