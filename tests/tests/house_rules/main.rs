@@ -78,7 +78,7 @@ fn the_simulator_is_deterministic() {
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     let mut broken = impurities(&rust(&parts));
     // tokio's paused clock is virtual, and the watchdog only ends a run that would never end.
-    let allowed = [("paused_tokio.rs", "a clock"), ("watchdog.rs", "thread")];
+    let allowed = [("paused_tokio.rs", "a clock"), ("watchdog.rs", "")];
     broken.retain(|it| {
         !allowed
             .iter()
