@@ -9,6 +9,7 @@ use tikv::request::proto::kvrpcpb::{Mutation, PrewriteRequest};
 use tikv_client::transaction::ResolveLocksOptions;
 use tikv_client::{Backoff, Config, Error, RawClient, Result, RetryOptions, SyncTransactionClient};
 use tikv_client::{Timestamp, TimestampExt, TransactionClient, TransactionOptions};
+use tikv_mock::cluster::{self, ClusterState};
 use tikv_mock::{Cluster, Failure, Simulation};
 use tokio::time::Instant;
 
@@ -188,7 +189,7 @@ async fn gc_is_refused_beside_a_keyspace_with_its_own_safe_point() -> Result<()>
 }
 
 #[tokio::test(start_paused = true)]
-async fn gc_stops_at_a_barrier_and_takes_seconds() -> Result<()> {
+async fn gc_stops_at_a_barrier_and_waits_until_clients_know_the_safe_point() -> Result<()> {
     for version in ["8.5.7", "master"] {
         let tikv = Cluster::builder().server_version(version).start();
         let client = TransactionClient::from(tikv.client().await?);
@@ -200,8 +201,61 @@ async fn gc_stops_at_a_barrier_and_takes_seconds() -> Result<()> {
         let began = Instant::now();
         assert!(!client.gc(client.current_timestamp().await?).await?);
         assert_eq!(gc.collected_safe_point().await?, at.previous());
-        assert_eq!(began.elapsed().as_secs(), 2);
+        assert_eq!(began.elapsed().as_secs(), 100);
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn gc_in_a_keyspace_ends_with_its_client_and_spares_another_cluster() -> Result<()> {
+    let tikv = Cluster::builder().keyspace("shop").start();
+    let round = |client: &tikv::TransactionClient| client.gc().run(Duration::ZERO).all_keyspaces();
+    let (closed, open) = (tikv.client().await?, tikv.client().await?);
+    let running = tokio::spawn(round(&closed).into_future());
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    closed.close(Duration::ZERO).await;
+    assert_eq!(running.await.unwrap().unwrap_err(), tikv::Error::Closed);
+
+    tikv.with(|state, now_ms| {
+        let config = cluster::Config {
+            cluster_id: 2,
+            ..state.config().clone()
+        };
+        *state = ClusterState::new(config, now_ms);
+    });
+    let error = round(&open).await.unwrap_err();
+    assert!(
+        matches!(error, tikv::Error::ClusterIdMismatch { .. }),
+        "{error}"
+    );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn locks_that_a_split_has_moved_are_resolved() -> Result<()> {
+    let (tikv, client) = start().await;
+    let options = tikv::TransactionOptions::pessimistic().heartbeats(false);
+    let txn = client.native().begin_with(options).await?;
+    txn.lock_keys(["a", "b", "c", "x", "y"]).await?;
+    tokio::time::sleep(Duration::from_secs(25)).await;
+    let now = client.current_timestamp().await?;
+    let locks = client.scan_locks(&now, .., 100).await?;
+    tikv.split_at("m");
+    let live = client.resolve_locks(locks, now.clone(), Backoff::no_backoff());
+    assert_eq!(live.await?, []);
+    assert_eq!(client.scan_locks(&now, .., 100).await?, []);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_heartbeat_notices_that_the_locks_are_gone() -> Result<()> {
+    let (_tikv, client) = start().await;
+    let txn = client.native().begin_pessimistic().await?;
+    txn.lock_keys(["a"]).await?;
+    let now = client.current_timestamp().await?;
+    client.cleanup_locks(.., &now, Default::default()).await?;
+    assert_eq!(txn.send_heartbeat().await?, None);
+    assert!(txn.locks_expired());
     Ok(())
 }
 

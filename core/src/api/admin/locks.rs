@@ -267,8 +267,8 @@ impl Locks {
         Ok(resolved.expiry_ms.map(Duration::from_millis))
     }
 
-    /// Resolves locks like [`resolve_for_write`](Self::resolve_for_write), and returns the start
-    /// timestamps of the transactions whose locks remain. Up to 32 are checked at once.
+    /// Removes each of these locks whose transaction has ended or expired, and returns the start
+    /// timestamps of the other transactions. Up to 32 are checked at once.
     ///
     /// # Errors
     ///
@@ -279,12 +279,13 @@ impl Locks {
     /// Some of the locks may have been removed.
     pub async fn try_resolve(
         &self,
-        start_ts: Timestamp,
         locks: impl IntoIterator<Item = Lock>,
     ) -> Result<BTreeSet<Timestamp>> {
         let locks = locks.into_iter().map(|lock| lock.0).collect();
-        let caller = LockCaller::Writer { start_ts };
-        Ok(self.resolve_blocking(caller, locks).await?.live)
+        Ok(self
+            .resolve_blocking(LockCaller::Inspector, locks)
+            .await?
+            .live)
     }
 
     /// Resolves the locks that a read at `version` has met, so that you can retry the read.

@@ -4,14 +4,14 @@ use std::fmt;
 use std::future::IntoFuture;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, select};
 
 use super::Gc;
 use crate::api::Endpoints;
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Error, Result, Timestamp, boxed};
 use crate::dispatch::{OnProgress, Progress};
-use crate::txn::gc::{GcReport, KNOWN_AFTER};
+use crate::txn::gc::GcReport;
 use crate::txn::timestamps::before;
 
 impl Gc {
@@ -42,7 +42,6 @@ impl Gc {
             gc: self.clone(),
             target,
             concurrency: 8,
-            grace_period: KNOWN_AFTER,
             in_all_keyspaces: false,
             on_progress: Box::new(|_| ()),
         }
@@ -54,8 +53,17 @@ impl Gc {
         let (urls, has_tls) = handle.cluster.pd.endpoints();
         let mut config = (*handle.call_options.config).clone();
         config.keyspace = None;
+        let from = urls.join(",").into();
         let pd = Endpoints::from(urls).with_tls(has_tls);
         let mut client = TransactionClient::connect_on(handle.driver.clone(), pd, config).await?;
+        let (expected, got) = (handle.cluster.pd.cluster_id(), client.cluster_id());
+        if got != expected {
+            return Err(Error::ClusterIdMismatch {
+                expected,
+                got,
+                from,
+            });
+        }
         client.handle.options_mut().timeout = handle.call_options.timeout;
         Ok(client.gc())
     }
@@ -101,7 +109,6 @@ pub struct GcRun {
     gc: Gc,
     target: Target,
     concurrency: usize,
-    grace_period: Duration,
     in_all_keyspaces: bool,
     on_progress: OnProgress<'static>,
 }
@@ -128,16 +135,6 @@ impl GcRun {
         self
     }
 
-    /// Sets the time that clients get to learn of the new safe point, before TiKV may collect.
-    /// Default 100 s; the round always waits for `txn.safe_window`.
-    ///
-    /// **With less than the default, a read below the safe point may miss values without an
-    /// error.** This client learns of it within 1 s, or within 90 s while it can't reach PD.
-    pub fn grace_period(mut self, time: Duration) -> Self {
-        self.grace_period = time;
-        self
-    }
-
     /// Lets a client in a keyspace run the round of the cluster, whose safe point it shares. **The
     /// round then applies to the data and transactions of all other keyspaces, too.**
     ///
@@ -154,9 +151,22 @@ impl GcRun {
                 "the concurrency of GC is 0, the minimum is 1",
             ));
         }
-        if self.in_all_keyspaces && self.gc.collector.handle.cluster.pd.is_in_shared_keyspace() {
-            self.gc = self.gc.without_keyspace().await?;
+        let cluster = self.gc.collector.handle.cluster.clone();
+        if !(self.in_all_keyspaces && cluster.pd.is_in_shared_keyspace()) {
+            return self.collect().await;
         }
+        let round = async {
+            self.gc = self.gc.without_keyspace().await?;
+            self.collect().await
+        };
+        // Closing this client does not close the other one.
+        match select(boxed(cluster.background.closed()), boxed(round)).await {
+            Either::Left(_) => Err(Error::Closed),
+            Either::Right((report, _)) => report,
+        }
+    }
+
+    async fn collect(self) -> Result<GcReport> {
         let gc = self.gc.collector.for_steps();
         let target = match (self.target, gc.current_timestamp().await?) {
             (Target::Keep(keep), now) => before(now, keep)?,
@@ -177,14 +187,8 @@ impl GcRun {
                 safe_point,
             });
         }
-        gc.collect(
-            &ranges,
-            advanced?,
-            self.concurrency,
-            self.grace_period,
-            self.on_progress,
-        )
-        .await
+        gc.collect(&ranges, advanced?, self.concurrency, self.on_progress)
+            .await
     }
 }
 

@@ -247,8 +247,8 @@ impl TransactionOptions {
 
     /// Sets whether reads, lock calls and the commit fail with [`Error::Locked`] at the lock of
     /// another transaction, without checking whether that has ended. A lock that is a write
-    /// conflict remains one. Default off. It cannot be on for
-    /// [`transact`](crate::TransactionClient::transact).
+    /// conflict remains one, and a scan with `skip_locked` fails too. Default off. It cannot be on
+    /// for [`transact`](crate::TransactionClient::transact).
     pub fn fail_on_locks(mut self, on: bool) -> Self {
         self.fail_on_locks = on;
         self

@@ -34,7 +34,7 @@ use crate::telemetry::event::Event;
 
 /// The time after which every client knows of a new safe point (client-go:
 /// `gcSafePointCacheInterval`).
-pub(crate) const KNOWN_AFTER: Duration = Duration::from_secs(100);
+const KNOWN_AFTER: Duration = Duration::from_secs(100);
 /// The maximum number of times that a round sets its safe point while another collector, such as
 /// TiDB, lowers it.
 const ROUND_ATTEMPTS_MAX: usize = 3;
@@ -79,20 +79,19 @@ impl Collector {
     }
 
     /// Resolves the locks of all transactions that began before a safe point, and lets TiKV
-    /// collect, but not before `known_after` has passed.
+    /// collect.
     pub(crate) async fn collect(
         &self,
         ranges: &[KeyRange],
         advanced: Advanced,
         concurrency: usize,
-        known_after: Duration,
         mut report: OnProgress<'_>,
     ) -> Result<GcReport> {
         let (handle, safe_point) = (&self.handle, advanced.new);
         let (resolved, began) = (AtomicU64::new(0), handle.driver.now());
         for _ in 0..ROUND_ATTEMPTS_MAX {
             let attempt = async {
-                let known = handle.driver.now() + known_after;
+                let known = handle.driver.now() + KNOWN_AFTER;
                 let resolving =
                     self.resolve_locks(ranges, safe_point, concurrency, &mut report, &resolved);
                 let regions = resolving.await?;

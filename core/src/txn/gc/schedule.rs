@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{Collector, KNOWN_AFTER};
+use super::Collector;
 use crate::base::{Error, Result, Timestamp};
 use crate::pd::{Advanced, GcState};
 use crate::telemetry::event::Event;
@@ -44,14 +44,8 @@ pub(crate) async fn run_if_due(
         if is_won(&advanced, target) {
             // If it fails, the next round continues it.
             *unfinished = Some(advanced.new);
-            gc.collect(
-                &ranges,
-                advanced,
-                CONCURRENCY,
-                KNOWN_AFTER,
-                Box::new(|_| ()),
-            )
-            .await?;
+            gc.collect(&ranges, advanced, CONCURRENCY, Box::new(|_| ()))
+                .await?;
             return Ok(());
         }
         if !advanced.blocker.is_empty() {
@@ -68,14 +62,8 @@ pub(crate) async fn run_if_due(
             ..Advanced::default()
         };
         let ranges = gc.ranges().await?;
-        gc.collect(
-            &ranges,
-            advanced,
-            CONCURRENCY,
-            KNOWN_AFTER,
-            Box::new(|_| ()),
-        )
-        .await?;
+        gc.collect(&ranges, advanced, CONCURRENCY, Box::new(|_| ()))
+            .await?;
     }
     Ok(())
 }

@@ -232,9 +232,12 @@ impl Heartbeats {
         Heartbeats { task, state }
     }
 
-    /// Records that another heartbeat has extended the lock.
-    pub(crate) fn note_extended(&self, until: Instant) {
-        self.state.extend_to(until);
+    /// Records the result of another heartbeat: the new expiry, or `None` if the lock is lost.
+    pub(crate) fn record(&self, extended_until: Option<Instant>) {
+        match extended_until {
+            Some(until) => self.state.extend_to(until),
+            None => self.state.is_lost.store(true, Ordering::Relaxed),
+        }
     }
 
     /// Whether the lock is gone, or has reached its maximum TTL.

@@ -53,14 +53,13 @@ pub(super) async fn inspect(admin: &mut Admin) -> Result<()> {
     let ttl = Duration::from_millis(TTL_MS);
     admin.expect("`status_with_ttl`", status, (TxnStatus::Open, Some(ttl)));
     let now = call!(caller, client.current_timestamp()).await?;
-    // Both send the same requests.
-    if admin.round % 2 == 0 {
+    if admin.round.is_multiple_of(2) {
         let left = call!(caller, locks.resolve_for_write(now, found.clone())).await?;
         admin.require(left.is_some_and(|left| ttl / 2 < left), || {
             format!("`resolve_for_write` of an open transaction gave {left:?}")
         });
     } else {
-        let live = call!(caller, locks.try_resolve(now, found.clone())).await?;
+        let live = call!(caller, locks.try_resolve(found.clone())).await?;
         admin.expect(
             "`try_resolve` of an open transaction",
             live,

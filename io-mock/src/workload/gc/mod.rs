@@ -202,9 +202,9 @@ async fn whole_round(client: &mut RecordedClient) -> CheckResult {
     let txn = client.begin().await?;
     txn.scan(&KeyRange::all(), usize::MAX, false, 256).await?;
     txn.commit().await?;
-    // A round up to the present safe point changes nothing, so it needs no grace period.
+    // A round up to the present safe point changes nothing.
     let at = call!(caller, gc.safe_point()).await?;
-    let again = call!(caller, gc.run_to(at).grace_period(Duration::ZERO)).await?;
+    let again = call!(caller, gc.run_to(at).all_keyspaces()).await?;
     if again.safe_point != at {
         let detail = format!("{again:?} from a round up to {at}");
         return Err(Violation::new("a round missed its safe point", detail));

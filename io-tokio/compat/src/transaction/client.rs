@@ -16,8 +16,6 @@ use crate::request::backoff_weight;
 use crate::request::plan::CleanupLocksResult;
 use crate::timestamp::Timestamp;
 
-/// Enough for native clients that reach PD to learn of a safe point. `tikv-client` does not wait.
-const GC_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The number of locks that [`Client::resolve_locks`] resolves within one timeout.
 const LOCKS_PER_CALL: usize = 1024;
 
@@ -155,12 +153,12 @@ impl Client {
     /// are not visible from then on. Returns whether the safe point has that value: it stops at GC
     /// barriers, and never goes back. A safe point in the future is an error.
     ///
-    /// **This applies to all keyspaces, and waits only 2 s for other readers.** Prefer
-    /// [`tikv::gc::Gc::run`], which waits until all clients know the safe point.
+    /// **This applies to all keyspaces.** It takes at least 100 s, until all clients know the safe
+    /// point: otherwise their reads could miss values, and their commits could miss conflicts.
     pub async fn gc(&self, safepoint: Timestamp) -> Result<bool> {
         let wanted = tikv::Timestamp::from(&safepoint);
         let round = self.with_timeout.gc().run_to(wanted).all_keyspaces();
-        match round.grace_period(GC_GRACE_PERIOD).await {
+        match round.await {
             Err(tikv::Error::SnapshotTooOld { .. }) => Ok(false),
             report => Ok(report?.safe_point == wanted),
         }
@@ -205,15 +203,15 @@ impl Client {
     pub async fn resolve_locks(
         &self,
         mut locks: Vec<ProtoLockInfo>,
-        timestamp: Timestamp,
+        _timestamp: Timestamp,
         mut backoff: Backoff,
     ) -> Result<Vec<ProtoLockInfo>> {
-        let (resolver, caller) = (self.with_timeout.locks(), (&timestamp).into());
+        let resolver = self.with_timeout.locks();
         loop {
             let mut live = BTreeSet::new();
             for page in locks.chunks(LOCKS_PER_CALL) {
                 let page: Vec<_> = page.iter().map(tikv::Lock::from).collect();
-                live.extend(resolver.try_resolve(caller, page).await?);
+                live.extend(resolver.try_resolve(page).await?);
             }
             locks.retain(|lock| live.contains(&tikv::Timestamp::from(lock.lock_version)));
             match backoff.next_delay_duration() {

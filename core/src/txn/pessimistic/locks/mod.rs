@@ -388,10 +388,10 @@ impl TxnLocks {
         let until = call.now() + call.config().txn.lock_ttl;
         let step = || call.step(budget::HEARTBEAT_MS);
         let ttl = send_one(call, step, &self.cluster, &lock).await?;
-        if let (Some(_), Some((key, heartbeats))) = (ttl, &self.state.lock().heartbeats)
+        if let Some((key, heartbeats)) = &self.state.lock().heartbeats
             && *key == lock.key
         {
-            heartbeats.note_extended(until);
+            heartbeats.record(ttl.map(|_| until));
         }
         Ok(ttl)
     }
