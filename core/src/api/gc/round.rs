@@ -73,10 +73,10 @@ impl Gc {
 /// awaited.
 ///
 /// Snapshots and transactions older than `keep` fail from then on; open transactions are rolled
-/// back. A [`Barrier`] keeps what is needed for longer. The round takes at least 100 s, until all
-/// clients know of the new safe point; TiKV removes the old versions in the time after it. The
-/// client's timeout applies to each call to PD and to each page of locks, not to the round. Test it
-/// in the simulator, where these 100 s take no time.
+/// back. A [`Barrier`](super::Barrier) keeps what is needed for longer. The round takes at least
+/// 100 s, until all clients know of the new safe point; TiKV removes the old versions in the time
+/// after it. The client's timeout applies to each call to PD and to each page of locks, not to the
+/// round. Test it in the simulator, where these 100 s take no time.
 ///
 /// Beside TiDB it is not needed: TiDB's rounds cover all keys. If both run, the shorter retention
 /// applies to all data, TiDB's too; a round stays below TiDB's open transactions.
