@@ -27,6 +27,7 @@ mod reads;
 mod refusals;
 mod requests;
 mod resource_control;
+mod round_trips;
 mod routing;
 mod same_requests;
 mod timestamps;

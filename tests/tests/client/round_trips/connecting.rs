@@ -1,0 +1,1 @@
+//! Round trips of a new client, and of timestamps.

@@ -1,0 +1,1 @@
+//! Memory and requests that follow the size of the data.

@@ -1,0 +1,1 @@
+//! Round trips of reads and writes in one call.
