@@ -11,6 +11,7 @@
 //! | a call option of every type (priority, resource group) | `call_options.rs` |
 //! | an admin call (regions, locks, timestamps, PD) | `admin/`, on a `ClientHandle` |
 //! | a get or a scan | `read/` |
+//! | a read or write of the client, without a transaction | `one_call.rs` |
 //! | a call of a transaction | `transaction/` |
 //! | the retry loop of transactions | `transact/`, `call_errors.rs` |
 //! | the start of a transaction or a snapshot | `transaction_client.rs`, `shared.rs` |
@@ -31,6 +32,7 @@ mod endpoints;
 mod gc;
 #[cfg(test)]
 mod hot_path_tests;
+mod one_call;
 mod raw_batch_scan;
 mod raw_client;
 mod read;

@@ -67,13 +67,27 @@ const STORE_FEATURES: [Requirement; 6] = [
 
 impl Requirement {
     fn is_met_by(&self, version: &Version) -> bool {
-        let parse = |text| Version::parse(text).ok();
-        let has_backport = |first: Version| {
-            (version.major, version.minor) == (first.major, first.minor) && *version >= first
-        };
-        parse(self.since).is_some_and(|since| *version >= since)
-            || self.backported_to.and_then(parse).is_some_and(has_backport)
+        has_change(version, self.since, self.backported_to)
     }
+}
+
+fn has_change(version: &Version, since: &str, backported_to: Option<&str>) -> bool {
+    let has_backport = |first: Version| {
+        (version.major, version.minor) == (first.major, first.minor) && *version >= first
+    };
+    parse(since).is_some_and(|since| *version >= since)
+        || backported_to.and_then(parse).is_some_and(has_backport)
+}
+
+fn parse(version: &str) -> Option<Version> {
+    Version::parse(version.trim().trim_start_matches('v')).ok()
+}
+
+/// Whether a store of this version blocks a read at the maximum timestamp while it applies a
+/// one-phase commit of the key. Older ones return the value from before a commit that may have been
+/// acknowledged (tikv/tikv#18117). This is no [`Feature`]: no call is refused for its lack.
+pub(crate) fn has_safe_latest_reads(version: &str) -> bool {
+    parse(version).is_some_and(|version| has_change(&version, "9.0.0-beta.2", Some("8.5.2")))
 }
 
 /// The features that one or more stores lack: a bit for each row of [`STORE_FEATURES`].
@@ -83,9 +97,9 @@ pub(crate) struct Missing(u8);
 impl Missing {
     /// The features that a store of this version lacks.
     pub(crate) fn in_version(version: &str) -> Self {
-        match Version::parse(version.trim().trim_start_matches('v')) {
-            Ok(version) => Missing::matching(|row| !row.is_met_by(&version)),
-            Err(_) => Missing::in_unknown_version(),
+        match parse(version) {
+            Some(version) => Missing::matching(|row| !row.is_met_by(&version)),
+            None => Missing::in_unknown_version(),
         }
     }
 
@@ -283,6 +297,16 @@ mod tests {
         ] {
             let missing: Vec<_> = Missing::in_version(version).features().collect();
             assert_eq!(missing, ALL[first_missing..], "{version}");
+        }
+    }
+
+    #[test]
+    fn only_versions_with_the_fix_serve_reads_at_the_maximum_timestamp() {
+        for version in ["8.5.2", "v8.5.7", "9.0.0-beta.2", "9.0.0"] {
+            assert!(has_safe_latest_reads(version), "{version}");
+        }
+        for version in ["8.5.0", "8.5.1", "8.5.2-pre", "9.0.0-alpha", "nightly", ""] {
+            assert!(!has_safe_latest_reads(version), "{version}");
         }
     }
 

@@ -15,7 +15,7 @@ pub use self::closure::share_closure;
 use self::queue::QueuePolicy;
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
-use crate::base::{BackoffKind, DeadlineExceeded, Error, Gauge, Instant, Result, Why};
+use crate::base::{BackoffKind, Committed, DeadlineExceeded, Error, Gauge, Instant, Result, Why};
 use crate::driver::Io;
 use crate::plant;
 use crate::task::{QueuePermit, until};
@@ -36,10 +36,14 @@ const PENDING_CALL_GRACE: Duration = Duration::from_millis(20);
 /// The time limit for checking a failed closure's locks after a temporary error.
 const CHECK_IN_OUTAGE_MAX: Duration = Duration::from_secs(1);
 
-const LABEL: &str = "transact";
+/// The limit of a write in one call. `transact` has none.
+const BLIND_ATTEMPTS_MAX: u32 = 100;
 
 /// The conflicts that one call has met so far.
 struct Conflicts {
+    label: &'static str,
+    /// Whether the call only writes.
+    is_blind: bool,
     began: Instant,
     count: u32,
     last: Option<Error>,
@@ -47,8 +51,10 @@ struct Conflicts {
 }
 
 impl Conflicts {
-    fn new(began: Instant) -> Self {
+    fn new(label: &'static str, began: Instant) -> Self {
         Conflicts {
+            label,
+            is_blind: false,
             began,
             count: 0,
             last: None,
@@ -65,7 +71,7 @@ impl Conflicts {
         let is_slow = elapsed >= SLOW_CALL || self.count >= SLOW_CALL_FAILURES;
         if is_slow && !std::mem::replace(&mut self.is_reported, true) {
             io.report(&Event::SlowCall {
-                call: LABEL,
+                call: self.label,
                 region: None,
                 store: None,
                 elapsed,
@@ -245,16 +251,37 @@ impl TransactionClient {
     {
         options.check_for_transact()?;
         let client = self.with_deadline(self.deadline());
-        let io = Io::new(&self.handle.driver, LABEL);
+        let io = Io::new(&self.handle.driver, "transact");
         self.handle.call_options.mark_internal(&io);
-        let mut conflicts = Conflicts::new(io.now());
+        let mut conflicts = Conflicts::new("transact", io.now());
         let ended = client.run_attempts(&io, &options, &mut body, &mut conflicts);
         let ended = ended.await;
         match ended.map_err(|error| conflicts.add_to_timeout(error)) {
             // The attempt has recorded the result.
             Ok(Err(failed)) => Err(failed),
-            ended => io.end(ended)?,
+            ended => io.end(ended)?.map(|(output, _)| output),
         }
+    }
+
+    /// Commits the writes of `body`, which reads nothing, and retries after conflicts.
+    pub(super) async fn write_blindly<Fut: Future<Output = Result<()>>>(
+        &self,
+        label: &'static str,
+        mut body: impl FnMut(Transaction) -> Fut,
+    ) -> Result<Committed> {
+        // The writes were fixed before the start timestamp was requested, so that timestamp is not
+        // below any commit that they can depend on.
+        let options = TransactionOptions::optimistic().causal_consistency(true);
+        let client = self.with_deadline(self.deadline());
+        let io = Io::new(&self.handle.driver, label);
+        self.handle.call_options.mark_internal(&io);
+        let mut conflicts = Conflicts {
+            is_blind: true,
+            ..Conflicts::new(label, io.now())
+        };
+        let ended = client.run_attempts(&io, &options, &mut body, &mut conflicts);
+        let ended = ended.await.map_err(|error| conflicts.add_to_timeout(error));
+        io.end(ended.and_then(|ended| Ok(ended?.1)))
     }
 
     /// Runs attempts until one ends without a conflict. The inner result is that of `body`.
@@ -264,7 +291,7 @@ impl TransactionClient {
         options: &TransactionOptions,
         body: &mut impl FnMut(Transaction) -> Fut,
         conflicts: &mut Conflicts,
-    ) -> Result<Result<T, E>> {
+    ) -> Result<Result<(T, Committed), E>> {
         let mut queue = QueuePolicy::new(&self.shared.key_queues);
         loop {
             let began = io.now();
@@ -278,7 +305,7 @@ impl TransactionClient {
                     }
                     match txn.commit_now().await {
                         Err(error) if error.is_retryable() => error,
-                        committed => return committed.map(|_| Ok(output)),
+                        committed => return committed.map(|it| Ok((output, it))),
                     }
                 }
                 Err(failed) => match end_failed(&txn, io.now()).await? {
@@ -293,6 +320,9 @@ impl TransactionClient {
                 Error::WriteConflict(conflict) => Some(conflict.key.clone()),
                 _ => None,
             };
+            if conflicts.is_blind && conflicts.count + 1 == BLIND_ATTEMPTS_MAX {
+                return Err(cause);
+            }
             conflicts.add(io, cause);
             self.handle
                 .call_options

@@ -18,7 +18,7 @@ use crate::base::{Counted, Error, Feature, Gauge, Instant, Mutex, Result, RwLock
 use crate::driver::endpoint_health::StoreHealth;
 use crate::driver::{Endpoint, endpoint_health};
 use crate::plant;
-use crate::wire::support::{AtomicMissing, Missing, unsupported};
+use crate::wire::support::{AtomicMissing, Missing, has_safe_latest_reads, unsupported};
 
 /// One store. (client-go: `Store`)
 #[derive(Debug)]
@@ -40,6 +40,8 @@ pub(crate) struct StoreEntry {
     /// [`StoreMeta`], which seldom changes.
     last_heartbeat: AtomicU64,
     is_offline: AtomicBool,
+    /// Follows from the version in [`StoreMeta`]. Gets read it without the lock.
+    has_safe_latest_reads: AtomicBool,
     record: RwLock<StoreRecord>,
 }
 
@@ -148,6 +150,7 @@ impl StoreEntry {
             has_moved: AtomicBool::new(false),
             last_heartbeat: AtomicU64::new(0),
             is_offline: AtomicBool::new(false),
+            has_safe_latest_reads: AtomicBool::new(false),
             record: RwLock::new(StoreRecord {
                 state: ResolveState::Unresolved,
                 meta: Arc::default(),
@@ -202,6 +205,11 @@ impl StoreEntry {
     /// Whether an operator is removing the store.
     pub(crate) fn is_offline(&self) -> bool {
         self.is_offline.load(Ordering::Relaxed)
+    }
+
+    /// Whether its reads at the maximum timestamp are known to see every acknowledged commit.
+    pub(crate) fn has_safe_latest_reads(&self) -> bool {
+        self.has_safe_latest_reads.load(Ordering::Acquire)
     }
 
     /// Whether the address is current.
@@ -377,6 +385,8 @@ impl StoreEntry {
         if *record.meta == meta && before != ResolveState::Tombstone {
             return;
         }
+        let is_safe = has_safe_latest_reads(&meta.version);
+        self.has_safe_latest_reads.store(is_safe, Ordering::Release);
         if record.meta.address != meta.address
             || record.meta.engine != meta.engine
             || record.endpoint.is_none()

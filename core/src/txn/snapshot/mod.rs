@@ -6,9 +6,11 @@
 //! | File | Content |
 //! |---|---|
 //! | `mod` | the reads |
+//! | `latest` | the get of the newest value, without a snapshot |
 //! | `services` | lock handling and timestamp checks, shared with `txn::send` |
 //! | `values` | the value cache |
 
+mod latest;
 mod services;
 mod values;
 

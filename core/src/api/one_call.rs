@@ -1,0 +1,189 @@
+//! The reads and writes of `TransactionClient` that are one call, without a transaction to manage.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::transaction::Transaction;
+use super::transaction_client::TransactionClient;
+use crate::backoff::budget;
+use crate::base::{Committed, Key, Result, Value, boxed};
+
+/// Reads and writes in one call. The calls on each key are linearizable, also together with
+/// transactions: each takes effect at one moment between its start and its return.
+impl TransactionClient {
+    /// Reads the newest value of a key from its leader. Returns `None` if the key does not exist.
+    ///
+    /// This takes one round trip, and no timestamp from PD. It takes a timestamp and reads like a
+    /// [`snapshot`](Self::snapshot) if another transaction is committing the key, if the leader is
+    /// older than TiKV 8.5.2 or of an unknown version, and with
+    /// [`next_gen`](crate::ProtocolConfig::next_gen).
+    ///
+    /// The read has no place in the timestamp order of transactions. A concurrent write that it
+    /// does not see may still commit below a transaction on other keys that ended before the read
+    /// began. Use a snapshot or a transaction to compare several keys. A
+    /// [replica read](crate::ReplicaRead) may see a two-phase commit shortly before this call does.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// client.put("user/7", "Ada").await?;
+    /// assert_eq!(client.get("user/7").await?, Some("Ada".into()));
+    /// client.delete("user/7").await?;
+    /// assert!(!client.key_exists("user/7").await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The region was unavailable until the timeout or the end of the backoff budget, a lock could
+    /// not be resolved, or the client is closed.
+    ///
+    /// # Dropping the future
+    ///
+    /// Safe at any time: the call changes no data.
+    pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
+        let (key, scope) = (key.into(), self.handle.begin("get")?);
+        let mut call = scope.call(budget::READ_MS);
+        scope.end(self.shared.read_services.get_latest(&mut call, &key).await)
+    }
+
+    /// Returns whether a key exists now. It reads the key like [`get`](Self::get).
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get).
+    ///
+    /// # Dropping the future
+    ///
+    /// Safe at any time: the call changes no data.
+    pub async fn key_exists(&self, key: impl Into<Key>) -> Result<bool> {
+        Ok(self.get(key).await?.is_some())
+    }
+
+    /// Writes a value in a transaction of its own, and commits it.
+    ///
+    /// This takes two round trips: a timestamp and a one-phase or async commit. It takes four if
+    /// the [configuration](crate::config::TxnConfig) turns both off. The commit is ordered after
+    /// every commit that was acknowledged before the call began. After a conflict the call starts
+    /// again with a new timestamp, in up to 100 attempts. The [timeout](Self::with_timeout) covers
+    /// all of them.
+    ///
+    /// To write a value that depends on a read, use [`transact`](Self::transact): another write may
+    /// come between a [`get`](Self::get) and this call.
+    ///
+    /// # Errors
+    ///
+    /// - [undetermined](crate::Error::is_undetermined): the value may be written now, later or
+    ///   never, as after [`Transaction::commit`](crate::Transaction::commit). This is not retried;
+    /// - [retryable](crate::Error::is_retryable): all attempts conflicted;
+    /// - any other, such as for a key or value that is too large: nothing is written.
+    ///
+    /// # Dropping the future
+    ///
+    /// A commit that has begun continues, and may succeed.
+    pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Committed> {
+        let (key, value) = (key.into(), value.into());
+        self.write("put", Write::Put(key, value)).await
+    }
+
+    /// Writes a value like [`put`](Self::put), for a key that must not exist yet.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// # use tikv_core::Error;
+    /// match client.insert("seat/7", "Ada").await {
+    ///     Ok(_) => println!("booked"),
+    ///     Err(Error::KeyExists { .. }) => println!("taken"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put); [`Error::KeyExists`](crate::Error::KeyExists) if the key exists. That
+    /// value is never from an earlier attempt of this call.
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Committed> {
+        let (key, value) = (key.into(), value.into());
+        self.write("insert", Write::Insert(key, value)).await
+    }
+
+    /// Deletes a key, whether or not it exists. It commits like [`put`](Self::put).
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn delete(&self, key: impl Into<Key>) -> Result<Committed> {
+        self.write("delete", Write::Delete(key.into())).await
+    }
+
+    /// Writes many values atomically, like [`put`](Self::put). Of several values for one key, the
+    /// last is written. An empty batch sends no request, and has no commit timestamp.
+    ///
+    /// A batch that is too large for one-phase and
+    /// [async commit](crate::config::TxnConfig::async_commit_max_keys) takes four round trips.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let committed = client.batch_put([("user/7", "Ada"), ("name/Ada", "7")]).await?;
+    /// println!("committed at {:?}", committed.commit_ts);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put); or the batch is larger than a transaction may be.
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn batch_put<K: Into<Key>, V: Into<Value>>(
+        &self,
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Committed> {
+        let pairs = pairs.into_iter();
+        let pairs: Vec<(Key, Value)> = pairs
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect();
+        if pairs.is_empty() {
+            return self
+                .handle
+                .begin("batch_put")?
+                .end(Ok(Committed::default()));
+        }
+        self.write("batch_put", Write::Batch(pairs)).await
+    }
+
+    fn write(&self, label: &'static str, write: Write) -> BoxFuture<'_, Result<Committed>> {
+        boxed(async move { self.write_blindly(label, |txn| write.buffer_in(txn)).await })
+    }
+}
+
+/// The writes of one call.
+enum Write {
+    Put(Key, Value),
+    Insert(Key, Value),
+    Delete(Key),
+    Batch(Vec<(Key, Value)>),
+}
+
+impl Write {
+    async fn buffer_in(&self, txn: Transaction) -> Result<()> {
+        match self {
+            Write::Put(key, value) => txn.put(key, value.clone()).await,
+            Write::Insert(key, value) => txn.insert(key, value.clone()).await,
+            Write::Delete(key) => txn.delete(key).await,
+            Write::Batch(pairs) => txn.batch_put(pairs.iter().cloned()).await,
+        }
+    }
+}
