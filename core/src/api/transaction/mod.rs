@@ -546,11 +546,11 @@ impl Transaction {
         }
         self.flush_if_needed().await?;
         self.write(|buffer| {
-            let before = buffer.checkpoint();
-            let mut put =
-                |(key, value): &(Key, Value)| buffer.try_put_shared(key, value.as_bytes(), &[]);
-            let written = pairs.iter().try_for_each(&mut put);
-            written.or_else(|error| buffer.revert_to(before).and(Err(error)))
+            buffer.all_or_nothing(|buffer| {
+                let put =
+                    |(key, value): &(Key, Value)| buffer.try_put_shared(key, value.as_bytes(), &[]);
+                pairs.iter().try_for_each(put)
+            })
         })
     }
 
@@ -654,7 +654,8 @@ impl Transaction {
         hook(memory)
     }
 
-    /// Creates a savepoint to [roll back to](Self::rollback_to). Costs nothing.
+    /// Creates a savepoint to [roll back to](Self::rollback_to). Sends no request. The values that
+    /// it can restore stay in memory, also after they are overwritten.
     pub fn savepoint(&self) -> Savepoint {
         Savepoint {
             start_ts: self.start_timestamp(),

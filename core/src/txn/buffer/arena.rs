@@ -132,6 +132,14 @@ impl Arena {
         }
     }
 
+    /// The piece of `len` bytes at `offset`, to be pushed to another arena.
+    pub(super) fn input(&self, offset: ArenaOffset, len: usize) -> ArenaInput<'_> {
+        match offset.chunk {
+            IN_LARGE => ArenaInput::Shared(&self.large[offset.at as usize]),
+            _ => ArenaInput::Borrowed(self.slice(offset, len)),
+        }
+    }
+
     /// Makes everything here shareable: it is never changed again, and read without a copy.
     pub(super) fn seal(&mut self) {
         for chunk in &mut self.chunks {

@@ -18,7 +18,6 @@ use crate::base::{Error, KeyRange, Result};
 /// stages, and after the outermost stage was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BufferSnapshot {
-    position: RecordIndex,
     seq: u64,
 }
 
@@ -27,7 +26,6 @@ impl MemBuffer {
     /// (client-go: `GetSnapshot`).
     pub fn snapshot(&self) -> BufferSnapshot {
         BufferSnapshot {
-            position: self.stages.first().copied().unwrap_or(self.log.end()),
             seq: self.snapshot_seq,
         }
     }
@@ -67,7 +65,7 @@ impl MemBuffer {
         Ok(IterAt {
             buffer: self,
             position: self.check_snapshot(snapshot)?,
-            range: self.index.range(&self.table, &range.into()),
+            range: self.index.range_of_values(&self.table, &range.into()),
         })
     }
 
@@ -78,7 +76,8 @@ impl MemBuffer {
                 "the snapshot is gone: the buffer was written outside a stage, or its outermost stage was closed",
             ));
         }
-        Ok(snapshot.position)
+        // All writes since the snapshot are in the outermost stage, or it would be invalid.
+        Ok(self.stages.first().copied().unwrap_or(self.log.end()))
     }
 
     /// The newest record of an entry that is older than `position`.

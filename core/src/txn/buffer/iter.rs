@@ -39,7 +39,10 @@ impl MemBuffer {
     fn iter_entries(&self, range: &KeyRange, flags_only: bool) -> Iter<'_> {
         Iter {
             buffer: self,
-            range: self.index.range(&self.table, range),
+            range: match flags_only {
+                true => self.index.range(&self.table, range),
+                false => self.index.range_of_values(&self.table, range),
+            },
             flags_only,
         }
     }
@@ -92,7 +95,7 @@ impl MemBuffer {
         if cursor.finished {
             return Ok(Vec::new());
         }
-        let mut ids = self.index.range(&self.table, &cursor.rest);
+        let mut ids = self.index.range_of_values(&self.table, &cursor.rest);
         let mut page = Vec::new();
         let mut last = None;
         while page.len() < limit.max(1) {

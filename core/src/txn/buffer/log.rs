@@ -1,4 +1,4 @@
-//! The value log: every value written, in the order of writing, each with the one it replaced.
+//! The value log: the values written, in the order of writing, each with the one it replaced.
 //!
 //! It is the undo log of stages and checkpoints: a position in it is a point in time, and an undo
 //! removes records from its end. (client-go: `MemdbVlog`)
@@ -134,6 +134,16 @@ impl ValueLog {
         }
     }
 
+    /// As [`ValueLog::written`], to be pushed to another log.
+    pub(super) fn input(&self, at: RecordIndex) -> Option<ArenaInput<'_>> {
+        let record = self.record(at);
+        match record.len {
+            DELETION => None,
+            0 => Some(ArenaInput::Borrowed(&[])),
+            len => Some(self.values.input(record.offset, len as usize)),
+        }
+    }
+
     /// Makes the values of all records so far shareable, and so unchangeable.
     pub(super) fn seal(&mut self) {
         self.values.seal();
@@ -157,6 +167,11 @@ impl ValueLog {
 
     pub(super) fn allocated(&self) -> usize {
         self.records.capacity() * size_of::<LogRecord>() + self.values.allocated()
+    }
+
+    /// The share of one record in [`ValueLog::used`].
+    pub(super) fn used_at(&self, at: RecordIndex) -> usize {
+        size_of::<LogRecord>() + self.len_at(at)
     }
 
     pub(super) fn used(&self) -> usize {

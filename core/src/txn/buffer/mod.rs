@@ -13,6 +13,7 @@
 //! | `mod` | the buffer: reads, sizes, memory |
 //! | `write` | sets, deletions, flag updates, limits |
 //! | `stages` | stages, checkpoints, history, discarding the values |
+//! | `compact` | freeing replaced values |
 //! | `undos` | whether writes were undone after a reader copied them |
 //! | `iter` | borrowing iterators and detached cursors |
 //! | `before` | the view from before the first open stage |
@@ -26,6 +27,7 @@
 
 mod arena;
 mod before;
+mod compact;
 mod flags;
 mod index;
 mod iter;
@@ -57,6 +59,7 @@ use crate::plant;
 use index::Index;
 use log::ValueLog;
 use overlay::Overlay;
+use stages::LiveCheckpoint;
 use table::{EntryId, EntryTable, RecordIndex};
 use undos::Undos;
 
@@ -66,6 +69,9 @@ use undos::Undos;
 /// [`lookup_at`](Self::lookup_at), [`next_writes`](Self::next_writes) and [`Entry::is_delete`] tell
 /// an empty value from a deletion. The other reads follow client-go and return empty bytes for
 /// both.
+///
+/// Replaced values are freed in bulk, each time the values have grown to twice their size and
+/// 256 KiB more. Those that an open stage or a checkpoint can restore stay.
 ///
 /// ```
 /// use tikv_core::txn::buffer::{FlagOp, MemBuffer};
@@ -89,8 +95,10 @@ pub struct MemBuffer {
     /// The position at which each open stage began, outermost first.
     stages: Vec<RecordIndex>,
     /// The checkpoints that can be reverted to, one per position, oldest first.
-    checkpoints: Vec<Checkpoint>,
+    checkpoints: Vec<LiveCheckpoint>,
     checkpoint_serial: u64,
+    /// The size of the log from which the next replacement of a value looks for values to free.
+    compact_at: usize,
     len: usize,
     size: usize,
     key_limit: usize,
@@ -118,6 +126,7 @@ impl MemBuffer {
             stages: Vec::new(),
             checkpoints: Vec::new(),
             checkpoint_serial: 0,
+            compact_at: compact::GROWTH_MIN,
             len: 0,
             size: 0,
             key_limit: KEY_SIZE_MAX,
@@ -233,11 +242,11 @@ impl MemBuffer {
             + self.index.allocated()
             + self.log.allocated()
             + self.stages.capacity() * size_of::<RecordIndex>()
-            + self.checkpoints.capacity() * size_of::<Checkpoint>()
+            + self.checkpoints.capacity() * size_of::<LiveCheckpoint>()
     }
 
-    /// Bytes in use: keys and values, replaced values included, with their overhead, but without
-    /// the index. Exact, where [`MemBuffer::memory`] grows in steps.
+    /// Bytes in use: keys and values with their overhead, including replaced values that are not
+    /// freed yet, but without the index. Exact, where [`MemBuffer::memory`] grows in steps.
     pub fn used(&self) -> usize {
         self.table.used() + self.log.used()
     }

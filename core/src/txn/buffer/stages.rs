@@ -37,8 +37,17 @@ impl StageHandle {
 /// Of two checkpoints that a buffer can still revert to, the earlier one is less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Checkpoint {
-    position: RecordIndex,
     serial: u64,
+    /// Tells most checkpoints of other buffers apart.
+    first_position: RecordIndex,
+}
+
+/// A checkpoint that can be reverted to.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LiveCheckpoint {
+    handle: Checkpoint,
+    /// Moves when replaced values are freed.
+    pub(super) position: RecordIndex,
 }
 
 impl MemBuffer {
@@ -97,13 +106,15 @@ impl MemBuffer {
     pub fn checkpoint(&mut self) -> Checkpoint {
         let position = self.log.end();
         match self.checkpoints.last() {
-            Some(last) if last.position == position => *last,
+            Some(last) if last.position == position => last.handle,
             _ => {
                 self.checkpoint_serial += 1;
-                let serial = self.checkpoint_serial;
-                let checkpoint = Checkpoint { position, serial };
-                self.checkpoints.push(checkpoint);
-                checkpoint
+                let handle = Checkpoint {
+                    serial: self.checkpoint_serial,
+                    first_position: position,
+                };
+                self.checkpoints.push(LiveCheckpoint { handle, position });
+                handle
             }
         }
     }
@@ -115,22 +126,21 @@ impl MemBuffer {
     /// since, or if the checkpoint lies before the beginning of an open stage.
     pub fn revert_to(&mut self, checkpoint: Checkpoint) -> Result<()> {
         self.check_values()?;
-        let alive = self
+        let found = self
             .checkpoints
-            .binary_search_by_key(&checkpoint.position, |alive| alive.position)
-            .is_ok_and(|at| self.checkpoints[at] == checkpoint);
-        if !alive {
+            .binary_search_by_key(&checkpoint, |live| live.handle);
+        let Ok(position) = found.map(|at| self.checkpoints[at].position) else {
             return Err(Error::invalid_argument(
                 "the checkpoint is gone: the buffer was reverted beyond it, or flushed since",
             ));
-        }
+        };
         let stage_start = self.stages.last().copied().unwrap_or(0);
-        if checkpoint.position < stage_start {
+        if position < stage_start {
             return Err(Error::invalid_argument(
                 "the checkpoint was taken before a stage that is open",
             ));
         }
-        self.undo_to(checkpoint.position);
+        self.undo_to(position);
         self.write_seq += 1;
         if self.stages.is_empty() {
             self.snapshot_seq += 1;
@@ -138,9 +148,12 @@ impl MemBuffer {
         Ok(())
     }
 
-    /// The values of `key`, newest first, that an open stage, a checkpoint or a
-    /// different length kept from being overwritten. A deletion is an empty value. Empty for a
-    /// key without value.
+    /// The values of `key`, newest first. A deletion is an empty value. Empty for a key without
+    /// value.
+    ///
+    /// It has the newest value, and those that an open stage or a checkpoint can restore. Others
+    /// are there unless a value of the same length has overwritten them, or they were
+    /// [freed](MemBuffer).
     pub fn history(&self, key: &[u8]) -> Result<History<'_>> {
         self.check_values()?;
         Ok(History {
@@ -214,6 +227,7 @@ impl MemBuffer {
         if self.log.end() > position {
             self.undos.record(position);
         }
+        let mut emptied = Vec::new();
         while self.log.end() > position {
             let Some(record) = self.log.pop() else { break };
             self.size -= record.value_len();
@@ -222,6 +236,7 @@ impl MemBuffer {
             match slot.head() {
                 Some(at) => self.size += self.log.len_at(at),
                 None => {
+                    emptied.push(record.entry);
                     let flags = slot.flags().persistent();
                     slot.set_flags(flags);
                     if flags.is_empty() {
@@ -232,7 +247,8 @@ impl MemBuffer {
                 }
             }
         }
-        let is_undone = |newest: &mut Checkpoint| newest.position > position;
+        self.index.on_values_undone(&self.table, &emptied);
+        let is_undone = |newest: &mut LiveCheckpoint| newest.position > position;
         while self.checkpoints.pop_if(is_undone).is_some() {}
     }
 }

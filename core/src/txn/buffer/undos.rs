@@ -60,7 +60,7 @@ impl Undos {
 impl MemBuffer {
     /// Marks the writes so far to the keys of a range.
     pub(crate) fn undo_mark(&self, range: &KeyRange) -> UndoMark {
-        let ids = self.index.range(&self.table, range);
+        let ids = self.index.range_of_values(&self.table, range);
         let newest = ids.filter_map(|id| self.table.slot(id).head()).max();
         UndoMark {
             undos: self.undos.count(),

@@ -84,7 +84,7 @@ impl MemBuffer {
     }
 
     /// As [`MemBuffer::put_with_flags`], but a value of 4 KiB and more is kept instead of copied.
-    /// The allocation that it is a slice of then lives as long as the buffer.
+    /// The allocation that it is a slice of then lives as long as the buffer keeps the value.
     pub fn put_shared(&mut self, key: &[u8], value: &Bytes, ops: &[FlagOp]) -> Result<()> {
         self.write(key, Change::Value(ArenaInput::Shared(value)), ops)
     }
@@ -164,6 +164,19 @@ impl MemBuffer {
         self.check_put(key, value)?;
         self.check_total(key, value.len())?;
         self.put_shared(key, value, ops)
+    }
+
+    /// Runs `write`, and undoes its writes if it fails.
+    pub(crate) fn all_or_nothing(
+        &mut self,
+        write: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        // Not a checkpoint, which would keep the replaced values until the transaction ends.
+        let stage = self.staging();
+        match write(self) {
+            Ok(()) => self.release(stage),
+            Err(error) => self.cleanup(stage).and(Err(error)),
+        }
     }
 
     fn write(&mut self, key: &[u8], change: Change<'_>, ops: &[FlagOp]) -> Result<()> {
@@ -298,6 +311,11 @@ impl MemBuffer {
                 let at = self.log.push(slot.head, id, value);
                 self.table.slot_mut(id).head = at;
                 self.size = self.size - old_len + len;
+                match old {
+                    None => self.index.on_first_value(&self.table, id),
+                    Some(_) if self.log.used() >= self.compact_at => self.compact_if_wasteful(),
+                    Some(_) => {}
+                }
             }
         }
     }

@@ -10,9 +10,14 @@
 //! (`benches/buffer.rs`): with a million random keys a write takes less than half of the map's
 //! time, a read two fifths, an undone stage a third, and an entry half the memory. The map is the
 //! model of its test.
+//!
+//! `values` lets a range skip the nodes in which no entry has a value.
+
+mod values;
 
 use smallvec::SmallVec;
 
+use super::iter::Direction;
 use super::table::{EntryId, EntryTable};
 use crate::base::KeyRange;
 use crate::base::key::common_prefix_len;
@@ -26,6 +31,8 @@ pub(super) struct Index {
     root: NodeId,
     height: u32,
     last_leaf: NodeId,
+    /// The entry that was inserted last, and its leaf.
+    newest: (EntryId, NodeId),
 }
 
 impl Index {
@@ -73,23 +80,29 @@ impl Index {
         Err(InsertPosition { leaf, at, path })
     }
 
-    /// Adds an entry at the position that [`Index::locate`] found for its key just before.
+    /// Adds an entry, which has no value yet, at the position that [`Index::locate`] found for its
+    /// key just before.
     pub(super) fn insert(&mut self, table: &EntryTable, position: InsertPosition, id: EntryId) {
         if self.leaves.is_empty() {
             // `push` would allocate four.
             self.leaves = vec![Leaf::default()];
         }
+        self.newest = (id, position.leaf);
         let Some(right) = self.insert_in_leaf(table, position.leaf, position.at, id) else {
             return;
         };
         // The leaf was split, and so may be its parents.
+        self.recheck(table, 0, position.leaf);
+        self.recheck(table, 0, right);
         let mut separator = self.leaves[right as usize].slots.ids[0];
         let mut child = right;
-        for (node, at) in position.path.into_iter().rev() {
+        for (height, (node, at)) in (1..).zip(position.path.into_iter().rev()) {
             match self.insert_in_inner(table, node, at, separator, child) {
                 Some((promoted, right)) => (separator, child) = (promoted, right),
                 None => return,
             }
+            self.recheck(table, height, node);
+            self.recheck(table, height, child);
         }
         let mut root = InnerNode::default();
         root.children[0] = self.root;
@@ -97,6 +110,7 @@ impl Index {
         self.root = self.inners.len() as NodeId;
         self.inners.push(root);
         self.height += 1;
+        self.recheck(table, self.height, self.root);
     }
 
     /// The entries in `range`.
@@ -108,8 +122,12 @@ impl Index {
                 back = self.seek(table, end);
             }
         }
-        let index = self;
-        Range { index, front, back }
+        Range {
+            index: self,
+            skips_in: None,
+            front,
+            back,
+        }
     }
 
     /// Bytes allocated.
@@ -141,6 +159,9 @@ impl Index {
                 Some(at) if at > 0 => right.slots.insert(table, at, id),
                 _ => leaf.slots.insert(table, at, id),
             }
+        }
+        if right.slots.ids[..right.slots.len()].contains(&id) {
+            self.newest.1 = right_node;
         }
         right.prev = node;
         right.next = std::mem::replace(&mut leaf.next, right_node);
@@ -217,6 +238,8 @@ pub(super) struct InsertPosition {
 #[derive(Clone, Debug)]
 pub(super) struct Range<'a> {
     index: &'a Index,
+    /// The entries, if leaves without values are skipped.
+    skips_in: Option<&'a EntryTable>,
     front: LeafPosition,
     /// The first entry that is not in the range.
     back: LeafPosition,
@@ -233,7 +256,7 @@ impl Iterator for Range<'_> {
         let id = leaf.slots.ids[self.front.at as usize];
         self.front.at += 1;
         if self.front.at as usize == leaf.slots.len() {
-            self.front = LeafPosition::new(leaf.next, 0);
+            self.front = LeafPosition::new(self.leaf_from(leaf.next, Direction::Forward), 0);
         }
         Some(id)
     }
@@ -249,6 +272,7 @@ impl DoubleEndedIterator for Range<'_> {
                 Some(leaf) => leaf.prev,
                 None => self.index.last_leaf,
             };
+            let node = self.leaf_from(node, Direction::Reverse);
             let len = self.index.leaves.get(node as usize)?.slots.len();
             self.back = LeafPosition::new(node, len);
         }
@@ -277,6 +301,8 @@ impl LeafPosition {
 #[derive(Debug)]
 struct Leaf {
     slots: Slots,
+    /// Whether an entry has a value or a deletion.
+    has_values: bool,
     prev: NodeId,
     next: NodeId,
 }
@@ -285,6 +311,7 @@ impl Default for Leaf {
     fn default() -> Self {
         Leaf {
             slots: Slots::default(),
+            has_values: false,
             prev: NO_NODE,
             next: NO_NODE,
         }
@@ -296,6 +323,8 @@ struct InnerNode {
     /// The first entry below each child but the first.
     separators: Slots,
     children: [NodeId; FANOUT + 1],
+    /// Whether an entry below has a value or a deletion.
+    has_values: bool,
 }
 
 impl Default for InnerNode {
@@ -303,11 +332,16 @@ impl Default for InnerNode {
         InnerNode {
             separators: Slots::default(),
             children: [NO_NODE; FANOUT + 1],
+            has_values: false,
         }
     }
 }
 
 impl InnerNode {
+    fn children(&self) -> &[NodeId] {
+        &self.children[..=self.separators.len()]
+    }
+
     /// The child that has, or should have, `key` below it.
     fn child_of(&self, table: &EntryTable, key: &[u8]) -> usize {
         match self.separators.search(table, key) {

@@ -4,6 +4,7 @@
 // client-go's tests use the forms in which an empty value is a deletion.
 #![allow(deprecated)]
 
+mod growth;
 mod iterators;
 mod key_shapes;
 mod memdb;

@@ -1,6 +1,6 @@
 //! The buffer against a map that copies all values at every stage and checkpoint.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -107,6 +107,22 @@ impl Model {
         }
     }
 
+    /// Drops the values that neither a stage nor a checkpoint can restore.
+    fn compact(&mut self) {
+        let now = self.copy();
+        let alive = self.checkpoints.iter_mut().filter(|(.., alive)| *alive);
+        let mut copies: Vec<_> = alive.map(|(_, copied, _)| copied).collect();
+        copies.extend(&mut self.stages);
+        let states = copies.iter().map(|copied| &**copied).chain([&now]);
+        let newest = states.flat_map(|state| state.values.values().filter_map(|all| all.last()));
+        let needed: BTreeSet<u32> = newest.map(|(number, _)| *number).collect();
+        let copied = copies.into_iter().flat_map(|it| it.values.values_mut());
+        for values in copied.chain(self.cells.values_mut().map(|cell| &mut cell.values)) {
+            values.retain(|(number, _)| needed.contains(number));
+        }
+        self.sealed = 0;
+    }
+
     fn present(&self) -> impl Iterator<Item = (&Vec<u8>, &Cell)> {
         self.cells.iter().filter(|(_, cell)| cell.present)
     }
@@ -117,6 +133,8 @@ enum Op {
     Set(Vec<u8>, Vec<u8>, Vec<FlagOp>),
     Delete(Vec<u8>, Vec<FlagOp>),
     Flags(Vec<u8>, Vec<FlagOp>),
+    /// Locks enough keys with a prefix to fill leaves of the index.
+    LockMany(Vec<u8>),
     Stage,
     Release,
     Cleanup,
@@ -124,6 +142,9 @@ enum Op {
     Revert(prop::sample::Index),
     Snapshot,
     Seal,
+    Compact,
+    /// The next replacement of a value checks whether to compact.
+    CompactSoon,
     Scan(Vec<u8>, Option<Vec<u8>>, usize),
 }
 
@@ -148,6 +169,7 @@ fn some_op() -> impl Strategy<Value = Op> {
         12 => (some_key(), value, ops()).prop_map(|(k, v, o)| Op::Set(k, v, o)),
         4 => (some_key(), ops()).prop_map(|(k, o)| Op::Delete(k, o)),
         3 => (some_key(), ops()).prop_map(|(k, o)| Op::Flags(k, o)),
+        1 => prop::sample::select(vec![vec![], vec![b'a']]).prop_map(Op::LockMany),
         2 => Just(Op::Stage),
         1 => Just(Op::Release),
         1 => Just(Op::Cleanup),
@@ -155,6 +177,8 @@ fn some_op() -> impl Strategy<Value = Op> {
         1 => any::<prop::sample::Index>().prop_map(Op::Revert),
         1 => Just(Op::Snapshot),
         1 => Just(Op::Seal),
+        1 => Just(Op::Compact),
+        2 => Just(Op::CompactSoon),
         3 => (some_key(), prop::option::of(some_key()), 1usize..5)
             .prop_map(|(from, to, page)| Op::Scan(from, to, page)),
     ]
@@ -177,6 +201,13 @@ fn apply(buffer: &mut MemBuffer, model: &mut Model, op: &Op) {
         Op::Flags(key, ops) => {
             buffer.update_flags(key, ops).unwrap();
             model.write(key, None, ops);
+        }
+        Op::LockMany(prefix) => {
+            for last in 0..150 {
+                let key = [prefix.as_slice(), &[last]].concat();
+                buffer.update_flags(&key, &[SetKeyLocked]).unwrap();
+                model.write(&key, None, &[SetKeyLocked]);
+            }
         }
         Op::Stage => {
             let stage = buffer.staging();
@@ -237,7 +268,17 @@ fn apply(buffer: &mut MemBuffer, model: &mut Model, op: &Op) {
             buffer.seal();
             model.sealed = model.end;
         }
+        Op::Compact => {
+            buffer.compact();
+            model.compact();
+        }
+        Op::CompactSoon => buffer.compact_at = 0,
         Op::Scan(from, to, page) => check_scan(buffer, model, from, to.as_deref(), *page),
+    }
+    // The buffer chooses the time; `check` compares what is left.
+    let records: usize = model.cells.values().map(|cell| cell.values.len()).sum();
+    if matches!(op, Op::Set(..) | Op::Delete(..)) && (buffer.log.end() as usize) < records {
+        model.compact();
     }
 }
 

@@ -1,0 +1,111 @@
+//! Frees the values that later writes have replaced.
+//!
+//! The start of each stage and each checkpoint is a *boundary* in the value log. Undos and
+//! snapshots only ever see the state at a boundary, so between two of them only the last record of
+//! a key is needed. The log is checked each time it has doubled, so a write pays a constant share.
+
+use super::MemBuffer;
+use super::log::ValueLog;
+use super::table::{NO_RECORD, RecordIndex};
+
+/// The growth of the log in bytes below which it is not checked, so that small transactions never
+/// pay for a check.
+pub(super) const GROWTH_MIN: usize = 256 * 1024;
+
+impl MemBuffer {
+    /// Frees replaced values if they are at least a quarter of the log.
+    #[cold]
+    pub(super) fn compact_if_wasteful(&mut self) {
+        let (is_needed, unneeded_bytes) = needed_records(&self.log, &self.boundaries());
+        if unneeded_bytes >= self.log.used() / 4 {
+            self.keep_records(&is_needed);
+        }
+        self.compact_at = self.log.used().saturating_mul(2).saturating_add(GROWTH_MIN);
+    }
+
+    /// Frees all values that no stage or checkpoint needs.
+    #[cfg(test)]
+    pub(super) fn compact(&mut self) {
+        self.keep_records(&needed_records(&self.log, &self.boundaries()).0);
+    }
+
+    fn boundaries(&self) -> Vec<RecordIndex> {
+        let checkpoints = self.checkpoints.iter().map(|live| live.position);
+        let mut boundaries: Vec<_> = checkpoints.chain(self.stages.iter().copied()).collect();
+        boundaries.sort();
+        boundaries
+    }
+
+    /// Replaces the log with a copy of the needed records. Large values are moved, not copied.
+    ///
+    /// Positions only decrease. An `UndoMark` from before therefore misses no undo, but may report
+    /// one that did not affect it.
+    fn keep_records(&mut self, is_needed: &[bool]) {
+        let old = std::mem::take(&mut self.log);
+        // For each old record, the new position of its key's last needed record up to it.
+        let mut moved: Vec<RecordIndex> = Vec::with_capacity(is_needed.len());
+        for (at, is_needed) in (0..).zip(is_needed) {
+            let record = old.record(at);
+            let mut head = match record.prev {
+                NO_RECORD => NO_RECORD,
+                prev => moved[prev as usize],
+            };
+            if *is_needed {
+                head = self.log.push(head, record.entry, old.input(at));
+                self.table.slot_mut(record.entry).head = head;
+            }
+            moved.push(head);
+        }
+        let checkpoints = self.checkpoints.iter_mut().map(|live| &mut live.position);
+        for boundary in checkpoints.chain(&mut self.stages) {
+            // The last record before a boundary is always needed.
+            if let Some(last) = boundary.checked_sub(1) {
+                *boundary = moved[last as usize] + 1;
+            }
+        }
+    }
+}
+
+/// Returns for each record whether it is needed, and the bytes of the others. `boundaries` ascend.
+fn needed_records(log: &ValueLog, boundaries: &[RecordIndex]) -> (Vec<bool>, usize) {
+    let (mut is_needed, mut unneeded_bytes) = (vec![true; log.end() as usize], 0);
+    let (mut boundaries, mut last_boundary) = (boundaries.iter().peekable(), 0);
+    for at in 0..log.end() {
+        while let Some(boundary) = boundaries.next_if(|boundary| **boundary <= at) {
+            last_boundary = *boundary;
+        }
+        let replaced = log.record(at).prev;
+        if replaced != NO_RECORD && replaced >= last_boundary {
+            is_needed[replaced as usize] = false;
+            unneeded_bytes += log.used_at(replaced);
+        }
+    }
+    (is_needed, unneeded_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_record_of_a_key_before_each_boundary_is_needed() {
+        let mut buffer = MemBuffer::new();
+        for key in ["a", "b", "a", "a", "b"] {
+            buffer.delete(key.as_bytes()).unwrap();
+        }
+        for (boundaries, expected) in [
+            (&[][..], "---++"),
+            (&[0, 5], "---++"),
+            (&[1], "+--++"),
+            (&[2, 2], "++-++"),
+            (&[3], "-++++"),
+            (&[4], "-+-++"),
+            (&[1, 3], "+++++"),
+        ] {
+            let (is_needed, bytes) = needed_records(&buffer.log, boundaries);
+            let found = is_needed.iter().map(|is| if *is { '+' } else { '-' });
+            assert_eq!(found.collect::<String>(), expected, "{boundaries:?}");
+            assert_eq!(bytes, expected.matches('-').count() * buffer.log.used_at(0));
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Tracks the nodes that have an entry with a value or a deletion, so that a scan skips any number
+//! of keys that are only locked, or were undone, in logarithmic time.
+//!
+//! A node is named by its height and its number; leaves have height zero.
+
+use super::{Index, LeafPosition, NO_NODE, NodeId, Range};
+use crate::base::KeyRange;
+use crate::txn::buffer::iter::Direction;
+use crate::txn::buffer::table::{EntryId, EntryTable};
+
+impl Index {
+    /// The entries in `range` that have a value or a deletion, and the others of their leaves.
+    pub(in super::super) fn range_of_values<'a>(
+        &'a self,
+        table: &'a EntryTable,
+        range: &KeyRange,
+    ) -> Range<'a> {
+        let mut range = self.range(table, range);
+        range.skips_in = Some(table);
+        // With both ends in leaves that have values, neither can skip past the other.
+        [range.front, range.back] = [range.front, range.back].map(|end| {
+            match range.leaf_from(end.leaf, Direction::Forward) {
+                leaf if leaf == end.leaf => end,
+                leaf => LeafPosition::new(leaf, 0),
+            }
+        });
+        range
+    }
+
+    /// Records that an entry without a value was given one.
+    #[inline]
+    pub(in super::super) fn on_first_value(&mut self, table: &EntryTable, id: EntryId) {
+        let (newest, leaf) = self.newest;
+        if id != newest || !self.has_values(0, leaf) {
+            self.mark_path(table, table.key(id));
+        }
+    }
+
+    /// Records that these entries have lost their only value.
+    pub(in super::super) fn on_values_undone(&mut self, table: &EntryTable, ids: &[EntryId]) {
+        // Checking a whole leaf costs about as much as finding one.
+        if ids.len() > self.leaves.len() {
+            return self.recheck_below(table, self.height, self.root, None);
+        }
+        for id in ids {
+            self.recheck_below(table, self.height, self.root, Some(table.key(*id)));
+        }
+    }
+
+    /// Updates a node from its entries or its children.
+    pub(super) fn recheck(&mut self, table: &EntryTable, height: u32, node: NodeId) {
+        if height == 0 {
+            let leaf = &mut self.leaves[node as usize];
+            let ids = &leaf.slots.ids[..leaf.slots.len()];
+            leaf.has_values = ids.iter().any(|id| table.slot(*id).head().is_some());
+        } else {
+            let mut children = self.inners[node as usize].children().iter();
+            let has_values = children.any(|child| self.has_values(height - 1, *child));
+            self.inners[node as usize].has_values = has_values;
+        }
+    }
+
+    /// Updates a node and those below it: all, or those on the path to `key`.
+    fn recheck_below(&mut self, table: &EntryTable, height: u32, node: NodeId, key: Option<&[u8]>) {
+        if height > 0 {
+            let inner = &self.inners[node as usize];
+            let at = key.map(|key| inner.child_of(table, key));
+            for at in at.map_or(0..inner.children().len(), |at| at..at + 1) {
+                let child = self.inners[node as usize].children[at];
+                self.recheck_below(table, height - 1, child, key);
+            }
+        }
+        self.recheck(table, height, node);
+    }
+
+    fn mark_path(&mut self, table: &EntryTable, key: &[u8]) {
+        let mut node = self.root;
+        for _ in 0..self.height {
+            let inner = &mut self.inners[node as usize];
+            inner.has_values = true;
+            node = inner.children[inner.child_of(table, key)];
+        }
+        self.leaves[node as usize].has_values = true;
+    }
+
+    fn has_values(&self, height: u32, node: NodeId) -> bool {
+        match height {
+            0 => self.leaves[node as usize].has_values,
+            _ => self.inners[node as usize].has_values,
+        }
+    }
+
+    /// The first leaf with values below a node, in `direction`; from the leaf of a key on, if one
+    /// is given.
+    fn first_with_values(
+        &self,
+        table: &EntryTable,
+        (height, node): (u32, NodeId),
+        from: Option<&[u8]>,
+        direction: Direction,
+    ) -> Option<NodeId> {
+        if !self.has_values(height, node) {
+            return None;
+        }
+        if height == 0 {
+            return Some(node);
+        }
+        let inner = &self.inners[node as usize];
+        let (first, last) = (
+            from.map(|key| inner.child_of(table, key)),
+            inner.separators.len(),
+        );
+        let search = |at: usize| {
+            let from = from.filter(|_| first == Some(at));
+            self.first_with_values(table, (height - 1, inner.children[at]), from, direction)
+        };
+        match direction {
+            Direction::Forward => (first.unwrap_or(0)..=last).find_map(search),
+            Direction::Reverse => (0..=first.unwrap_or(last)).rev().find_map(search),
+        }
+    }
+}
+
+impl Range<'_> {
+    /// The first leaf to visit from `node` on, or [`NO_NODE`].
+    pub(super) fn leaf_from(&self, node: NodeId, direction: Direction) -> NodeId {
+        let index = self.index;
+        match (self.skips_in, index.leaves.get(node as usize)) {
+            (Some(table), Some(leaf)) if !leaf.has_values => {
+                let (root, from) = ((index.height, index.root), table.key(leaf.slots.ids[0]));
+                let found = index.first_with_values(table, root, Some(from), direction);
+                found.unwrap_or(NO_NODE)
+            }
+            _ => node,
+        }
+    }
+}
