@@ -1,15 +1,17 @@
 //! Reads of one version: gets, batch gets and scan pages. (client-go: `KVSnapshot`, `Scanner`)
 //!
-//! A snapshot records the transactions whose locks it has resolved. Later requests carry them, so
-//! that TiKV bypasses those locks. Values are cached, so that a key is read once.
+//! A snapshot records the last transactions whose locks it has resolved. Later requests carry
+//! them, so that TiKV bypasses those locks. Values are cached, so that a key is read once.
 //!
 //! | File | Content |
 //! |---|---|
 //! | `mod` | the reads |
+//! | `known_locks` | the transactions whose locks reads bypass |
 //! | `latest` | the get of the newest value, without a snapshot |
 //! | `services` | lock handling and timestamp checks, shared with `txn::send` |
 //! | `values` | the value cache |
 
+mod known_locks;
 mod latest;
 mod services;
 mod values;
@@ -23,6 +25,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
+use self::known_locks::{Bypass, KnownLocks, ReadLocks};
 use self::services::LockRetry;
 pub(crate) use self::services::ReadServices;
 pub(crate) use self::values::{ReadValue, ValueCache, ValueRequest};
@@ -77,29 +80,12 @@ pub(crate) enum LockedRows {
     ReturnKeys,
 }
 
-/// Transactions whose locks do not block this version: reads ignore them, or read their values.
-#[derive(Clone, Default)]
-struct KnownLocks {
-    ignore: BTreeSet<Timestamp>,
-    access: BTreeSet<Timestamp>,
-}
-
-impl KnownLocks {
-    fn count(&self) -> usize {
-        self.ignore.len() + self.access.len()
-    }
-}
-
 /// The lock state of one read.
 #[derive(Default)]
 struct EncounteredLocks {
     /// The transaction whose lock was met first.
     first: Option<Timestamp>,
-    /// The known locks of a read of the latest version. They are not shared: a later read may have
-    /// to see a transaction that this one ignored.
-    latest: KnownLocks,
-    /// The number of `resolved_locks` and `committed_locks` in the last request.
-    sent: usize,
+    bypassed: ReadLocks,
 }
 
 impl SnapshotReader {
@@ -114,9 +100,9 @@ impl SnapshotReader {
         }
     }
 
-    /// Makes reads ignore the locks of this transaction.
+    /// Makes reads ignore the locks of the pipelined transaction that they belong to.
     pub(crate) fn ignore_locks_of(&self, txn: Timestamp) {
-        self.known.lock().ignore.insert(txn);
+        self.known.lock().set_own(txn);
     }
 
     /// Frees the cached values.
@@ -146,27 +132,11 @@ impl SnapshotReader {
         self.version == Timestamp::MAX
     }
 
-    /// Gives access to the known locks that apply to this read.
-    fn with_known<T>(
-        &self,
-        met: &mut EncounteredLocks,
-        act: impl FnOnce(&mut KnownLocks) -> T,
-    ) -> T {
-        match self.is_latest() {
-            true => act(&mut met.latest),
-            false => act(&mut self.known.lock()),
-        }
-    }
-
     fn options(&self, met: &mut EncounteredLocks, kind: RequestKind, keys: u32) -> SendOptions {
-        let (resolved_locks, committed_locks) = self.with_known(met, |known| {
-            if known.count() == 0 {
-                return (Vec::new(), Vec::new());
-            }
-            let ignore = known.ignore.iter().map(|ts| ts.as_u64()).collect();
-            (ignore, known.access.iter().map(|ts| ts.as_u64()).collect())
-        });
-        met.sent = resolved_locks.len() + committed_locks.len();
+        if !self.is_latest() {
+            met.bypassed.update(&self.known.lock());
+        }
+        let (resolved_locks, committed_locks) = met.bypassed.lists();
         SendOptions {
             resolved_locks,
             committed_locks,
@@ -272,20 +242,20 @@ impl SnapshotReader {
     ) -> Result<()> {
         let first = locks.first().map_or(Timestamp::ZERO, |lock| lock.txn);
         let first = *met.first.get_or_insert(first);
+        let mut has_later = false;
         if self.version == Timestamp::MAX && lite {
             // A read of the latest version of one key is delayed by the first transaction it meets.
             // Others that lock the key later have not committed before the read began.
-            self.with_known(met, |known| {
-                let later = locks.iter().map(|lock| lock.txn);
-                known.ignore.extend(later.filter(|txn| *txn != first));
-            });
+            for later in locks.iter().filter(|lock| lock.txn != first) {
+                has_later |= self.bypass(met, Bypass::Ignore(later.txn));
+            }
             locks.retain(|lock| lock.txn == first);
         }
         let caller = LockCaller::Reader {
             ts: self.version,
             lite,
         };
-        let record = |resolved| self.record(met, resolved);
+        let record = |resolved| self.record(met, resolved) || has_later;
         self.shared
             .resolve_locks_or_back_off(call, caller, locks, record)
             .await
@@ -293,12 +263,20 @@ impl SnapshotReader {
 
     /// Stores a resolution. Returns whether the next request can bypass more locks than the last.
     fn record(&self, met: &mut EncounteredLocks, resolved: Resolved) -> bool {
-        let before = met.sent;
-        self.with_known(met, |known| {
-            known.ignore.extend(resolved.ignore);
-            known.access.extend(resolved.access);
-            known.count() > before
-        })
+        let mut is_new = false;
+        for txn in Bypass::all_of(&resolved) {
+            is_new |= self.bypass(met, txn);
+        }
+        is_new
+    }
+
+    /// Makes later requests bypass a transaction. Returns whether that is new to this read.
+    fn bypass(&self, met: &mut EncounteredLocks, txn: Bypass) -> bool {
+        // A later read of the latest version may have to see a transaction that this one ignored.
+        if !self.is_latest() {
+            self.known.lock().add(txn);
+        }
+        met.bypassed.add(txn)
     }
 
     /// Reads the values of `keys`, which are sorted and distinct.

@@ -1,0 +1,127 @@
+//! The transactions whose locks a read may bypass, and the bounds on their number.
+//!
+//! TiKV reports the lock of a transaction that a request does not list, and the read resolves it
+//! again, with the same outcome. A snapshot can therefore drop a transaction at the cost of a
+//! retry. A read keeps all that it has met, or one that meets many locks would never end.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use crate::base::Timestamp;
+use crate::txn::resolver::Resolved;
+
+/// The maximum number of resolved transactions that a snapshot keeps for later reads.
+const RECENT_MAX: usize = 64;
+
+/// A transaction whose locks do not block a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Bypass {
+    /// Reads ignore its locks (`resolved_locks`).
+    Ignore(Timestamp),
+    /// Reads return the values of its locks (`committed_locks`).
+    Access(Timestamp),
+}
+
+impl Bypass {
+    pub(super) fn all_of(resolved: &Resolved) -> impl Iterator<Item = Bypass> {
+        let ignore = resolved.ignore.iter().copied().map(Bypass::Ignore);
+        ignore.chain(resolved.access.iter().copied().map(Bypass::Access))
+    }
+}
+
+/// The transactions that all reads of a snapshot bypass.
+#[derive(Default)]
+pub(super) struct KnownLocks {
+    /// The pipelined transaction that reads. It is never dropped: a read would wait for its locks.
+    own: Option<Timestamp>,
+    /// Oldest first.
+    recent: VecDeque<Bypass>,
+}
+
+impl KnownLocks {
+    pub(super) fn set_own(&mut self, txn: Timestamp) {
+        self.own = Some(txn);
+    }
+
+    pub(super) fn add(&mut self, txn: Bypass) {
+        self.recent.retain(|other| *other != txn);
+        if self.recent.len() == RECENT_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(txn);
+    }
+}
+
+/// The transactions that one read bypasses.
+#[derive(Default)]
+pub(super) struct ReadLocks {
+    /// Those that the read has resolved.
+    met: BTreeSet<Bypass>,
+    /// Those that the snapshot knew at the last request.
+    known: Vec<Bypass>,
+}
+
+impl ReadLocks {
+    /// Takes the transactions that the snapshot knows now, for the next request.
+    pub(super) fn update(&mut self, known: &KnownLocks) {
+        self.known.clear();
+        if known.own.is_some() || !known.recent.is_empty() {
+            self.known.extend(known.own.map(Bypass::Ignore));
+            self.known.extend(&known.recent);
+        }
+    }
+
+    /// Adds a transaction. Returns whether it is new to this read.
+    pub(super) fn add(&mut self, txn: Bypass) -> bool {
+        self.met.insert(txn) && !self.known.contains(&txn)
+    }
+
+    /// The `resolved_locks` and `committed_locks` of the next request, ascending.
+    pub(super) fn lists(&self) -> (Vec<u64>, Vec<u64>) {
+        let (mut ignore, mut access) = (Vec::new(), Vec::new());
+        if self.met.is_empty() && self.known.is_empty() {
+            return (ignore, access);
+        }
+        for txn in self.met.iter().chain(&self.known).collect::<BTreeSet<_>>() {
+            match txn {
+                Bypass::Ignore(ts) => ignore.push(ts.as_u64()),
+                Bypass::Access(ts) => access.push(ts.as_u64()),
+            }
+        }
+        (ignore, access)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ignore(ts: u64) -> Bypass {
+        Bypass::Ignore(ts.into())
+    }
+
+    #[test]
+    fn a_request_lists_the_reader_the_newest_and_all_that_its_read_has_met() {
+        let (mut known, mut read) = (KnownLocks::default(), ReadLocks::default());
+        known.set_own(1.into());
+        for ts in 100..1_000 {
+            known.add(ignore(ts));
+            // A transaction that is met again counts as new.
+            known.add(Bypass::Access(2.into()));
+        }
+        (10..200).for_each(|ts| assert!(read.add(ignore(ts))));
+        read.update(&known);
+        let expected = [1].into_iter().chain(10..200).chain(937..1_000);
+        assert_eq!(read.lists(), (expected.collect(), vec![2]));
+    }
+
+    #[test]
+    fn only_a_transaction_that_the_last_request_did_not_list_is_new() {
+        let (mut known, mut read) = (KnownLocks::default(), ReadLocks::default());
+        known.add(ignore(1));
+        read.update(&known);
+        known.add(ignore(2));
+        for (ts, is_new) in [(1, false), (2, true), (3, true), (3, false)] {
+            assert_eq!(read.add(ignore(ts)), is_new, "{ts}");
+        }
+    }
+}
