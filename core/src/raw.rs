@@ -127,6 +127,25 @@ pub(crate) struct RawOptions {
     pub(crate) atomic: bool,
 }
 
+/// The subject of the requests of a raw call that spans regions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RawWork {
+    Keys,
+    Ranges,
+}
+
+impl RawWork {
+    /// The maximum number of requests in flight for one call.
+    pub(crate) fn concurrency(self, config: &ProtocolConfig) -> usize {
+        match (config.requests.raw_concurrency, self) {
+            (0, RawWork::Keys) => 128,
+            // A request may read or delete a whole region.
+            (0, RawWork::Ranges) => 16,
+            (set, _) => set,
+        }
+    }
+}
+
 /// The raw requests of one client.
 pub(crate) struct Raw<'a> {
     pub(crate) cluster: &'a Arc<Cluster>,
@@ -391,7 +410,7 @@ impl Raw<'_> {
     ) -> Result<(), Failed> {
         let policy = FanOutPolicy {
             batch_limit,
-            concurrency: call.config().requests.raw_concurrency,
+            concurrency: RawWork::Keys.concurrency(call.config()),
             first: None,
             continue_on_error: false,
             metrics: FanOutMetrics::Off,
@@ -512,6 +531,21 @@ impl Pair {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_concurrency_that_is_set_applies_to_all_calls() {
+        for (set, expected) in [
+            (0, [128, 16]),
+            (1, [1, 1]),
+            (16, [16, 16]),
+            (128, [128, 128]),
+        ] {
+            let mut config = ProtocolConfig::default();
+            config.requests.raw_concurrency = set;
+            let found = [RawWork::Keys, RawWork::Ranges].map(|work| work.concurrency(&config));
+            assert_eq!(found, expected);
+        }
+    }
 
     #[test]
     fn a_time_to_live_is_sent_in_whole_seconds_rounded_up() {

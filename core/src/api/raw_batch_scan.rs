@@ -9,13 +9,14 @@ use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use super::raw_client::RawClient;
 use crate::base::{Key, KeyRange, KvPair, Result, boxed};
 use crate::dispatch::run_parts;
+use crate::raw::RawWork;
 
 impl RawClient {
     /// Reads the first `each_limit` rows of each range, however many regions it spans. Returns one
     /// list for each range, in the order of `ranges`, which may overlap.
     ///
-    /// Up to [`raw_concurrency`](crate::config::RequestConfig::raw_concurrency) ranges are read
-    /// concurrently; they share no snapshot. The client's timeout covers all of them.
+    /// Up to 16 ranges ([`raw_concurrency`](crate::config::RequestConfig::raw_concurrency)) are
+    /// read concurrently; they share no snapshot. The client's timeout covers all of them.
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {
@@ -82,7 +83,7 @@ impl RawClient {
             };
             let ranges = stream::iter(ranges.into_iter().enumerate().map(Ok));
             let mut scans =
-                run_parts(config, config.requests.raw_concurrency, ranges, scan).boxed();
+                run_parts(config, RawWork::Ranges.concurrency(config), ranges, scan).boxed();
             let collect = async move {
                 while let Some((index, rows)) = scans.try_next().await? {
                     found[index] = rows;

@@ -23,7 +23,8 @@ use crate::call::{Call, CallOptions};
 use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
 use crate::raw::{
-    Checksum, ColumnFamily, Pair, Raw, RawOptions, Swap, Ttl, split_delete_range, whole_seconds,
+    Checksum, ColumnFamily, Pair, Raw, RawOptions, RawWork, Swap, Ttl, split_delete_range,
+    whole_seconds,
 };
 use crate::telemetry::metrics::Measure;
 use crate::txn::snapshot::ReadServices;
@@ -736,7 +737,7 @@ impl RawClient {
         range: KeyRange,
     ) -> Replies<M::Response> {
         let request = self.send(message).of_call(call).over([range]);
-        let concurrency = self.handle.call_options.config.requests.raw_concurrency;
+        let concurrency = RawWork::Ranges.concurrency(&self.handle.call_options.config);
         request.concurrency(concurrency).stream()
     }
 }

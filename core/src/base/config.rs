@@ -235,7 +235,9 @@ pub struct RequestConfig {
     /// The number of rows in the first page of a scan. Default 256. `into_vec` reads a limit of up
     /// to four times as many at once.
     pub page_size: u32,
-    /// The maximum number of requests in flight for one raw batch call. Default 16.
+    /// The maximum number of requests in flight for one raw call. Default 0, which chooses by call:
+    /// 128 for batches of keys, and 16 for range deletions, checksums and `batch_scan`, whose
+    /// requests are more work for a store.
     pub raw_concurrency: usize,
     /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding
     /// of transactional keys adds one byte to every eight, so with the default of 8 KiB they can
@@ -418,7 +420,7 @@ impl Default for RequestConfig {
             range_timeout: Duration::from_secs(60),
             write_execution_limit: Duration::from_secs(20),
             page_size: 256,
-            raw_concurrency: 16,
+            raw_concurrency: 0,
             max_key_bytes: 8 * 1024,
             max_queued_bytes: 1024 * 1024 * 1024,
             tidb_origin: false,
@@ -539,7 +541,6 @@ impl ProtocolConfig {
         let (requests, txn) = (&self.requests, &self.txn);
         for (name, value) in [
             ("requests.page_size", requests.page_size as usize),
-            ("requests.raw_concurrency", requests.raw_concurrency),
             ("requests.max_key_bytes", requests.max_key_bytes),
             ("txn.commit_batch_bytes", txn.commit_batch_bytes),
             ("txn.commit_concurrency", txn.commit_concurrency),
@@ -606,7 +607,7 @@ mod tests {
         assert_refused("regions.refresh_interval", |it| {
             it.regions.refresh_interval = Some(Duration::ZERO);
         });
-        assert_refused("raw_concurrency", |it| it.requests.raw_concurrency = 0);
+        assert_refused("page_size", |it| it.requests.page_size = 0);
         assert_refused("max_queued_bytes", |it| it.requests.max_queued_bytes = 0);
         assert_refused("max_background_tasks", |it| it.txn.max_background_tasks = 0);
         assert_refused("max_stalled_tasks", |it| it.txn.max_stalled_tasks = 0);
