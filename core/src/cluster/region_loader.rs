@@ -79,6 +79,8 @@ pub(crate) struct RangePart {
     pub(crate) range: KeyRange,
     /// In how many regions it lies.
     pub(crate) regions: usize,
+    /// The start keys of those regions, except the first.
+    pub(crate) borders: Vec<Key>,
 }
 
 /// One page of regions from PD.
@@ -87,6 +89,7 @@ struct RegionPage {
     regions: Vec<Arc<CachedRegion>>,
     /// The number of all of them.
     count: usize,
+    borders: Vec<Key>,
     /// The end of the last one; `None` is the end of all keys.
     end: Option<Key>,
 }
@@ -647,8 +650,15 @@ impl RegionLoader {
             Some(rest) => KeyRange::new(range.start().clone(), Some(rest.start().clone())),
             None => range,
         };
-        let regions = page.count;
-        Ok((RangePart { range, regions }, rest))
+        let (regions, borders) = (page.count, page.borders);
+        Ok((
+            RangePart {
+                range,
+                regions,
+                borders,
+            },
+            rest,
+        ))
     }
 
     /// Invalidates the cached region with this id and epoch. (client-go: `InvalidateCachedRegion`)
@@ -705,8 +715,9 @@ impl RegionLoader {
         let found = self.scan_page(call, ranges, limit).await?;
         let end = found.last().and_then(|data| data.range.end()).cloned();
         self.resolve_stores(call, &found).await?;
-        let (mut regions, mut count) = (Vec::new(), 0);
+        let (mut regions, mut borders, mut count) = (Vec::new(), Vec::new(), 0);
         for data in found.into_iter().filter(|data| !data.range.is_empty()) {
+            borders.extend((count > 0).then(|| data.range.start().clone()));
             count += 1;
             // A region that can't be built is loaded when it is needed.
             let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
@@ -717,6 +728,7 @@ impl RegionLoader {
         Ok(RegionPage {
             regions,
             count,
+            borders,
             end,
         })
     }

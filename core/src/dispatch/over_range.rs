@@ -106,7 +106,7 @@ pub(crate) async fn for_each_part(
         };
         let meter = RangeTaskMeter::new(&scope.io, name);
         let next = |rest| meter.next_part(next_part(handle, rest, regions_per_part));
-        let parts = stream::try_unfold(range, next);
+        let parts = stream::try_unfold((VecDeque::new(), range), next);
         let work = |part: RangePart| {
             let ended = meter.part(part.regions, task(part.range.clone()));
             ended.map_ok(move |()| part)
@@ -133,19 +133,51 @@ pub(crate) async fn for_each_part(
     scope.end(run.await)
 }
 
-/// Cuts up to `limit` regions off `rest`. Returns them and the remainder.
+/// The parts that are cut but not started, and the range behind them.
+type Unstarted = (VecDeque<RangePart>, Option<KeyRange>);
+
+/// Returns the next part of up to `limit` regions, and the remainder.
 async fn next_part(
     handle: &ClientHandle,
-    rest: Option<KeyRange>,
+    (mut parts, mut rest): Unstarted,
     limit: usize,
-) -> Result<Option<(RangePart, Option<KeyRange>)>> {
-    let Some(rest) = rest else {
-        return Ok(None);
-    };
-    let scope = handle.begin_step("for_each")?;
-    let mut call = scope.call(budget::LOCATE_MS);
-    let found = handle.cluster.regions.first_part(&mut call, rest, limit);
-    found.await.map(Some)
+) -> Result<Option<(RangePart, Unstarted)>> {
+    if let Some(range) = rest.take_if(|_| parts.is_empty()) {
+        let scope = handle.begin_step("for_each")?;
+        let mut call = scope.call(budget::LOCATE_MS);
+        // A request to PD for each small part would limit the concurrency.
+        let regions = limit * (REGIONS_PER_PART / limit).max(1);
+        let (loaded, after) = handle
+            .cluster
+            .regions
+            .first_part(&mut call, range, regions)
+            .await?;
+        (parts, rest) = (subdivide(loaded, limit), after);
+    }
+    Ok(parts.pop_front().map(|part| (part, (parts, rest))))
+}
+
+/// Cuts a part into parts of up to `limit` regions.
+fn subdivide(mut whole: RangePart, limit: usize) -> VecDeque<RangePart> {
+    let mut parts = VecDeque::new();
+    for border in std::mem::take(&mut whole.borders)
+        .into_iter()
+        .skip(limit - 1)
+        .step_by(limit)
+    {
+        // Regions that have changed during the load may overlap, or exceed the range.
+        if border > *whole.range.start() && whole.range.contains(&border) {
+            parts.push_back(RangePart {
+                range: KeyRange::new(whole.range.start(), Some(border.clone())),
+                regions: limit,
+                borders: Vec::new(),
+            });
+            whole.range = KeyRange::new(border, whole.range.end().cloned());
+            whole.regions -= limit;
+        }
+    }
+    parts.push_back(whole);
+    parts
 }
 
 /// The unfinished ranges of what was one region when they were cut. If the region has split since,
@@ -212,6 +244,27 @@ mod tests {
             KeyRange::new(start, Some(Key::from(end)).filter(|end| !end.is_empty()))
         };
         text.split_whitespace().map(range).collect()
+    }
+
+    #[test]
+    fn a_part_is_subdivided_at_the_borders_of_its_regions() {
+        for (borders, limit, expected, regions) in [
+            ("", 1, "b-y", &[1][..]),
+            ("c d", 1, "b-c c-d d-y", &[1, 1, 1]),
+            ("c d", 2, "b-d d-y", &[2, 1]),
+            ("c d", 3, "b-y", &[3]),
+            ("a d c z", 1, "b-d d-y", &[1, 4]),
+        ] {
+            let borders: Vec<Key> = borders.split_whitespace().map(Key::from).collect();
+            let whole = RangePart {
+                range: ("b".."y").into(),
+                regions: borders.len() + 1,
+                borders,
+            };
+            let parts = subdivide(whole, limit).into_iter();
+            let found: (Vec<_>, Vec<_>) = parts.map(|part| (part.range, part.regions)).unzip();
+            assert_eq!(found, (ranges(expected), regions.to_vec()));
+        }
     }
 
     #[test]

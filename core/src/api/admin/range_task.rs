@@ -95,8 +95,8 @@ impl<'t> RangeTask<'t> {
         self
     }
 
-    /// Sets the number of regions per task. The last task may get fewer. Each part takes a request
-    /// to PD, one after the other, so small parts limit the concurrency. Default 128 (client-go:
+    /// Sets the number of regions per task. The last task may get fewer. Up to 128 regions are
+    /// loaded ahead, so a part has more if they have split since. Default 128 (client-go:
     /// `SetRegionsPerTask`).
     pub fn regions_per_task(mut self, regions: usize) -> Self {
         self.regions_per_task = regions;
