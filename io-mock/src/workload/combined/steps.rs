@@ -303,12 +303,30 @@ impl Txn {
             (_, None) => call!(self, txn.batch_delete(&keys)).await?,
         }
         self.log(|| format!("has written {value:?} to {keys:?}"));
+        if let (Some(key), Some(value)) = (keys.first(), &value)
+            && value.len() % 2 == 0
+            && txn.mode() != Mode::Pipelined
+        {
+            self.overwrite_often(key, value)
+                .map_err(Interrupted::Failed)?;
+        }
         if self.is_pessimistic() {
             keys.iter().for_each(|key| self.locked(key));
         }
         let values = keys.into_iter().map(|key| (key, value.clone()));
         self.model().write(values);
         Ok(())
+    }
+
+    /// Overwrites a key until the buffer frees replaced values, and then restores its value.
+    fn overwrite_often(&self, key: &Key, value: &Value) -> Result<(), Error> {
+        static FILLER: [u8; 100_000] = [0; 100_000];
+        let mut buffer = self.inner.buffer();
+        for skipped in 0..6 {
+            // The value may exceed a limit. The last write replaces it in any case.
+            let _ = buffer.put_shared(key, &FILLER[skipped..].into(), &[]);
+        }
+        buffer.put(key, value)
     }
 
     async fn insert(&self) -> StepResult {
