@@ -152,7 +152,7 @@ impl RawClient {
     /// Reads the values of many keys, in the order of `keys`, which may contain duplicates.
     ///
     /// The values of one region share a buffer, and each keeps the whole buffer in memory. Copy
-    /// values that you keep for a long time.
+    /// values that you keep for a long time, with `Bytes::copy_from_slice(&value)`.
     ///
     /// # Errors
     ///

@@ -226,8 +226,9 @@ bytes_newtype!(Value, Bytes::copy_from_slice);
 
 /// A key and its value, as a read returns them.
 ///
-/// Its key and value are slices of the response, and keep all of that in memory; those of a scan
-/// also keep the responses that arrived with it. Copy those that you keep for long.
+/// Its key and value are slices of the response, and keep all of that in memory; those of a large
+/// response also keep the ones that arrived with it. Use [`copied`](Self::copied) for rows that you
+/// keep for long.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct KvPair {
     key: Key,
@@ -256,6 +257,24 @@ impl KvPair {
     /// Returns the key and the value.
     pub fn into_parts(self) -> (Key, Bytes) {
         (self.key, self.value)
+    }
+
+    /// Returns a copy that does not keep the response in memory, as a `clone` does.
+    ///
+    /// ```
+    /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
+    /// let (mut rows, mut unpaid) = (snapshot.scan("order/".."order0"), Vec::new());
+    /// while let Some(row) = rows.try_next().await? {
+    ///     if row.value() == "unpaid" {
+    ///         unpaid.push(row.copied());
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn copied(&self) -> Self {
+        KvPair::new(&self.key[..], &self.value[..])
     }
 }
 

@@ -71,7 +71,8 @@ impl Page {
         }
     }
 
-    /// Converts the page into owned rows. Nothing is copied: each row keeps the response in memory.
+    /// Converts the page into owned rows. Nothing is copied: each row keeps the response in memory,
+    /// unlike the result of [`KvPair::copied`].
     pub fn into_vec(self) -> Vec<KvPair> {
         match self.0 {
             Rows::Encoded(rows) => {

@@ -2,6 +2,7 @@
 
 mod connections;
 mod connector;
+mod kept_values;
 mod options;
 mod overload;
 mod pd;

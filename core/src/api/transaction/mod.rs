@@ -443,8 +443,9 @@ impl Transaction {
     /// Reads the values of many keys, in the order of `keys`, which may contain duplicates.
     ///
     /// The values of one region share a buffer, and each keeps the whole buffer in memory. Copy
-    /// values that you keep for a long time. A pipelined transaction caches up to 32 MiB of the
-    /// flushed writes that this call reads, until its next flush.
+    /// values that you keep for a long time, with `Bytes::copy_from_slice(&value)`. A pipelined
+    /// transaction caches up to 32 MiB of the flushed writes that this call reads, until its next
+    /// flush.
     ///
     /// # Errors
     ///

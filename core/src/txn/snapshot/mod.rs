@@ -199,7 +199,7 @@ impl SnapshotReader {
     ) -> Result<Option<ReadValue>> {
         self.check(call)?;
         if self.uses_cache(call)
-            && let Some(found) = self.cache.lock().find(key, wanted)
+            && let Some(found) = self.cache.lock().find_detached(key, wanted)
         {
             call.options().update_stats(|it| it.cache_hits += 1);
             return Ok(found);

@@ -69,7 +69,10 @@ struct CachedValue {
 enum Stored {
     Absent,
     Copied(Range<usize>),
+    /// May be a slice of a response with many values.
     Shared(Bytes),
+    /// Has an allocation of its own.
+    Detached(Bytes),
 }
 
 fn hash(key: &[u8]) -> u64 {
@@ -87,9 +90,23 @@ impl ValueCache {
             Stored::Absent => return Some(None),
             _ if wanted.needs_commit_ts() && commit_ts.is_zero() => return None,
             Stored::Copied(value) => Bytes::copy_from_slice(&self.copied[value.clone()]),
-            Stored::Shared(value) => value.clone(),
+            Stored::Shared(value) | Stored::Detached(value) => value.clone(),
         };
         Some(Some(ReadValue { value, commit_ts }))
+    }
+
+    /// As [`find`](Self::find), but the value keeps no other values in memory.
+    pub(super) fn find_detached(
+        &mut self,
+        key: &[u8],
+        wanted: ValueRequest,
+    ) -> Option<Option<ReadValue>> {
+        let is_key = |entry: &CachedValue| self.copied[entry.key.clone()] == *key;
+        let entry = self.entries.find_mut(hash(key), is_key)?;
+        if let Stored::Shared(value) = &entry.value {
+            entry.value = Stored::Detached(Bytes::copy_from_slice(value));
+        }
+        self.find(key, wanted)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -100,7 +117,7 @@ impl ValueCache {
     pub(super) fn remove(&mut self, key: &[u8]) {
         let is_key = |entry: &CachedValue| self.copied[entry.key.clone()] == *key;
         if let Ok(entry) = self.entries.find_entry(hash(key), is_key)
-            && let Stored::Shared(value) = entry.remove().0.value
+            && let Stored::Shared(value) | Stored::Detached(value) = entry.remove().0.value
         {
             self.bytes -= value.len();
         }

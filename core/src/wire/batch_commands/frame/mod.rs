@@ -281,12 +281,17 @@ impl Answer {
 }
 
 /// Copies a response out of its frame, which the responses to other calls share: a value that is
-/// cached would keep them all in memory. Pages of scans are not copied, for speed.
+/// cached would keep them all in memory. Large responses with many rows are not copied, for speed.
 fn detached(command: &Command, body: Bytes) -> Bytes {
-    let is_page = matches!(command, Command::Scan(_) | Command::RawScan(_));
-    match is_page || body.len() >= COPIED_BELOW {
-        true => body,
-        false => Bytes::copy_from_slice(&body),
+    let is_copied = match command {
+        Command::Get(_) | Command::RawGet(_) | Command::RawCompareAndSwap(_) => true,
+        Command::PessimisticLock(request) if request.mutations.len() == 1 => true,
+        Command::Scan(_) | Command::RawScan(_) => body.len() < PAGE_COPIED_BELOW,
+        _ => body.len() < COPIED_BELOW,
+    };
+    match is_copied {
+        true => Bytes::copy_from_slice(&body),
+        false => body,
     }
 }
 
@@ -626,6 +631,8 @@ const RESPONSE_SENT: u32 = 5;
 const EMPTY_ARM: u32 = 255;
 /// Smaller responses are copied out of their frame.
 const COPIED_BELOW: usize = 1 << 20;
+/// The same for pages of scans. Copying this much costs little beside the request.
+const PAGE_COPIED_BELOW: usize = 16 * 1024;
 
 const HEALTH_STORE: u32 = 1;
 const HEALTH_SEQ: u32 = 2;
