@@ -8,20 +8,11 @@ use bytes::Bytes;
 
 use super::MemBuffer;
 use super::before::BufferSnapshot;
+use super::direction::Direction;
 use super::flags::KeyFlags;
 use super::index::Range;
 use super::table::EntryId;
 use crate::base::{Error, Key, KeyRange, Result};
-
-/// The direction of a scan.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Direction {
-    /// Ascending key order.
-    #[default]
-    Forward,
-    /// Descending key order.
-    Reverse,
-}
 
 impl MemBuffer {
     /// The values and deletions in `range`, ascending (client-go: `Iter`); from the other end

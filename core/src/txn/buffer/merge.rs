@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::iter::{Buffered, Direction, Write};
+use super::direction::Direction;
+use super::iter::{Buffered, Write};
 pub use super::overlay::Overlay;
 use crate::base::{Key, KvPair};
 

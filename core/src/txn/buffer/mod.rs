@@ -15,7 +15,7 @@
 //! | `stages` | stages, checkpoints, history, discarding the values |
 //! | `compact` | freeing replaced values |
 //! | `undos` | whether writes were undone after a reader copied them |
-//! | `iter` | borrowing iterators and detached cursors |
+//! | `direction` `iter` | borrowing iterators and detached cursors |
 //! | `before` | the view from before the first open stage |
 //! | `overlay` | the result of a lookup |
 //! | `merge` | the union of buffer and snapshot |
@@ -28,6 +28,7 @@
 mod arena;
 mod before;
 mod compact;
+mod direction;
 mod flags;
 mod index;
 mod iter;
@@ -48,8 +49,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use bytes::Bytes;
 
 pub use before::{BufferSnapshot, IterAt};
+pub use direction::Direction;
 pub use flags::{Assertion, FlagOp, KeyFlags};
-pub use iter::{Buffered, Cursor, Direction, Entry, Handle, Iter, Write};
+pub use iter::{Buffered, Cursor, Entry, Handle, Iter, Write};
 pub use stages::{Checkpoint, History, StageEntries, StageHandle};
 pub(crate) use undos::UndoMark;
 pub use write::{KEY_SIZE_MAX, VALUE_SIZE_MAX};

@@ -17,7 +17,7 @@ mod values;
 
 use smallvec::SmallVec;
 
-use super::iter::Direction;
+use super::direction::Direction;
 use super::table::{EntryId, EntryTable};
 use crate::base::KeyRange;
 use crate::base::key::common_prefix_len;

@@ -5,7 +5,7 @@
 
 use super::{Index, LeafPosition, NO_NODE, NodeId, Range};
 use crate::base::KeyRange;
-use crate::txn::buffer::iter::Direction;
+use crate::txn::buffer::direction::Direction;
 use crate::txn::buffer::table::{EntryId, EntryTable};
 
 impl Index {
