@@ -114,6 +114,11 @@ impl QueuePermit {
         }
     }
 
+    /// Leaves the queue, as if it were passed over.
+    pub(crate) fn leave(&self) {
+        self.key_queues.leave(&self.key, self.number);
+    }
+
     /// Waits for the head of the queue.
     pub(crate) async fn wait(&self) {
         poll_fn(|cx| {

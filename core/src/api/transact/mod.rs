@@ -112,7 +112,11 @@ impl TransactionClient {
     /// Optimistic calls of one client that conflict on a key wait in a local queue, so that they do
     /// not starve each other. So `body` can run again even after it returned `Ok` without a
     /// conflict, if other calls are waiting for one of its keys. Pessimistic transactions do not
-    /// wait in these queues and can starve them: use one mode for a busy key.
+    /// wait in these queues and can starve them: use one mode for a busy key. If many clients write
+    /// one key, choose the [pessimistic](Self::transact_with) one, which waits in TiKV's queue.
+    ///
+    /// [`causal_consistency`](TransactionOptions::causal_consistency) saves a round trip. It is
+    /// safe if `body` learns of other commits only through its own transaction.
     ///
     /// ```
     /// # use tikv_core::TransactionClient;
@@ -292,7 +296,7 @@ impl TransactionClient {
         body: &mut impl FnMut(Transaction) -> Fut,
         conflicts: &mut Conflicts,
     ) -> Result<Result<(T, Committed), E>> {
-        let mut queue = QueuePolicy::new(&self.shared.key_queues);
+        let mut queue = QueuePolicy::new(&self.shared.key_queues, conflicts.is_blind);
         loop {
             let began = io.now();
             let txn = self.begin_with(options.clone()).await?.managed();
@@ -301,6 +305,7 @@ impl TransactionClient {
                 Ok(output) => {
                     if let Some(turn) = queue.before_commit(txn.mode(), |key| txn.touches(key)) {
                         wait_for_turn(io, turn, self.deadline()).await?;
+                        queue.after_wait();
                         continue;
                     }
                     match txn.commit_now().await {
@@ -327,6 +332,9 @@ impl TransactionClient {
             self.handle
                 .call_options
                 .update_stats(|it| it.commit.retries += 1);
+            if queue.take_quick_retry() {
+                continue;
+            }
             match queue.after_conflict(key) {
                 Some(turn) => wait_for_turn(io, turn, self.deadline()).await?,
                 None => self.back_off(io, io.now() - began).await?,

@@ -11,11 +11,37 @@ use crate::task::{KeyQueues, QueuePermit};
 pub(super) struct QueuePolicy<'a> {
     queues: &'a Arc<KeyQueues>,
     turn: Option<QueuePermit>,
+    /// The number of conflicts after which the call still retries at once, outside the queue.
+    quick_retries: u32,
 }
 
+/// A blind write conflicts only if a later one overtakes it, so a retry nearly always succeeds. A
+/// queue would limit its key to one write in two round trips.
+const BLIND_QUICK_RETRIES: u32 = 3;
+
 impl<'a> QueuePolicy<'a> {
-    pub(super) fn new(queues: &'a Arc<KeyQueues>) -> Self {
-        QueuePolicy { queues, turn: None }
+    /// `is_blind`: the call writes without reading.
+    pub(super) fn new(queues: &'a Arc<KeyQueues>, is_blind: bool) -> Self {
+        QueuePolicy {
+            queues,
+            turn: None,
+            quick_retries: if is_blind { BLIND_QUICK_RETRIES } else { 0 },
+        }
+    }
+
+    /// Whether the call retries at once after this conflict.
+    pub(super) fn take_quick_retry(&mut self) -> bool {
+        let left = self.quick_retries;
+        self.quick_retries = left.saturating_sub(1);
+        left > 0
+    }
+
+    /// Ends a wait before a commit. A blind write has let the calls ahead of it finish, and does
+    /// not make those behind it wait.
+    pub(super) fn after_wait(&self) {
+        if let Some(turn) = self.turn.as_ref().filter(|_| self.quick_retries > 0) {
+            turn.leave();
+        }
     }
 
     /// Returns a turn if the attempt must not commit, because other calls are retrying on a key
@@ -52,7 +78,7 @@ mod tests {
     #[test]
     fn a_call_waits_only_behind_calls_that_retry_on_its_key() {
         let queues = Arc::default();
-        let [mut first, mut second] = [(); 2].map(|()| QueuePolicy::new(&queues));
+        let [mut first, mut second] = [(); 2].map(|()| QueuePolicy::new(&queues, false));
         assert!(first.after_conflict(Some("k".into())).is_none());
         assert!(first.before_commit(Mode::Optimistic, |_| true).is_none());
         assert!(second.before_commit(Mode::Optimistic, |_| false).is_none());
@@ -63,5 +89,22 @@ mod tests {
             assert!(first.after_conflict(key.map(Key::from)).is_none());
             assert_eq!(second.after_conflict(None).is_some(), waits, "{key:?}");
         }
+    }
+
+    #[test]
+    fn a_blind_write_yields_once_and_queues_only_after_several_conflicts() {
+        let queues = Arc::default();
+        let [mut reader, mut blind] = [false, true].map(|it| QueuePolicy::new(&queues, it));
+        assert!(!reader.take_quick_retry());
+        assert!(reader.after_conflict(Some("k".into())).is_none());
+        assert!(blind.before_commit(Mode::Optimistic, |_| true).is_some());
+        blind.after_wait();
+        assert!(blind.before_commit(Mode::Optimistic, |_| true).is_none());
+        drop(reader);
+        assert_eq!(queues.first_busy(|_| true), None);
+        let quick = [(); 4].map(|()| blind.take_quick_retry());
+        assert_eq!(quick, [true, true, true, false]);
+        assert!(blind.after_conflict(Some("k".into())).is_none());
+        assert_eq!(queues.first_busy(|_| true), Some("k".into()));
     }
 }

@@ -227,6 +227,11 @@ impl TransactionOptions {
     /// neither reads or writes what the other wrote may then get commit timestamps in the opposite
     /// order of their commits, so a snapshot may contain the later one without the earlier one.
     /// Default off: commits are ordered by real time (client-go: `SetCausalConsistency`).
+    ///
+    /// The commit is still ordered after all that were acknowledged before the transaction began.
+    /// So this is safe for a [`transact`](crate::TransactionClient::transact) closure that learns of
+    /// other commits only through its own transaction: not through another transaction,
+    /// [`TransactionClient::get`](crate::TransactionClient::get), a channel or shared memory.
     pub fn causal_consistency(mut self, only: bool) -> Self {
         self.causal_consistency = only;
         self
