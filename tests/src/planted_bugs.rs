@@ -83,9 +83,9 @@ impl Mistake {
     /// The version on which runs look for the mistake: `master`, or `None` for drawn versions if only a release
     /// shows it.
     pub fn server_version(self) -> Option<ServerVersion> {
-        use client::Bug::{SharedLockToOldStore, TrustLateBarrier};
+        use client::Bug::{LatestFromOldStore, SharedLockToOldStore, TrustLateBarrier};
         match self.0 {
-            Place::Client(SharedLockToOldStore | TrustLateBarrier) => None,
+            Place::Client(LatestFromOldStore | SharedLockToOldStore | TrustLateBarrier) => None,
             Place::Client(_) | Place::ClusterState(_) => Some(ServerVersion::MASTER),
         }
     }

@@ -34,3 +34,20 @@ fn a_cached_point_get_stays_below_its_ceilings() {
     let bytes = size_of_val(&snapshot.get_key("k".into(), ValueRequest::Value));
     assert!(bytes <= FUTURE_BYTES_MAX, "{bytes}");
 }
+
+#[test]
+fn a_get_of_the_client_costs_no_more_than_that_of_a_snapshot() {
+    let driver = TestDriver::with_one_region();
+    let client = connect(&driver);
+    let snapshot = client.snapshot_at(Timestamp::MAX);
+    driver.block_on(client.get("a")).unwrap();
+    drop(driver.take_tasks());
+    let direct = measure(|| drop(driver.block_on(client.get("k")))).count_total;
+    let by_snapshot = measure(|| drop(driver.block_on(snapshot.get("k")))).count_total;
+    assert!(direct <= by_snapshot, "{direct}, {by_snapshot}");
+    let bytes = [
+        size_of_val(&client.get("k")),
+        size_of_val(&snapshot.get("k")),
+    ];
+    assert!(bytes[0] <= bytes[1], "{bytes:?}");
+}

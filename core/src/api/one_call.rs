@@ -83,7 +83,7 @@ impl TransactionClient {
     /// A commit that has begun continues, and may succeed.
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Committed> {
         let (key, value) = (key.into(), value.into());
-        self.write("put", Write::Put(key, value)).await
+        self.write("put", BlindWrite::Put(key, value)).await
     }
 
     /// Writes a value like [`put`](Self::put), for a key that must not exist yet.
@@ -110,7 +110,7 @@ impl TransactionClient {
     /// As [`put`](Self::put).
     pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Committed> {
         let (key, value) = (key.into(), value.into());
-        self.write("insert", Write::Insert(key, value)).await
+        self.write("insert", BlindWrite::Insert(key, value)).await
     }
 
     /// Deletes a key, whether or not it exists. It commits like [`put`](Self::put).
@@ -123,7 +123,7 @@ impl TransactionClient {
     ///
     /// As [`put`](Self::put).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<Committed> {
-        self.write("delete", Write::Delete(key.into())).await
+        self.write("delete", BlindWrite::Delete(key.into())).await
     }
 
     /// Writes many values atomically, like [`put`](Self::put). Of several values for one key, the
@@ -161,29 +161,29 @@ impl TransactionClient {
                 .begin("batch_put")?
                 .end(Ok(Committed::default()));
         }
-        self.write("batch_put", Write::Batch(pairs)).await
+        self.write("batch_put", BlindWrite::Batch(pairs)).await
     }
 
-    fn write(&self, label: &'static str, write: Write) -> BoxFuture<'_, Result<Committed>> {
+    fn write(&self, label: &'static str, write: BlindWrite) -> BoxFuture<'_, Result<Committed>> {
         boxed(async move { self.write_blindly(label, |txn| write.buffer_in(txn)).await })
     }
 }
 
 /// The writes of one call.
-enum Write {
+enum BlindWrite {
     Put(Key, Value),
     Insert(Key, Value),
     Delete(Key),
     Batch(Vec<(Key, Value)>),
 }
 
-impl Write {
+impl BlindWrite {
     async fn buffer_in(&self, txn: Transaction) -> Result<()> {
         match self {
-            Write::Put(key, value) => txn.put(key, value.clone()).await,
-            Write::Insert(key, value) => txn.insert(key, value.clone()).await,
-            Write::Delete(key) => txn.delete(key).await,
-            Write::Batch(pairs) => txn.batch_put(pairs.iter().cloned()).await,
+            BlindWrite::Put(key, value) => txn.put(key, value.clone()).await,
+            BlindWrite::Insert(key, value) => txn.insert(key, value.clone()).await,
+            BlindWrite::Delete(key) => txn.delete(key).await,
+            BlindWrite::Batch(pairs) => txn.batch_put(pairs.iter().cloned()).await,
         }
     }
 }

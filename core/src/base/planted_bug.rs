@@ -203,6 +203,8 @@ planted_bugs! {
     StreamPanicNotReported = "stream-panic-not-reported",
     /// Keeps a stream to a store on which only pings get a response.
     SilentStreamKept = "silent-stream-kept",
+    /// Reads at the maximum timestamp whatever the version of the store.
+    LatestFromOldStore = "latest-from-old-store",
 }
 
 /// Whether this bug is enabled on the current thread.

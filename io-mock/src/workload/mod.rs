@@ -17,6 +17,8 @@
 //! - `replica_reads`: reads of all replicas, now and in the past, beside writers. Checks: all rules
 //!   for transactions; reads end in time.
 //! - `scans`: scans of all kinds beside writers. Checks: all rules for transactions.
+//! - `txn_register`: reads and writes in one call, beside transactions. Checks: each key is
+//!   linearizable; commits are ordered by real time.
 //! - `write_skew`: switch one of two lamps. Checks: never both off if the other one is locked.
 //!
 //! Each client is a task that makes one call after the other. As the seed draws, calls are dropped
@@ -52,6 +54,8 @@ mod refusals;
 pub mod replica_reads;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod scans;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod txn_register;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod write_skew;
 
@@ -122,6 +126,7 @@ workloads! {
     Gc = gc, "gc";
     Combined = combined, "combined";
     Admin = admin, "admin";
+    TxnRegister = txn_register, "txn-register";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the

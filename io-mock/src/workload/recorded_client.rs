@@ -118,6 +118,16 @@ impl RecordedClient {
         }
     }
 
+    /// Connects if necessary and returns the client with its timeout, for calls that are not
+    /// recorded.
+    pub(super) async fn with_own_timeout(&mut self) -> (Caller, TransactionClient) {
+        let (driver, mut client) = self.connected().await;
+        if let Some(timeout) = self.timeout {
+            client = client.with_timeout(timeout);
+        }
+        (Caller::new(&self.sim, &driver, self.timeout), client)
+    }
+
     /// Starts an optimistic transaction.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ mod keyspaces;
 mod locking;
 mod next_gen;
 mod observing;
+mod one_call;
 mod options;
 mod oracle;
 mod overload;

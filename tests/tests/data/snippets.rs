@@ -12,10 +12,17 @@ fn file() -> std::result::Result<tikv::Config, Box<dyn std::error::Error>> {
 }
 
 async fn getting_started() -> Result<()> {
-    // ANCHOR: transaction
+    // ANCHOR: one_call
     let client = tikv::connect("127.0.0.1:2379").await?;
     let client = client.with_timeout(Duration::from_secs(5));
 
+    client.put("user/7", "Ada").await?;
+    let name = client.get("user/7").await?;
+    client.batch_put([("a", "1"), ("b", "2")]).await?;
+    client.delete("user/7").await?;
+    // ANCHOR_END: one_call
+
+    // ANCHOR: transaction
     let txn = client.begin().await?;
     let stock = txn.get("stock/7").await?;
     // Kept in memory until the commit, which writes all or nothing.

@@ -13,6 +13,7 @@
 mod basics;
 mod gc;
 mod locking;
+mod one_call;
 mod pd;
 mod raw;
 mod reads;

@@ -229,8 +229,8 @@ impl TransactionOptions {
     /// Default off: commits are ordered by real time (client-go: `SetCausalConsistency`).
     ///
     /// The commit is still ordered after all that were acknowledged before the transaction began.
-    /// So this is safe for a [`transact`](crate::TransactionClient::transact) closure that learns of
-    /// other commits only through its own transaction: not through another transaction,
+    /// So this is safe for a [`transact`](crate::TransactionClient::transact) closure that learns
+    /// of other commits only through its own transaction: not through another transaction,
     /// [`TransactionClient::get`](crate::TransactionClient::get), a channel or shared memory.
     pub fn causal_consistency(mut self, only: bool) -> Self {
         self.causal_consistency = only;

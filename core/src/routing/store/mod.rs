@@ -209,6 +209,7 @@ impl StoreEntry {
 
     /// Whether its reads at the maximum timestamp are known to see every acknowledged commit.
     pub(crate) fn has_safe_latest_reads(&self) -> bool {
+        plant!(LatestFromOldStore => true);
         self.has_safe_latest_reads.load(Ordering::Acquire)
     }
 

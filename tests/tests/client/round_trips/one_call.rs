@@ -74,8 +74,11 @@ fn the_version_of_the_leader_decides_whether_a_read_needs_a_timestamp() {
             });
             let client = sim.client().await?;
             client.put("k", "1").await?;
-            // Loads the GC safe point, which reads at a timestamp check.
-            client.snapshot().await?.get("k").await?;
+            // Opens both connections, and loads the GC safe point.
+            for leader in [old, new] {
+                sim.with_cluster(|cluster, now_ms| cluster.transfer_leader(now_ms, region, leader));
+                client.snapshot().await?.get("k").await?;
+            }
             for (leader, expected) in [
                 (new, (1, 1)),
                 // The response of the old store is discarded.
