@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::RangedU64ValueParser;
+use clap::builder::{ArgPredicate, RangedU64ValueParser};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 use tikv::{Config, Key, KeyRange, RawClient, Tls, TransactionClient};
 
 use crate::failure::{note, warn};
 use crate::key::{ESCAPES, parse};
+use crate::ycsb::{Distribution, Workload};
 
 /// Reads and writes keys of a TiKV cluster, shows its regions and locks, collects garbage, and measures.
 ///
@@ -220,9 +221,25 @@ pub(crate) struct BenchArgs {
     /// How many keys there are.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) keys: u32,
-    /// How long the values are, in bytes.
-    #[arg(long, default_value_t = 64, value_parser = RangedU64ValueParser::<usize>::new().range(..=1 << 30))]
+    /// How long the values are, in bytes. With --workload, the default is 1000.
+    #[arg(
+        long,
+        default_value_t = 64,
+        default_value_if("workload", ArgPredicate::IsPresent, "1000"),
+        value_parser = RangedU64ValueParser::<usize>::new().range(..=1 << 30)
+    )]
     pub(crate) value_bytes: usize,
+    /// Run a core workload of YCSB on --keys records.
+    #[arg(long, ignore_case = true, conflicts_with = "reads")]
+    pub(crate) workload: Option<Workload>,
+    /// Which records the workload chooses. The default is latest for d, and zipfian for the others.
+    #[arg(
+        long,
+        ignore_case = true,
+        requires = "workload",
+        conflicts_with = "reads"
+    )]
+    pub(crate) distribution: Option<Distribution>,
 }
 
 /// Parses a duration that can be added to the clock.

@@ -22,6 +22,18 @@ impl Display for UndeterminedRawWrite {
 
 impl std::error::Error for UndeterminedRawWrite {}
 
+/// Ctrl-C has ended a command that cleans up first.
+#[derive(Debug)]
+pub(crate) struct Interrupted;
+
+impl Display for Interrupted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("interrupted")
+    }
+}
+
+impl std::error::Error for Interrupted {}
+
 /// Classifies the error of a raw write. The client repeats such a write after a lost response, and
 /// its error is only that of the last attempt. So the statistics of the call have to show that
 /// there was no earlier one.
@@ -61,6 +73,7 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
             .is_some_and(tikv::Error::is_undetermined);
     match is_undetermined {
         true => ExitCode::from(UNDETERMINED),
+        false if failure.is::<Interrupted>() => ExitCode::from(INTERRUPTED),
         false => ExitCode::FAILURE,
     }
 }
@@ -101,5 +114,7 @@ pub(crate) fn note(message: impl Display) {
 
 /// The exit status after a write that may have been applied. Clap uses 2 for syntax errors.
 const UNDETERMINED: u8 = 3;
+/// The status that shells report for a program that Ctrl-C has ended.
+pub(crate) const INTERRUPTED: u8 = 130;
 const ERROR: Style = AnsiColor::Red.on_default().bold();
 const WARNING: Style = AnsiColor::Yellow.on_default().bold();

@@ -11,6 +11,7 @@
 //! | `cluster` | `locks` |
 //! | `gc` | `gc` |
 //! | `bench` | `bench` |
+//! | `ycsb` | the operations of `bench --workload` |
 
 mod args;
 mod bench;
@@ -21,6 +22,7 @@ mod gc;
 mod health;
 mod key;
 mod output;
+mod ycsb;
 
 use std::process::ExitCode;
 

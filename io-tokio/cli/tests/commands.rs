@@ -3,6 +3,7 @@
 mod health;
 mod released;
 mod scripting;
+mod workloads;
 
 use std::io::Write;
 use std::process::{Command, Output};

@@ -1,82 +1,80 @@
-//! Measures reads and writes.
+//! Measures reads and writes: loads keys, runs the callers, prints their times, and deletes the keys.
 
+mod client;
+#[cfg(test)]
+mod tests;
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use tikv::{KeyRange, RawClient, TransactionClient};
+use tikv::Value;
 
+use self::client::Client;
 use crate::args::{Args, BenchArgs};
-use crate::failure::{Failure, ignore_closed_pipe};
+use crate::failure::{Failure, INTERRUPTED, Interrupted, ignore_closed_pipe, note};
 use crate::output::Output;
+use crate::ycsb::{self, Generator, Workload};
 
 const PREFIX: &str = "tikv-bench/";
 
-#[derive(Clone)]
-enum Client {
-    Raw(RawClient),
-    Transactions(TransactionClient),
+/// The state that the callers of one run share.
+struct Load {
+    bench: BenchArgs,
+    /// The start of all keys.
+    prefix: String,
+    /// `None` without `--workload`.
+    generator: Option<Generator>,
+    /// Ends the run early. Calls are not dropped, since a write could then arrive after the deletion.
+    is_stopped: AtomicBool,
 }
 
-impl Client {
-    async fn read(&self, key: String) -> tikv::Result<()> {
-        match self {
-            Client::Raw(client) => client.get(key).await.map(drop),
-            Client::Transactions(client) => client.snapshot().await?.get(key).await.map(drop),
+impl Load {
+    fn new(bench: &BenchArgs) -> Self {
+        let generator = bench.workload.map(|workload| {
+            let distribution = bench.distribution.unwrap_or(workload.distribution());
+            Generator::new(
+                workload,
+                distribution,
+                bench.keys.into(),
+                0,
+                bench.value_bytes,
+            )
+        });
+        let prefix = match generator {
+            // An insert fails on a record of another run.
+            Some(_) => format!("{PREFIX}{:08x}/", RandomState::new().hash_one(()) as u32),
+            None => PREFIX.into(),
+        };
+        Load {
+            bench: bench.clone(),
+            prefix,
+            generator,
+            is_stopped: AtomicBool::new(false),
         }
     }
 
-    async fn write(&self, key: String, value: Vec<u8>) -> tikv::Result<()> {
-        match self {
-            Client::Raw(client) => client.put(key, value).await,
-            Client::Transactions(client) => {
-                let write = async |txn: tikv::Transaction| txn.put(&key, value.clone()).await;
-                client.transact(write).await
-            }
+    fn row(&self, number: u64) -> (String, Value) {
+        match &self.generator {
+            Some(generator) => (
+                ycsb::key(&self.prefix, number),
+                Value::from(generator.value(number)),
+            ),
+            None => (key(number), vec![b'v'; self.bench.value_bytes].into()),
         }
     }
 
-    /// Writes all keys, so that reads find values.
-    async fn fill(&self, bench: &BenchArgs) -> tikv::Result<()> {
-        let step = ((1 << 20) / bench.value_bytes.max(1)).clamp(1, 1000);
-        for first in (0..bench.keys).step_by(step) {
-            let row = |number: u32| (key(number.into()), vec![b'v'; bench.value_bytes]);
-            let rows = || (first..bench.keys).take(step).map(row);
-            match self {
-                Client::Raw(client) => client.batch_put(rows()).await?,
-                Client::Transactions(client) => {
-                    client
-                        .transact(async |txn| txn.batch_put(rows()).await)
-                        .await?
-                }
-            }
-        }
-        Ok(())
+    fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
     }
 
-    async fn delete_all(&self) -> tikv::Result<()> {
-        let all = KeyRange::prefix(PREFIX);
-        match self {
-            Client::Raw(client) => client.delete_range(all).await,
-            Client::Transactions(client) => loop {
-                let rows = client
-                    .snapshot()
-                    .await?
-                    .scan(all.clone())
-                    .keys_only()
-                    .limit(1000);
-                let rows = rows.into_vec().await?;
-                if rows.is_empty() {
-                    return Ok(());
-                }
-                let delete = async |txn: tikv::Transaction| {
-                    txn.batch_delete(rows.iter().map(|row| row.key())).await
-                };
-                client.transact(delete).await?;
-            },
-        }
+    fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
     }
 }
 
@@ -85,23 +83,62 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
         true => Client::Raw(args.raw_client().await?),
         false => Client::Transactions(args.client().await?),
     };
-    let measured = measure(&client, out, bench).await;
-    // Also after a failure.
-    let deleted = client.delete_all().await;
-    if let Client::Transactions(client) = client {
-        client.close(args.timeout).await;
+    let load = Arc::new(Load::new(bench));
+    let measure_and_delete = async {
+        let measured = measure(&client, out, &load).await;
+        // Also after a failure.
+        let deleted = client.delete_all(&load.prefix).await;
+        if let Client::Transactions(client) = client {
+            client.close(args.timeout).await;
+        }
+        ignore_closed_pipe(measured).and(deleted.map_err(Into::into))
+    };
+    tokio::select! {
+        // The signal is handled before the first write.
+        biased;
+        Ok(()) = stop_at_ctrl_c(&load) => {
+            note(format_args!("keys that begin with `{}` may be left", load.prefix));
+            std::process::exit(INTERRUPTED.into())
+        }
+        ended = measure_and_delete => ended?,
     }
-    ignore_closed_pipe(measured).and(deleted.map_err(Into::into))
+    match load.is_stopped() {
+        true => Err(Interrupted.into()),
+        false => Ok(()),
+    }
 }
 
-async fn measure(client: &Client, out: Output, bench: &BenchArgs) -> Result<(), Failure> {
-    client.fill(bench).await?;
+/// Stops the callers at the first Ctrl-C, and returns at the second.
+async fn stop_at_ctrl_c(load: &Load) -> std::io::Result<()> {
+    tokio::signal::ctrl_c().await?;
+    load.stop();
+    note("deleting the keys; press Ctrl-C again to leave them");
+    tokio::signal::ctrl_c().await
+}
+
+/// Writes all keys, so that reads find values.
+async fn fill(client: &Client, load: &Load) -> tikv::Result<()> {
+    let keys = u64::from(load.bench.keys);
+    let step = ((1 << 20) / load.bench.value_bytes.max(1)).clamp(1, 1000);
+    for first in (0..keys).step_by(step).take_while(|_| !load.is_stopped()) {
+        let rows = (first..keys).take(step).map(|number| load.row(number));
+        client.put_all(rows.collect()).await?;
+    }
+    Ok(())
+}
+
+async fn measure(client: &Client, out: Output, load: &Arc<Load>) -> Result<(), Failure> {
+    fill(client, load).await?;
+    if load.is_stopped() {
+        return Ok(());
+    }
+    let bench = &load.bench;
     let progress = ProgressBar::new(bench.time.as_secs().max(1));
     progress.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} s")?);
     let (began, until) = (Instant::now(), Instant::now() + bench.time);
-    let callers = (0..bench.callers).map(|caller| {
-        let (client, bench) = (client.clone(), bench.clone());
-        async move { tokio::spawn(call(client, bench, caller, until)).await? }
+    let callers = (0..bench.callers).map(|caller| async move {
+        let called = tokio::spawn(call(client.clone(), load.clone(), caller, until)).await?;
+        called.inspect_err(|_| load.stop())
     });
     let tick = async {
         loop {
@@ -115,13 +152,27 @@ async fn measure(client: &Client, out: Output, bench: &BenchArgs) -> Result<(), 
     };
     progress.finish_and_clear();
     let elapsed = began.elapsed();
-    let mut all = [times(), times()];
+    let [mut reads, mut writes] = [times(), times()];
     for caller in measured {
-        let [reads, writes] = caller?;
-        all[0].add(reads)?;
-        all[1].add(writes)?;
+        let [its_reads, its_writes] = caller?;
+        reads.add(its_reads)?;
+        writes.add(its_writes)?;
     }
-    for (name, times) in ["reads", "writes"].into_iter().zip(&all) {
+    let mut all = reads.clone();
+    all.add(&writes)?;
+    let lines: &[_] = match bench.workload {
+        None => &[("reads", reads), ("writes", writes)],
+        Some(Workload::A | Workload::B) => &[("reads", reads), ("updates", writes), ("all", all)],
+        Some(Workload::C) => &[("reads", reads), ("all", all)],
+        Some(Workload::D) => &[("reads", reads), ("inserts", writes), ("all", all)],
+        Some(Workload::E) => &[("scans", reads), ("inserts", writes), ("all", all)],
+        Some(Workload::F) => &[
+            ("reads", reads),
+            ("read-modify-writes", writes),
+            ("all", all),
+        ],
+    };
+    for (name, times) in lines {
         let per_second = times.len() as f64 / elapsed.as_secs_f64();
         let at = |part: f64| times.value_at_quantile(part) as f64 / 1000.0;
         let (p50, p99, p999) = (at(0.5), at(0.99), at(0.999));
@@ -145,79 +196,35 @@ fn times() -> Histogram<u64> {
 /// One caller, until the end. The times of its reads and writes.
 async fn call(
     client: Client,
-    bench: BenchArgs,
+    load: Arc<Load>,
     caller: u32,
     until: Instant,
 ) -> Result<[Histogram<u64>; 2], Failure> {
     let mut measured = [times(), times()];
-    // A linear congruential generator, whose low bits are not used.
     let mut number = u64::from(caller) * 7919;
-    while Instant::now() < until {
+    while Instant::now() < until && !load.is_stopped() {
+        // A linear congruential generator, whose low bits are not used.
         number = number
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        let key = key((number >> 32) % u64::from(bench.keys));
-        let is_read = (number >> 8 & 0xFF_FFFF) % 100 < u64::from(bench.reads);
         let began = Instant::now();
-        match is_read {
-            true => client.read(key).await?,
-            false => client.write(key, vec![b'v'; bench.value_bytes]).await?,
-        }
+        let is_read = match &load.generator {
+            Some(generator) => client.operate(generator, &load.prefix, number).await?,
+            None => read_or_write(&client, &load.bench, number).await?,
+        };
         let time = u64::try_from(began.elapsed().as_micros())?;
         measured[usize::from(!is_read)].record(time)?;
     }
     Ok(measured)
 }
 
-#[cfg(test)]
-mod tests {
-    use tikv::request::Response;
-    use tikv::request::proto::kvrpcpb;
-    use tikv_mock::Cluster;
-
-    use super::*;
-
-    /// Only a test that fails waits so long.
-    const TIMEOUT: Duration = Duration::from_secs(20);
-
-    /// A client whose writes fail, so that each caller stops at its first write.
-    async fn failing_writes(cluster: &Cluster) -> Client {
-        cluster.on_request(|request| {
-            let response = Response::RawPut(kvrpcpb::RawPutResponse {
-                error: "no writes".into(),
-                ..Default::default()
-            });
-            (request.command == "RawPut").then(|| tikv_mock::Failure::Reply(Box::new(response)))
-        });
-        Client::Raw(cluster.raw_client().await.unwrap())
+/// Makes the call that a random number selects. Returns whether it was a read.
+async fn read_or_write(client: &Client, bench: &BenchArgs, number: u64) -> tikv::Result<bool> {
+    let key = key((number >> 32) % u64::from(bench.keys));
+    let is_read = (number >> 8 & 0xFF_FFFF) % 100 < u64::from(bench.reads);
+    match is_read {
+        true => client.read(key).await?,
+        false => client.write(key, vec![b'v'; bench.value_bytes]).await?,
     }
-
-    fn half_reads(keys: u32) -> BenchArgs {
-        BenchArgs {
-            callers: 1,
-            time: TIMEOUT * 2,
-            reads: 50,
-            keys,
-            value_bytes: 1,
-        }
-    }
-
-    #[tokio::test]
-    async fn a_measurement_ends_with_its_last_caller() {
-        let cluster = Cluster::start();
-        let (client, bench) = (failing_writes(&cluster).await, half_reads(1));
-        let measured = measure(&client, Output { json: true }, &bench);
-        let ended = tokio::time::timeout(TIMEOUT, measured).await;
-        let error = ended.expect("the progress bar is not awaited").unwrap_err();
-        assert!(error.to_string().contains("no writes"), "{error}");
-    }
-
-    #[tokio::test]
-    async fn writes_are_drawn_with_any_number_of_keys() {
-        let cluster = Cluster::start();
-        let client = failing_writes(&cluster).await;
-        let ended = call(client, half_reads(u32::MAX), 0, Instant::now() + TIMEOUT).await;
-        let error = ended.map(drop).expect_err("a write is drawn");
-        assert!(error.to_string().contains("no writes"), "{error}");
-    }
+    Ok(is_read)
 }

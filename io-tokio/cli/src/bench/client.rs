@@ -1,0 +1,153 @@
+//! The calls that `bench` makes, on raw or transactional data.
+
+use tikv::{KeyRange, RawClient, Transaction, TransactionClient, Value};
+
+use crate::failure::Failure;
+use crate::ycsb::{self, Generator, Operation};
+
+#[derive(Clone)]
+pub(super) enum Client {
+    Raw(RawClient),
+    Transactions(TransactionClient),
+}
+
+impl Client {
+    /// Reads from a new snapshot.
+    pub(super) async fn read(&self, key: String) -> tikv::Result<()> {
+        match self {
+            Client::Raw(client) => client.get(key).await.map(drop),
+            Client::Transactions(client) => client.snapshot().await?.get(key).await.map(drop),
+        }
+    }
+
+    /// Writes in a transaction with the default options.
+    pub(super) async fn write(&self, key: String, value: Vec<u8>) -> tikv::Result<()> {
+        match self {
+            Client::Raw(client) => client.put(key, value).await,
+            Client::Transactions(client) => {
+                let write = async |txn: Transaction| txn.put(&key, value.clone()).await;
+                client.transact(write).await
+            }
+        }
+    }
+
+    /// Runs operation number `n` of a workload of YCSB. Returns whether it has only read.
+    pub(super) async fn operate(
+        &self,
+        generator: &Generator,
+        prefix: &str,
+        n: u64,
+    ) -> Result<bool, Failure> {
+        let key = |record| ycsb::key(prefix, record);
+        let value = || Value::from(generator.value(n));
+        let operation = generator.operation(n);
+        let is_found = match operation {
+            Operation::Read(record) => self.get(key(record)).await?,
+            Operation::Update(record) => {
+                self.put(key(record), value()).await?;
+                true
+            }
+            Operation::Insert(record) => {
+                self.insert(key(record), value()).await?;
+                generator.acknowledge(record);
+                true
+            }
+            Operation::Scan(record, rows) => {
+                let range = KeyRange::new(key(record), KeyRange::prefix(prefix).end().cloned());
+                self.scan(range, rows).await? > 0
+            }
+            Operation::ReadModifyWrite(record) => self.replace(key(record), value()).await?,
+        };
+        match is_found {
+            true => Ok(matches!(
+                operation,
+                Operation::Read(_) | Operation::Scan(..)
+            )),
+            false => Err(format!(
+                "a record under `{prefix}` is missing; a `tikv bench` without `--workload` deletes \
+                 those of other runs when it ends"
+            )
+            .into()),
+        }
+    }
+
+    /// Returns whether the record exists.
+    async fn get(&self, key: String) -> tikv::Result<bool> {
+        let value = match self {
+            Client::Raw(client) => client.get(key).await?,
+            Client::Transactions(client) => client.get(key).await?,
+        };
+        Ok(value.is_some())
+    }
+
+    async fn put(&self, key: String, value: Value) -> tikv::Result<()> {
+        match self {
+            Client::Raw(client) => client.put(key, value).await,
+            Client::Transactions(client) => client.put(key, value).await.map(drop),
+        }
+    }
+
+    async fn insert(&self, key: String, value: Value) -> tikv::Result<()> {
+        match self {
+            Client::Raw(client) => client.put(key, value).await,
+            Client::Transactions(client) => client.insert(key, value).await.map(drop),
+        }
+    }
+
+    /// Returns the number of rows.
+    async fn scan(&self, range: KeyRange, limit: usize) -> tikv::Result<usize> {
+        let rows = match self {
+            Client::Raw(client) => client.scan(range),
+            Client::Transactions(client) => client.snapshot().await?.scan(range),
+        };
+        Ok(rows.limit(limit).into_vec().await?.len())
+    }
+
+    /// Returns whether the record existed. On raw data this is not atomic, as in YCSB.
+    async fn replace(&self, key: String, value: Value) -> tikv::Result<bool> {
+        match self {
+            Client::Raw(client) => {
+                let old = client.get(&key).await?;
+                client.put(key, value).await.map(|()| old.is_some())
+            }
+            Client::Transactions(client) => {
+                let replace = async |txn: Transaction| {
+                    let old = txn.get(&key).await?;
+                    txn.put(&key, value.clone()).await.map(|()| old.is_some())
+                };
+                client.transact(replace).await
+            }
+        }
+    }
+
+    pub(super) async fn put_all(&self, rows: Vec<(String, Value)>) -> tikv::Result<()> {
+        match self {
+            Client::Raw(client) => client.batch_put(rows).await,
+            Client::Transactions(client) => {
+                client
+                    .transact(async |txn| txn.batch_put(rows.clone()).await)
+                    .await
+            }
+        }
+    }
+
+    pub(super) async fn delete_all(&self, prefix: &str) -> tikv::Result<()> {
+        let mut left = KeyRange::prefix(prefix);
+        match self {
+            Client::Raw(client) => client.delete_range(left).await,
+            Client::Transactions(client) => loop {
+                let rows = client.snapshot().await?.scan(left.clone());
+                let rows = rows.keys_only().limit(1000).into_vec().await?;
+                let Some(last) = rows.last() else {
+                    return Ok(());
+                };
+                let delete = async |txn: Transaction| {
+                    txn.batch_delete(rows.iter().map(|row| row.key())).await
+                };
+                client.transact(delete).await?;
+                // A scan from the start would step over all tombstones again.
+                left = KeyRange::new(last.key().next(), left.end().cloned());
+            },
+        }
+    }
+}

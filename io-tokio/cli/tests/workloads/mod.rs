@@ -1,0 +1,117 @@
+//! `bench --workload`, and the end of `bench` at Ctrl-C.
+
+use serde_json::Value;
+use tikv_mock::server::GrpcCluster;
+
+use crate::{prints, tikv};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_kind_of_operation_is_reported_and_only_its_keys_are_deleted() {
+    for raw in ["", " --raw"] {
+        let cluster = GrpcCluster::builder().start().await.unwrap();
+        let run = async |line: &str| prints(&cluster, &format!("{line}{raw}")).await;
+        run("put tikv-bench/other 1").await;
+        run("put z 2").await;
+        for (workload, expected) in [
+            ("a", "reads updates all"),
+            ("B --distribution uniform", "reads updates all"),
+            ("c --value-bytes 0", "reads all"),
+            ("d", "reads inserts all"),
+            ("e", "scans inserts all"),
+            ("F --distribution latest", "reads read-modify-writes all"),
+        ] {
+            let line =
+                format!("bench --time 200ms --keys 20 --callers 40 --json --workload {workload}");
+            let (mut names, mut rates) = (Vec::new(), Vec::new());
+            for line in run(&line).await.lines() {
+                let line: Value = serde_json::from_str(line).unwrap();
+                names.push(line["calls"].as_str().unwrap().to_owned());
+                rates.push(line["per_second"].as_f64().unwrap());
+            }
+            assert_eq!(names.join(" "), expected);
+            let all = rates.pop().unwrap();
+            assert!((all - rates.iter().sum::<f64>()).abs() < 0.01, "{rates:?}");
+            assert_eq!(run("scan").await, "tikv-bench/other  1\nz  2\n", "{line}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flags_that_do_not_fit_are_refused() {
+    let cluster = GrpcCluster::builder().start().await.unwrap();
+    for (flags, part) in [
+        ("--workload g", "[possible values: a, b, c, d, e, f]"),
+        ("--workload a --reads 90", "cannot be used with"),
+        ("--distribution latest --reads 90", "cannot be used with"),
+        ("--distribution uniform", "--workload <WORKLOAD>"),
+        (
+            "--workload a --distribution hot",
+            "zipfian, uniform, latest",
+        ),
+    ] {
+        let ended = tikv(&cluster, &format!("bench {flags}")).await;
+        let error = String::from_utf8(ended.stderr).unwrap();
+        assert!(
+            ended.status.code() == Some(2) && error.contains(part),
+            "{flags}: {error}"
+        );
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_keys_are_deleted_after_ctrl_c() {
+    use std::process::{Command, Stdio};
+    use std::sync::{Arc, Mutex};
+
+    for (flags, request, value_bytes, lines) in [
+        ("--workload d --keys 20", "Get", 1000, 3),
+        ("--workload a --keys 20 --value-bytes 7", "Get", 7, 3),
+        ("--keys 20", "Get", 64, 2),
+        // While the records are loaded.
+        (
+            "--workload a --keys 4000000000 --value-bytes 7",
+            "Prewrite",
+            7,
+            0,
+        ),
+    ] {
+        let cluster = GrpcCluster::builder().start().await.unwrap();
+        let seen = Arc::new(Mutex::new(false));
+        cluster.cluster().on_request({
+            let seen = seen.clone();
+            move |sent| {
+                *seen.lock().unwrap() |= sent.command == request;
+                None
+            }
+        });
+        let mut bench = Command::new(env!("CARGO_BIN_EXE_tikv"));
+        bench.env("PD_ADDRS", cluster.pd_address().to_string());
+        bench.args(format!("bench --time 60s --callers 2 {flags}").split(' '));
+        let bench = bench.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut bench = bench.spawn().unwrap();
+        let row = loop {
+            assert_eq!(bench.try_wait().unwrap(), None, "{flags}");
+            let row = prints(&cluster, "scan --limit 1").await;
+            if *seen.lock().unwrap() && !row.is_empty() {
+                break row;
+            }
+        };
+        // A backslash is printed twice.
+        let value = row.split_whitespace().nth(1).unwrap().replace(r"\\", "/");
+        let interrupt = format!("kill -INT {}", bench.id());
+        Command::new("sh")
+            .args(["-c", &interrupt])
+            .status()
+            .unwrap();
+        let ended = tokio::task::spawn_blocking(|| bench.wait_with_output().unwrap());
+        let ended = ended.await.unwrap();
+        assert_eq!(ended.status.code(), Some(130), "{ended:?}");
+        assert_eq!(
+            String::from_utf8(ended.stdout).unwrap().lines().count(),
+            lines
+        );
+        assert_eq!(value.len(), value_bytes, "{flags}");
+        assert_eq!(prints(&cluster, "scan").await, "", "{flags}");
+    }
+}
