@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 
 use crate::numbers::{Latencies, processor_time};
+use crate::records::{Records, Table};
+use crate::ycsb::{Generator, Workload};
 
 pub const KEYS: usize = 10_000;
 pub const VALUE: &[u8] = &[b'v'; 64];
@@ -18,16 +20,57 @@ const WRITES: u8 = 10;
 pub struct Load {
     client: Client,
     pd: String,
-    operation: Operation,
+    #[arg(value_parser = |name: &str| Work::all().find(|it| it.name() == name).ok_or("unknown"))]
+    work: Work,
     callers: usize,
     seconds: f64,
+    #[command(flatten)]
+    records: Records,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub enum Client {
+    /// This client
     Tikv,
+    /// client-go
+    Go,
+    /// client-go with point reads at the maximum timestamp; only for YCSB
+    GoTuned,
+    /// The same, with causal consistency for updates and inserts; only if it is named
+    GoCausal,
+    /// tikv-client 0.4
     TikvClient,
+    /// The compatibility layer
     Compat,
+}
+
+/// The subject of a row of the table.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Work {
+    Repeat(Operation),
+    Ycsb(Workload),
+}
+
+impl Work {
+    pub fn all() -> impl Iterator<Item = Work> {
+        let operations = Operation::value_variants()
+            .iter()
+            .copied()
+            .map(Work::Repeat);
+        operations.chain(Workload::value_variants().iter().copied().map(Work::Ycsb))
+    }
+
+    /// The name on the command line.
+    pub fn name(self) -> String {
+        match self {
+            Work::Repeat(operation) => argument(operation),
+            Work::Ycsb(workload) => format!("ycsb-{}", argument(workload)),
+        }
+    }
+}
+
+pub fn argument(value: impl ValueEnum) -> String {
+    value.to_possible_value().unwrap().get_name().to_owned()
 }
 
 /// Each read has a new snapshot of the same version, so that no client answers from a cache.
@@ -62,34 +105,52 @@ impl Load {
                 self.report(layer::other::Other::connect(&self.pd).await)
                     .await
             }
+            Client::Go | Client::GoTuned | Client::GoCausal => panic!("`go/load` runs client-go"),
         }
     }
 
     async fn report(&self, client: impl Operate) {
-        let client = Arc::new(client);
+        let workload = match self.work {
+            Work::Ycsb(workload) => workload,
+            Work::Repeat(_) => Workload::C,
+        };
+        let shared = Arc::new((
+            client,
+            self.records.clone(),
+            self.records.generator(workload),
+        ));
         // Opens connections and loads regions.
-        self.repeat(&client, self.seconds / 5.0).await;
+        self.repeat(&shared, self.seconds / 5.0).await;
         let (began, cpu) = (Instant::now(), processor_time().unwrap_or_default());
-        let latencies = self.repeat(&client, self.seconds).await;
+        let latencies = self.repeat(&shared, self.seconds).await;
         let count = latencies.count() as f64;
         let rate = count / began.elapsed().as_secs_f64();
         let cpu = processor_time().unwrap_or_default() - cpu;
         let times = [latencies.percentile(50.0), latencies.percentile(99.0), cpu];
         let [p50, p99, cpu] = times.map(|time| time.as_secs_f64() * 1e6);
-        println!("{rate} {p50} {p99} {}", cpu / count);
+        let (_, records, generator) = &*shared;
+        let inserted = generator.records() - records.loaded;
+        println!("{rate} {p50} {p99} {} {inserted}", cpu / count);
     }
 
-    async fn repeat(&self, client: &Arc<impl Operate>, seconds: f64) -> Latencies {
-        let (operation, callers) = (self.operation, self.callers);
+    async fn repeat(
+        &self,
+        shared: &Arc<(impl Operate, Records, Generator)>,
+        seconds: f64,
+    ) -> Latencies {
+        let (work, callers) = (self.work, self.callers);
         let end = Instant::now() + Duration::from_secs_f64(seconds);
         let start = |caller| {
-            let client = client.clone();
+            let shared = shared.clone();
             tokio::spawn(async move {
+                let (client, records, generator) = &*shared;
                 let (mut times, mut at) = (Vec::new(), Instant::now());
                 while at < end {
-                    client
-                        .operate(operation, caller + callers * times.len())
-                        .await;
+                    let n = caller + callers * times.len();
+                    match work {
+                        Work::Repeat(operation) => client.operate(operation, n).await,
+                        Work::Ycsb(_) => records.operate(client.table(), generator, n as u64).await,
+                    }
                     let now = Instant::now();
                     times.push(now - at);
                     at = now;
@@ -108,6 +169,8 @@ impl Load {
 }
 
 trait Operate: Send + Sync + 'static {
+    fn table(&self) -> &impl Table;
+
     /// Runs operation number `n`, and checks its result.
     fn operate(&self, operation: Operation, n: usize) -> impl Future<Output = ()> + Send;
 }
@@ -118,6 +181,10 @@ struct Own {
 }
 
 impl Operate for Own {
+    fn table(&self) -> &impl Table {
+        &self.client
+    }
+
     async fn operate(&self, operation: Operation, n: usize) {
         let snapshot = || self.client.snapshot_at(self.version);
         match operation {

@@ -3,26 +3,35 @@
 //! ```text
 //! just compare
 //! just compare --only get,timestamp --rounds 7
+//! just compare --only ycsb --delay 2ms --clients tikv,go,go-tuned
 //! just compare --stub --threads 1,2,4,8
 //! ```
 //!
 //! This process is the server. Each measurement starts one client as a process of its own, so that its CPU time
 //! is not mixed with that of others. The clients take turns, and the median of each figure is printed.
 
+mod delay;
 mod load;
 #[path = "../../../../io-tokio/examples/support/numbers.rs"]
 #[allow(dead_code, reason = "shared with the examples")]
 mod numbers;
+mod records;
 mod stub;
+#[path = "../../../../io-tokio/cli/src/ycsb.rs"]
+mod ycsb;
 
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
+use std::time::Duration;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 
-use load::{Client, Load, Operation};
+use delay::Delay;
+use load::{Client, Load, Operation, Work, argument};
+use records::Records;
+use ycsb::Workload;
 
-/// The rows of the table: name, operation, callers.
+/// The rows of the first table: name, operation, callers.
 const CASES: [(&str, Operation, usize); 11] = [
     ("point get", Operation::Get, 1),
     ("point get", Operation::Get, 256),
@@ -36,27 +45,44 @@ const CASES: [(&str, Operation, usize); 11] = [
     ("timestamp", Operation::Timestamp, 64),
     ("timestamp", Operation::Timestamp, 256),
 ];
+const YCSB_CALLERS: usize = 16;
 
 #[derive(Parser)]
 struct Args {
     /// The program built from `go/load`.
     #[arg(long)]
     go: PathBuf,
-    /// PD of a real cluster, to which keys under `load/` and `write/` are written. Default: `tikv-mock`.
+    /// PD of a real cluster, to which keys under `load/`, `write/` and `ycsb/` are written. Default: `tikv-mock`.
     #[arg(long)]
     pd: Option<String>,
-    /// Replace the stores of `tikv-mock` with ones that store nothing, and leave the CPU to the clients.
+    /// Replace the stores of `tikv-mock` with ones that store nothing, and leave the CPU to the clients. Not for YCSB.
     #[arg(long, conflicts_with = "pd")]
     stub: bool,
+    /// Add this time, such as 2ms, to each round trip to PD and the stores. They must be on loopback.
+    #[arg(long, value_parser = parse_delay)]
+    delay: Option<Duration>,
     /// The number of threads of each client; several numbers show how throughput grows. Default: one for each core.
     #[arg(long, value_delimiter = ',')]
     threads: Vec<usize>,
-    /// Measure only these operations.
-    #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Operation>,
-    /// How often each client is measured.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
-    rounds: u8,
+    /// Measure only these operations, such as get or ycsb-a; ycsb stands for all six workloads.
+    #[arg(long, value_parser = parse_only, value_delimiter = ',')]
+    only: Vec<String>,
+    /// Measure these clients. The first is compared with the others.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "tikv,go,go-tuned,tikv-client,compat"
+    )]
+    clients: Vec<Client>,
+    /// The numbers of callers, in place of those that the rows have.
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    callers: Vec<u16>,
+    /// The number of records that are loaded for YCSB.
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
+    records: u64,
+    /// How often each client is measured. Default: 3; with --pd, the next multiple of the number of clients.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: Option<u8>,
     /// How long each measurement takes.
     #[arg(long, default_value_t = 1.5)]
     seconds: f64,
@@ -65,113 +91,282 @@ struct Args {
     bench: bool,
 }
 
+fn parse_delay(text: &str) -> Result<Duration> {
+    match humantime::parse_duration(text)? {
+        delay if delay > Duration::from_millis(200) => Err("the maximum is 200ms".into()),
+        delay => Ok(delay),
+    }
+}
+
+fn parse_only(text: &str) -> Result<String> {
+    let names: Vec<String> = Work::all().map(Work::name).chain(["ycsb".into()]).collect();
+    let name = names.iter().find(|name| name.eq_ignore_ascii_case(text));
+    Ok(name
+        .ok_or(format!("choose among {}", names.join(", ")))?
+        .clone())
+}
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
 /// Operations per second; then the median latency, the 99th percentile and the CPU time per operation, in µs.
 type Figures = [f64; 4];
 
-#[tokio::main]
-async fn main() {
-    if std::env::args().nth(1).as_deref() == Some("load") {
-        return Load::parse_from(std::env::args().skip(1)).run().await;
-    }
-    let args = Args::parse();
-    if args.threads.is_empty() {
-        print_table(
-            &args,
-            std::thread::available_parallelism().map_or(1, usize::from),
-        )
-        .await;
-    }
-    for threads in &args.threads {
-        print_table(&args, *threads).await;
-    }
-}
-
-async fn print_table(args: &Args, threads: usize) {
-    println!(
-        "\nThreads: {threads}. Each cell: this client · client-go · tikv-client 0.4 · the layer"
-    );
-    println!("Ratios: this client to client-go · to tikv-client 0.4 · the layer to this client\n");
-    println!("| operation | callers | per second | ratio | p50, µs | p99, µs | CPU, µs |");
-    println!("|---|---|---|---|---|---|---|");
-    for (name, operation, callers) in CASES {
-        if !args.only.is_empty() && !args.only.contains(&operation) {
-            continue;
-        }
-        let mut rounds = Vec::new();
-        for _ in 0..args.rounds {
-            let mut round = Vec::new();
-            for mut program in [
-                rust(Client::Tikv),
-                Command::new(&args.go),
-                rust(Client::TikvClient),
-                rust(Client::Compat),
-            ] {
-                program.envs(
-                    ["TOKIO_WORKER_THREADS", "GOMAXPROCS"].map(|name| (name, threads.to_string())),
-                );
-                round.push(measure(args, program, operation, callers).await);
-            }
-            rounds.push(round);
-        }
-        let median = |figure: usize| {
-            [0, 1, 2, 3].map(|client| {
-                let mut all: Vec<f64> = rounds.iter().map(|round| round[client][figure]).collect();
-                all.sort_by(f64::total_cmp);
-                all[all.len() / 2]
-            })
-        };
-        let cell = |figure, digits| {
-            median(figure)
-                .map(|it| format!("{it:.digits$}"))
-                .join(" · ")
-        };
-        let [own, go, other, layer] = median(0);
-        let ratio = format!("{:.2} · {:.2} · {:.2}", own / go, own / other, layer / own);
-        let cells = [cell(0, 0), ratio, cell(1, 0), cell(2, 0), cell(3, 1)];
-        println!("| {name} | {callers} | {} |", cells.join(" | "));
-    }
-}
-
-/// This program as a client.
-fn rust(client: Client) -> Command {
-    let mut program = Command::new(std::env::current_exe().unwrap());
-    program.args(["load", &argument(client)]);
-    program
-}
-
-fn argument(value: impl clap::ValueEnum) -> String {
-    value.to_possible_value().unwrap().get_name().to_owned()
-}
-
-async fn measure(
-    args: &Args,
-    mut program: Command,
-    operation: Operation,
+#[derive(Clone, PartialEq)]
+struct Row {
+    name: String,
+    work: Work,
     callers: usize,
-) -> Figures {
-    // A new cluster each time: versions that one client has written would slow down the next.
-    let cluster = tikv_peers::cluster(&[]).await;
-    let pd = args.pd.clone().unwrap_or(cluster.pd_address().to_string());
-    let _stores = match args.stub {
-        true => Some(stub::replace_stores(&cluster).await),
-        false => {
-            load::fill(&pd).await;
-            None
+}
+
+impl Args {
+    /// The chosen rows with one operation, and those of YCSB.
+    fn rows(&self) -> Result<[Vec<Row>; 2]> {
+        let cases = CASES.map(|(name, it, callers)| (name.into(), Work::Repeat(it), callers));
+        let ycsb = |it: &Workload| (format!("YCSB {it:?}"), Work::Ycsb(*it), YCSB_CALLERS);
+        let mut tables = [Vec::new(), Vec::new()];
+        for (name, work, callers) in cases
+            .into_iter()
+            .chain(Workload::value_variants().iter().map(ycsb))
+        {
+            let is_ycsb = matches!(work, Work::Ycsb(_));
+            let is_named = self
+                .only
+                .iter()
+                .any(|it| *it == work.name() || is_ycsb && it == "ycsb");
+            if is_named && is_ycsb && self.stub {
+                return Err("YCSB reads what it writes; leave out `--stub`".into());
+            }
+            if !is_named && (!self.only.is_empty() || is_ycsb && self.stub) {
+                continue;
+            }
+            let chosen = self.callers.iter().map(|it| usize::from(*it));
+            for callers in chosen.chain(self.callers.is_empty().then_some(callers)) {
+                let row = Row {
+                    name: name.clone(),
+                    work,
+                    callers,
+                };
+                let table: &mut Vec<Row> = &mut tables[usize::from(is_ycsb)];
+                if !table.contains(&row) {
+                    table.push(row);
+                }
+            }
         }
+        Ok(tables)
+    }
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    if std::env::args().nth(1).as_deref() == Some("load") {
+        Load::parse_from(std::env::args().skip(1)).run().await;
+    } else if let Err(error) = compare(Args::parse()).await {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+async fn compare(args: Args) -> Result {
+    let [operations, workloads] = args.rows()?;
+    let mut untuned = args.clients.clone();
+    untuned.retain(|it| !matches!(it, Client::GoTuned | Client::GoCausal));
+    if untuned.is_empty() && !operations.is_empty() {
+        return Err("these clients run only YCSB; add `--only ycsb`".into());
+    }
+    let delay = args.delay.map(Delay::calibrate).transpose()?;
+    if let Some(delay) = delay {
+        let [direct, delayed] = delay.measured.map(|it| it.as_secs_f64() * 1e3);
+        println!("Measured round trip: {delayed:.3} ms; without the delay, {direct:.3} ms");
+    }
+    let mut run = Run {
+        args: &args,
+        delay,
+        records: Records::new(args.records),
     };
-    program.args([
-        pd,
-        argument(operation),
-        callers.to_string(),
-        args.seconds.to_string(),
-    ]);
-    let output = program.stderr(Stdio::inherit()).output().unwrap();
-    assert!(output.status.success(), "{program:?} failed");
-    cluster.stop().await;
-    let line = String::from_utf8(output.stdout).unwrap();
-    let figures: Vec<f64> = line
-        .split_whitespace()
-        .map(|it| it.parse().unwrap())
-        .collect();
-    figures.try_into().unwrap()
+    // Before the first write, since this refuses a cluster that is not on loopback.
+    if let Some((delay, pd)) = delay.zip(args.pd.as_ref()) {
+        delay.proxies(pd).await?;
+    }
+    if let Some(pd) = args.pd.as_ref().filter(|_| !operations.is_empty()) {
+        load::fill(pd).await;
+    }
+    run.print_tables(&operations, &untuned).await?;
+    let pd = args.pd.as_ref().filter(|_| !workloads.is_empty());
+    if let Some(pd) = pd {
+        run.records.load(pd).await;
+    }
+    let printed = run.print_tables(&workloads, &args.clients).await;
+    if let Some(pd) = pd {
+        run.records.delete(pd).await;
+    }
+    printed
+}
+
+struct Run<'a> {
+    args: &'a Args,
+    delay: Option<Delay>,
+    records: Records,
+}
+
+impl Run<'_> {
+    /// Prints a table for each number of threads.
+    async fn print_tables(&mut self, rows: &[Row], clients: &[Client]) -> Result {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let mut threads = self.args.threads.clone();
+        if threads.is_empty() {
+            threads.push(std::thread::available_parallelism().map_or(1, usize::from));
+        }
+        for threads in threads {
+            let names: Vec<&str> = clients.iter().map(|it| name(*it)).collect();
+            let ratios = ratios(clients).map(|[a, b]| format!("{} to {}", names[a], names[b]));
+            println!("\nThreads: {threads}. Each cell: {}", names.join(" · "));
+            println!("Ratios: {}\n", cell(ratios));
+            println!("| operation | callers | per second | ratio | p50, µs | p99, µs | CPU, µs |");
+            println!("|---|---|---|---|---|---|---|");
+            for row in rows {
+                self.print_row(row, clients, threads).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn print_row(&mut self, row: &Row, clients: &[Client], threads: usize) -> Result {
+        let default = match self.args.pd {
+            Some(_) => 3_usize.next_multiple_of(clients.len()),
+            None => 3,
+        };
+        let mut measured = vec![Vec::new(); clients.len()];
+        for round in 0..self.args.rounds.map_or(default, usize::from) {
+            // A real cluster changes with each measurement, so no client is always the first.
+            for index in (0..clients.len()).map(|turn| (round + turn) % clients.len()) {
+                measured[index].push(self.measure(row, clients[index], threads).await?);
+            }
+        }
+        let medians = |figure: usize| -> Vec<f64> {
+            let of = |rounds: &Vec<Figures>| median(rounds.iter().map(|it| it[figure]).collect());
+            measured.iter().map(of).collect()
+        };
+        let column =
+            |figure, digits| cell(medians(figure).iter().map(|it| format!("{it:.digits$}")));
+        let rates = medians(0);
+        let ratio = cell(ratios(clients).map(|[a, b]| format!("{:.2}", rates[a] / rates[b])));
+        let cells = [
+            column(0, 0),
+            ratio,
+            column(1, 0),
+            column(2, 0),
+            column(3, 1),
+        ];
+        println!("| {} | {} | {} |", row.name, row.callers, cells.join(" | "));
+        Ok(())
+    }
+
+    async fn measure(&mut self, row: &Row, client: Client, threads: usize) -> Result<Figures> {
+        if let Some(pd) = &self.args.pd {
+            let (figures, inserted) = self.run_client(pd, row, client, threads).await?;
+            self.records.inserted = inserted;
+            return Ok(figures);
+        }
+        // A new cluster each time: versions that one client has written would slow down the next.
+        let cluster = tikv_peers::cluster(&[]).await;
+        let pd = cluster.pd_address().to_string();
+        let mut _stores = None;
+        match row.work {
+            _ if self.args.stub => _stores = Some(stub::replace_stores(&cluster).await),
+            Work::Repeat(_) => load::fill(&pd).await,
+            Work::Ycsb(_) => self.records.load(&pd).await,
+        }
+        let (figures, _) = self.run_client(&pd, row, client, threads).await?;
+        cluster.stop().await;
+        Ok(figures)
+    }
+
+    /// Also returns the number of records that have been inserted by now.
+    async fn run_client(
+        &self,
+        pd: &str,
+        row: &Row,
+        client: Client,
+        threads: usize,
+    ) -> Result<(Figures, u64)> {
+        let proxies = match self.delay {
+            Some(delay) => Some(delay.proxies(pd).await?),
+            None => None,
+        };
+        let mut program = Command::new(&self.args.go);
+        if matches!(client, Client::Tikv | Client::TikvClient | Client::Compat) {
+            program = Command::new(std::env::current_exe()?);
+            program.arg("load");
+        }
+        program
+            .envs(["TOKIO_WORKER_THREADS", "GOMAXPROCS"].map(|name| (name, threads.to_string())));
+        program.args([
+            argument(client),
+            proxies.as_ref().map_or(pd, |it| &it.pd).to_owned(),
+            row.work.name(),
+            row.callers.to_string(),
+            self.args.seconds.to_string(),
+            self.records.prefix.clone(),
+            self.records.loaded.to_string(),
+            self.records.inserted.to_string(),
+        ]);
+        let output = program.stderr(Stdio::inherit()).output();
+        let output = output.map_err(|error| format!("can't start {program:?}: {error}"))?;
+        let line = String::from_utf8(output.stdout)?;
+        let numbers: Vec<f64> = line.split_whitespace().flat_map(str::parse).collect();
+        let (true, &[rate, p50, p99, cpu, inserted]) = (output.status.success(), &*numbers) else {
+            return Err(format!("{program:?} failed").into());
+        };
+        let least = self.args.delay.unwrap_or_default() * round_trips_min(client, row.work);
+        if p50 < least.as_secs_f64() * 1e6 {
+            let (name, row) = (name(client), &row.name);
+            return Err(format!(
+                "{name} bypasses the delay in {row}: p50 is {p50:.0} µs, below {least:?}"
+            )
+            .into());
+        }
+        Ok(([rate, p50, p99, cpu], inserted as u64))
+    }
+}
+
+/// The sequential round trips of the fastest operation. Two include one to PD and one to a store.
+fn round_trips_min(client: Client, work: Work) -> u32 {
+    use Operation::{OnePhase, RoundTrips, TwoPhase};
+    match (client, work) {
+        (_, Work::Repeat(TwoPhase | RoundTrips)) => 4,
+        (_, Work::Repeat(OnePhase) | Work::Ycsb(Workload::E)) => 2,
+        (Client::Go | Client::TikvClient | Client::Compat, Work::Ycsb(_)) => 2,
+        _ => 1,
+    }
+}
+
+fn name(client: Client) -> &'static str {
+    match client {
+        Client::Tikv => "this client",
+        Client::Go => "client-go",
+        Client::GoTuned => "tuned client-go",
+        Client::GoCausal => "tuned and causal client-go",
+        Client::TikvClient => "tikv-client 0.4",
+        Client::Compat => "the layer",
+    }
+}
+
+/// The indexes of the clients whose throughput is divided: the first by each other, and the layer by the first.
+fn ratios(clients: &[Client]) -> impl Iterator<Item = [usize; 2]> {
+    (1..clients.len()).map(|other| match clients[other] {
+        Client::Compat => [other, 0],
+        _ => [0, other],
+    })
+}
+
+fn median(mut all: Vec<f64>) -> f64 {
+    all.sort_by(f64::total_cmp);
+    (all[(all.len() - 1) / 2] + all[all.len() / 2]) / 2.0
+}
+
+fn cell(parts: impl Iterator<Item = String>) -> String {
+    parts.collect::<Vec<_>>().join(" · ")
 }

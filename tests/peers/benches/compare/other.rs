@@ -1,7 +1,10 @@
 //! The calls with the API of `tikv-client`. This is compiled once for each crate that has it.
 
-use super::tikv_client;
+use std::ops::Range;
+
+use super::tikv_client::{self, Error};
 use crate::load::{BATCH_KEYS, KEYS, Operate, Operation, SCAN_ROWS, VALUE, batch, key, written};
+use crate::records::Table;
 
 pub struct Other {
     client: tikv_client::TransactionClient,
@@ -17,6 +20,10 @@ impl Other {
 }
 
 impl Operate for Other {
+    fn table(&self) -> &impl Table {
+        self
+    }
+
     async fn operate(&self, operation: Operation, n: usize) {
         let options = tikv_client::TransactionOptions::new_optimistic;
         let snapshot = || self.client.snapshot(self.version.clone(), options());
@@ -53,5 +60,63 @@ impl Operate for Other {
             }
             Operation::Timestamp => drop(self.client.current_timestamp().await.unwrap()),
         }
+    }
+}
+
+impl Other {
+    async fn snapshot(&self) -> tikv_client::Snapshot {
+        let version = self.client.current_timestamp().await.unwrap();
+        let options = tikv_client::TransactionOptions::new_optimistic();
+        self.client.snapshot(version, options)
+    }
+
+    async fn write(&self, key: String, value: &[u8], reads_first: bool) {
+        loop {
+            let options = tikv_client::TransactionOptions::new_optimistic()
+                .try_one_pc()
+                .use_async_commit();
+            // A one-phase commit that has met a conflict leaves nothing to roll back.
+            let options = options.drop_check(tikv_client::CheckLevel::None);
+            let mut txn = self.client.begin_with_options(options).await.unwrap();
+            if reads_first {
+                assert!(txn.get(key.clone()).await.unwrap().is_some());
+            }
+            txn.put(key.clone(), value).await.unwrap();
+            match txn.commit().await {
+                Ok(_) => return,
+                Err(error) => assert!(is_conflict(&error), "{error:?}"),
+            }
+        }
+    }
+}
+
+fn is_conflict(error: &Error) -> bool {
+    match error {
+        Error::KeyError(error) => error.conflict.is_some(),
+        Error::ExtractedErrors(all) | Error::MultipleKeyErrors(all) => all.iter().all(is_conflict),
+        _ => false,
+    }
+}
+
+impl Table for Other {
+    async fn read(&self, key: String) -> usize {
+        self.snapshot().await.get(key).await.unwrap().unwrap().len()
+    }
+
+    async fn update(&self, key: String, value: &[u8]) {
+        self.write(key, value, false).await;
+    }
+
+    async fn insert(&self, key: String, value: &[u8]) {
+        self.write(key, value, false).await;
+    }
+
+    async fn scan(&self, keys: Range<String>, limit: usize) -> usize {
+        let mut snapshot = self.snapshot().await;
+        snapshot.scan(keys, limit as u32).await.unwrap().count()
+    }
+
+    async fn read_modify_write(&self, key: String, value: &[u8]) {
+        self.write(key, value, true).await;
     }
 }

@@ -1,4 +1,6 @@
-// One measurement of client-go, for the benchmark `compare`: load PD OPERATION CALLERS SECONDS
+// One measurement of client-go, for the benchmark `compare`:
+//
+//	load CLIENT PD OPERATION CALLERS SECONDS PREFIX LOADED INSERTED
 //
 // It makes the same calls as benches/compare/load.rs, and prints the same figures.
 package main
@@ -10,6 +12,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -30,9 +33,17 @@ var value = bytes.Repeat([]byte("v"), 64)
 
 func main() {
 	log.SetLevel(zapcore.FatalLevel)
-	operate := operation(must(txnkv.NewClient(os.Args[1:2])), os.Args[2])
-	callers := must(strconv.Atoi(os.Args[3]))
-	duration := must(time.ParseDuration(os.Args[4] + "s"))
+	tuning, client, name := os.Args[1], must(txnkv.NewClient(os.Args[2:3])), os.Args[3]
+	callers := must(strconv.Atoi(os.Args[4]))
+	duration := must(time.ParseDuration(os.Args[5] + "s"))
+	prefix := os.Args[6]
+	loaded, inserted := must(strconv.ParseUint(os.Args[7], 10, 64)), must(strconv.ParseUint(os.Args[8], 10, 64))
+	workload, isYCSB := strings.CutPrefix(name, "ycsb-")
+	generator := newGenerator(workload, loaded, inserted, valueBytes)
+	operate := table{client, generator, prefix, tuning != "go", tuning == "go-causal"}.operate
+	if !isYCSB {
+		operate = operation(client, name)
+	}
 	// Opens connections and loads regions.
 	repeat(operate, callers, duration/5)
 	began, before := time.Now(), cpuTime()
@@ -41,7 +52,8 @@ func main() {
 	slices.Sort(times)
 	count := float64(len(times))
 	p50, p99 := times[len(times)/2], times[len(times)*99/100]
-	fmt.Println(count/elapsed.Seconds(), p50.Seconds()*1e6, p99.Seconds()*1e6, cpu.Seconds()*1e6/count)
+	fmt.Println(count/elapsed.Seconds(), p50.Seconds()*1e6, p99.Seconds()*1e6, cpu.Seconds()*1e6/count,
+		generator.records()-loaded)
 }
 
 // operation returns a function that runs operation number n, and checks its result.
