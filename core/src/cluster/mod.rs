@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `region_loader` | locating regions, from the cache or from PD |
+//! | `region_listing` | loading the next regions of a scan |
 //! | `region_refresh` | reloading all regions of a range |
 //! | `region_scan` | a page of PD's regions, without gaps |
 //! | `store_monitor` | resolving and probing stores |
@@ -19,6 +20,7 @@ mod background;
 mod features;
 mod oracle;
 mod preflight;
+mod region_listing;
 mod region_loader;
 mod region_refresh;
 mod region_scan;
@@ -37,6 +39,7 @@ use crate::pd::PdClient;
 
 pub(crate) use background::{Background, BackgroundTask};
 pub(crate) use oracle::TimestampSource;
+pub(crate) use region_listing::RegionListing;
 pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
 pub(crate) use resource_control::controller::ResourceGroups;
 pub(crate) use safe_timestamps::SafeTimestamps;

@@ -43,7 +43,7 @@ const RELOAD: &str = "Reload:Delayed";
 
 /// The regions of a cluster.
 pub(crate) struct RegionLoader {
-    cache: RegionCache,
+    pub(super) cache: RegionCache,
     pub(super) pd: Arc<PdClient>,
     stores: Arc<StoreMonitor>,
     codec: KeyCodec,
@@ -84,7 +84,7 @@ pub(crate) struct RangePart {
 }
 
 /// One page of regions from PD.
-struct RegionPage {
+pub(super) struct RegionPage {
     /// The usable ones.
     regions: Vec<Arc<CachedRegion>>,
     /// The number of all of them.
@@ -708,11 +708,19 @@ impl RegionLoader {
         ranges: &[KeyRange],
         limit: usize,
     ) -> Result<RegionPage> {
+        let found = self.scan_page(call, ranges, limit).await?;
+        self.cache_page(call, found).await
+    }
+
+    pub(super) async fn cache_page(
+        &self,
+        call: &Call<'_>,
+        found: Vec<RegionData>,
+    ) -> Result<RegionPage> {
         let mode = InsertMode {
             invalidate_old: false,
             from_pd_leader: true,
         };
-        let found = self.scan_page(call, ranges, limit).await?;
         let end = found.last().and_then(|data| data.range.end()).cloned();
         self.resolve_stores(call, &found).await?;
         let (mut regions, mut borders, mut count) = (Vec::new(), Vec::new(), 0);

@@ -2,7 +2,7 @@
 
 use super::page::Page;
 use crate::base::{Key, KeyRange, Result};
-use crate::cluster::LookupKey;
+use crate::cluster::{LookupKey, RegionListing};
 use crate::plant;
 
 /// The position of a scan.
@@ -16,6 +16,7 @@ pub(crate) struct ScanCursor {
     pub(crate) sample_step: u32,
     /// Whether the whole range has been read.
     pub(crate) done: bool,
+    pub(crate) listing: RegionListing,
 }
 
 impl ScanCursor {
@@ -27,6 +28,7 @@ impl ScanCursor {
             keys_only,
             sample_step: 0,
             done,
+            listing: RegionListing::default(),
         }
     }
 
@@ -44,6 +46,24 @@ impl ScanCursor {
         self.rest.intersect(region)
     }
 
+    /// Whether its position comes after that of `other`, in the direction of the scan.
+    pub(crate) fn is_past(&self, other: &ScanCursor) -> bool {
+        match (self.reverse, self.rest.end(), other.rest.end()) {
+            (false, ..) => self.rest.start() > other.rest.start(),
+            (true, own, other) => own.is_some_and(|own| other.is_none_or(|other| own < other)),
+        }
+    }
+
+    /// The keys that it has passed since it was `before`.
+    pub(crate) fn covered_since(&self, before: &ScanCursor) -> KeyRange {
+        let (start, end) = (before.rest.start().clone(), before.rest.end().cloned());
+        match (self.done, before.reverse) {
+            (true, _) => KeyRange::new(start, end),
+            (false, false) => KeyRange::new(start, Some(self.rest.start().clone())),
+            (false, true) => KeyRange::new(self.rest.wire_end(), end),
+        }
+    }
+
     /// Checks the response of `region` to a request for `limit` rows, and moves past its rows.
     pub(crate) fn accept(&mut self, page: &Page, region: &KeyRange, limit: u32) -> Result<()> {
         let part = self.part(region);
@@ -55,6 +75,7 @@ impl ScanCursor {
     /// Advances past a page of `part`: to its last key if it was full, else to the part's end.
     pub(crate) fn advance(&mut self, part: &KeyRange, last: Option<Key>, full: bool) {
         let (start, end) = (self.rest.start().clone(), self.rest.end().cloned());
+        self.listing.ended = self.listing.ended.saturating_add(u32::from(!full));
         self.rest = match (self.reverse, resume_key(last, full)) {
             (false, Some(last)) => KeyRange::new(last.next(), end),
             (true, Some(last)) => KeyRange::new(start, Some(reverse_end(&self.rest, last))),

@@ -106,6 +106,11 @@ impl RegionCache {
         self.index.read().at(key).cloned()
     }
 
+    /// As [`covering`](Self::covering), for the last region of a range that ends at `end`.
+    pub(crate) fn covering_end(&self, end: Option<&[u8]>) -> Option<Arc<CachedRegion>> {
+        self.index.read().before(end).cloned()
+    }
+
     /// The last region of a range that ends at `end`; `None` is unbounded. (client-go:
     /// `LocateEndKey`)
     pub(crate) fn lookup_end(&self, end: Option<&[u8]>, now: Instant) -> Lookup {

@@ -107,7 +107,8 @@ impl SimConfig {
             indirect_routes: false,
             latches: false,
             commit_batch_bytes: rng.log_uniform(1..=16_384) as usize,
-            scan_page_size: rng.log_uniform(1..=256) as u32,
+            // Often the default, with which pages are sized by bytes.
+            scan_page_size: rng.log_uniform(1..=4_096).min(256) as u32,
             // No client can keep a lock alive that expires before a heartbeat arrives.
             managed_lock_ttl: Duration::from_millis(rng.log_uniform(200..=20_000))
                 .max(latency.max * 8),

@@ -526,6 +526,8 @@ impl RecordedTransaction {
 
     /// Reads a range.
     ///
+    /// A `page_size` of 0 leaves the pages to the client.
+    ///
     /// # Errors
     ///
     /// As [`Scan::try_next`](tikv_core::Scan::try_next).
@@ -538,7 +540,10 @@ impl RecordedTransaction {
     ) -> Result<Vec<(Key, Value)>> {
         let txn = &self.inner;
         let scan = start!(self.sim, txn.scan(range.clone()));
-        let scan = scan.limit(limit).page_size(page_size);
+        let scan = match page_size {
+            0 => scan.limit(limit),
+            rows => scan.limit(limit).page_size(rows),
+        };
         let scan = if reverse { scan.reverse() } else { scan };
         let pair = |pair: KvPair| {
             let (key, value) = pair.into_parts();

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Key, KeyRange, Result, codec};
+use tikv_core::{Key, KeyRange, Result, Value, codec};
 
 use super::recorded_client::RecordedClient;
 use super::{resolve_all_locks, under_faults, write_first};
@@ -37,7 +37,10 @@ pub async fn run(sim: Sim) -> CheckResult {
     let calls = sim.limit_operations(rng.log_uniform(4..=20));
     sim.allow_competing_writes();
     let every_other = (0..KEYS).step_by(2);
-    write_first(&sim, every_other.map(|number| (key(number), "0".into()))).await?;
+    // Sometimes the rows are so large that their bytes limit the pages.
+    let length = if rng.below(8) == 0 { 300_000 } else { 1 };
+    let value = Value::from("0".repeat(length));
+    write_first(&sim, every_other.map(|number| (key(number), value.clone()))).await?;
     under_faults(&sim, clients, |number| {
         client(RecordedClient::new(&sim, number), number % 3 == 1, calls)
     })
@@ -105,7 +108,9 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
             true => usize::MAX,
             false => rng.log_uniform(1..=KEYS) as usize,
         };
-        let page = rng.log_uniform(1..=80) as u32;
+        // Half of the scans leave the pages to the client, which then reads several regions at once.
+        let page = Some(rng.log_uniform(1..=6_400) as u32).filter(|rows| *rows <= 80);
+        let page = page.unwrap_or(0);
         let reverse = rng.bool();
         for _ in 0..rng.range(1..=2) {
             match sim

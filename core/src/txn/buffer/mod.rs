@@ -15,6 +15,7 @@
 //! | `stages` | stages, checkpoints, history, discarding the values |
 //! | `compact` | freeing replaced values |
 //! | `undos` | whether writes were undone after a reader copied them |
+//! | `emptied` | ranges in which all stored rows are deleted |
 //! | `direction` `iter` | borrowing iterators and detached cursors |
 //! | `before` | the view from before the first open stage |
 //! | `overlay` | the result of a lookup |
@@ -29,6 +30,7 @@ mod arena;
 mod before;
 mod compact;
 mod direction;
+mod emptied;
 mod flags;
 mod index;
 mod iter;
@@ -58,6 +60,7 @@ pub use write::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 
 use crate::base::{Error, Key, Result};
 use crate::plant;
+use emptied::EmptiedRanges;
 use index::Index;
 use log::ValueLog;
 use overlay::Overlay;
@@ -111,6 +114,7 @@ pub struct MemBuffer {
     has_deletions: bool,
     refuses_empty_values: bool,
     undos: Undos,
+    emptied: Option<Box<EmptiedRanges>>,
     /// Grows with every write; cursors are bound to it.
     write_seq: u64,
     /// Grows with every change of the view from before the first stage.
@@ -138,6 +142,7 @@ impl MemBuffer {
             has_deletions: false,
             refuses_empty_values: false,
             undos: Undos::default(),
+            emptied: None,
             write_seq: 0,
             snapshot_seq: 0,
             last: LastEntry::default(),

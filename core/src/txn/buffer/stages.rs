@@ -205,6 +205,7 @@ impl MemBuffer {
     /// and writing fail with [`Error::TransactionEnded`].
     pub fn discard_values(&mut self) {
         self.log.discard();
+        self.emptied = None;
     }
 
     /// Clears the buffer, and keeps its limits (client-go: `Reset`).
@@ -231,6 +232,9 @@ impl MemBuffer {
         while self.log.end() > position {
             let Some(record) = self.log.pop() else { break };
             self.size -= record.value_len();
+            if let Some(emptied) = &mut self.emptied {
+                emptied.remove(self.table.key(record.entry));
+            }
             let slot = self.table.slot_mut(record.entry);
             slot.head = record.prev;
             match slot.head() {

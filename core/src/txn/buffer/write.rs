@@ -184,6 +184,9 @@ impl MemBuffer {
         let in_stage = !self.stages.is_empty();
         self.write_seq += 1;
         self.has_deletions |= matches!(change, Change::Deletion);
+        if let (Some(emptied), Change::Value(_)) = (&mut self.emptied, &change) {
+            emptied.remove(key);
+        }
         if !in_stage {
             self.dirty = true;
             self.snapshot_seq += 1;

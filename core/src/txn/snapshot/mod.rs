@@ -31,7 +31,7 @@ pub(crate) use self::services::ReadServices;
 pub(crate) use self::values::{ReadValue, ValueCache, ValueRequest};
 use crate::base::{Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
-use crate::cluster::LookupKey;
+use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
     Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, Page, RequestKind, ScanCursor,
     SendOptions, fan_out, index_of, response_to, send_to,
@@ -121,6 +121,10 @@ impl SnapshotReader {
 
     pub(crate) fn evict(&self, key: &Key) {
         self.cache.lock().remove(key);
+    }
+
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        &self.shared.cluster
     }
 
     pub(crate) fn version(&self) -> Timestamp {

@@ -136,10 +136,16 @@ impl Txn {
             Some((snapshot, _)) => snapshot.scan(cursor.range.clone()),
             None => self.inner.scan(cursor.range.clone()),
         };
-        let scan = scan
-            .limit(cursor.limit)
-            .page_size(1 + self.caller.below(4) as u32)
-            .prefetch(self.caller.below(3) as usize);
+        let scan = scan.limit(cursor.limit);
+        // With the defaults, it reads several regions at once.
+        let scan = match self.caller.below(8) {
+            rows @ 0..4 => scan.page_size(1 + rows as u32),
+            _ => scan,
+        };
+        let scan = match self.caller.below(3) {
+            0 => scan,
+            pages => scan.prefetch(pages as usize),
+        };
         let mut scan = if cursor.reverse { scan.reverse() } else { scan };
         let saw = |cursor: &mut Cursor, rows, is_end| {
             for (key, seen) in self.reads_of(cursor, rows, is_end) {

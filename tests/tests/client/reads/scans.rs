@@ -413,8 +413,8 @@ fn deleted_rows_are_skipped_by_growing_requests() {
         let mut scan = txn.scan(KeyRange::all()).limit(1);
         assert_eq!(scan.try_next().await?, Some(KvPair::new(key(550), "1")));
         assert_eq!(scan.try_next().await?, None);
-        // For 1, 2, 4, ... 256 rows, and one more page.
-        assert_eq!(seen.count(&[" Scan "]), 9 + 1);
+        // For one row, for 128 more, and for the rest.
+        assert_eq!(seen.count(&[" Scan "]), 3);
         let next = txn.scan(scan.remaining()).limit(1).into_vec().await?;
         assert_eq!(next, [KvPair::new(key(551), "1")]);
         Ok(())

@@ -1,8 +1,11 @@
 //! `Scan`, a stream of rows that fetches each page on demand or ahead of it. `page_size` sizes the
-//! requests, and `own_writes` merges a transaction's writes into the pages.
+//! requests, `source` sends them, `look_ahead` reads several regions at once, and `own_writes`
+//! merges a transaction's writes into the pages.
 
+mod look_ahead;
 mod own_writes;
 mod page_size;
+mod source;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,20 +18,19 @@ use std::time::Duration;
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
 
+use self::look_ahead::{LookAhead, RegionSizes};
 pub(crate) use self::own_writes::ScanPosition;
-use self::own_writes::{Rewind, overlay};
+use self::own_writes::{Rewind, deletions_ahead, skip_emptied};
 use self::page_size::PageSize;
-use crate::api::call_errors::CallErrors;
+use self::source::Fetched;
+pub(crate) use self::source::ScanSource;
 use crate::api::runtime::Runtime;
 use crate::backoff::budget;
-use crate::base::{Counted, Error, Instant, Key, KeyRange, KvPair, Mutex, Result, boxed};
+use crate::base::{Counted, Error, Instant, Key, KeyRange, KvPair, Result, boxed};
 use crate::call::{Call, CallOptions};
-use crate::cluster::Cluster;
 use crate::dispatch::{Page, ScanCursor};
 use crate::driver::{Driver, Io};
-use crate::raw::{Raw, RawOptions};
-use crate::txn::buffer::{MemBuffer, UndoMark};
-use crate::txn::snapshot::{LockedRows, SnapshotReader};
+use crate::txn::buffer::UndoMark;
 
 /// A stream that is polled this long after its deadline was not being awaited.
 const UNPOLLED: Duration = Duration::from_millis(100);
@@ -61,7 +63,7 @@ const UNPOLLED: Duration = Duration::from_millis(100);
 ///
 /// # Dropping
 ///
-/// Ends the scan; a page request in flight is cancelled.
+/// Ends the scan; its requests in flight are cancelled.
 #[must_use = "a scan reads nothing before rows are taken from it"]
 pub struct Scan {
     driver: Arc<dyn Driver>,
@@ -69,8 +71,10 @@ pub struct Scan {
     cursor: ScanCursor,
     left: usize,
     page_size: PageSize,
-    /// The maximum number of prefetched pages.
-    pages_ahead: usize,
+    /// The maximum number of prefetched pages, if the caller has set it.
+    pages_ahead: Option<usize>,
+    region_sizes: RegionSizes,
+    look_ahead: Option<Box<LookAhead>>,
     call_options: Arc<CallOptions>,
     /// The start time of the current call, for its deadline.
     began: Option<Instant>,
@@ -130,37 +134,6 @@ struct Fetch {
     result: BoxFuture<'static, Result<Fetched>>,
 }
 
-struct Fetched {
-    page: Page,
-    /// The position after the page.
-    cursor: ScanCursor,
-    /// The net number of rows that the transaction's deletions have hidden.
-    hidden: usize,
-    /// Set if writes of the transaction were merged into the page.
-    mark: Option<UndoMark>,
-}
-
-/// The source of a scan's rows.
-#[derive(Clone)]
-pub(crate) enum ScanSource {
-    /// A snapshot.
-    Snapshot(Arc<SnapshotReader>),
-    /// A snapshot, merged with the writes of a transaction.
-    Transaction {
-        reads: Arc<SnapshotReader>,
-        buffer: Arc<Mutex<MemBuffer>>,
-        errors: Arc<CallErrors>,
-        locked_rows: LockedRows,
-    },
-    /// A pipelined transaction, which cannot scan its own writes.
-    Pipelined,
-    /// Raw data.
-    Raw {
-        cluster: Arc<Cluster>,
-        options: RawOptions,
-    },
-}
-
 impl Scan {
     pub(crate) fn new(
         driver: Arc<dyn Driver>,
@@ -174,7 +147,9 @@ impl Scan {
             cursor: ScanCursor::new(range, false, false),
             left: usize::MAX,
             page_size: PageSize::new(call_options.config.requests.page_size),
-            pages_ahead: 0,
+            pages_ahead: None,
+            region_sizes: RegionSizes::default(),
+            look_ahead: None,
             call_options,
             began: None,
             dropped_wait: Duration::ZERO,
@@ -194,12 +169,14 @@ impl Scan {
     /// Returns at most `rows` rows.
     pub fn limit(mut self, rows: usize) -> Self {
         self.left = rows;
+        self.page_size.set_limit(rows);
         self
     }
 
     /// Returns the rows in descending key order.
     pub fn reverse(mut self) -> Self {
         self.cursor.reverse = true;
+        self.look_ahead = None;
         self
     }
 
@@ -211,19 +188,21 @@ impl Scan {
 
     /// Sets the number of rows per page, up to 65,536.
     ///
-    /// By default the first page has the configured
-    /// [`page_size`](crate::config::RequestConfig::page_size). The size doubles after each full
-    /// page, up to 16 times the first, unless the rows are large.
+    /// By default pages are sized by bytes: see
+    /// [`page_size`](crate::config::RequestConfig::page_size).
     ///
-    /// TiKV does not limit the bytes of a page. Set a small number if rows have hundreds of KiB or
-    /// more.
+    /// TiKV does not limit the bytes of a page. Set a small number if rows of hundreds of KiB
+    /// follow many small ones. Regions are then read one at a time, unless
+    /// [`prefetch`](Self::prefetch) is set.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.page_size.set(rows);
         self
     }
 
-    /// Reads up to `pages` pages ahead in the background, while the caller processes rows. Default
-    /// 0: a page is fetched when the last row of the previous page has been taken.
+    /// Reads up to `pages` pages ahead in the background, while the caller processes rows. By
+    /// default a page is fetched when the last row of the previous page has been taken, but up to
+    /// 16 small regions are read at once, unless the [`limit`](Self::limit) is 256 or less. 0 turns
+    /// that off, too.
     ///
     /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is
     /// at most one page ahead. A page whose prefetch fails is fetched again when its rows are
@@ -231,7 +210,7 @@ impl Scan {
     /// writes during the scan may be missing from prefetched pages. [`into_vec`](Self::into_vec)
     /// and [`count`](Self::count) do not prefetch.
     pub fn prefetch(mut self, pages: usize) -> Self {
-        self.pages_ahead = pages;
+        self.pages_ahead = Some(pages);
         self
     }
 
@@ -422,7 +401,7 @@ impl Scan {
         let is_undone = |rewind: &mut Box<Rewind>| self.source.is_undone(rewind.mark);
         if let Some(rewind) = self.rewind.take_if(is_undone) {
             self.pages.clear();
-            (self.buffered, self.fetch) = (0, None);
+            (self.buffered, self.fetch, self.look_ahead) = (0, None, None);
             self.cursor.rest = rewind.position.rest(self.cursor.reverse);
             self.cursor.done = self.cursor.rest.is_empty();
             // Another undo may follow soon, so keep the pages small.
@@ -475,11 +454,14 @@ impl Scan {
 
     /// Creates the request for the next page. It works on a copy of the cursor, so an error leaves
     /// the scan where it was.
-    fn next_fetch(&self) -> BoxFuture<'static, Result<Fetched>> {
+    fn next_fetch(&mut self) -> BoxFuture<'static, Result<Fetched>> {
         let began = self.began.unwrap_or_else(|| self.driver.now());
         let deadline = self.until.or_else(|| self.call_options.deadline(began));
         let left = self.left.saturating_sub(self.buffered);
-        let limit = self.page_size.limit(left, self.is_one_call);
+        let limit = self
+            .page_size
+            .limit(left, self.is_one_call, self.cursor.keys_only);
+        let part = self.next_part(deadline).map(Box::new);
         let (driver, call_options) = (self.driver.clone(), self.call_options.clone());
         let (source, cursor) = (self.source.clone(), self.cursor.clone());
         boxed(async move {
@@ -488,16 +470,16 @@ impl Scan {
             let io = io.with_variant(cursor.reverse);
             let io = io.uncounted_if(call_options.is_step);
             let mut call = Call::new(&io, &call_options, budget::READ_MS).with_deadline(deadline);
-            io.end(source.page(&mut call, cursor, limit, left).await)
+            io.end(source.page(&mut call, cursor, part, limit, left).await)
         })
     }
 
     /// Whether to fetch the next page before it is needed. `into_vec` and `count` gain nothing from
     /// that.
     fn wants_prefetch(&self) -> bool {
-        let rows = self.page_size.rows() as usize;
-        self.pages_ahead > 0
-            && self.buffered < self.pages_ahead.saturating_mul(rows).min(self.left)
+        let rows = || self.page_size.rows(self.cursor.keys_only) as usize;
+        let has_room = |pages: usize| self.buffered < pages.saturating_mul(rows()).min(self.left);
+        self.pages_ahead.is_some_and(has_room)
             && !(self.cursor.done || self.prefetch_error.is_some() || self.is_one_call)
     }
 
@@ -505,6 +487,9 @@ impl Scan {
     /// earlier than the caller's.
     fn poll_fetch(&mut self, cx: &mut Context<'_>, is_prefetch: bool) -> Poll<Result<()>> {
         let is_new = self.fetch.is_none();
+        if is_new && self.skip_deleted_rows() {
+            return Poll::Ready(Ok(()));
+        }
         let mut fetch = self.fetch.take().unwrap_or_else(|| Fetch {
             is_prefetch,
             is_abandoned: false,
@@ -540,80 +525,50 @@ impl Scan {
         Poll::Ready(Ok(()))
     }
 
+    /// Steps over keys that earlier scans of the transaction have found deleted. Returns whether
+    /// it did.
+    fn skip_deleted_rows(&mut self) -> bool {
+        let Some((buffer, version)) = self.source.repeatable(&self.call_options) else {
+            return false;
+        };
+        let buffer = buffer.lock();
+        let emptied = buffer.emptied(version);
+        if emptied.is_empty() {
+            return false;
+        }
+        let mut cursor = self.cursor.clone();
+        if !skip_emptied(emptied, &mut cursor) {
+            return false;
+        }
+        // An exact mark would visit all the deletions.
+        let mark = buffer.undo_mark(&KeyRange::empty()).with_later_writes();
+        drop(buffer);
+        self.watch_undos(mark);
+        self.cursor = cursor;
+        true
+    }
+
     fn add_page(&mut self, fetched: Fetched) {
         if let Some(mark) = fetched.mark {
             self.watch_undos(mark);
         }
-        let page = fetched.page;
+        let (page, stored) = (fetched.page, fetched.stored_rows);
+        let ends_region = fetched.cursor.listing.ended > self.cursor.listing.ended;
         self.cursor = fetched.cursor;
         self.prefetch_error = None;
-        self.page_size.on_page(page.len(), page.size());
-        self.page_size.on_hidden(fetched.hidden);
+        self.page_size.on_page(stored, fetched.stored_bytes);
+        self.page_size.on_hidden(stored.saturating_sub(page.len()));
+        if let ScanSource::Transaction { buffer, .. } = &self.source
+            && page.is_empty()
+            && stored > 0
+        {
+            let deletions = |writes| deletions_ahead(&buffer.lock(), &self.cursor, writes);
+            self.page_size.on_all_hidden(stored, deletions);
+        }
+        let budget = self.rows_ahead();
+        self.region_sizes.on_page(stored, ends_region, budget);
         self.buffered += page.len();
         self.pages.extend((!page.is_empty()).then_some(page));
-    }
-}
-
-impl ScanSource {
-    /// Whether the transaction has undone a write from before the mark.
-    fn is_undone(&self, mark: UndoMark) -> bool {
-        matches!(self, ScanSource::Transaction { buffer, .. } if buffer.lock().is_undone(mark))
-    }
-
-    /// Fetches the next page: at most `limit` rows from TiKV, and `wanted` in total.
-    async fn page(
-        &self,
-        call: &mut Call<'_>,
-        mut cursor: ScanCursor,
-        limit: u32,
-        wanted: usize,
-    ) -> Result<Fetched> {
-        let (mut hidden, mut mark) = (0, None);
-        let mut page = match self {
-            ScanSource::Pipelined => {
-                return Err(Error::invalid_argument(
-                    "a pipelined transaction cannot scan its own writes; `snapshot()` scans the data without them",
-                ));
-            }
-            ScanSource::Transaction { .. } | ScanSource::Raw { .. } if cursor.sample_step > 0 => {
-                return Err(Error::invalid_argument(
-                    "only scans of snapshots can be sampled",
-                ));
-            }
-            ScanSource::Snapshot(reads) => {
-                let page = reads.scan_page(call, &mut cursor, limit, LockedRows::Wait);
-                page.await?
-            }
-            ScanSource::Raw { cluster, options } => {
-                Raw { cluster, options }
-                    .scan_page(call, &mut cursor, limit)
-                    .await?
-            }
-            ScanSource::Transaction {
-                reads,
-                buffer,
-                errors,
-                locked_rows,
-            } => {
-                let before = cursor.clone();
-                let page = reads.scan_page(call, &mut cursor, limit, *locked_rows);
-                let page = errors.note(page.await)?;
-                let fetched = page.len();
-                let visible;
-                (visible, mark) = overlay(buffer, &before, &mut cursor, page, wanted);
-                hidden = fetched.saturating_sub(visible.len());
-                visible
-            }
-        };
-        if cursor.keys_only {
-            page.clear_values();
-        }
-        Ok(Fetched {
-            page,
-            cursor,
-            hidden,
-            mark,
-        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Merges a transaction's writes into the pages of its scan.
 
-use crate::base::{Key, KeyRange, Mutex};
+use crate::base::{Key, KeyRange};
 use crate::dispatch::{Page, ScanCursor};
 use crate::txn::buffer::merge::merge_writes;
 use crate::txn::buffer::{Direction, Entry, MemBuffer, UndoMark};
@@ -38,13 +38,13 @@ impl ScanPosition {
 /// Merges the transaction's buffered writes into a page. Also returns a mark of the buffer if there
 /// were any.
 pub(super) fn overlay(
-    buffer: &Mutex<MemBuffer>,
+    buffer: &MemBuffer,
     before: &ScanCursor,
     after: &mut ScanCursor,
     mut page: Page,
     wanted: usize,
 ) -> (Page, Option<UndoMark>) {
-    let (buffer, covered) = (buffer.lock(), covered(before, after));
+    let covered = after.covered_since(before);
     let written = buffer.iter(covered.clone()).filter_map(Entry::to_write);
     let has_writes = buffer.iter(covered.clone()).next().is_some();
     if has_writes {
@@ -66,13 +66,38 @@ pub(super) fn overlay(
     (page, has_writes.then(|| buffer.undo_mark(&covered)))
 }
 
-/// The key range that a page covered.
-fn covered(before: &ScanCursor, after: &ScanCursor) -> KeyRange {
-    let (start, end) = (before.rest.start().clone(), before.rest.end().cloned());
-    match (after.done, before.reverse) {
-        (true, _) => KeyRange::new(start, end),
-        (false, false) => KeyRange::new(start, Some(after.rest.start().clone())),
-        (false, true) => KeyRange::new(after.rest.wire_end(), end),
+/// The keys that a merged page covered before its first row.
+pub(super) fn first_gap(before: &ScanCursor, after: &ScanCursor, page: &Page) -> KeyRange {
+    match (page.key(0), before.reverse) {
+        (None, _) => after.covered_since(before),
+        (Some(first), false) => KeyRange::new(before.rest.start(), Some(first)),
+        (Some(first), true) => KeyRange::new(first.next(), before.rest.end().cloned()),
+    }
+}
+
+/// Moves the cursor past the range of `emptied` that it is in. Returns whether there is one.
+pub(super) fn skip_emptied(emptied: &[KeyRange], cursor: &mut ScanCursor) -> bool {
+    let is_next = |part: &KeyRange| match cursor.reverse {
+        true => part.end() == cursor.rest.end(),
+        false => part.start() == cursor.rest.start(),
+    };
+    let mut parts = emptied.iter().map(|range| cursor.part(range));
+    let Some(part) = parts.find(|part| !part.is_empty() && is_next(part)) else {
+        return false;
+    };
+    let listing = cursor.listing;
+    cursor.advance(&part, None, false);
+    // No region has ended.
+    cursor.listing = listing;
+    true
+}
+
+/// The number of deletions among the next `writes` writes after the cursor.
+pub(super) fn deletions_ahead(buffer: &MemBuffer, cursor: &ScanCursor, writes: usize) -> usize {
+    let ahead = buffer.iter(cursor.rest.clone());
+    match cursor.reverse {
+        true => ahead.rev().take(writes).filter(Entry::is_delete).count(),
+        false => ahead.take(writes).filter(Entry::is_delete).count(),
     }
 }
 
@@ -90,7 +115,7 @@ mod tests {
         ] {
             let mut after = before(reverse);
             (after.rest, after.done) = (rest.into(), done);
-            assert_eq!(covered(&before(reverse), &after), expected.into());
+            assert_eq!(after.covered_since(&before(reverse)), expected.into());
         }
     }
 }

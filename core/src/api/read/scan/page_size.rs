@@ -1,5 +1,19 @@
 //! Decides the row limit of each request of a scan. No I/O.
 
+use super::look_ahead::PARTS_MAX;
+
+/// The default of `requests.page_size`, with which pages are sized by bytes.
+const DEFAULT_ROWS: u32 = 256;
+/// The first page of a scan that knows neither the size of its rows nor a small limit.
+const PROBE_ROWS: u32 = 32;
+/// The expected size of a page that is sized by bytes.
+const PAGE_BYTES: usize = 4 << 20;
+/// The expected size of all pages that are read ahead.
+const AHEAD_BYTES: usize = 16 << 20;
+/// Each row that was read predicts the size of this many.
+const PREDICTED_PER_ROW: usize = 16;
+/// After a page of deleted rows, each of them lets the next request step over this many more.
+const SKIPPED_PER_ROW: usize = 128;
 /// TiKV allocates memory for the whole row limit of a request.
 const PAGE_ROWS_MAX: u32 = 65_536;
 /// One request reads a limit of up to this many first pages.
@@ -20,6 +34,14 @@ pub(super) struct PageSize {
     had_large_page: bool,
     /// The number of rows that the transaction's deletions have hidden so far.
     hidden: usize,
+    /// The deletions that are expected next, if the last page had only deleted rows.
+    deletions: Option<usize>,
+    /// The limit that the caller has set.
+    limit: usize,
+    /// The number of rows that were read since the last error.
+    seen: usize,
+    /// The expected bytes of a row.
+    row_bytes: usize,
 }
 
 impl PageSize {
@@ -30,6 +52,10 @@ impl PageSize {
             doublings: 0,
             had_large_page: false,
             hidden: 0,
+            deletions: None,
+            limit: usize::MAX,
+            seen: 0,
+            row_bytes: 1,
         }
     }
 
@@ -37,36 +63,84 @@ impl PageSize {
         self.fixed = Some(rows.max(1));
     }
 
+    pub(super) fn set_limit(&mut self, rows: usize) {
+        self.limit = rows;
+    }
+
+    pub(super) fn is_fixed(&self) -> bool {
+        self.fixed.is_some()
+    }
+
+    fn is_by_bytes(&self) -> bool {
+        self.fixed.is_none() && self.first == DEFAULT_ROWS
+    }
+
     /// The rows of a full page.
-    pub(super) fn rows(&self) -> u32 {
+    pub(super) fn rows(&self, keys_only: bool) -> u32 {
+        if self.is_by_bytes() {
+            let rows = self.predicted(keys_only).min(self.fitting(PAGE_BYTES));
+            return rows.min(DEFAULT_ROWS << DOUBLINGS_MAX);
+        }
         let grown = self.first.saturating_mul(1 << self.doublings);
         self.fixed.unwrap_or(grown).min(PAGE_ROWS_MAX)
     }
 
+    /// The number of rows whose size is taken as known. Keys are short, and a small limit is the
+    /// caller's own bound.
+    fn predicted(&self, keys_only: bool) -> u32 {
+        let is_bounded = keys_only || self.limit <= (DEFAULT_ROWS * PAGES_AT_ONCE) as usize;
+        let least = if is_bounded { DEFAULT_ROWS } else { PROBE_ROWS };
+        saturate(self.seen.saturating_mul(PREDICTED_PER_ROW)).max(least)
+    }
+
+    fn fitting(&self, bytes: usize) -> u32 {
+        saturate(bytes / self.row_bytes).max(1)
+    }
+
+    /// The rows that the requests for the next regions may ask for together.
+    pub(super) fn rows_ahead(&self, left: usize, keys_only: bool) -> u32 {
+        let pages = if keys_only { PARTS_MAX } else { 1 };
+        let rows = match self.is_by_bytes() {
+            // Its last rows may be in the next region, so further requests would be wasted.
+            _ if self.limit <= DEFAULT_ROWS as usize => 0,
+            true => (self.predicted(keys_only)).min(pages * (DEFAULT_ROWS << DOUBLINGS_MAX)),
+            false => self.rows(keys_only),
+        };
+        rows.min(self.fitting(AHEAD_BYTES)).min(saturate(left))
+    }
+
     /// The limit of the next request, if `left` more rows are wanted.
-    pub(super) fn limit(&self, left: usize, is_collected: bool) -> u32 {
-        let left = u32::try_from(left).unwrap_or(u32::MAX);
+    pub(super) fn limit(&self, left: usize, is_collected: bool, keys_only: bool) -> u32 {
+        let (left, rows) = (saturate(left), self.rows(keys_only));
+        if let Some(deletions) = self.deletions.map(saturate) {
+            let most = match self.is_by_bytes() {
+                true => self.fitting(PAGE_BYTES).min(DEFAULT_ROWS << DOUBLINGS_MAX),
+                false => rows,
+            };
+            return left.min(rows).saturating_add(deletions).min(most);
+        }
         // A caller that collects a few pages keeps all their rows anyway, and saves round trips.
         let few = self.first.saturating_mul(PAGES_AT_ONCE).min(PAGE_ROWS_MAX);
-        match is_collected
-            && self.hidden == 0
-            && self.fixed.is_none()
-            && !self.had_large_page
-            && left <= few
-        {
+        let fits = !self.had_large_page || self.is_by_bytes() && self.seen > 0;
+        match is_collected && self.hidden == 0 && self.fixed.is_none() && fits && left <= few {
             true => left,
             // Adds the hidden rows, so that requests double while deleted rows are skipped.
-            false => left
-                .saturating_add(u32::try_from(self.hidden).unwrap_or(u32::MAX))
-                .min(self.rows()),
+            false => left.saturating_add(saturate(self.hidden)).min(rows),
         }
     }
 
+    /// Records the rows of a response.
     pub(super) fn on_page(&mut self, rows: usize, bytes: usize) {
+        self.deletions = None;
+        self.seen = self.seen.saturating_add(rows);
+        if let Some(mean) = bytes.checked_div(rows) {
+            // A few small rows among large ones must not make the next page large.
+            self.row_bytes = mean.max(self.row_bytes / 2).max(1);
+        }
         self.had_large_page |= bytes > GROWING_PAGE_BYTES;
         if bytes > LARGE_PAGE_BYTES {
             self.doublings = 0;
-        } else if bytes <= GROWING_PAGE_BYTES && rows >= self.rows() as usize {
+        } else if bytes <= GROWING_PAGE_BYTES && rows >= self.rows(false) as usize {
             self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
         }
     }
@@ -75,15 +149,46 @@ impl PageSize {
         self.hidden = self.hidden.saturating_add(rows);
     }
 
+    /// Records that all `rows` of a page were hidden. `deletions` counts those among so many of the
+    /// next writes.
+    pub(super) fn on_all_hidden(&mut self, rows: usize, deletions: impl FnOnce(usize) -> usize) {
+        let most = (DEFAULT_ROWS << DOUBLINGS_MAX) as usize;
+        self.deletions = Some(deletions(rows.saturating_mul(SKIPPED_PER_ROW).min(most)));
+    }
+
     /// Resets the size: the rows may have become too large for one response.
     pub(super) fn on_error(&mut self) {
-        self.doublings = 0;
+        (self.doublings, self.seen, self.deletions) = (0, 0, None);
     }
+}
+
+fn saturate(rows: usize) -> u32 {
+    u32::try_from(rows).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_pages_are_sized_by_bytes() {
+        let mut size = PageSize::new(crate::ProtocolConfig::default().requests.page_size);
+        for (rows, row_bytes, next) in [
+            (0, 0, 32),
+            (32, 100, 512),
+            (512, 100, 4096),
+            (9, 1 << 20, 4),
+            (4, 100, 8),
+            (1, 5 << 20, 1),
+        ] {
+            size.on_page(rows, rows * row_bytes);
+            assert_eq!(
+                size.rows(false),
+                next,
+                "after {rows} rows of {row_bytes} bytes"
+            );
+        }
+    }
 
     #[test]
     fn full_pages_grow_while_they_are_small() {
@@ -100,10 +205,10 @@ mod tests {
             (160, 1, 160),
         ] {
             size.on_page(rows, bytes);
-            assert_eq!(size.rows(), next, "after {rows} rows of {bytes} bytes");
+            assert_eq!(size.rows(false), next, "after {rows} rows of {bytes} bytes");
         }
         size.on_error();
-        assert_eq!(size.rows(), 10);
+        assert_eq!(size.rows(false), 10);
     }
 
     #[test]
@@ -111,7 +216,7 @@ mod tests {
         for is_collected in [false, true] {
             let mut size = PageSize::new(10);
             for limit in [1, 2, 4, 8, 10, 10] {
-                assert_eq!(size.limit(1, is_collected), limit);
+                assert_eq!(size.limit(1, is_collected, false), limit);
                 size.on_hidden(limit as usize);
             }
         }
@@ -126,11 +231,11 @@ mod tests {
             (40, false, 10),
             (3, false, 3),
         ] {
-            assert_eq!(size.limit(left, is_collected), limit);
+            assert_eq!(size.limit(left, is_collected, false), limit);
         }
         size.on_page(1, GROWING_PAGE_BYTES);
-        assert_eq!(size.limit(40, true), 40);
+        assert_eq!(size.limit(40, true, false), 40);
         size.on_page(10, GROWING_PAGE_BYTES + 1);
-        assert_eq!(size.limit(40, true), 10);
+        assert_eq!(size.limit(40, true, false), 10);
     }
 }

@@ -1,0 +1,118 @@
+//! Loads the regions that a scan is about to read, many with one request.
+//!
+//! This only saves lookups: it is tried once, and a failure or a gap is left to the lookup of the
+//! region that the scan needs.
+
+use std::sync::Arc;
+
+use super::region_loader::{LookupKey, RegionLoader};
+use crate::base::key::common_prefix_len;
+use crate::base::{Instant, Key, KeyRange};
+use crate::call::Call;
+use crate::routing::CachedRegion;
+
+/// A scan that has ended fewer regions looks them up one by one.
+const REGIONS_BEFORE: u32 = 2;
+/// The number of regions that a scan ends after a failed request before it sends another.
+const REGIONS_AFTER_FAILURE: u32 = 32;
+/// The fewest and the most regions that one request asks for.
+const LIMITS: (usize, usize) = (128, 1024);
+
+/// The state of one scan's requests for regions.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct RegionListing {
+    /// The number of regions that the scan has read to their end.
+    pub(crate) ended: u32,
+    /// The value of `ended` from which the next request may be sent.
+    resumes_at: u32,
+    /// PD lists only forwards, so a reverse scan lists the keys that share this many bytes with its
+    /// position.
+    prefix: u32,
+}
+
+impl RegionListing {
+    /// Whether a cache miss is worth a request for many regions.
+    pub(crate) fn is_due(&self) -> bool {
+        self.ended >= self.resumes_at.max(REGIONS_BEFORE)
+    }
+
+    /// The range and the limit of the next request.
+    fn request(&self, rest: &KeyRange, reverse: bool) -> (KeyRange, usize) {
+        if !reverse {
+            let limit = (self.ended as usize).saturating_mul(4);
+            return (rest.clone(), limit.clamp(LIMITS.0, LIMITS.1));
+        }
+        let end = rest.wire_end();
+        let start = Key::from(&end[..end.len().saturating_sub(1).min(self.prefix as usize)]);
+        (rest.intersect(&KeyRange::new(start, None)), LIMITS.1)
+    }
+
+    /// Makes the next request of a reverse scan at `position` begin above `reached`.
+    fn narrow(&mut self, reached: &Key, position: &Key) {
+        let shared = common_prefix_len(reached, position);
+        self.prefix = u32::try_from(shared + 1).unwrap_or(u32::MAX);
+    }
+}
+
+impl RegionLoader {
+    /// As [`cached`](Self::cached), for either end of a range.
+    pub(crate) fn cached_at(&self, at: LookupKey<'_>) -> Option<Arc<CachedRegion>> {
+        match at {
+            LookupKey::At(key) => self.cache.covering(key),
+            LookupKey::Before(end) => self.cache.covering_end(end.map(|end| &**end)),
+        }
+    }
+
+    /// Whether the region is not cached, or has expired. An invalid one says nothing about its
+    /// neighbours.
+    pub(crate) fn is_unknown(&self, at: LookupKey<'_>, now: Instant) -> bool {
+        let cached = self.cached_at(at);
+        cached.is_none_or(|region| !region.is_valid(now) && region.invalid_reason().is_none())
+    }
+
+    /// Caches the first regions of `rest`, or its last ones. `call` should not back off.
+    pub(crate) async fn list_ahead(
+        &self,
+        call: &mut Call<'_>,
+        listing: &mut RegionListing,
+        rest: &KeyRange,
+        reverse: bool,
+    ) {
+        let (range, limit) = listing.request(rest, reverse);
+        listing.resumes_at = listing.ended.saturating_add(REGIONS_AFTER_FAILURE);
+        let ranges = std::slice::from_ref(&range);
+        let Ok(found) = self.pd.scan_regions(call, ranges, limit).await else {
+            return;
+        };
+        let is_full = found.len() >= limit;
+        let found: Vec<_> = found.into_iter().filter_map(|it| self.decode(it)).collect();
+        let reached = found.last().and_then(|last| last.range.end());
+        if let Some((reached, position)) = reached.zip(range.end())
+            && reverse
+            && is_full
+            && reached < position
+        {
+            // The scan may never get to these regions, so they are not cached.
+            listing.narrow(reached, position);
+        } else if self.cache_page(call, found).await.is_err() {
+            return;
+        }
+        listing.resumes_at = listing.ended.saturating_add(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reverse_scan_lists_ever_closer_to_its_position() {
+        let (mut listing, rest) = (RegionListing::default(), KeyRange::from("a".."r5432"));
+        assert_eq!(listing.request(&rest, false), (rest.clone(), 128));
+        assert_eq!(listing.request(&rest, true), (rest.clone(), 1024));
+        for (reached, start) in [("b", "r"), ("r1", "r5"), ("r5431", "r543")] {
+            listing.narrow(&reached.into(), &rest.wire_end());
+            assert_eq!(listing.request(&rest, true).0, (start.."r5432").into());
+        }
+    }
+}
