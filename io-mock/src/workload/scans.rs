@@ -108,7 +108,7 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
             true => usize::MAX,
             false => rng.log_uniform(1..=KEYS) as usize,
         };
-        // Half of the scans leave the pages to the client, which then reads several regions at once.
+        // Half of the scans have default pages, and so read several regions at once.
         let page = Some(rng.log_uniform(1..=6_400) as u32).filter(|rows| *rows <= 80);
         let page = page.unwrap_or(0);
         let reverse = rng.bool();
