@@ -52,6 +52,8 @@ pub(super) fn connect(
                 let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
                 call_options = Arc::new(in_keyspace(&call_options, pd.codec(), entered?));
             }
+            // Not before the keyspace is known, which decides the allocator of timestamps.
+            pd.warm_up(&io);
             let cluster = Arc::new(Cluster::new(pd, call_options));
             boxed(check_versions(&io, &cluster, until)).await?;
             let regions = Arc::downgrade(&cluster.regions);

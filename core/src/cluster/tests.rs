@@ -324,7 +324,7 @@ fn follower_get_stale_region() {
             });
             Response::GetMembers(response)
         }
-        Response::QueryRegion(mut response) => {
+        Response::QueryRegion(mut response) if !response.regions_by_id.is_empty() => {
             let (start, end, version) = responses.next().unwrap();
             let found = response.regions_by_id.values_mut().next().unwrap();
             let region = found.region.as_mut().unwrap();

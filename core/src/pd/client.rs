@@ -20,7 +20,7 @@ use crate::base::{
 };
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Rpc};
-use crate::task::Flights;
+use crate::task::{Flight, Flights};
 use crate::wire::support::{PdSupport, unsupported_by_pd};
 use crate::wire::{Command, PdRequest, Response};
 
@@ -64,6 +64,8 @@ pub(crate) struct PdClient {
     pub(super) follower_queries: Queries,
     pub(super) lanes: Lanes,
     pub(super) support: PdSupport,
+    /// The request by which a new client finds out whether PD has `QueryRegion`.
+    pub(super) probe: Arc<Flight<()>>,
     /// The highest safe point in PD's metadata that this client has overwritten, and may have to
     /// restore.
     pub(super) overwritten_safe_point: AtomicU64,
@@ -103,6 +105,7 @@ impl PdClient {
             follower_queries: Queries::default(),
             lanes: Lanes::default(),
             support: PdSupport::default(),
+            probe: Arc::default(),
             overwritten_safe_point: AtomicU64::new(0),
             timestamps: Timestamps::default(),
             breaker: Mutex::default(),

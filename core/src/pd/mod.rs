@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `client` | `PdClient`: sends a request, and retries it |
 //! | `discovery`, `members` | finding the leader; the known members |
+//! | `warm_up` | the requests that spare a new client's first call a round trip |
 //! | `forwarding` | when requests go through another member |
 //! | `errors` | which errors are final, and which are retried |
 //! | `breaker` | the circuit breaker for region lookups |
@@ -45,6 +46,7 @@ mod stores;
 #[cfg(test)]
 mod tests;
 mod timestamps;
+mod warm_up;
 mod watch;
 mod watcher;
 

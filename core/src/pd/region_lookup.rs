@@ -1,10 +1,12 @@
 //! Region lookups. Those of one client share requests (`lookup_batch`), and ranges are looked up
 //! together.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use tikv_proto::pdpb;
 
 use super::lookup_batch::{LookupBatch, Query};
@@ -132,8 +134,12 @@ impl PdClient {
             // PD does not forward `QueryRegion`.
             if !self.support.lacks_query_region() && self.forwarder().is_none() {
                 let lookup = self.query(call.io(), Member::Leader, query.clone());
-                let lookup = call.wait(Why::Response, lookup).await;
-                batched = Some(lookup.map_err(|error| error.or_last(|| self.loss()))?);
+                let (lookup, refused) = (pin!(lookup), pin!(self.probe_refused()));
+                let ended = call.wait(Why::Response, select(lookup, refused)).await;
+                let ended = ended.map_err(|error| error.or_last(|| self.loss()))?;
+                if let Either::Left((found, _)) = ended {
+                    batched = Some(found);
+                }
             }
             let found = match batched {
                 None | Some(Err(Error::Unsupported(_))) => {

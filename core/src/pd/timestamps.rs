@@ -1,9 +1,9 @@
 //! New timestamps: from PD's leader, or from the timestamp microservice while PD uses that.
 //!
 //! PD reports which of the two applies, and a server of the microservice reports the primary of the
-//! client's keyspace group. Both are queried before the first timestamp, after each failure, and
-//! every few seconds: PD forwards requests to the microservice, but only to the default group. (PD
-//! Go client: `serviceModeKeeper`, `tsoServiceDiscovery`)
+//! client's keyspace group. Both are queried while connecting, after each failure, and every few
+//! seconds: PD forwards requests to the microservice, but only to the default group. (PD Go client:
+//! `serviceModeKeeper`, `tsoServiceDiscovery`)
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -165,7 +165,7 @@ impl PdClient {
 
     /// Looks up the allocator, once for all concurrent callers. Continues if the future is dropped;
     /// if it fails, the known allocator remains in use.
-    fn look_up_allocator(
+    pub(super) fn look_up_allocator(
         self: &Arc<Self>,
         io: &Io<'_>,
     ) -> impl Future<Output = Result<Allocator>> + Send + use<> {

@@ -171,6 +171,13 @@ impl Servers {
         if let Some(store) = to.store_id() {
             return self.respond_as_store(store, to, command);
         }
+        // A new client's request for no region is not a lookup.
+        if let Command::QueryRegion(request) = command
+            && request.keys.len() + request.prev_keys.len() + request.ids.len() == 0
+            && !self.unimplemented.contains(&command.label())
+        {
+            return Ok(Response::QueryRegion(Default::default()));
+        }
         if matches!(
             command,
             Command::QueryRegion(_) | Command::BatchScanRegions(_)
