@@ -2,7 +2,7 @@
 //!
 //! [`TsoBatcher`] forms the batches and assigns the timestamps; this file
 //! gives it a lock, a clock and a task. The task exists while a caller waits or the stream is in
-//! use: it owns the stream and watches the deadlines.
+//! use: it owns the stream and watches the deadlines and the time of the next batch.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -44,7 +44,7 @@ pub(crate) struct TsoStream {
     /// The time without a response after which the stream is closed.
     batch_timeout: Duration,
     state: Mutex<TsoState>,
-    /// Notified when a deadline is earlier than `wake_at`.
+    /// Notified when a deadline or the next batch is earlier than `wake_at`.
     earlier: Notify,
 }
 
@@ -85,7 +85,7 @@ impl TsoStream {
         Arc::new(TsoStream {
             id,
             state: Mutex::new(TsoState {
-                batcher: TsoBatcher::new(channel.address().clone(), config),
+                batcher: TsoBatcher::paced(channel.address().clone(), config),
                 deadlines: Deadlines::new(),
                 wake_at: Instant::FAR_FUTURE,
                 streaming: false,
@@ -137,8 +137,11 @@ impl TsoStream {
         let notify = request.deadline < state.wake_at;
         state.wake_at = state.wake_at.min(request.deadline);
         let start = !std::mem::replace(&mut state.streaming, true);
-        // The first request of a batch wakes the writer for all of them.
-        let wakes = state.batcher.queued() == 1 && state.batcher.is_ready();
+        // The first request of a batch wakes the writer for all of them. A batch that was held
+        // back need not wait for its timer, which may be a millisecond late.
+        let wakes = state.batcher.next_batch_at().is_some_and(|at| {
+            state.batcher.queued() == 1 || (at > Instant::ZERO && at <= self.clock.now())
+        });
         let writer = wakes.then(|| state.writer.clone());
         drop(state);
         if start {
@@ -274,10 +277,14 @@ impl TsoStream {
         let now = self.clock.now();
         // Checked under the lock: a stream that has just broken must not take the batch of its
         // successor.
-        let batch = self.change(|batcher, done| match writer.is_over() {
-            true => None,
-            false => batcher.poll_batch(now, done),
-        })?;
+        let (batch, due_at) = self.change(|batcher, done| match writer.is_over() {
+            true => (None, None),
+            false => (batcher.poll_batch(now, done), batcher.next_batch_at()),
+        });
+        if due_at.is_some_and(|at| at < lock(&self.state).wake_at) {
+            self.earlier.notify_one();
+        }
+        let batch = batch?;
         lock(&self.state).last_used = now;
         Some(encode_request(self.cluster_id, self.group, batch.count))
     }
@@ -306,16 +313,17 @@ impl TsoStream {
             count: response.count,
             suffix_bits: timestamp.suffix_bits,
         };
-        self.change(|batcher, done| batcher.on_reply(grant, done))
+        let now = self.clock.now();
+        self.change(|batcher, done| batcher.on_reply_at(now, grant, done))
             .map_err(|error| unreadable(error.to_string()))
     }
 
-    /// Fails the requests that pass their deadline. Returns an error if the stream must be closed,
-    /// or `None` if it is idle.
+    /// Fails the requests that pass their deadline, and wakes the writer when a batch is due.
+    /// Returns an error if the stream must be closed, or `None` if it is idle.
     async fn watch(&self) -> Option<TransportError> {
         loop {
             let now = self.clock.now();
-            let wake_at = {
+            let (wake_at, writer) = {
                 let mut state = lock(&self.state);
                 if state.batcher.next_deadline().is_some_and(|at| at <= now) {
                     let address = self.channel.address().clone();
@@ -337,9 +345,16 @@ impl TsoStream {
                     None if used => now + self.batch_timeout.min(self.idle_timeout),
                     None => idle_at,
                 };
+                let due_at = state.batcher.next_batch_at().unwrap_or(Instant::FAR_FUTURE);
                 state.wake_at = state.deadlines.first().min(check_at);
-                state.wake_at
+                if due_at > now {
+                    state.wake_at = state.wake_at.min(due_at);
+                }
+                (state.wake_at, (due_at <= now).then(|| state.writer.clone()))
             };
+            if let Some(writer) = writer {
+                writer.wake();
+            }
             self.clock.sleep_until(wake_at, &self.earlier).await;
             self.expire();
         }

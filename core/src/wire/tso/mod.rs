@@ -8,18 +8,26 @@
 //! # The writer pulls batches
 //!
 //! The stream's writer calls [`TsoBatcher::poll_batch`] whenever it can write. While the maximum
-//! number of batches is outstanding, requests queue and then form one batch.
+//! number of batches is outstanding, requests queue and then form one batch. A
+//! [paced](TsoBatcher::paced) batcher also holds requests until their batch is due. A request never
+//! joins a batch that has been sent: its timestamp could be below a commit that it has to see.
 //!
 //! # Checks
 //!
 //! A repeated or decreasing timestamp silently breaks snapshot isolation. So a batch records the
 //! largest timestamp known when it was sent. If the response is not above it, the batcher fails
 //! permanently ([`TsoError::NotMonotonic`]). A response that matches no batch only ends the stream.
+//!
+//! PD serves the requests of a stream in order, also if it forwards them, so a response belongs to
+//! the oldest batch. Batches that overlap are not compared: their callers are concurrent.
+
+mod pace;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::pace::Pace;
 use crate::base::time::LOGICAL_BITS;
 use crate::base::{Instant, Timestamp, TransportError};
 
@@ -29,6 +37,8 @@ use crate::base::{Instant, Timestamp, TransportError};
 pub struct TsoBatcher<T> {
     address: Arc<str>,
     config: TsoConfig,
+    /// `None` if `config.outstanding_max` is the only limit.
+    pace: Option<Pace>,
     waiting: VecDeque<TsoWaiter<T>>,
     outstanding: VecDeque<SentBatch<T>>,
     /// The buffer of a completed batch, for reuse.
@@ -151,12 +161,33 @@ impl<T> TsoBatcher<T> {
         TsoBatcher {
             address,
             config,
+            pace: None,
             waiting: VecDeque::new(),
             outstanding: VecDeque::new(),
             spare: VecDeque::new(),
             next_ticket: 0,
             largest: Timestamp::ZERO,
             end: None,
+        }
+    }
+
+    /// A batcher that adapts to the distance of the oracle. It keeps one batch in flight, or up to
+    /// four if no round trip of the stream took 0.5 ms or less. These are spread over the round
+    /// trip. It ignores [`TsoConfig::outstanding_max`].
+    ///
+    /// The driver passes responses to [`on_reply_at`](Self::on_reply_at), and calls
+    /// [`poll_batch`](Self::poll_batch) also at [`next_batch_at`](Self::next_batch_at).
+    ///
+    /// ```
+    /// use tikv_core::tso::{TsoBatcher, TsoConfig};
+    ///
+    /// let batcher = TsoBatcher::<()>::paced("pd0:2379".into(), TsoConfig::default());
+    /// assert_eq!(batcher.next_batch_at(), None);
+    /// ```
+    pub fn paced(address: Arc<str>, config: TsoConfig) -> Self {
+        TsoBatcher {
+            pace: Some(Pace::default()),
+            ..Self::new(address, config)
         }
     }
 
@@ -193,17 +224,32 @@ impl<T> TsoBatcher<T> {
         batch.waiters.get_mut(index)?.completion.take()
     }
 
-    /// Whether to wake the stream's writer, because [`TsoBatcher::poll_batch`] has work.
+    /// Whether to wake the stream's writer, because [`TsoBatcher::poll_batch`] has work. That of a
+    /// [paced](Self::paced) batcher may not be due yet.
     pub fn is_ready(&self) -> bool {
-        !self.waiting.is_empty() && self.outstanding.len() < self.config.outstanding_max.max(1)
+        self.next_batch_at().is_some()
     }
 
-    /// Returns the next batch to write, in the order pushed. `None` if no request is queued, or the
-    /// maximum number of batches is outstanding.
+    /// The time from which the next batch may be sent, which may have passed. `None` if no request
+    /// is queued, or the batch has to wait for a response.
+    pub fn next_batch_at(&self) -> Option<Instant> {
+        if self.waiting.is_empty() {
+            return None;
+        }
+        let in_flight = self.outstanding.len();
+        match (&self.pace, self.outstanding.back()) {
+            (_, None) => Some(Instant::ZERO),
+            (Some(pace), Some(newest)) => pace.gap(in_flight).map(|gap| newest.began + gap),
+            (None, Some(_)) => (in_flight < self.config.outstanding_max).then_some(Instant::ZERO),
+        }
+    }
+
+    /// Returns the next batch to write, in the order pushed. `None` if no request is queued, the
+    /// maximum number of batches is outstanding, or the batch is not [due](Self::next_batch_at).
     ///
     /// The batch counts as outstanding. Requests whose deadline has passed go to `done` instead.
     pub fn poll_batch(&mut self, now: Instant, done: &mut Vec<TsoDone<T>>) -> Option<TsoBatch> {
-        if !self.is_ready() {
+        if now < self.next_batch_at()? {
             return None;
         }
         let waiters = self.take_waiters(now, done);
@@ -259,8 +305,30 @@ impl<T> TsoBatcher<T> {
         Ok(())
     }
 
+    /// As [`on_reply`](Self::on_reply), for a response that arrived at `now`. A
+    /// [paced](Self::paced) batcher measures the round trip by it.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`on_reply`](Self::on_reply).
+    pub fn on_reply_at(
+        &mut self,
+        now: Instant,
+        grant: TsoGrant,
+        done: &mut Vec<TsoDone<T>>,
+    ) -> Result<(), TsoError> {
+        if let (Some(pace), Some(oldest)) = (&mut self.pace, self.outstanding.front()) {
+            pace.on_round_trip(now.since(oldest.began));
+        }
+        self.on_reply(grant, done)
+    }
+
     /// Fails the requests that were sent on a broken stream. Queued ones use the next stream.
     pub fn on_broken(&mut self, error: &TransportError, done: &mut Vec<TsoDone<T>>) {
+        if let Some(pace) = &mut self.pace {
+            // The next stream may take another route.
+            *pace = Pace::default();
+        }
         for batch in self.outstanding.drain(..) {
             fail(batch.waiters, error, done);
         }

@@ -301,6 +301,29 @@ fn an_expired_wish_is_not_sent() {
 }
 
 #[test]
+fn paced_batches_are_spread_over_the_round_trip() {
+    let mut batcher = TsoBatcher::paced("pd".into(), TsoConfig::default());
+    let (mut done, at) = (Vec::new(), |ms| NOW + Duration::from_millis(ms));
+    let mut sent_at = Vec::new();
+    // One request in each millisecond. Only the first batch gets a response.
+    for ms in 0..30 {
+        if ms == 8 {
+            let replied = batcher.on_reply_at(at(ms), grant(1, 1, 1), &mut done);
+            assert_eq!(replied, Ok(()));
+        }
+        push(&mut batcher, 0..1);
+        let batch = batcher.poll_batch(at(ms), &mut done);
+        sent_at.extend(batch.map(|batch| (ms, batch.count)));
+    }
+    assert_eq!(sent_at, [(0, 1), (8, 8), (10, 2), (12, 2), (14, 2)]);
+    // A new stream is measured anew.
+    batcher.on_broken(&broken(), &mut done);
+    assert!(batcher.poll_batch(at(30), &mut done).is_some());
+    push(&mut batcher, 0..1);
+    assert_eq!(batcher.next_batch_at(), None);
+}
+
+#[test]
 fn close_ends_every_stage() {
     let mut batcher = batcher(TsoConfig::default());
     let mut done = Vec::new();

@@ -2,7 +2,8 @@
 //! while a batch is in flight share the next one. A broken stream fails all requests on it.
 //!
 //! [`TsoBatcher`] forms the batches and rejects timestamps that go back. This module does what it
-//! leaves to a driver. Without `batch_commands`, each batch holds one request.
+//! leaves to a driver. Without `batch_commands`, each batch holds one request. With it, a seed
+//! either paces the batches, as the tokio driver does, or has a fixed number in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,7 +92,7 @@ pub(crate) enum TsoEvent {
     },
     /// The stream breaks.
     Broken { stream: usize, life: u32 },
-    /// The oldest batch may have timed out.
+    /// The oldest batch may have timed out, or the next one may be due.
     Check { stream: usize },
     /// The deadline of a request passes.
     Expire { place: u64 },
@@ -128,10 +129,15 @@ impl TsoStreams {
     ) -> usize {
         let link = (client, node, request.group, forward_to.clone());
         *self.by_link.entry(link).or_insert_with(|| {
+            let batcher = match self.config.outstanding_max {
+                // The default of drivers takes the place of the numbers between its limits.
+                2..=4 => TsoBatcher::paced,
+                _ => TsoBatcher::new,
+            };
             self.tso_streams.push(Some(TsoStream {
                 client,
                 node,
-                batcher: TsoBatcher::new(request.url.clone(), self.config.clone()),
+                batcher: batcher(request.url.clone(), self.config.clone()),
                 request: request.clone(),
                 forward_to,
                 state: State::Down,
@@ -279,6 +285,10 @@ impl SimState {
                 let Some(open) = self.tso_streams.stream(stream) else {
                     return;
                 };
+                // An earlier check has replaced this one.
+                if now < open.check {
+                    return;
+                }
                 open.check = Instant::FAR_FUTURE;
                 if open.batcher.next_deadline().is_some_and(|at| at <= now) {
                     let address = open.request.url.clone();
@@ -365,7 +375,7 @@ impl SimState {
     }
 
     fn receive_timestamps(&mut self, stream: usize, life: u32, count: u32, last: Timestamp) {
-        let mut done = Vec::new();
+        let (mut done, now) = (Vec::new(), self.now);
         let Some(open) = self.tso_streams.live(stream, life) else {
             self.recorder.hit(CoveragePoint::ReplyLost);
             return;
@@ -376,7 +386,7 @@ impl SimState {
             count,
             suffix_bits: 0,
         };
-        let taken = open.batcher.on_reply(grant, &mut done);
+        let taken = open.batcher.on_reply_at(now, grant, &mut done);
         taken.expect("PD's answers are right and come in order");
         self.drain_tso_stream(stream, done);
     }
@@ -483,7 +493,9 @@ impl SimState {
         // Requests that time out in the queue have an event of their own.
         drop(late);
         if let Some(open) = self.tso_streams.stream(stream)
-            && let Some(at) = open.batcher.next_deadline()
+            && let Some(timeout_at) = open.batcher.next_deadline()
+            && let due_at = open.batcher.next_batch_at().filter(|at| *at > now)
+            && let at = due_at.map_or(timeout_at, |at| at.min(timeout_at))
             && at < open.check
         {
             open.check = at;

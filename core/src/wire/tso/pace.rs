@@ -1,0 +1,61 @@
+//! Decides when a batch of timestamps may follow those in flight. No I/O and no clock.
+//!
+//! With one batch in flight, a caller of a busy client waits half a round trip for its turn; with
+//! four that are evenly spread, an eighth. Near PD, the messages would cost more than the wait.
+
+use std::time::Duration;
+
+/// The longest round trip at which one batch is in flight.
+const NEAR: Duration = Duration::from_micros(500);
+/// The most batches in flight beyond that.
+const BATCHES_MAX: u32 = 4;
+
+/// The pace of one stream.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// The shortest round trip of the stream. It never expires: under lasting load all recent ones
+    /// include the client's own queueing, which more messages would only make worse.
+    shortest: Option<Duration>,
+}
+
+impl Pace {
+    pub(super) fn on_round_trip(&mut self, time: Duration) {
+        self.shortest = Some(self.shortest.map_or(time, |shortest| shortest.min(time)));
+    }
+
+    /// The time from the newest of the batches in flight to the next one. `None` if that has to
+    /// wait for a response.
+    pub(super) fn gap(&self, in_flight: usize) -> Option<Duration> {
+        let round_trip = self.shortest.filter(|shortest| *shortest > NEAR)?;
+        (in_flight < BATCHES_MAX as usize).then(|| round_trip / BATCHES_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_distant_oracle_gets_several_batches() {
+        for (round_trips_us, in_flight, gap_us) in [
+            (&[][..], 1, None),
+            (&[100], 1, None),
+            (&[500], 1, None),
+            (&[504], 1, Some(126)),
+            (&[2_000], 3, Some(500)),
+            (&[2_000], 4, None),
+            // The first round trip includes the opening of the stream.
+            (&[3_000, 100], 1, None),
+            // A saturated client is not distant.
+            (&[100, 5_000, 9_000, 7_000], 1, None),
+            (&[8_000, 2_000, 9_000], 1, Some(500)),
+        ] {
+            let mut pace = Pace::default();
+            for time in round_trips_us {
+                pace.on_round_trip(Duration::from_micros(*time));
+            }
+            let expected = gap_us.map(Duration::from_micros);
+            assert_eq!(pace.gap(in_flight), expected, "{round_trips_us:?}");
+        }
+    }
+}
