@@ -7,6 +7,7 @@ mod options;
 mod overload;
 mod pd;
 mod pd_http;
+mod round_trips;
 mod unbatched;
 mod watches;
 
