@@ -42,6 +42,8 @@ fn a_write_keeps_to_the_configured_commit_protocols() {
             client.put("a", "1").await?;
             let (put, trips) = round_trips(&sim, client.put("k", "1")).await;
             assert_eq!((put?.mode, trips), expected);
+            // Dropping it could leave the lock of an async commit for the next client.
+            client.close(std::time::Duration::from_secs(1)).await;
         }
         Ok(())
     });
