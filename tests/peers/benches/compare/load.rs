@@ -77,6 +77,8 @@ pub fn argument(value: impl ValueEnum) -> String {
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub enum Operation {
     Get,
+    /// `TransactionClient::get`. client-go reads at the maximum timestamp, `tikv-client` as in `Get`.
+    LatestGet,
     BatchGet,
     /// Each client with its default options: client-go sends four requests, the others one.
     Scan,
@@ -84,6 +86,8 @@ pub enum Operation {
     ScanPage,
     TwoPhase,
     OnePhase,
+    /// `TransactionClient::batch_put`. client-go commits with causal consistency, `tikv-client` as in `OnePhase`.
+    BatchPut,
     /// Four minimal round trips, as many as `TwoPhase` makes: an upper bound on its throughput.
     RoundTrips,
     Timestamp,
@@ -189,6 +193,7 @@ impl Operate for Own {
         let snapshot = || self.client.snapshot_at(self.version);
         match operation {
             Operation::Get => assert!(snapshot().get(key(n)).await.unwrap().is_some()),
+            Operation::LatestGet => assert!(self.client.get(key(n)).await.unwrap().is_some()),
             Operation::BatchGet => {
                 let values = snapshot().batch_get(batch(n)).await.unwrap();
                 assert_eq!(values.iter().flatten().count(), BATCH_KEYS);
@@ -221,6 +226,10 @@ impl Operate for Own {
                     txn.put(key, tikv::Value::from_static(VALUE)).await.unwrap();
                 }
                 txn.commit().await.unwrap();
+            }
+            Operation::BatchPut => {
+                let pairs = written(n).map(|key| (key, tikv::Value::from_static(VALUE)));
+                self.client.batch_put(pairs).await.unwrap();
             }
             Operation::Timestamp => drop(self.client.current_timestamp().await.unwrap()),
         }

@@ -32,14 +32,16 @@ use records::Records;
 use ycsb::Workload;
 
 /// The rows of the first table: name, operation, callers.
-const CASES: [(&str, Operation, usize); 11] = [
+const CASES: [(&str, Operation, usize); 13] = [
     ("point get", Operation::Get, 1),
     ("point get", Operation::Get, 256),
+    ("the same of the newest value", Operation::LatestGet, 256),
     ("batch get of 100 keys", Operation::BatchGet, 32),
     ("scan of 1,000 rows", Operation::Scan, 16),
     ("the same in one page", Operation::ScanPage, 16),
     ("ten writes, two phases", Operation::TwoPhase, 64),
     ("ten writes, one phase", Operation::OnePhase, 64),
+    ("the same with one timestamp", Operation::BatchPut, 64),
     ("two timestamps and two gets", Operation::RoundTrips, 64),
     ("timestamp", Operation::Timestamp, 1),
     ("timestamp", Operation::Timestamp, 64),
@@ -334,10 +336,10 @@ impl Run<'_> {
 
 /// The sequential round trips of the fastest operation. Two include one to PD and one to a store.
 fn round_trips_min(client: Client, work: Work) -> u32 {
-    use Operation::{OnePhase, RoundTrips, TwoPhase};
+    use Operation::{BatchPut, OnePhase, RoundTrips, TwoPhase};
     match (client, work) {
         (_, Work::Repeat(TwoPhase | RoundTrips)) => 4,
-        (_, Work::Repeat(OnePhase) | Work::Ycsb(Workload::E)) => 2,
+        (_, Work::Repeat(OnePhase | BatchPut) | Work::Ycsb(Workload::E)) => 2,
         (Client::Go | Client::TikvClient | Client::Compat, Work::Ycsb(_)) => 2,
         _ => 1,
     }

@@ -28,7 +28,9 @@ impl Operate for Other {
         let options = tikv_client::TransactionOptions::new_optimistic;
         let snapshot = || self.client.snapshot(self.version.clone(), options());
         match operation {
-            Operation::Get => assert!(snapshot().get(key(n)).await.unwrap().is_some()),
+            Operation::Get | Operation::LatestGet => {
+                assert!(snapshot().get(key(n)).await.unwrap().is_some());
+            }
             Operation::BatchGet => {
                 assert_eq!(
                     snapshot().batch_get(batch(n)).await.unwrap().count(),
@@ -47,10 +49,10 @@ impl Operate for Other {
                 let rows = snapshot().scan(range, SCAN_ROWS as u32).await.unwrap();
                 assert_eq!(rows.count(), SCAN_ROWS);
             }
-            Operation::TwoPhase | Operation::OnePhase => {
+            Operation::TwoPhase | Operation::OnePhase | Operation::BatchPut => {
                 let options = match operation {
-                    Operation::OnePhase => options().try_one_pc(),
-                    _ => options(),
+                    Operation::TwoPhase => options(),
+                    _ => options().try_one_pc(),
                 };
                 let mut txn = self.client.begin_with_options(options).await.unwrap();
                 for key in written(n) {

@@ -9,6 +9,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -61,7 +62,10 @@ func operation(client *txnkv.Client, name string) func(n int) {
 	ctx := context.Background()
 	version := must(client.GetTimestamp(ctx))
 	switch name {
-	case "get":
+	case "get", "latest-get":
+		if name == "latest-get" {
+			version = math.MaxUint64
+		}
 		return func(n int) { must(client.GetSnapshot(version).Get(ctx, key(n))) }
 	case "batch-get":
 		return func(n int) {
@@ -88,10 +92,11 @@ func operation(client *txnkv.Client, name string) func(n int) {
 				panic("rows are missing")
 			}
 		}
-	case "two-phase", "one-phase":
+	case "two-phase", "one-phase", "batch-put":
 		return func(n int) {
 			txn := must(client.Begin())
-			txn.SetEnable1PC(name == "one-phase")
+			txn.SetEnable1PC(name != "two-phase")
+			txn.SetCausalConsistency(name == "batch-put")
 			prefix := fmt.Appendf(nil, "write/%08d/", n)
 			for i := range byte(writes) {
 				check(txn.Set(slices.Concat(prefix, []byte{'0' + i}), value))
