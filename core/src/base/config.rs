@@ -281,7 +281,8 @@ pub struct TxnConfig {
     /// Default 16 KiB (client-go: `TxnCommitBatchSize`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub commit_batch_bytes: usize,
-    /// The maximum number of requests in flight for one commit. Default 128.
+    /// The maximum number of requests in flight for one commit, and of keys in the lock calls of
+    /// one transaction that run together. Default 128.
     pub commit_concurrency: usize,
     /// Whether small transactions use async commit, which saves one round trip. Default on
     /// (client-go: `SetEnableAsyncCommit`, off).

@@ -1,10 +1,10 @@
 //! FIFO queues of calls, one for each key.
 //!
-//! They have two uses. The lock calls and the commit of one pessimistic transaction run in
-//! sequence, in the queue of the empty key. The retried transactions of one client wait in the
-//! queue of the key on which they conflicted, because an optimistic transaction could otherwise
-//! starve on a hot key. A retry starts when it is at the head, and a first attempt that is about to
-//! write such a key yields. Other clients are not affected.
+//! They have two uses. The lock calls of one pessimistic transaction on the same key run in
+//! sequence. The retried transactions of one client wait in the queue of the key on which they
+//! conflicted, because an optimistic transaction could otherwise starve on a hot key. A retry
+//! starts when it is at the head, and a first attempt that is about to write such a key yields.
+//! Other clients are not affected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;

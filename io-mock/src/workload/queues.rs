@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{join, join_all};
 use tikv_core::{Error, Key, KeyRange, Result, Timestamp, Value, codec};
 
 use super::recorded_client::{RecordedClient, RecordedTransaction};
@@ -117,6 +118,7 @@ async fn worker(
                 let job = Job::draw(client, queues);
                 // A call may fail; the next one tries something else.
                 let _ = match client.rng.below(6) {
+                    0 if n % 2 == 1 => claim(client).await,
                     0 => look(client).await,
                     _ => job.run(client, &n.to_string(), &queue_txns).await,
                 };
@@ -144,6 +146,23 @@ async fn look(client: &mut RecordedClient) -> Result<()> {
     sim.maybe_cancel(scan)
         .await
         .map_or(Ok(()), |rows| rows.map(drop))
+}
+
+/// Locks the first keys that nobody holds, and releases them.
+async fn claim(client: &mut RecordedClient) -> Result<()> {
+    let (sim, limit) = (client.sim().clone(), client.rng.range(1..=8) as usize);
+    let txn = client.begin_pessimistic().await?;
+    let scan = txn.inner().scan_for_update(everything()).skip_locked();
+    let rows = sim.maybe_cancel(scan.limit(limit).into_vec()).await;
+    if let Some(rows) = rows.transpose()?.filter(|_| sim.is_fault_free()) {
+        let (locks, start_ts) = (sim.held_locks(), txn.inner().start_timestamp());
+        let is_locked = |key: &Key| locks.contains(&(key.clone(), start_ts));
+        if rows.len() > limit || !rows.iter().all(|row| is_locked(row.key())) {
+            let detail = format!("`skip_locked` of {start_ts} returned {rows:?}; locks: {locks:?}");
+            sim.report(Violation::new("row returned without a lock", detail));
+        }
+    }
+    txn.rollback().await
 }
 
 /// The operation of a transaction.
@@ -256,13 +275,14 @@ async fn after_lost_lock(
     None
 }
 
-/// Locks and reads counters, together or one by one.
+/// Locks and reads counters, in one call, in joined calls or one by one.
 async fn lock_counters(
     client: &mut RecordedClient,
     txn: &RecordedTransaction,
     counters: &[Key],
 ) -> Result<Vec<u64>> {
     let values = match client.rng.bool() {
+        true if client.rng.bool() => lock_joined(client.sim(), txn, counters).await?,
         true => txn.batch_get_for_update(counters).await?,
         false => {
             let mut values = Vec::new();
@@ -277,6 +297,22 @@ async fn lock_counters(
     };
     let numbers = values.iter().flatten().filter_map(constant_total::number);
     Ok(numbers.collect())
+}
+
+/// Locks and reads each counter with a call of its own. Earlier calls on the same keys and on
+/// another one run beside them, and may fail or be dropped.
+async fn lock_joined(
+    sim: &Sim,
+    txn: &RecordedTransaction,
+    counters: &[Key],
+) -> Result<Vec<Option<Value>>> {
+    // A key of its own, so that the other calls of different transactions meet.
+    let other = Key::from(format!("queue/own/{}", txn.inner().start_timestamp()));
+    let earlier = [&other].into_iter().chain(counters);
+    let earlier = join_all(earlier.map(|key| sim.maybe_cancel(txn.lock(key))));
+    let reads = join_all(counters.chunks(1).map(|key| txn.batch_get_for_update(key)));
+    let (_, reads) = join(earlier, reads).await;
+    Ok(reads.into_iter().collect::<Result<Vec<_>>>()?.concat())
 }
 
 /// Has two clients lock two keys in opposite order, without faults. One gets an error, and the

@@ -50,7 +50,8 @@ fn a_call_of_a_scan_after_a_dropped_one_has_its_own_timeout() {
 #[test]
 fn a_call_of_scan_for_update_ends_with_its_timeout() {
     calm(&[]).run(async |sim| {
-        let client = client_with(&sim, |_| {}).await?;
+        // With small pages, each call has more round trips than fit into its timeout.
+        let client = client_with(&sim, |config| config.requests.page_size = 2).await?;
         let keys = |prefix| (0..200).map(move |n| format!("{prefix}/{n:03}"));
         let all = keys("free").chain(keys("held"));
         all.for_each(|key| sim.cluster().put(key, "1"));

@@ -203,3 +203,31 @@ async fn fair_locking_reports_a_newer_version() -> Result<()> {
     assert!(txn.commit().await?.commit_ts > Some(at));
     Ok(())
 }
+
+/// `skip_locked` relies on this list for its speed, not for its results.
+#[tokio::test(flavor = "multi_thread")]
+async fn pessimistic_locks_in_memory_are_listed_and_skipped() -> Result<()> {
+    let target = Target::new().await;
+    let client = target.client().await?;
+    let prefix = Prefix::new(&client).await?;
+    let keys = prefix.keys(["a1", "a2", "a3", "b1", "b2", "c1", "c2"]);
+    write(&client, &keys, "1").await?;
+    eventually("the commit has ended", async || {
+        has_no_locks(&client, &prefix).await
+    })
+    .await?;
+    let holder = client.begin_pessimistic().await?;
+    holder.lock_keys(&keys[..4]).await?;
+    let (mut listed, mut locks) = (0, client.locks().scan(prefix.range()));
+    while let Some(lock) = locks.try_next().await? {
+        println!("{lock:?}");
+        listed += 1;
+    }
+    assert_eq!(listed, 4);
+    let worker = client.begin_pessimistic().await?;
+    let free = worker.scan_for_update(prefix.range()).skip_locked();
+    let expected = keys[4..].iter().map(|key| tikv::KvPair::new(key, "1"));
+    assert_eq!(free.into_vec().await?, Vec::from_iter(expected));
+    worker.rollback().await?;
+    holder.rollback().await
+}

@@ -20,9 +20,13 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// nothing is sent, and the options below are rejected: the commit fails if another transaction
 /// writes one of the keys in the meantime.
 ///
-/// The lock calls of a transaction and its clones run one after the other. Only the transaction's
-/// timeout limits the wait for earlier calls; [`no_wait`](Self::no_wait) and
-/// [`lock_timeout`](Self::lock_timeout) do not.
+/// Concurrent lock calls of a transaction and its clones run together, up to
+/// [`commit_concurrency`](crate::config::TxnConfig::commit_concurrency) keys in total. Calls with a
+/// common key run in the order in which they began. The call that takes the transaction's first
+/// lock runs alone, as do calls during [fair locking](crate::FairLocking). To avoid deadlocks by a
+/// fixed order of keys, await each call before the next. Only the transaction's timeout limits the
+/// wait for earlier calls; [`no_wait`](Self::no_wait) and [`lock_timeout`](Self::lock_timeout) do
+/// not.
 ///
 /// ```
 /// # use tikv_core::{Error, Result, Transaction};
@@ -140,7 +144,7 @@ impl LockKeys {
     /// yet, pass a single key. (client-go: `LockOnlyIfExists`)
     ///
     /// Can fail with [`Error::WriteConflict`] if another transaction has inserted one of the keys,
-    /// and an earlier lock request of this one was lost or had a higher
+    /// and another lock request of this one was lost or had a higher
     /// [`for_update_ts`](Self::for_update_ts).
     pub fn only_if_exists(self) -> Self {
         self.with("only_if_exists", |options| {
@@ -197,6 +201,12 @@ impl LockKeys {
     /// Fails with [`Error::KeyExists`] for keys that have a value.
     pub(crate) fn must_not_exist(self) -> Self {
         self.with("must_not_exist", |options| options.must_not_exist = true)
+    }
+
+    /// Does not wait, for a caller that skips the keys of other transactions.
+    pub(super) fn or_skip(mut self) -> Self {
+        self.options.skips_held = true;
+        self.no_wait()
     }
 
     async fn run(self) -> Result<LockedKeys> {

@@ -21,7 +21,7 @@ use crate::txn::buffer::FlagOp;
 use crate::txn::buffer::merge::{Overlay, unwritten};
 use crate::txn::lock::heartbeat::lost_locks;
 use crate::txn::pessimistic::{LockOptions, LockedKey};
-use crate::txn::snapshot::{LockedRows, ValueRequest};
+use crate::txn::snapshot::{LockedRows, SnapshotReader, ValueRequest};
 
 impl Transaction {
     /// Locks keys and reads their newest values.
@@ -61,11 +61,10 @@ impl Transaction {
         Ok(keys.iter().zip(own).map(visible).collect())
     }
 
-    /// Scans the rows that can be locked: at the newest version, or at the read timestamp if the
-    /// transaction is optimistic.
-    pub(crate) async fn scan_newest(&self, range: KeyRange) -> Result<Scan> {
+    /// A reader of the newest version, if the transaction is pessimistic.
+    pub(super) async fn newest_reader(&self) -> Result<Option<Arc<SnapshotReader>>> {
         let Some(locks) = self.inner.written.locks() else {
-            return Ok(self.scan_for(ReadPurpose::ForUpdate, range));
+            return Ok(None);
         };
         let io = Io::unmeasured(&self.inner.driver, "scan_for_update");
         let call_options = self.options();
@@ -75,10 +74,22 @@ impl Transaction {
         let newest = self.errors().note(oracle.timestamp(&mut call).await)?;
         // The versions that the scan reads must not count as conflicts.
         locks.raise_for_update_ts(newest);
-        let reads = Arc::new(self.inner.shared.reads(newest));
+        Ok(Some(Arc::new(self.inner.shared.reads(newest))))
+    }
+
+    /// Scans the rows that can be locked: with the [`newest_reader`](Self::newest_reader), or else
+    /// at the read timestamp.
+    pub(super) fn scan_to_lock(
+        &self,
+        newest: Option<Arc<SnapshotReader>>,
+        range: KeyRange,
+    ) -> Scan {
+        let Some(reads) = newest else {
+            return self.scan_for(ReadPurpose::ForUpdate, range);
+        };
         // Lock requests do the waiting: `lock_timeout` and the deadlock detector apply to them.
         let without_deadline = self.inner.call_options.lock().clone();
-        Ok(self.scan_of(reads, without_deadline, range, LockedRows::ReturnKeys))
+        self.scan_of(reads, without_deadline, range, LockedRows::ReturnKeys)
     }
 
     /// Locks keys: now if the transaction is pessimistic, else when it commits.
@@ -108,7 +119,10 @@ impl Transaction {
         let locked = locked.inspect_err(|error| io.fail(error));
         // If the caller read before the transaction began, a retry would only fail again.
         let is_old = |at: Timestamp| at < self.start_timestamp();
-        let mut locked = match options.for_update_ts.is_some_and(is_old) {
+        // The scan tries the keys again one by one, and reports the errors of those calls.
+        let is_handled =
+            options.skips_held && keys.len() > 1 && matches!(locked, Err(Error::WriteConflict(_)));
+        let mut locked = match is_handled || options.for_update_ts.is_some_and(is_old) {
             true => locked?,
             false => self.errors().note(locked)?,
         };

@@ -9,8 +9,10 @@
 //! | `commit` | `commit` and `rollback` |
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
 //! | `locking` | the steps that those share |
+//! | `candidates`, `skip_locked` | the keys that `scan_for_update` tries, and how it skips held ones |
 //! | `written` | the pessimistic locks or flushed writes of an open transaction |
 
+mod candidates;
 mod commit;
 mod commit_options;
 mod fair_locking;
@@ -21,6 +23,7 @@ mod options;
 mod read_options;
 mod reads;
 pub(crate) mod scan_for_update;
+mod skip_locked;
 mod written;
 
 use std::borrow::Cow;

@@ -3,17 +3,17 @@
 use std::collections::VecDeque;
 use std::fmt;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::Transaction;
-use crate::api::read::scan::{Scan, ScanPosition};
+use super::candidates::{Candidates, Demand};
+use super::skip_locked::Skipping;
+use crate::api::read::scan::ScanPosition;
 use crate::base::{Error, Instant, Key, KeyRange, KvPair, Result, boxed};
 use crate::plant;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{MemBuffer, UndoMark};
-
-/// The most rows that one call locks, so that a caller that stops early holds few unneeded locks.
-const ROWS_PER_CALL: usize = 32;
 
 /// A scan that locks the rows that it returns, from [`Transaction::scan_for_update`].
 ///
@@ -22,9 +22,9 @@ const ROWS_PER_CALL: usize = 32;
 /// transaction has written one of them since. Gaps between rows are not locked: other transactions
 /// may add rows to the range.
 ///
-/// A job queue takes the first jobs that no other worker has locked. Each worker tries the rows
-/// that the others hold, so many workers should take several jobs at once, or use separate
-/// prefixes.
+/// A job queue takes the first jobs that no other worker has locked. Workers compete for the
+/// first free row, so many workers should take several jobs at once with
+/// [`into_vec`](Self::into_vec), or use separate prefixes.
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -48,14 +48,8 @@ pub struct ScanForUpdate {
     txn: Transaction,
     position: ScanPosition,
     left: usize,
-    reverse: bool,
     skip_locked: bool,
-    /// Created for the first row, at the newest version.
-    scan: Option<Scan>,
-    /// The last key of `scan`; `None` once it has ended.
-    scanned: Option<Key>,
-    /// Keys that may have a row, and are not locked.
-    found: VecDeque<Key>,
+    found: Candidates,
     /// Locked rows that have not been returned yet.
     locked: VecDeque<KvPair>,
     /// The transaction's writes that `found` and `locked` depend on.
@@ -65,15 +59,13 @@ pub struct ScanForUpdate {
 impl Transaction {
     /// Returns a scan that locks its rows, for example for job queues. See [`ScanForUpdate`].
     pub fn scan_for_update(&self, range: impl Into<KeyRange>) -> ScanForUpdate {
+        let range = range.into();
         ScanForUpdate {
             txn: self.clone(),
-            position: ScanPosition::new(range.into()),
+            position: ScanPosition::new(range.clone()),
             left: usize::MAX,
-            reverse: false,
             skip_locked: false,
-            scan: None,
-            scanned: None,
-            found: VecDeque::new(),
+            found: Candidates::new(range, false),
             locked: VecDeque::new(),
             mark: None,
         }
@@ -90,12 +82,15 @@ impl ScanForUpdate {
 
     /// Returns the rows in descending order.
     pub fn reverse(mut self) -> Self {
-        self.reverse = true;
+        self.found.reverse = true;
         self
     }
 
     /// Skips rows that another transaction has locked, instead of waiting for them. For pessimistic
     /// transactions.
+    ///
+    /// A pessimistic lock counts as held until it is removed or expires, even if its transaction has
+    /// ended. [`try_next`](Self::try_next) locks only the row that it returns.
     ///
     /// The scan waits for an async commit up to 250 ms after its prewrite. If its locks stay
     /// longer, its rows are skipped, even if its `commit` has returned.
@@ -109,17 +104,19 @@ impl ScanForUpdate {
     ///
     /// # Errors
     ///
-    /// As [`Scan::try_next`], and as [`LockKeys`](crate::api::LockKeys). The call can be retried,
+    /// As [`Scan::try_next`](crate::Scan::try_next), and as [`LockKeys`](crate::api::LockKeys). The call can be retried,
     /// and no row is lost.
     ///
     /// # Dropping the future
     ///
     /// As after an error. Rows may already be locked.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
-        self.next(self.txn.deadline()).await
+        let mut call = ScanCall::new(&self.txn, false);
+        self.next(&mut call).await
     }
 
-    /// Collects all remaining rows. This is one call: a timeout covers all rows.
+    /// Collects all remaining rows. This is one call: a timeout covers all rows. It locks up to 256
+    /// rows in one round trip.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -139,15 +136,15 @@ impl ScanForUpdate {
     ///
     /// Rows may stay locked until the transaction ends.
     pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
-        let (mut rows, deadline) = (Vec::new(), self.txn.deadline());
-        while let Some(row) = self.next(deadline).await? {
+        let (mut rows, mut call) = (Vec::new(), ScanCall::new(&self.txn, true));
+        while let Some(row) = self.next(&mut call).await? {
             rows.push(row);
         }
         Ok(rows)
     }
 
     /// Boxed, so that it is compiled once.
-    fn next(&mut self, deadline: Option<Instant>) -> BoxFuture<'_, Result<Option<KvPair>>> {
+    fn next<'a>(&'a mut self, call: &'a mut ScanCall) -> BoxFuture<'a, Result<Option<KvPair>>> {
         boxed(async move {
             let mut is_exhausted = false;
             while self.left > 0 {
@@ -163,15 +160,7 @@ impl ScanForUpdate {
                 // Concurrent calls may write the rows that are read below, and undo those writes.
                 let now = self.txn.buffer().undo_mark(&KeyRange::empty());
                 self.mark = Some(now.with_later_writes());
-                if self.found.is_empty() {
-                    self.find(deadline).await?;
-                }
-                is_exhausted = self.found.is_empty();
-                match self.skip_locked {
-                    _ if is_exhausted => {}
-                    true => self.lock_first_unlocked(deadline).await?,
-                    false => self.lock_all(deadline).await?,
-                }
+                is_exhausted = !self.lock_more(call).await?;
             }
             Ok(None)
         })
@@ -185,25 +174,20 @@ impl ScanForUpdate {
         };
         let buffer = self.txn.buffer();
         if is_outdated(&buffer, mark) {
-            (self.scan, self.mark) = (None, None);
-            self.found.clear();
+            self.mark = None;
+            self.found = Candidates::new(self.rest(), self.found.reverse);
             self.locked.clear();
             return true;
         }
         if mark.has_later_writes() {
-            self.mark = Some(buffer.undo_mark(&self.read_ahead()));
+            self.mark = Some(buffer.undo_mark(&self.found.scanned(self.rest())));
         }
         false
     }
 
-    /// The range that `scan` has covered, and that is not returned yet.
-    fn read_ahead(&self) -> KeyRange {
-        let rest = self.position.rest(self.reverse);
-        match (&self.scanned, self.reverse) {
-            (None, _) => rest,
-            (Some(key), true) => KeyRange::new(key, rest.end().cloned()),
-            (Some(key), false) => KeyRange::new(rest.start(), Some(key.next())),
-        }
+    /// The part of the range that is not returned yet.
+    fn rest(&self) -> KeyRange {
+        self.position.rest(self.found.reverse)
     }
 
     /// Takes the next row that is already locked.
@@ -223,69 +207,80 @@ impl ScanForUpdate {
         Ok(None)
     }
 
-    /// Reads the next keys.
-    async fn find(&mut self, deadline: Option<Instant>) -> Result<()> {
-        if self.skip_locked && !self.txn.is_pessimistic() {
+    /// Tries to lock the next rows. Returns `false` if the range has ended.
+    async fn lock_more(&mut self, call: &mut ScanCall) -> Result<bool> {
+        let locks = self.txn.inner.written.locks().filter(|_| self.skip_locked);
+        if self.skip_locked && locks.is_none() {
             return Err(Error::invalid_argument(
                 "`skip_locked` has an effect in pessimistic transactions only",
             ));
         }
-        if self.scan.is_none() {
-            let txn = self.txn.with_deadline(deadline);
-            let scan = txn.scan_newest(self.position.rest(self.reverse)).await?;
-            let scan = scan.keys_only();
-            self.scan = Some(if self.reverse { scan.reverse() } else { scan });
+        let wanted = self
+            .left
+            .min(rows_per_lock(call.collects, self.skip_locked));
+        let demand = match self.skip_locked {
+            true => call.skipping.demand(wanted),
+            false => Demand {
+                now: wanted,
+                total: self.left,
+                full_pages: call.collects,
+            },
+        };
+        self.found.fill(&self.txn, demand, call.deadline).await?;
+        if self.found.keys.is_empty() {
+            return Ok(false);
         }
-        while let Some(scan) = &mut self.scan
-            && self.found.len() < self.left.min(ROWS_PER_CALL)
-        {
-            let row = scan.next_until(deadline).await?;
-            self.scanned = row.map(|row| row.into_parts().0);
-            let Some(key) = &self.scanned else { break };
-            self.found.push_back(key.clone());
-        }
-        Ok(())
+        let (txn, found) = (self.txn.with_deadline(call.deadline), &mut self.found);
+        let rows = match locks {
+            Some(locks) => call.skipping.round(&txn, locks, found, wanted).await?,
+            None => lock_first(&txn, &mut found.keys, wanted).await?,
+        };
+        self.locked.extend(rows);
+        Ok(true)
     }
+}
 
-    /// Locks all keys that were found, and keeps those that have a row.
-    async fn lock_all(&mut self, deadline: Option<Instant>) -> Result<()> {
-        let txn = self.txn.with_deadline(deadline);
-        let keys: Vec<Key> = self.found.iter().cloned().collect();
-        let values = txn.batch_get_for_update(keys).await?;
-        for (key, value) in self.found.drain(..).zip(values) {
-            self.locked
-                .extend(value.map(|value| KvPair::new(key, value)));
-        }
-        Ok(())
-    }
+/// The state of one call of a [`ScanForUpdate`].
+struct ScanCall {
+    deadline: Option<Instant>,
+    /// Whether it returns all remaining rows.
+    collects: bool,
+    skipping: Skipping,
+}
 
-    /// Locks the first row that no other transaction has locked.
-    async fn lock_first_unlocked(&mut self, deadline: Option<Instant>) -> Result<()> {
-        let txn = self.txn.with_deadline(deadline);
-        while let Some(key) = self.found.front().cloned() {
-            let own = txn.buffer().lookup(&key)?;
-            let locking = txn.lock_permanently([&key]).no_wait();
-            let locked = match own {
-                // It is locked already, unless it was written through `buffer()`.
-                Overlay::Value(value) => locking.await.map(|_| Some(value)),
-                Overlay::Deleted => Ok(None),
-                Overlay::Unknown => {
-                    let locked = locking.only_if_exists().await;
-                    locked.map(|locked| locked.into_value(&key))
-                }
-            };
-            let value = match locked {
-                Err(Error::Locked(_)) => None,
-                locked => locked?,
-            };
-            self.found.pop_front();
-            if let Some(value) = value {
-                self.locked.push_back(KvPair::new(key, value));
-                return Ok(());
-            }
+impl ScanCall {
+    fn new(txn: &Transaction, collects: bool) -> Self {
+        ScanCall {
+            deadline: txn.deadline(),
+            collects,
+            skipping: Skipping::default(),
         }
-        Ok(())
     }
+}
+
+/// The most rows that are locked at once.
+fn rows_per_lock(collects: bool, skip_locked: bool) -> usize {
+    match (collects, skip_locked) {
+        // Bounds the values in one response.
+        (true, _) => 256,
+        // A caller that stops early holds few unneeded locks.
+        (false, false) => 32,
+        // Other workers would skip a row that this caller never takes.
+        (false, true) => 1,
+    }
+}
+
+/// Locks the first `count` keys and removes them. Returns those that have a row.
+async fn lock_first(
+    txn: &Transaction,
+    keys: &mut VecDeque<Key>,
+    count: usize,
+) -> Result<Vec<KvPair>> {
+    let first: Vec<Key> = keys.iter().take(count).cloned().collect();
+    let values = txn.batch_get_for_update(first).await?;
+    let row = |(key, value): (Key, Option<Bytes>)| Some(KvPair::new(key, value?));
+    let rows = keys.drain(..values.len()).zip(values);
+    Ok(rows.filter_map(row).collect())
 }
 
 /// Whether rows that were read ahead at `mark` may contain writes that were undone since.
@@ -297,9 +292,9 @@ fn is_outdated(buffer: &MemBuffer, mark: UndoMark) -> bool {
 impl fmt::Debug for ScanForUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ScanForUpdate")
-            .field("range", &self.position.rest(self.reverse))
+            .field("range", &self.rest())
             .field("limit", &self.left)
-            .field("reverse", &self.reverse)
+            .field("reverse", &self.found.reverse)
             .field("skip_locked", &self.skip_locked)
             .finish_non_exhaustive()
     }

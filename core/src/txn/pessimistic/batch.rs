@@ -68,7 +68,7 @@ impl BatchWork for Locking<'_> {
         let read_ts = call.options.read_ts;
         let read_ts = read_ts.filter(|_| call.newest.lock().is_zero());
         let for_update_ts = call.options.for_update_ts.or(read_ts);
-        let for_update_ts = for_update_ts.unwrap_or_else(|| call.locks.for_update_ts());
+        let for_update_ts = for_update_ts.unwrap_or_else(|| *call.for_update_ts.lock());
         *call.sent.lock() = (for_update_ts, now);
         let last = &batch.state.for_update_ts;
         last.store(for_update_ts.as_u64(), Ordering::Relaxed);
@@ -165,7 +165,7 @@ impl Locking<'_> {
             // key first.
             Blocker::NewerVersion(conflict) => {
                 locks.raise_for_update_ts(conflict.conflict_commit_ts);
-                locks.reach_for_update_ts(call).await?;
+                self.call.reach_for_update_ts(call).await?;
                 attempts.newer += 1;
                 {
                     let mut newest = self.call.newest.lock();
@@ -176,7 +176,13 @@ impl Locking<'_> {
                 }
                 Error::WriteConflict(conflict)
             }
-            Blocker::Locks { held, to_resolve } => {
+            Blocker::Locks {
+                held,
+                mut to_resolve,
+            } => {
+                if self.call.options.skips_held {
+                    to_resolve.retain(|lock| !locks.is_held(lock, call.now()));
+                }
                 locks.resolver.list_wait(call, locks.start_ts, &to_resolve);
                 let is_alive = to_resolve.is_empty() || {
                     let resolved = locks.resolver.resolve(call, CALLER, to_resolve.clone());

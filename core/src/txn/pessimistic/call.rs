@@ -32,6 +32,8 @@ pub(super) struct LockCall {
     /// Whether the transaction has no lock besides the requested one: then it can't be part of a
     /// deadlock.
     pub(super) is_only_lock: bool,
+    /// The `for_update_ts` of its next requests, unless the options name one. PD has reached it.
+    pub(super) for_update_ts: Mutex<Timestamp>,
     /// The `for_update_ts` of the last request, and when it was sent.
     pub(super) sent: Mutex<(Timestamp, Instant)>,
     /// The result for each key, once it is locked.
@@ -85,6 +87,7 @@ impl LockCall {
             deadline,
             primary,
             is_first,
+            for_update_ts: Mutex::default(),
             sent: Mutex::default(),
             newest: Mutex::default(),
             may_have_missed_commit: AtomicBool::new(false),
@@ -115,6 +118,10 @@ impl LockCall {
         let met = found.iter().flatten().map(|found| found.conflict_ts);
         let met = met.fold(*self.newest.lock(), Timestamp::max);
         self.locks.state.lock().note_conflict(met);
+        if self.options.read_ts.is_none() {
+            let (locked_at, _) = *self.sent.lock();
+            self.locks.state.lock().note_earlier_call(locked_at);
+        }
         let mut buffer = self.locks.buffer.lock();
         for (key, found) in self.keys.iter().zip(found.iter()) {
             let exists = found.as_ref().is_some_and(|found| found.exists);

@@ -4,6 +4,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `start` | the entry of a lock call, `TxnLocks::lock` |
+//! | `turn` | the order of calls, and which of them run together |
 //! | `plan` | the options of a call, and the keys that need a request |
 //! | `call` | the state and the results of a call |
 //! | `run` | its background task, with the rollback after a failure |
@@ -11,12 +12,14 @@
 //! | `request`, `response` | the request, and the meaning of its response |
 //! | `wait` | the lock wait timeout |
 //! | `locks` | the locks of a transaction: primary, `for_update_ts`, heartbeats, removal |
+//! | `held` | the locks of other transactions that a scan skips |
 //! | `statement` | the locks of a statement that may be retried (fair locking) |
 //!
 //! (client-go: `actionPessimisticLock`, `actionPessimisticRollback`, `KVTxn.lockKeys`)
 
 mod batch;
 mod call;
+mod held;
 mod locks;
 mod plan;
 mod request;
@@ -24,6 +27,7 @@ mod response;
 mod run;
 mod start;
 mod statement;
+mod turn;
 mod wait;
 
 pub(crate) use locks::{HandedOver, TxnLocks};

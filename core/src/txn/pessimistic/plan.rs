@@ -15,6 +15,9 @@ use crate::txn::key_error::lock_upgrade_error;
 pub(crate) struct LockOptions {
     /// The lock wait timeout; zero does not wait.
     pub(crate) timeout: Duration,
+    /// Whether the caller skips keys that other transactions hold. Their status is not checked
+    /// while their pessimistic locks have not expired.
+    pub(crate) skips_held: bool,
     /// Whether it also reads the newest values.
     pub(crate) return_values: bool,
     /// Whether keys without a value stay unlocked.

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use super::batch::Locking;
 use super::call::LockCall;
 use super::response::LockedValue;
+use super::turn::Turn;
 use crate::backoff::budget;
 use crate::base::{ConflictReason, Error, Key, Result, Timestamp, WriteConflict, boxed};
 use crate::call::{Call, CallOptions, TxnStage};
@@ -19,12 +20,11 @@ use crate::dispatch::{Failed, FanOutMetrics, FanOutPolicy, fan_out, key_of, pres
 use crate::driver::Io;
 use crate::plant;
 use crate::replica::Isolation;
-use crate::task::QueuePermit;
 use crate::txn::snapshot::{ReadServices, SnapshotReader, ValueRequest};
 use crate::txn::{snapshot, unattended};
 
 impl LockCall {
-    pub(super) async fn run(&self, io: &Io<'_>, turn: QueuePermit) -> Result<()> {
+    pub(super) async fn run(&self, io: &Io<'_>, turn: Turn) -> Result<()> {
         let locked = {
             let (abandoned, work) = (self.abandoned.wait(), pin!(self.lock_all(io)));
             unattended::limit_after(io, &self.locks.cluster, abandoned, work).await
@@ -63,7 +63,7 @@ impl LockCall {
             .in_stage(TxnStage::Locking);
         let cluster = &self.locks.cluster;
         presplit(cluster, &call, &self.keys, key_of, |key| key.len()).await;
-        let reached = self.locks.reach_for_update_ts(&mut call).await;
+        let reached = self.reach_for_update_ts(&mut call).await;
         reached.map_err(Failed::unsent)?;
         let policy = FanOutPolicy {
             batch_limit: call.config().txn.commit_batch_bytes,
@@ -83,8 +83,16 @@ impl LockCall {
         })
     }
 
+    /// Makes the next requests use the transaction's present `for_update_ts`.
+    pub(super) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<()> {
+        let reached = self.locks.reach_for_update_ts(call).await?;
+        let mut for_update_ts = self.for_update_ts.lock();
+        *for_update_ts = for_update_ts.max(reached);
+        Ok(())
+    }
+
     /// Removes the locks of this call in the background: those that were requested, or `all`.
-    fn roll_back(&self, io: &Io<'_>, turn: QueuePermit, up_to: Timestamp, all: bool) {
+    fn roll_back(&self, io: &Io<'_>, turn: Turn, up_to: Timestamp, all: bool) {
         let items = self.sent_keys.take(|_| all);
         if items.is_empty() {
             return;

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use super::call::LockCall;
 use super::locks::TxnLocks;
 use super::plan::{LockOptions, LockedKey, Plan, plan};
+use super::turn::Turn;
 use crate::backoff::budget;
 use crate::base::{Error, Feature, Key, Result, boxed};
 use crate::call::{Call, CallOptions};
 use crate::driver::Io;
-use crate::task::{QueuePermit, detached};
+use crate::task::detached;
 use crate::telemetry::metrics::TxnMeasure;
 use crate::telemetry::stats::LockStats;
 
@@ -39,7 +40,8 @@ impl TxnLocks {
             let call = Call::new(io, call_options, budget::UNLIMITED);
             boxed(self.cluster.stores.require(&call, Feature::SharedLocks)).await?;
         }
-        let turn = self.enter(io, call_options.deadline(io.began())).await?;
+        let all = planned.known.into_keys().chain(planned.to_lock).collect();
+        let turn = self.enter_for_keys(io, call_options, all).await?;
         // Earlier calls may have locked some of the keys meanwhile.
         let Plan { to_lock, mut known } = self.plan(keys, &options)?;
         if to_lock.is_empty() {
@@ -47,7 +49,12 @@ impl TxnLocks {
         }
         let keys: Vec<Key> = to_lock.into_iter().collect();
         let count = keys.len() as u64;
-        match self.join_statement(io, call_options, &keys, options)? {
+        let joined = match turn.is_shared() {
+            // A statement that has begun since must not release locks beside other calls.
+            true => ControlFlow::Continue((options, true)),
+            false => self.join_statement(io, call_options, &keys, options)?,
+        };
+        match joined {
             ControlFlow::Break(locked) => {
                 record_stats(io, call_options, count, |stats| stats.fair_derived += 1);
                 known.insert(keys[0].clone(), locked);
@@ -104,7 +111,7 @@ impl TxnLocks {
         keys: Vec<Key>,
         options: LockOptions,
         has_locks: bool,
-        turn: QueuePermit,
+        turn: Turn,
     ) -> Result<BTreeMap<Key, LockedKey>> {
         let background = &self.cluster.background;
         if !has_locks {

@@ -7,6 +7,7 @@ mod dropped_statements;
 mod expired_locks;
 mod fair_locking;
 mod given_locks;
+mod joined_calls;
 mod late_requests;
 mod lock_keys;
 mod lock_ttls;

@@ -15,10 +15,10 @@ use crate::base::{BackoffKind, Error, Instant, Key, Result, Timestamp};
 use crate::call::{Call, CallOptions};
 use crate::driver::io::spawn;
 use crate::driver::{Driver, Io};
-use crate::task::QueuePermit;
 use crate::txn::buffer::FlagOp;
 use crate::txn::pessimistic::plan::{LockOptions, LockedKey};
 use crate::txn::pessimistic::statement::{Ending, Held, Settled, Statement};
+use crate::txn::pessimistic::turn::Turn;
 
 impl TxnLocks {
     /// Begins a statement, which reads at the present `for_update_ts`.
@@ -93,7 +93,7 @@ impl TxnLocks {
         call_options: Arc<CallOptions>,
     ) {
         // Before the next statement can lock anything.
-        let turn = self.key_queues.enter(Key::EMPTY);
+        let turn = self.turns.enter();
         {
             let mut state = self.state.lock();
             // The call that ends the transaction removes its locks.
@@ -110,7 +110,7 @@ impl TxnLocks {
         let (locks, running) = (self.clone(), self.cluster.background.enter());
         spawn(driver, "pessimistic_rollback", move |io| async move {
             let _running = running;
-            turn.wait().await;
+            turn.wait_exclusive().await;
             if let Ok(released) = locks.end_attempt(Ending::Cancel) {
                 locks.remove_released(&io, &call_options, released).await;
             }
@@ -160,7 +160,7 @@ impl TxnLocks {
         self: &Arc<Self>,
         io: &Io<'_>,
         call_options: &Arc<CallOptions>,
-        turn: Option<QueuePermit>,
+        turn: Option<Turn>,
         released: BTreeSet<Key>,
     ) {
         if released.is_empty() {
@@ -254,6 +254,15 @@ impl LocksState {
     pub(in crate::txn::pessimistic) fn note_conflict(&mut self, commit_ts: Timestamp) {
         if let Some(statement) = &mut self.statement {
             statement.conflict_ts = statement.conflict_ts.max(commit_ts);
+        }
+    }
+
+    /// Notes locks of a call that began before the statement. Their requests have not reported
+    /// commits up to `locked_at`, which another such call may have raised above the statement's
+    /// reads.
+    pub(in crate::txn::pessimistic) fn note_earlier_call(&mut self, locked_at: Timestamp) {
+        if (self.statement.as_ref()).is_some_and(|statement| statement.read_ts < locked_at) {
+            self.note_conflict(locked_at);
         }
     }
 

@@ -16,13 +16,15 @@ use crate::base::{Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::dispatch::{
-    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes,
+    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, concurrency, fan_out, key_of,
+    to_bytes,
 };
 use crate::driver::Io;
 use crate::task::{KeyQueues, QueuePermit, until};
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
 use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock, send_one};
 use crate::txn::pessimistic::statement::Statement;
+use crate::txn::pessimistic::turn::{Turn, Turns};
 use crate::txn::resolver::{LockResolver, rolled_back};
 use crate::txn::unattended;
 
@@ -34,9 +36,8 @@ pub(crate) struct TxnLocks {
     pub(super) start_ts: Timestamp,
     /// The start time of the transaction, on the driver's clock.
     began: Instant,
-    /// Calls that lock or remove locks, and the commit, run one after the other: a rollback that is
-    /// late would remove the locks of the next call.
-    key_queues: Arc<KeyQueues>,
+    /// Orders the calls that take or remove locks, and the commit.
+    turns: Arc<Turns>,
     pub(super) state: Mutex<LocksState>,
 }
 
@@ -94,7 +95,7 @@ impl TxnLocks {
             buffer,
             start_ts,
             began,
-            key_queues: Arc::default(),
+            turns: Arc::default(),
             state: Mutex::new(LocksState {
                 for_update_ts: start_ts,
                 ..LocksState::default()
@@ -108,13 +109,34 @@ impl TxnLocks {
     /// # Errors
     ///
     /// The deadline has passed, or the transaction has ended meanwhile.
-    pub(crate) async fn enter(
+    pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
+        let turn = self.turns.enter();
+        until(io, deadline, Why::EarlierLockCall, turn.wait_exclusive()).await?;
+        self.unless_ended(turn)
+    }
+
+    /// As [`enter`](Self::enter), for a lock call on these distinct keys. It runs together with
+    /// calls on other keys if the primary is locked, and no statement may release it.
+    pub(super) async fn enter_for_keys(
         &self,
         io: &Io<'_>,
-        deadline: Option<Instant>,
-    ) -> Result<QueuePermit> {
-        let turn = self.key_queues.enter(Key::EMPTY);
-        until(io, deadline, Why::EarlierLockCall, turn.wait()).await?;
+        call_options: &CallOptions,
+        keys: Vec<Key>,
+    ) -> Result<Turn> {
+        let (config, deadline) = (&call_options.config, call_options.deadline(io.began()));
+        let keys_max = concurrency(config, config.txn.commit_concurrency);
+        // The call that chooses the primary has an exclusive turn until it has locked or unset it.
+        let may_share = || {
+            let state = self.state.lock();
+            state.primary.is_some() && state.statement.is_none()
+        };
+        let mut turn = self.turns.enter();
+        let wait = turn.wait_for_keys(keys, keys_max, may_share);
+        until(io, deadline, Why::EarlierLockCall, wait).await?;
+        self.unless_ended(turn)
+    }
+
+    fn unless_ended(&self, turn: Turn) -> Result<Turn> {
         match self.has_ended() {
             true => Err(Error::TransactionEnded),
             false => Ok(turn),
@@ -137,7 +159,7 @@ impl TxnLocks {
         }
     }
 
-    /// Ends the transaction. The returned future removes its locks, once the running call has
+    /// Ends the transaction. The returned future removes its locks, once the running calls have
     /// ended. `None`: there are none, or it has ended already.
     pub(crate) fn roll_back(
         self: &Arc<Self>,
@@ -150,11 +172,11 @@ impl TxnLocks {
             }
         }
         let (locks, running) = (self.clone(), self.cluster.background.enter());
-        let turn = self.key_queues.enter(Key::EMPTY);
+        let turn = self.turns.enter();
         Some(move |io| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
-                turn.wait().await;
+                turn.wait_exclusive().await;
                 let keys = locks.take_keys();
                 let up_to = locks.for_update_ts();
                 locks.remove(&io, &call_options, keys, up_to).await;
@@ -236,8 +258,8 @@ impl TxnLocks {
         call_options: &CallOptions,
         keys: BTreeSet<Key>,
     ) {
-        let turn = self.key_queues.enter(Key::EMPTY);
-        turn.wait().await;
+        let turn = self.turns.enter();
+        turn.wait_exclusive().await;
         let mut keys = Vec::from_iter(keys);
         if self.has_ended() {
             drop(turn);
@@ -294,13 +316,16 @@ impl TxnLocks {
 
     /// Raises the `for_update_ts` to a timestamp of PD, if it is one that a store has calculated
     /// and that is ahead of PD. With such a one, requests would push later commits ahead of PD too,
-    /// where a transaction that begins next does not see them.
-    pub(crate) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<()> {
-        let oracle = &self.cluster.oracle;
-        if !oracle.has_reached(self.for_update_ts()) {
-            self.raise_for_update_ts(oracle.timestamp(call).await?);
+    /// where a transaction that begins next does not see them. Returns the timestamp for requests:
+    /// a concurrent call may raise that of the transaction again at any time.
+    pub(super) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+        let (oracle, wanted) = (&self.cluster.oracle, self.for_update_ts());
+        if oracle.has_reached(wanted) {
+            return Ok(wanted);
         }
-        Ok(())
+        let now = oracle.timestamp(call).await?;
+        self.raise_for_update_ts(now);
+        Ok(now.max(wanted))
     }
 
     /// Whether a failed call may have left a lock with a higher `for_update_ts`. TiKV responds to a

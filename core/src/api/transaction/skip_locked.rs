@@ -1,0 +1,212 @@
+//! Locks the rows of a `ScanForUpdate` that no other transaction holds, in rounds of one round trip.
+//!
+//! A round tries only as many rows as are still wanted, so each row that stays locked is returned.
+//! It locks them with one call. After a refusal, the next round has a call for each row, so that
+//! workers on one queue cannot make each other fail forever. That round also lists the locks of the
+//! rows behind, and later rounds leave those out.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{Either, join_all, select};
+
+use super::Transaction;
+use super::candidates::{Candidates, Demand};
+use crate::backoff::budget;
+use crate::base::{Error, Key, KvPair, Mutex, Result, Why};
+use crate::call::Call;
+use crate::driver::Io;
+use crate::task::until;
+use crate::txn::buffer::merge::Overlay;
+use crate::txn::pessimistic::TxnLocks;
+
+/// The keys that the first request scans beyond those that are wanted, for rows that others hold.
+const SPARE_KEYS: usize = 32;
+/// The number of deleted rows after which the keys are scanned again. Other workers may delete the
+/// rows of a queue faster than this one can try them.
+const DELETED_MAX: usize = 2;
+/// The shortest wait for a list of locks after the lock calls of its round.
+const LIST_WAIT_MIN: Duration = Duration::from_millis(10);
+
+/// The state of one call across its rounds. A row is skipped only if it was locked during the call.
+#[derive(Default)]
+pub(super) struct Skipping {
+    /// The keys of the last list of locks.
+    held: BTreeSet<Key>,
+    /// Whether a lock call of the last round was refused.
+    is_contended: bool,
+    /// The rows that were found deleted since the keys were scanned.
+    deleted: usize,
+}
+
+/// The result of trying a row.
+enum Tried {
+    Locked(Bytes),
+    /// Another transaction holds it.
+    Refused,
+    /// Another transaction has deleted it since the scan.
+    Deleted,
+    /// This transaction has deleted it.
+    Hidden,
+}
+
+impl Skipping {
+    /// The keys that the next round needs for so many rows.
+    pub(super) fn demand(&self, wanted: usize) -> Demand {
+        Demand {
+            // One more brings the rest of the page, whose locks are listed.
+            now: wanted + usize::from(self.is_contended),
+            total: wanted + SPARE_KEYS,
+            full_pages: true,
+        }
+    }
+
+    /// Tries the first candidates. Returns those that it has locked, `wanted` at most.
+    pub(super) async fn round(
+        &mut self,
+        txn: &Transaction,
+        locks: &TxnLocks,
+        candidates: &mut Candidates,
+        wanted: usize,
+    ) -> Result<Vec<KvPair>> {
+        // It must be certain that the primary exists before other locks name it.
+        let count = if locks.primary().is_some() { wanted } else { 1 };
+        let (keys, passed) = choose(&candidates.keys, &self.held, count);
+        let tried = if self.is_contended && !keys.is_empty() {
+            let behind = candidates.keys.range(passed..).cloned().collect();
+            self.try_and_list(txn, locks, &keys, behind, wanted).await?
+        } else if let Some(tried) = try_together(txn, &keys).await? {
+            tried
+        } else {
+            self.is_contended = true;
+            return Ok(Vec::new());
+        };
+        candidates.keys.drain(..passed);
+        if !keys.is_empty() {
+            self.is_contended = tried.iter().any(|it| matches!(it, Tried::Refused));
+        }
+        let mut rows = Vec::new();
+        for (key, tried) in keys.into_iter().zip(tried) {
+            match tried {
+                Tried::Locked(value) => rows.push(KvPair::new(key, value)),
+                Tried::Deleted => self.deleted += 1,
+                Tried::Refused | Tried::Hidden => {}
+            }
+        }
+        if self.deleted >= DELETED_MAX {
+            self.deleted = 0;
+            candidates.renew();
+        }
+        Ok(rows)
+    }
+
+    /// Tries each of `keys` with a call of its own, and lists the locks of those `behind` meanwhile.
+    async fn try_and_list(
+        &mut self,
+        txn: &Transaction,
+        locks: &TxnLocks,
+        keys: &[Key],
+        mut behind: Vec<Key>,
+        wanted: usize,
+    ) -> Result<Vec<Tried>> {
+        if behind.is_empty() {
+            return try_each(txn, keys).await;
+        }
+        behind.sort();
+        let io = Io::unmeasured(&txn.inner.driver, "scan_for_update");
+        let (call_options, held) = (txn.options(), Mutex::default());
+        let _pending = call_options.enter();
+        let mut call = Call::new(&io, &call_options, budget::READ_MS);
+        let listing = pin!(locks.list_held(&mut call, &behind, &held));
+        let tried = match select(pin!(try_each(txn, keys)), listing).await {
+            Either::Right(((), trying)) => trying.await?,
+            Either::Left((tried, listing)) => {
+                let tried = tried?;
+                let locked = tried.iter().filter(|it| matches!(it, Tried::Locked(_)));
+                if locked.count() < wanted {
+                    // After another round trip, trying the next row would have been as fast.
+                    let end = io.now() + io.now().since(io.began()).max(LIST_WAIT_MIN);
+                    let _ = until(&io, Some(end), Why::Response, listing).await;
+                }
+                tried
+            }
+        };
+        self.held = std::mem::take(&mut held.lock());
+        Ok(tried)
+    }
+}
+
+/// Chooses the first `count` keys that are not `held`. Also returns the number of keys up to the
+/// last of them, or of all keys if there are too few.
+fn choose(keys: &VecDeque<Key>, held: &BTreeSet<Key>, count: usize) -> (Vec<Key>, usize) {
+    let (mut chosen, mut passed) = (Vec::new(), 0);
+    for key in keys {
+        if chosen.len() == count {
+            break;
+        }
+        passed += 1;
+        chosen.extend((!held.contains(key)).then(|| key.clone()));
+    }
+    (chosen, passed)
+}
+
+/// Tries all rows with one call if it can. `None`: that was refused, and its locks are released.
+async fn try_together(txn: &Transaction, keys: &[Key]) -> Result<Option<Vec<Tried>>> {
+    let is_unwritten = |key: &Key| matches!(txn.lock().lookup(key), Ok(Overlay::Unknown));
+    if keys.len() < 2 || !keys.iter().all(is_unwritten) {
+        return try_each(txn, keys).await.map(Some);
+    }
+    let locking = txn.lock_permanently(keys).or_skip();
+    let locked = match locking.only_if_exists().await {
+        Err(Error::Locked(_) | Error::WriteConflict(_)) => return Ok(None),
+        locked => locked?,
+    };
+    let value = |key| locked.get(key).and_then(|found| found.value.clone());
+    let tried = |key| value(key).map_or(Tried::Deleted, Tried::Locked);
+    Ok(Some(keys.iter().map(tried).collect()))
+}
+
+async fn try_each(txn: &Transaction, keys: &[Key]) -> Result<Vec<Tried>> {
+    let tried = join_all(keys.iter().map(|key| try_one(txn, key))).await;
+    tried.into_iter().collect()
+}
+
+async fn try_one(txn: &Transaction, key: &Key) -> Result<Tried> {
+    let own = txn.lock().lookup(key)?;
+    let locking = txn.lock_permanently([key]).or_skip();
+    let tried = match own {
+        // It is locked already, unless it was written through `buffer()`.
+        Overlay::Value(value) => locking.await.map(|_| Tried::Locked(value)),
+        Overlay::Deleted => Ok(Tried::Hidden),
+        Overlay::Unknown => {
+            let locked = locking.only_if_exists().await;
+            locked.map(|locked| locked.into_value(key).map_or(Tried::Deleted, Tried::Locked))
+        }
+    };
+    match tried {
+        Err(Error::Locked(_)) => Ok(Tried::Refused),
+        tried => tried,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn held_keys_are_passed_only_up_to_the_last_chosen_one() {
+        let keys = |letters: &'static str| letters.bytes().map(|letter| Key::from([letter]));
+        for (held, count, chosen, passed) in [
+            ("", 2, "ab", 2),
+            ("ac", 1, "b", 2),
+            ("ac", 2, "bd", 4),
+            ("ad", 3, "bc", 4),
+            ("abcd", 1, "", 4),
+        ] {
+            let found = choose(&keys("abcd").collect(), &keys(held).collect(), count);
+            assert_eq!(found, (keys(chosen).collect(), passed), "{held} {count}");
+        }
+    }
+}

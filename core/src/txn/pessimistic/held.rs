@@ -1,0 +1,107 @@
+//! Finds the keys that other transactions hold, so that a scan can skip them without a lock request
+//! and a status check for each.
+//!
+//! `ScanLock` also lists the pessimistic locks that a leader keeps in memory. The list is only a
+//! hint: it lacks transactions that began after its `max_version`, and a store refuses the request
+//! while it writes an async or one-phase commit in the range.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tikv_proto::kvrpcpb;
+
+use super::locks::TxnLocks;
+use crate::base::{Instant, Key, Mutex};
+use crate::call::Call;
+use crate::dispatch::{
+    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of,
+};
+use crate::txn::lock::TxnLock;
+
+/// The maximum number of locks per response. Keys without a row may have locks too.
+const LOCKS_MAX: u32 = 1024;
+
+impl TxnLocks {
+    /// Adds to `held` the keys from the first to the last of `keys`, which are sorted, that other
+    /// transactions [hold](Self::is_held). Regions whose request fails add nothing.
+    pub(crate) async fn list_held(
+        &self,
+        call: &mut Call<'_>,
+        keys: &[Key],
+        held: &Mutex<BTreeSet<Key>>,
+    ) {
+        // The store raises its `max_ts` to it, so it must come from PD.
+        let Ok(max_version) = self.cluster.oracle.low_resolution(call).await else {
+            return;
+        };
+        let io = call.io();
+        let work = KeyWork {
+            items: keys,
+            key: key_of,
+            weight: |_| 0,
+            options: SendOptions::new(RequestKind::Scan),
+            request: |keys: Vec<&Key>| kvrpcpb::ScanLockRequest {
+                max_version: max_version.as_u64(),
+                start_key: keys[0].as_bytes().clone(),
+                end_key: keys[keys.len() - 1].next().into_bytes(),
+                limit: LOCKS_MAX,
+                ..Default::default()
+            },
+            on_response: |_, reply: kvrpcpb::ScanLockResponse| {
+                let (locks, now) = (reply.locks.into_iter().map(TxnLock::from), io.now());
+                let locks = locks.filter(|lock| self.is_held(lock, now));
+                held.lock().extend(locks.map(|lock| lock.key));
+                Ok(())
+            },
+        };
+        let policy = FanOutPolicy {
+            batch_limit: usize::MAX,
+            concurrency: call.config().txn.commit_concurrency,
+            first: None,
+            continue_on_error: true,
+            metrics: FanOutMetrics::Off,
+        };
+        let all = (0..keys.len()).collect();
+        let _ = fan_out(&self.cluster, call, &work, all, policy).await;
+    }
+
+    /// Whether a lock is another transaction's, and may be skipped without a status check.
+    pub(super) fn is_held(&self, lock: &TxnLock, now: Instant) -> bool {
+        let age = self.cluster.oracle.age_of(lock.txn, now);
+        lock.txn != self.start_ts && is_presumed_alive(lock, age)
+    }
+}
+
+/// Whether the holder of a lock, a transaction of this age, counts as running. That of a prewrite
+/// lock may have committed already, and a shared lock may also be the caller's.
+fn is_presumed_alive(lock: &TxnLock, age: Duration) -> bool {
+    lock.op == kvrpcpb::Op::PessimisticLock && age < Duration::from_millis(lock.ttl_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvrpcpb::Op;
+
+    use super::*;
+
+    #[test]
+    fn only_an_unexpired_exclusive_pessimistic_lock_needs_no_status_check() {
+        for (op, lock_ttl, age_ms, expected) in [
+            (Op::PessimisticLock, 100, 99, true),
+            (Op::PessimisticLock, 100, 100, false),
+            (Op::PessimisticLock, 0, 0, false),
+            (Op::SharedPessimisticLock, 100, 0, false),
+            (Op::SharedLock, 100, 0, false),
+            (Op::Put, 100, 0, false),
+            (Op::Lock, 100, 0, false),
+        ] {
+            let lock = TxnLock::from(kvrpcpb::LockInfo {
+                lock_type: op.into(),
+                lock_ttl,
+                ..Default::default()
+            });
+            let found = is_presumed_alive(&lock, Duration::from_millis(age_ms));
+            assert_eq!(found, expected, "{op:?} {lock_ttl} {age_ms}");
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The order in which the calls of one transaction take and remove locks. No I/O.
+//!
+//! A pessimistic rollback that is late would remove the lock that the next call has taken. It names
+//! its keys, so only calls with a common key have to run one after the other. All calls pass one
+//! FIFO queue, so that none starves:
+//!
+//! | turn | for | waits for | leaves the queue |
+//! |---|---|---|---|
+//! | exclusive | everything that may change the primary, or concerns all locks | all earlier calls | when it ends |
+//! | shared | other lock calls | earlier exclusive turns, and earlier calls on its keys | at the head |
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use crate::base::{Key, Mutex};
+use crate::task::{KeyQueues, QueuePermit};
+
+/// The turns of one transaction.
+#[derive(Default)]
+pub(super) struct Turns {
+    /// The queue of all calls, under the empty key.
+    arrivals: Arc<KeyQueues>,
+    /// The queues of shared turns.
+    by_key: Arc<KeyQueues>,
+    shared: Mutex<SharedTurns>,
+}
+
+#[derive(Default)]
+struct SharedTurns {
+    /// The sum of their keys.
+    keys: usize,
+    /// The head of the queue, if it waits for some of them to end.
+    head: Option<Waker>,
+}
+
+/// The turn of one call. Dropping it ends the turn, or the wait for it.
+pub(crate) struct Turn {
+    turns: Arc<Turns>,
+    /// `None` once it is shared.
+    arrival: Option<QueuePermit>,
+    keys: Vec<QueuePermit>,
+}
+
+impl Turns {
+    /// Joins the end of the queue.
+    pub(super) fn enter(self: &Arc<Self>) -> Turn {
+        Turn {
+            turns: self.clone(),
+            arrival: Some(self.arrivals.enter(Key::EMPTY)),
+            keys: Vec::new(),
+        }
+    }
+
+    /// Waits until shared turns have at most so many keys. Only the head of the queue may call it.
+    fn at_most(&self, keys: usize) -> impl Future<Output = ()> {
+        poll_fn(move |cx| {
+            let mut shared = self.shared.lock();
+            if shared.keys <= keys {
+                return Poll::Ready(());
+            }
+            shared.head = Some(cx.waker().clone());
+            Poll::Pending
+        })
+    }
+}
+
+impl Turn {
+    /// Waits until all earlier calls have ended.
+    pub(super) async fn wait_exclusive(&self) {
+        self.reach_head().await;
+        self.turns.at_most(0).await;
+    }
+
+    /// Waits until earlier calls on these keys, which are distinct, have ended. Shared turns have
+    /// `keys_max` keys in total, which bounds the requests in flight. With more keys, or unless
+    /// `may_share` is true once no earlier turn is exclusive, the turn is exclusive.
+    pub(super) async fn wait_for_keys(
+        &mut self,
+        keys: Vec<Key>,
+        keys_max: usize,
+        may_share: impl FnOnce() -> bool,
+    ) {
+        self.reach_head().await;
+        let Some(others_max) = keys_max.checked_sub(keys.len()).filter(|_| may_share()) else {
+            return self.turns.at_most(0).await;
+        };
+        self.turns.at_most(others_max).await;
+        self.turns.shared.lock().keys += keys.len();
+        // Still at the head: two calls have the same order in all their queues, and no deadlock.
+        let by_key = &self.turns.by_key;
+        self.keys = keys.into_iter().map(|key| by_key.enter(key)).collect();
+        self.arrival = None;
+        for key in &self.keys {
+            key.wait().await;
+        }
+    }
+
+    /// Whether other calls may run at the same time.
+    pub(super) fn is_shared(&self) -> bool {
+        self.arrival.is_none()
+    }
+
+    async fn reach_head(&self) {
+        if let Some(arrival) = &self.arrival {
+            arrival.wait().await;
+        }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if self.keys.is_empty() {
+            return;
+        }
+        let mut shared = self.turns.shared.lock();
+        shared.keys -= self.keys.len();
+        let head = shared.head.take();
+        drop(shared);
+        head.into_iter().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Starts calls, each on the letters of its word; `*` is exclusive. Ends or drops the calls at
+    /// the indexes `ended`, and returns the indexes of those that have their turn then.
+    fn running(calls: &str, ended: &[usize]) -> Vec<usize> {
+        let turns = Arc::<Turns>::default();
+        let start = |word: &str| {
+            let (mut turn, may_share) = (turns.enter(), word != "*");
+            let keys = word.bytes().map(|letter| Key::from([letter])).collect();
+            let wait = async move {
+                turn.wait_for_keys(keys, 4, || may_share).await;
+                turn
+            };
+            Some((Box::pin(wait), None))
+        };
+        let mut calls: Vec<_> = calls.split(' ').map(start).collect();
+        for ended in [&[], ended] {
+            ended.iter().for_each(|index| calls[*index] = None);
+            for (wait, turn) in calls.iter_mut().flatten().filter(|it| it.1.is_none()) {
+                *turn = wait.now_or_never();
+            }
+        }
+        let has_turn = |index: &usize| matches!(calls[*index], Some((_, Some(_))));
+        (0..calls.len()).filter(has_turn).collect()
+    }
+
+    #[test]
+    fn calls_wait_for_earlier_ones_with_which_they_conflict() {
+        for (calls, ended, expected) in [
+            ("a b c", &[][..], &[0, 1, 2][..]),
+            ("a a b", &[], &[0, 2]),
+            ("a a a", &[0], &[1]),
+            ("a a a", &[1], &[0]),
+            // A call does not overtake one that waits for another key.
+            ("a ab b", &[], &[0]),
+            ("a ab b", &[1], &[0, 2]),
+            ("* a b", &[], &[0]),
+            ("* a b", &[0], &[1, 2]),
+            // Later calls do not starve an exclusive one.
+            ("a * b", &[], &[0]),
+            ("a * b", &[0], &[1]),
+            ("a * b", &[1], &[0, 2]),
+            ("a a *", &[0], &[1]),
+            // Four keys at most.
+            ("ab cd e", &[], &[0, 1]),
+            ("ab cd e", &[0], &[1, 2]),
+            ("a bcdef g", &[], &[0]),
+            ("a bcdef g", &[0], &[1]),
+        ] {
+            assert_eq!(running(calls, ended), expected, "{calls} without {ended:?}");
+        }
+    }
+}
