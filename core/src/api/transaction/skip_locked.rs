@@ -161,6 +161,8 @@ async fn try_together(txn: &Transaction, keys: &[Key]) -> Result<Option<Vec<Trie
     let locking = txn.lock_permanently(keys).or_skip();
     let locked = match locking.only_if_exists().await {
         Err(Error::Locked(_) | Error::WriteConflict(_)) => return Ok(None),
+        // An earlier call has failed to lock the primary. Single calls report any other cause.
+        Err(Error::InvalidArgument { .. }) => return Ok(None),
         locked => locked?,
     };
     let value = |key| locked.get(key).and_then(|found| found.value.clone());
