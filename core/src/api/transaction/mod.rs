@@ -9,7 +9,7 @@
 //! | `commit` | `commit` and `rollback` |
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
 //! | `locking` | the steps that those share |
-//! | `candidates`, `skip_locked` | the keys that `scan_for_update` tries, and how it skips held ones |
+//! | `candidates`, `skip_locked` | the keys that `scan_for_update` tries or skips |
 //! | `written` | the pessimistic locks or flushed writes of an open transaction |
 
 mod candidates;

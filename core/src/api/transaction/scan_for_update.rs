@@ -89,8 +89,8 @@ impl ScanForUpdate {
     /// Skips rows that another transaction has locked, instead of waiting for them. For pessimistic
     /// transactions.
     ///
-    /// A pessimistic lock counts as held until it is removed or expires, even if its transaction has
-    /// ended. [`try_next`](Self::try_next) locks only the row that it returns.
+    /// A pessimistic lock counts as held until it is removed or expires, even if its transaction
+    /// has ended. [`try_next`](Self::try_next) locks only the row that it returns.
     ///
     /// The scan waits for an async commit up to 250 ms after its prewrite. If its locks stay
     /// longer, its rows are skipped, even if its `commit` has returned.
@@ -104,19 +104,19 @@ impl ScanForUpdate {
     ///
     /// # Errors
     ///
-    /// As [`Scan::try_next`](crate::Scan::try_next), and as [`LockKeys`](crate::api::LockKeys). The call can be retried,
-    /// and no row is lost.
+    /// As [`Scan::try_next`](crate::Scan::try_next), and as [`LockKeys`](crate::api::LockKeys).
+    /// The call can be retried, and no row is lost.
     ///
     /// # Dropping the future
     ///
     /// As after an error. Rows may already be locked.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
-        let mut call = ScanCall::new(&self.txn, false);
+        let mut call = LockScanCall::new(&self.txn, false);
         self.next(&mut call).await
     }
 
-    /// Collects all remaining rows. This is one call: a timeout covers all rows. It locks up to 256
-    /// rows in one round trip.
+    /// Collects all remaining rows. This is one call: a timeout covers all rows. It locks up to
+    /// 256 rows in one round trip.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -136,7 +136,7 @@ impl ScanForUpdate {
     ///
     /// Rows may stay locked until the transaction ends.
     pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
-        let (mut rows, mut call) = (Vec::new(), ScanCall::new(&self.txn, true));
+        let (mut rows, mut call) = (Vec::new(), LockScanCall::new(&self.txn, true));
         while let Some(row) = self.next(&mut call).await? {
             rows.push(row);
         }
@@ -144,7 +144,7 @@ impl ScanForUpdate {
     }
 
     /// Boxed, so that it is compiled once.
-    fn next<'a>(&'a mut self, call: &'a mut ScanCall) -> BoxFuture<'a, Result<Option<KvPair>>> {
+    fn next<'a>(&'a mut self, call: &'a mut LockScanCall) -> BoxFuture<'a, Result<Option<KvPair>>> {
         boxed(async move {
             let mut is_exhausted = false;
             while self.left > 0 {
@@ -208,7 +208,7 @@ impl ScanForUpdate {
     }
 
     /// Tries to lock the next rows. Returns `false` if the range has ended.
-    async fn lock_more(&mut self, call: &mut ScanCall) -> Result<bool> {
+    async fn lock_more(&mut self, call: &mut LockScanCall) -> Result<bool> {
         let locks = self.txn.inner.written.locks().filter(|_| self.skip_locked);
         if self.skip_locked && locks.is_none() {
             return Err(Error::invalid_argument(
@@ -241,16 +241,16 @@ impl ScanForUpdate {
 }
 
 /// The state of one call of a [`ScanForUpdate`].
-struct ScanCall {
+struct LockScanCall {
     deadline: Option<Instant>,
     /// Whether it returns all remaining rows.
     collects: bool,
     skipping: Skipping,
 }
 
-impl ScanCall {
+impl LockScanCall {
     fn new(txn: &Transaction, collects: bool) -> Self {
-        ScanCall {
+        LockScanCall {
             deadline: txn.deadline(),
             collects,
             skipping: Skipping::default(),

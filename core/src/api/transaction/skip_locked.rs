@@ -1,4 +1,4 @@
-//! Locks the rows of a `ScanForUpdate` that no other transaction holds, in rounds of one round trip.
+//! Locks the rows of a `ScanForUpdate` that no other transaction holds, in rounds.
 //!
 //! A round tries only as many rows as are still wanted, so each row that stays locked is returned.
 //! It locks them with one call. After a refusal, the next round has a call for each row, so that
@@ -102,7 +102,7 @@ impl Skipping {
         Ok(rows)
     }
 
-    /// Tries each of `keys` with a call of its own, and lists the locks of those `behind` meanwhile.
+    /// Tries each of `keys` with a call of its own, and lists the locks of those `behind` them.
     async fn try_and_list(
         &mut self,
         txn: &Transaction,

@@ -4,10 +4,10 @@
 //! its keys, so only calls with a common key have to run one after the other. All calls pass one
 //! FIFO queue, so that none starves:
 //!
-//! | turn | for | waits for | leaves the queue |
-//! |---|---|---|---|
-//! | exclusive | everything that may change the primary, or concerns all locks | all earlier calls | when it ends |
-//! | shared | other lock calls | earlier exclusive turns, and earlier calls on its keys | at the head |
+//! - An exclusive turn is for calls that may change the primary, or concern all locks. It waits for
+//!   all earlier calls, and stays at the head of the queue until it ends.
+//! - A shared turn is for other lock calls. It leaves the queue at the head, and then waits for the
+//!   earlier calls on its keys.
 
 use std::future::poll_fn;
 use std::sync::Arc;
