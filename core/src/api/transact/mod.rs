@@ -1,6 +1,7 @@
 //! `transact`: the loop that retries a transaction after conflicts. `queue` decides when an attempt
 //! waits for other calls of the same client. `closure` adapts closures that have state.
 
+mod backoff;
 mod closure;
 mod queue;
 
@@ -24,10 +25,6 @@ use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 /// The longest time that a call may block others at the head of a queue. It may be waiting for
 /// something else.
 const TURN_MAX: Duration = Duration::from_secs(1);
-/// The backoff after a conflict with another client is random, and scales with the duration of the
-/// attempt up to this limit. It does not grow with the number of attempts: that would starve the
-/// call that has failed most often.
-const BACKOFF_MAX: Duration = Duration::from_millis(20);
 
 /// The time after the deadline in which a pending call of the closure may return. It has the same
 /// deadline, so it only needs to be scheduled.
@@ -297,6 +294,7 @@ impl TransactionClient {
         conflicts: &mut Conflicts,
     ) -> Result<Result<(T, Committed), E>> {
         let mut queue = QueuePolicy::new(&self.shared.key_queues, conflicts.is_blind);
+        let mut backoffs: u32 = 0;
         loop {
             let began = io.now();
             let txn = self.begin_with(options.clone()).await?.managed();
@@ -337,7 +335,11 @@ impl TransactionClient {
             }
             match queue.after_conflict(key) {
                 Some(turn) => wait_for_turn(io, turn, self.deadline()).await?,
-                None => self.back_off(io, io.now() - began).await?,
+                None => {
+                    self.back_off(io, backoff::window(io.now() - began, backoffs))
+                        .await?;
+                    backoffs = backoffs.saturating_add(1);
+                }
             }
         }
     }
@@ -376,9 +378,9 @@ impl TransactionClient {
         returned.ok().flatten().ok_or(timeout)
     }
 
-    /// Backs off after a conflict. `took` is the duration of the attempt.
-    async fn back_off(&self, io: &Io<'_>, took: Duration) -> Result<()> {
-        let micros = took.min(BACKOFF_MAX).as_micros() as u64;
+    /// Backs off after a conflict, for a random part of `window`.
+    async fn back_off(&self, io: &Io<'_>, window: Duration) -> Result<()> {
+        let micros = window.as_micros() as u64;
         let micros = micros / 10 + self.handle.call_options.random().below(micros.max(1));
         let why = Why::Backoff(BackoffKind::TxnLockFast);
         let end = io.now() + Duration::from_micros(micros);

@@ -1,6 +1,9 @@
 //! Round trips of reads and writes in one call.
 
-use tikv_core::CommitMode;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use futures_util::future::try_join_all;
+use tikv_core::{CommitMode, Transaction};
 
 use super::round_trips;
 use crate::{Requests, calm, client_with, leader_of, region_of};
@@ -95,6 +98,28 @@ fn the_version_of_the_leader_decides_whether_a_read_needs_a_timestamp() {
                 assert_eq!(found, Ok(Some("1".into())));
                 assert_eq!((trips, seen.count(&[" Get "]) - before), expected);
             }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn the_attempts_of_many_clients_on_one_key_are_not_quadratic() {
+    // With a constant backoff, the attempts of each call grow with the number of clients.
+    for (clients, attempts_max) in [(20, 9), (200, 22)] {
+        calm(&[]).run(async move |sim| {
+            let clients = try_join_all((0..clients).map(|_| sim.client())).await?;
+            let attempts = AtomicUsize::new(0);
+            let body = |txn: Transaction| {
+                attempts.fetch_add(1, Relaxed);
+                async move {
+                    txn.get("k").await?;
+                    txn.put("k", "v").await
+                }
+            };
+            try_join_all(clients.iter().map(|client| client.transact(body))).await?;
+            let each = attempts.into_inner() / clients.len();
+            assert!(each <= attempts_max, "{each} among {}", clients.len());
             Ok(())
         });
     }
