@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use futures_util::future::try_join_all;
 use tikv::{KeyRange, Result, TransactionClient};
 use tikv_core::wire::{Command, Response};
@@ -16,6 +16,9 @@ use tokio::runtime::{Builder, Runtime};
 
 const VALUE: &[u8] = &[7; 64];
 const SCAN_ROWS: u64 = 10_000_000;
+/// A scan from this key on gets [`LARGE_ROWS`] rows of 1 MiB.
+const LARGE_FROM: u64 = 1 << 40;
+const LARGE_ROWS: u64 = 300;
 
 fn main() {
     println!("| case | time | peak memory, MiB |\n|---|---|---|");
@@ -36,6 +39,21 @@ fn main() {
         }
         assert_eq!(count, SCAN_ROWS);
         Ok(())
+    });
+    case("scan of 300 rows of 1 MiB", 1, 64, async |client| {
+        let (mut rows, mut count) = (client.snapshot().await?.scan(key(LARGE_FROM)..), 0);
+        while rows.try_next().await?.is_some() {
+            count += 1;
+        }
+        assert_eq!(count, LARGE_ROWS);
+        Ok(())
+    });
+    case("a value that grows to 100 KB", 1, 2, async |client| {
+        let txn = client.begin().await?;
+        for tens in 1..=10_000 {
+            txn.put("k", vec![7; 10 * tens]).await?;
+        }
+        txn.commit().await.map(drop)
     });
     case("10,000 transactions at once", 100, 256, async |client| {
         let caller = async |n: u64| {
@@ -100,15 +118,16 @@ fn rows(scan: &kvrpcpb::ScanRequest) -> kvrpcpb::ScanResponse {
         .start_key
         .get(..8)
         .map_or(0, |mut last| last.get_u64() + 1);
+    let (end, value) = match first > LARGE_FROM {
+        true => (LARGE_FROM + 1 + LARGE_ROWS, Bytes::from(vec![7; 1 << 20])),
+        false => (SCAN_ROWS, VALUE.into()),
+    };
     let pair = |n| kvrpcpb::KvPair {
         key: key(n).to_vec().into(),
-        value: VALUE.into(),
+        value: value.clone(),
         ..Default::default()
     };
-    let pairs = (first..SCAN_ROWS)
-        .take(scan.limit as usize)
-        .map(pair)
-        .collect();
+    let pairs = (first..end).take(scan.limit as usize).map(pair).collect();
     kvrpcpb::ScanResponse {
         pairs,
         ..Default::default()
