@@ -194,19 +194,21 @@ fn validate_read_ts_for_stale_read_reusing_get_ts_result() {
             let versions = offsets.map(|ms| Timestamp::new(pd_ms.saturating_add_signed(ms), 0));
             let mut checks = Vec::from(versions.map(|at| Box::pin(is_valid(&client, at, true))));
             assert!(
-                sim.within(WAY * 3 / 2, select_all(&mut checks))
+                sim.within(WAY * 5 / 4, select_all(&mut checks))
                     .await
                     .is_none()
             );
             let before = asked();
-            // By then their request is on its way.
-            assert!(sim.within(WAY, select_all(&mut checks)).await.is_none());
+            // Until their request has reached PD.
+            while asked().0 == before.0 {
+                assert!(sim.within(WAY / 8, select_all(&mut checks)).await.is_none());
+            }
             if let Some(index) = dropped {
                 drop(checks.remove(index));
                 expected.remove(index);
             }
             assert!(
-                sim.within(WAY * 5 / 4, select_all(&mut checks))
+                sim.within(WAY * 3 / 4, select_all(&mut checks))
                     .await
                     .is_none()
             );
