@@ -117,44 +117,44 @@ fn a_failed_request_in_advance_costs_only_its_gain() {
             Ok(())
         });
     }
+}
 
-    #[test]
-    fn only_timestamps_wait_for_the_lookup_of_their_allocator() {
-        calm(&[]).run(async |sim| {
-            let driver = open_driver(&sim).await?;
-            let hang = Failure::Delay(Duration::from_secs(60));
-            fail_once(&sim, "GetClusterInfo", hang);
-            let (client, connecting) = round_trips(&sim, sim.client_on(&driver)).await;
-            let client = client?;
-            let newest = client.snapshot_at(Timestamp::MAX);
-            let reading = round_trips(&sim, newest.get("k")).await;
-            let (_, closing) = round_trips(&sim, client.close(Duration::from_secs(5))).await;
-            assert_eq!((connecting, reading, closing), (2, (Ok(None), 2), 0));
-            Ok(())
-        });
-    }
+#[test]
+fn only_timestamps_wait_for_the_lookup_of_their_allocator() {
+    calm(&[]).run(async |sim| {
+        let driver = open_driver(&sim).await?;
+        let hang = Failure::Delay(Duration::from_secs(60));
+        fail_once(&sim, "GetClusterInfo", hang);
+        let (client, connecting) = round_trips(&sim, sim.client_on(&driver)).await;
+        let client = client?;
+        let newest = client.snapshot_at(Timestamp::MAX);
+        let reading = round_trips(&sim, newest.get("k")).await;
+        let (_, closing) = round_trips(&sim, client.close(Duration::from_secs(5))).await;
+        assert_eq!((connecting, reading, closing), (2, (Ok(None), 2), 0));
+        Ok(())
+    });
+}
 
-    #[test]
-    fn callers_out_of_step_wait_little_more_than_a_round_trip_for_a_timestamp() {
-        // The seed of `calm` paces the batches, as the tokio driver does.
-        let run = calm(&[]).configure(|config| config.batch_commands = true);
-        run.run(async |sim| {
-            let client = sim.client().await?;
-            client.current_timestamp().await?;
-            let waits = sim.race(16, async |caller| -> Result<Duration> {
-                let (mut rng, mut waited) = (sim.rng(&format!("caller {caller}")), Duration::ZERO);
-                for _ in 0..30 {
-                    sim.sleep(Duration::from_micros(rng.below(40_000))).await;
-                    let began = sim.now();
-                    client.current_timestamp().await?;
-                    waited += sim.now().since(began);
-                }
-                Ok(waited)
-            });
-            let waited: Duration = waits.await.into_iter().sum::<Result<_>>()?;
-            let mean = waited.div_duration_f64(16 * 30 * 2 * WAY);
-            assert!((1.05..=1.15).contains(&mean), "{mean}");
-            Ok(())
+#[test]
+fn callers_out_of_step_wait_little_more_than_a_round_trip_for_a_timestamp() {
+    // The seed of `calm` paces the batches, as the tokio driver does.
+    let run = calm(&[]).configure(|config| config.batch_commands = true);
+    run.run(async |sim| {
+        let client = sim.client().await?;
+        client.current_timestamp().await?;
+        let waits = sim.race(16, async |caller| -> Result<Duration> {
+            let (mut rng, mut waited) = (sim.rng(&format!("caller {caller}")), Duration::ZERO);
+            for _ in 0..30 {
+                sim.sleep(Duration::from_micros(rng.below(40_000))).await;
+                let began = sim.now();
+                client.current_timestamp().await?;
+                waited += sim.now().since(began);
+            }
+            Ok(waited)
         });
-    }
+        let waited: Duration = waits.await.into_iter().sum::<Result<_>>()?;
+        let mean = waited.div_duration_f64(16 * 30 * 2 * WAY);
+        assert!((1.05..=1.15).contains(&mean), "{mean}");
+        Ok(())
+    });
 }
