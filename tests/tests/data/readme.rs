@@ -6,10 +6,16 @@ async fn main() -> tikv::Result<()> {
     let client = tikv::connect(pd).await?;
     let client = client.with_timeout(std::time::Duration::from_secs(5));
 
-    // Commits when the closure returns, and runs it again after a conflict.
-    let restock = async |txn: tikv::Transaction| txn.put("stock/7", "41").await;
-    client.transact(restock).await?;
+    client.put("cart/7", "a lamp").await?;
 
-    println!("{:?}", client.snapshot().await?.get("stock/7").await?);
+    // Commits when the closure returns, and runs it again after a conflict.
+    let order = async |txn: tikv::Transaction| {
+        let cart = txn.get("cart/7").await?.unwrap_or_default();
+        txn.put("order/7", cart).await?;
+        txn.delete("cart/7").await
+    };
+    client.transact(order).await?;
+
+    println!("{:?}", client.get("order/7").await?);
     Ok(())
 }
