@@ -259,7 +259,8 @@ impl KvPair {
         (self.key, self.value)
     }
 
-    /// Returns a copy that does not keep the response in memory, as a `clone` does.
+    /// Copies the key and the value. Unlike a `clone`, the copy does not keep the response in
+    /// memory.
     ///
     /// ```
     /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {

@@ -15,8 +15,10 @@ use crate::routing::CachedRegion;
 const REGIONS_BEFORE: u32 = 2;
 /// The number of regions that a scan ends after a failed request before it sends another.
 const REGIONS_AFTER_FAILURE: u32 = 32;
-/// The fewest and the most regions that one request asks for.
-const LIMITS: (usize, usize) = (128, 1024);
+/// The minimum limit of a request, in regions.
+const REGIONS_MIN: usize = 128;
+/// The maximum limit of a request, in regions.
+const REGIONS_MAX: usize = 1024;
 
 /// The state of one scan's requests for regions.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -40,11 +42,11 @@ impl RegionListing {
     fn request(&self, rest: &KeyRange, reverse: bool) -> (KeyRange, usize) {
         if !reverse {
             let limit = (self.ended as usize).saturating_mul(4);
-            return (rest.clone(), limit.clamp(LIMITS.0, LIMITS.1));
+            return (rest.clone(), limit.clamp(REGIONS_MIN, REGIONS_MAX));
         }
         let end = rest.wire_end();
         let start = Key::from(&end[..end.len().saturating_sub(1).min(self.prefix as usize)]);
-        (rest.intersect(&KeyRange::new(start, None)), LIMITS.1)
+        (rest.intersect(&KeyRange::new(start, None)), REGIONS_MAX)
     }
 
     /// Makes the next request of a reverse scan at `position` begin above `reached`.

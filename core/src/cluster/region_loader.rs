@@ -80,7 +80,7 @@ pub(crate) struct RangePart {
     /// In how many regions it lies.
     pub(crate) regions: usize,
     /// The start keys of those regions, except the first.
-    pub(crate) borders: Vec<Key>,
+    pub(crate) split_keys: Vec<Key>,
 }
 
 /// One page of regions from PD.
@@ -89,7 +89,7 @@ pub(super) struct RegionPage {
     regions: Vec<Arc<CachedRegion>>,
     /// The number of all of them.
     count: usize,
-    borders: Vec<Key>,
+    split_keys: Vec<Key>,
     /// The end of the last one; `None` is the end of all keys.
     end: Option<Key>,
 }
@@ -650,12 +650,12 @@ impl RegionLoader {
             Some(rest) => KeyRange::new(range.start().clone(), Some(rest.start().clone())),
             None => range,
         };
-        let (regions, borders) = (page.count, page.borders);
+        let (regions, split_keys) = (page.count, page.split_keys);
         Ok((
             RangePart {
                 range,
                 regions,
-                borders,
+                split_keys,
             },
             rest,
         ))
@@ -723,9 +723,9 @@ impl RegionLoader {
         };
         let end = found.last().and_then(|data| data.range.end()).cloned();
         self.resolve_stores(call, &found).await?;
-        let (mut regions, mut borders, mut count) = (Vec::new(), Vec::new(), 0);
+        let (mut regions, mut split_keys, mut count) = (Vec::new(), Vec::new(), 0);
         for data in found.into_iter().filter(|data| !data.range.is_empty()) {
-            borders.extend((count > 0).then(|| data.range.start().clone()));
+            split_keys.extend((count > 0).then(|| data.range.start().clone()));
             count += 1;
             // A region that can't be built is loaded when it is needed.
             let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
@@ -736,7 +736,7 @@ impl RegionLoader {
         Ok(RegionPage {
             regions,
             count,
-            borders,
+            split_keys,
             end,
         })
     }

@@ -160,19 +160,19 @@ async fn next_part(
 /// Cuts a part into parts of up to `limit` regions.
 fn subdivide(mut whole: RangePart, limit: usize) -> VecDeque<RangePart> {
     let mut parts = VecDeque::new();
-    for border in std::mem::take(&mut whole.borders)
+    for split_key in std::mem::take(&mut whole.split_keys)
         .into_iter()
         .skip(limit - 1)
         .step_by(limit)
     {
         // Regions that have changed during the load may overlap, or exceed the range.
-        if border > *whole.range.start() && whole.range.contains(&border) {
+        if split_key > *whole.range.start() && whole.range.contains(&split_key) {
             parts.push_back(RangePart {
-                range: KeyRange::new(whole.range.start(), Some(border.clone())),
+                range: KeyRange::new(whole.range.start(), Some(split_key.clone())),
                 regions: limit,
-                borders: Vec::new(),
+                split_keys: Vec::new(),
             });
-            whole.range = KeyRange::new(border, whole.range.end().cloned());
+            whole.range = KeyRange::new(split_key, whole.range.end().cloned());
             whole.regions -= limit;
         }
     }
@@ -247,19 +247,19 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_subdivided_at_the_borders_of_its_regions() {
-        for (borders, limit, expected, regions) in [
+    fn a_part_is_subdivided_at_the_boundaries_of_its_regions() {
+        for (split_keys, limit, expected, regions) in [
             ("", 1, "b-y", &[1][..]),
             ("c d", 1, "b-c c-d d-y", &[1, 1, 1]),
             ("c d", 2, "b-d d-y", &[2, 1]),
             ("c d", 3, "b-y", &[3]),
             ("a d c z", 1, "b-d d-y", &[1, 4]),
         ] {
-            let borders: Vec<Key> = borders.split_whitespace().map(Key::from).collect();
+            let split_keys: Vec<Key> = split_keys.split_whitespace().map(Key::from).collect();
             let whole = RangePart {
                 range: ("b".."y").into(),
-                regions: borders.len() + 1,
-                borders,
+                regions: split_keys.len() + 1,
+                split_keys,
             };
             let parts = subdivide(whole, limit).into_iter();
             let found: (Vec<_>, Vec<_>) = parts.map(|part| (part.range, part.regions)).unzip();

@@ -25,7 +25,7 @@ pub(super) struct Candidates {
 
 /// The keys that a call needs.
 #[derive(Clone, Copy)]
-pub(super) struct Demand {
+pub(super) struct KeysNeeded {
     /// The number that it cannot continue without, unless the range ends.
     pub(super) now: usize,
     /// The number that will probably be enough for the whole scan.
@@ -73,17 +73,17 @@ impl Candidates {
     pub(super) async fn fill(
         &mut self,
         txn: &Transaction,
-        demand: Demand,
+        needed: KeysNeeded,
         deadline: Option<Instant>,
     ) -> Result<()> {
         let mut has_deadline = false;
-        while self.keys.len() < demand.now && !self.has_ended {
+        while self.keys.len() < needed.now && !self.has_ended {
             let Some(scan) = &mut self.scan else {
-                self.open(&txn.with_deadline(deadline), demand).await?;
+                self.open(&txn.with_deadline(deadline), needed).await?;
                 has_deadline = false;
                 continue;
             };
-            // The call for one row also sets the deadline of those for pages.
+            // `next_page` reuses the deadline that `next_until` set.
             let rows = match std::mem::replace(&mut has_deadline, true) {
                 false => scan.next_until(deadline).await?.map(|row| vec![row]),
                 true => scan.next_page().await?.map(|page| page.into_vec()),
@@ -98,18 +98,18 @@ impl Candidates {
     }
 
     /// Creates a scan of the rest. The first has a limit if less than a page is needed.
-    async fn open(&mut self, txn: &Transaction, demand: Demand) -> Result<()> {
+    async fn open(&mut self, txn: &Transaction, needed: KeysNeeded) -> Result<()> {
         if self.newest.is_none() {
             self.newest = txn.newest_reader().await?;
         }
         let page_size = txn.options().config.requests.page_size;
-        let limit = match self.left.is_none() && demand.total < page_size as usize {
-            true => demand.total,
+        let limit = match self.left.is_none() && needed.total < page_size as usize {
+            true => needed.total,
             false => usize::MAX,
         };
         let scan = txn.scan_to_lock(self.newest.clone(), self.position.rest(self.reverse));
         let mut scan = scan.keys_only().limit(limit);
-        if demand.full_pages {
+        if needed.full_pages {
             scan = scan.page_size(page_size);
         }
         self.scan = Some(if self.reverse { scan.reverse() } else { scan });

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::Transaction;
-use super::candidates::{Candidates, Demand};
+use super::candidates::{Candidates, KeysNeeded};
 use super::skip_locked::Skipping;
 use crate::api::read::scan::ScanPosition;
 use crate::base::{Error, Instant, Key, KeyRange, KvPair, Result, boxed};
@@ -218,15 +218,15 @@ impl ScanForUpdate {
         let wanted = self
             .left
             .min(rows_per_lock(call.collects, self.skip_locked));
-        let demand = match self.skip_locked {
-            true => call.skipping.demand(wanted),
-            false => Demand {
+        let needed = match self.skip_locked {
+            true => call.skipping.needed(wanted),
+            false => KeysNeeded {
                 now: wanted,
                 total: self.left,
                 full_pages: call.collects,
             },
         };
-        self.found.fill(&self.txn, demand, call.deadline).await?;
+        self.found.fill(&self.txn, needed, call.deadline).await?;
         if self.found.keys.is_empty() {
             return Ok(false);
         }

@@ -3,7 +3,7 @@
 //! A round tries only as many rows as are still wanted, so each row that stays locked is returned.
 //! It locks them with one call. After a refusal, the next round has a call for each row, so that
 //! workers on one queue cannot make each other fail forever. That round also lists the locks of the
-//! rows behind, and later rounds leave those out.
+//! following rows, and later rounds leave those out.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, join_all, select};
 
 use super::Transaction;
-use super::candidates::{Candidates, Demand};
+use super::candidates::{Candidates, KeysNeeded};
 use crate::backoff::budget;
 use crate::base::{Error, Key, KvPair, Mutex, Result, Why};
 use crate::call::Call;
@@ -54,8 +54,8 @@ enum Tried {
 
 impl Skipping {
     /// The keys that the next round needs for so many rows.
-    pub(super) fn demand(&self, wanted: usize) -> Demand {
-        Demand {
+    pub(super) fn needed(&self, wanted: usize) -> KeysNeeded {
+        KeysNeeded {
             // One more brings the rest of the page, whose locks are listed.
             now: wanted + usize::from(self.is_contended),
             total: wanted + SPARE_KEYS,
@@ -75,8 +75,9 @@ impl Skipping {
         let count = if locks.primary().is_some() { wanted } else { 1 };
         let (keys, passed) = choose(&candidates.keys, &self.held, count);
         let tried = if self.is_contended && !keys.is_empty() {
-            let behind = candidates.keys.range(passed..).cloned().collect();
-            self.try_and_list(txn, locks, &keys, behind, wanted).await?
+            let following = candidates.keys.range(passed..).cloned().collect();
+            self.try_and_list(txn, locks, &keys, following, wanted)
+                .await?
         } else if let Some(tried) = try_together(txn, &keys).await? {
             tried
         } else {
@@ -102,24 +103,24 @@ impl Skipping {
         Ok(rows)
     }
 
-    /// Tries each of `keys` with a call of its own, and lists the locks of those `behind` them.
+    /// Tries each of `keys` with a call of its own, and lists the locks of the `following` keys.
     async fn try_and_list(
         &mut self,
         txn: &Transaction,
         locks: &TxnLocks,
         keys: &[Key],
-        mut behind: Vec<Key>,
+        mut following: Vec<Key>,
         wanted: usize,
     ) -> Result<Vec<Tried>> {
-        if behind.is_empty() {
+        if following.is_empty() {
             return try_each(txn, keys).await;
         }
-        behind.sort();
+        following.sort();
         let io = Io::unmeasured(&txn.inner.driver, "scan_for_update");
         let (call_options, held) = (txn.options(), Mutex::default());
         let _pending = call_options.enter();
         let mut call = Call::new(&io, &call_options, budget::READ_MS);
-        let listing = pin!(locks.list_held(&mut call, &behind, &held));
+        let listing = pin!(locks.list_held(&mut call, &following, &held));
         let tried = match select(pin!(try_each(txn, keys)), listing).await {
             Either::Right(((), trying)) => trying.await?,
             Either::Left((tried, listing)) => {

@@ -228,7 +228,7 @@ impl MemBuffer {
         if self.log.end() > position {
             self.undos.record(position);
         }
-        let mut emptied = Vec::new();
+        let mut without_value = Vec::new();
         while self.log.end() > position {
             let Some(record) = self.log.pop() else { break };
             self.size -= record.value_len();
@@ -240,7 +240,7 @@ impl MemBuffer {
             match slot.head() {
                 Some(at) => self.size += self.log.len_at(at),
                 None => {
-                    emptied.push(record.entry);
+                    without_value.push(record.entry);
                     let flags = slot.flags().persistent();
                     slot.set_flags(flags);
                     if flags.is_empty() {
@@ -251,7 +251,7 @@ impl MemBuffer {
                 }
             }
         }
-        self.index.on_values_undone(&self.table, &emptied);
+        self.index.on_values_undone(&self.table, &without_value);
         let is_undone = |newest: &mut LiveCheckpoint| newest.position > position;
         while self.checkpoints.pop_if(is_undone).is_some() {}
     }

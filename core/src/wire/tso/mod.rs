@@ -269,6 +269,9 @@ impl<T> TsoBatcher<T> {
 
     /// Distributes the granted timestamps to the oldest outstanding batch.
     ///
+    /// It measures no round trip, so a [paced](Self::paced) batcher keeps one batch in flight. Use
+    /// [`on_reply_at`](Self::on_reply_at) for that.
+    ///
     /// # Errors
     ///
     /// The response is invalid. All outstanding requests have failed, and the driver must drop the

@@ -149,8 +149,8 @@ impl PageSize {
         self.hidden = self.hidden.saturating_add(rows);
     }
 
-    /// Records that all `rows` of a page were hidden. `deletions` counts those among so many of the
-    /// next writes.
+    /// Records that all `rows` of a page were hidden. `deletions(n)` counts the deletions in the
+    /// next `n` writes.
     pub(super) fn on_all_hidden(&mut self, rows: usize, deletions: impl FnOnce(usize) -> usize) {
         let most = (DEFAULT_ROWS << DOUBLINGS_MAX) as usize;
         self.deletions = Some(deletions(rows.saturating_mul(SKIPPED_PER_ROW).min(most)));
