@@ -138,9 +138,9 @@ impl RawWork {
     /// The maximum number of requests in flight for one call.
     pub(crate) fn concurrency(self, config: &ProtocolConfig) -> usize {
         match (config.requests.raw_concurrency, self) {
-            (0, RawWork::Keys) => 128,
-            // A request may read or delete a whole region.
-            (0, RawWork::Ranges) => 16,
+            (0, RawWork::Keys) if config.stores.max_in_flight.is_none() => 128,
+            // A request may read or delete a whole region, or take a slot that other calls need.
+            (0, _) => 16,
             (set, _) => set,
         }
     }

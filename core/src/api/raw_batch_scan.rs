@@ -77,7 +77,8 @@ impl RawClient {
             client.handle = client.handle.for_steps();
             let mut found = vec![Vec::new(); ranges.len()];
             let scan = move |(index, range): (usize, KeyRange)| {
-                let scan = client.scan(range).limit(limit);
+                // One request for each range, so that the concurrency bounds the requests.
+                let scan = client.scan(range).limit(limit).prefetch(0);
                 let scan = if keys_only { scan.keys_only() } else { scan };
                 scan.into_vec().map_ok(move |rows| (index, rows))
             };

@@ -510,7 +510,11 @@ impl RawClient {
         self.checksum_range(range.into()).await
     }
 
-    /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
+    /// Returns the rows of a range in key order, as a stream that fetches them in pages.
+    ///
+    /// The pages share no snapshot. Each is read when its first row is requested, unless
+    /// [`prefetch`](Scan::prefetch) is set. [`into_vec`](Scan::into_vec) and [`count`](Scan::count)
+    /// may read several regions at once, in any order.
     ///
     /// ```
     /// # async fn example(client: tikv_core::RawClient) -> tikv_core::Result<()> {

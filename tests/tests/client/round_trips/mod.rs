@@ -2,6 +2,7 @@
 
 mod connecting;
 mod locks;
+mod look_ahead;
 mod memory;
 mod one_call;
 mod scans;

@@ -11,12 +11,12 @@ use tikv_mock::sim::Sim;
 use super::round_trips;
 use crate::{WAY, calm, report, split_at};
 
-fn key(number: usize) -> String {
+pub(super) fn key(number: usize) -> String {
     format!("k{number:04}")
 }
 
 /// Makes a region for each of the first `count` keys, with a row in every `step`-th.
-fn regions(sim: &Sim, count: usize, step: usize, value: &Bytes) {
+pub(super) fn regions(sim: &Sim, count: usize, step: usize, value: &Bytes) {
     let keys: Vec<String> = (1..count).map(key).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
     report(sim, &split_at(sim, &keys));
@@ -26,7 +26,7 @@ fn regions(sim: &Sim, count: usize, step: usize, value: &Bytes) {
 }
 
 /// Records the row limit of each request. The function takes those recorded so far.
-fn limits(sim: &Sim) -> impl Fn() -> Vec<u32> + use<> {
+pub(super) fn limits(sim: &Sim) -> impl Fn() -> Vec<u32> + use<> {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let log = seen.clone();
     sim.cluster().on_request(move |request| {

@@ -17,15 +17,17 @@ use crate::dispatch::{Page, ScanCursor};
 use crate::driver::Io;
 
 /// The most parts that are in flight or held.
-pub(super) const PARTS_MAX: u32 = 16;
+const PARTS_MAX: u32 = 16;
+/// A part may request this many rows even after empty regions.
+const PART_ROWS_MIN: u32 = 8;
 
 /// The sizes of the regions that a scan has passed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RegionSizes {
     /// The number of small regions in a row.
     small: u32,
-    /// The rows of the last region.
-    last: u32,
+    /// The rows of the last region, or a decaying share of those of a larger one before it.
+    recent: u32,
     /// The rows so far of the current region.
     current: u32,
 }
@@ -36,7 +38,8 @@ impl RegionSizes {
         let rows = u32::try_from(rows).unwrap_or(u32::MAX);
         self.current = self.current.saturating_add(rows);
         if ends_region {
-            self.last = std::mem::take(&mut self.current);
+            let earlier = self.recent.min(budget / 4) * 3 / 4;
+            self.recent = std::mem::take(&mut self.current).max(earlier);
             self.small = match self.part_rows(budget) <= budget / 2 {
                 true => PARTS_MAX.min(self.small + 1),
                 false => 0,
@@ -44,10 +47,12 @@ impl RegionSizes {
         }
     }
 
-    /// The row limit of a part: enough for a region twice as large as the last.
+    /// The row limit of a part: enough for a region twice as large as recent ones. Any more
+    /// would cost memory if the next rows are large.
     fn part_rows(&self, budget: u32) -> u32 {
-        let rows = self.last.max(self.current).saturating_mul(2);
-        rows.saturating_add(1).max(budget / PARTS_MAX)
+        let rows = self.recent.max(self.current).saturating_mul(2);
+        rows.saturating_add(1)
+            .max(PART_ROWS_MIN.min(budget / PARTS_MAX))
     }
 
     /// The number of parts, which doubles with each round trip.
@@ -86,7 +91,14 @@ impl Scan {
     pub(super) fn rows_ahead(&self) -> u32 {
         let is_off = match self.pages_ahead {
             Some(pages) => pages == 0,
-            None => self.page_size.is_fixed(),
+            None => {
+                // Parts would take the slots of other calls, which then fail.
+                let has_slots = self.call_options.config.stores.max_in_flight.is_some();
+                // A part would miss writes from before the call that returns its rows.
+                let may_be_outdated =
+                    !self.is_one_call && !self.source.is_fixed(&self.call_options);
+                self.page_size.is_fixed() || has_slots || may_be_outdated
+            }
         };
         let left = self.left.saturating_sub(self.buffered);
         match is_off {
@@ -128,6 +140,11 @@ impl Scan {
             })
         });
         let (limit, now) = (self.region_sizes.part_rows(budget), self.driver.now());
+        // Later calls may take the parts, so each has a whole timeout.
+        let deadline = match self.is_one_call {
+            true => deadline,
+            false => self.call_options.deadline(now),
+        };
         let runtime = Runtime::new(self.driver.clone());
         while ahead.parts.len() < count
             && ahead.parts.iter().map(|part| part.limit).sum::<u32>() + limit <= budget
@@ -168,7 +185,10 @@ mod tests {
             (&[0; 3], 32, 3, 2),
             (&[0; 20], 32, 16, 2),
             (&[1; 20], 16, 5, 3),
-            (&[10; 20], 4096, 16, 256),
+            (&[10; 20], 4096, 16, 21),
+            (&[0; 20], 4096, 16, 8),
+            (&[100, 0], 4096, 2, 151),
+            (&[100_000, 0], 4096, 1, 1537),
             (&[0, 0, 2000], 4096, 0, 4001),
             (&[0; 20], 0, 0, 1),
         ] {

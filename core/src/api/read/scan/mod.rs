@@ -200,9 +200,13 @@ impl Scan {
     }
 
     /// Reads up to `pages` pages ahead in the background, while the caller processes rows. By
-    /// default a page is fetched when the last row of the previous page has been taken, but up to
-    /// 16 small regions are read at once, unless the [`limit`](Self::limit) is 256 or less. 0 turns
-    /// that off, too.
+    /// default a page is fetched when the last row of the previous page has been taken.
+    ///
+    /// Any value but 0 also reads up to 16 small regions at once, unless the [`limit`](Self::limit)
+    /// is 256 or less. That is the default in [`into_vec`](Self::into_vec), [`count`](Self::count)
+    /// and scans of a fixed snapshot, unless [`page_size`](Self::page_size) or
+    /// `stores.max_in_flight` is set. In other scans (raw, read-committed, or at `Timestamp::MAX`),
+    /// rows that are read ahead miss later writes.
     ///
     /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is
     /// at most one page ahead. A page whose prefetch fails is fetched again when its rows are

@@ -1,15 +1,11 @@
 //! Decides the row limit of each request of a scan. No I/O.
 
-use super::look_ahead::PARTS_MAX;
-
 /// The default of `requests.page_size`, with which pages are sized by bytes.
 const DEFAULT_ROWS: u32 = 256;
 /// The first page of a scan that knows neither the size of its rows nor a small limit.
 const PROBE_ROWS: u32 = 32;
 /// The expected size of a page that is sized by bytes.
 const PAGE_BYTES: usize = 4 << 20;
-/// The expected size of all pages that are read ahead.
-const AHEAD_BYTES: usize = 16 << 20;
 /// Each row that was read predicts the size of this many.
 const PREDICTED_PER_ROW: usize = 16;
 /// After a page of deleted rows, each of them lets the next request step over this many more.
@@ -97,16 +93,14 @@ impl PageSize {
         saturate(bytes / self.row_bytes).max(1)
     }
 
-    /// The rows that the requests for the next regions may ask for together.
+    /// The rows that the requests for the next regions may ask for together: at most a page.
     pub(super) fn rows_ahead(&self, left: usize, keys_only: bool) -> u32 {
-        let pages = if keys_only { PARTS_MAX } else { 1 };
-        let rows = match self.is_by_bytes() {
-            // Its last rows may be in the next region, so further requests would be wasted.
-            _ if self.limit <= DEFAULT_ROWS as usize => 0,
-            true => (self.predicted(keys_only)).min(pages * (DEFAULT_ROWS << DOUBLINGS_MAX)),
-            false => self.rows(keys_only),
-        };
-        rows.min(self.fitting(AHEAD_BYTES)).min(saturate(left))
+        // Its last rows may be in the next region, so further requests would be wasted.
+        if self.limit <= DEFAULT_ROWS as usize {
+            return 0;
+        }
+        let rows = self.rows(keys_only).min(self.fitting(PAGE_BYTES));
+        rows.min(saturate(left))
     }
 
     /// The limit of the next request, if `left` more rows are wanted.

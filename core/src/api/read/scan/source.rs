@@ -64,6 +64,16 @@ impl ScanSource {
         matches!(self, ScanSource::Transaction { buffer, .. } if buffer.lock().is_undone(mark))
     }
 
+    /// Whether the stored rows are the same whenever they are read.
+    pub(super) fn is_fixed(&self, options: &CallOptions) -> bool {
+        match self {
+            ScanSource::Snapshot(reads) | ScanSource::Transaction { reads, .. } => {
+                reads.version() != Timestamp::MAX && options.reads.isolation == Isolation::Snapshot
+            }
+            ScanSource::Raw { .. } | ScanSource::Pipelined => false,
+        }
+    }
+
     /// The buffer and the version of a transaction's scan that finds the same stored rows each
     /// time.
     pub(super) fn repeatable(
