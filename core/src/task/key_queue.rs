@@ -27,6 +27,8 @@ pub(crate) struct KeyQueues {
 struct QueueEntry {
     number: u64,
     waker: Option<Waker>,
+    /// Whether the head may [dismiss](QueuePermit::dismiss_guests) it.
+    is_guest: bool,
 }
 
 /// A position in a queue. Dropping it leaves the queue.
@@ -43,11 +45,20 @@ impl KeyQueues {
 
     /// Joins the end of the queue of `key`.
     pub(crate) fn enter(self: &Arc<Self>, key: Key) -> QueuePermit {
+        self.enter_as(key, false)
+    }
+
+    /// As [`enter`](Self::enter). The head may [dismiss](QueuePermit::dismiss_guests) a guest.
+    pub(crate) fn enter_as(self: &Arc<Self>, key: Key, is_guest: bool) -> QueuePermit {
         let mut queues = self.lock();
         let queue = queues.entry(key.clone()).or_default();
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let waker = None;
-        queue.push_back(QueueEntry { number, waker });
+        queue.push_back(QueueEntry {
+            number,
+            waker,
+            is_guest,
+        });
         self.len.store(queues.len(), Ordering::Release);
         QueuePermit {
             key_queues: self.clone(),
@@ -117,6 +128,22 @@ impl QueuePermit {
     /// Leaves the queue, as if it were passed over.
     pub(crate) fn leave(&self) {
         self.key_queues.leave(&self.key, self.number);
+    }
+
+    /// Ends the waits of all guests, as if they were passed over. Only the head can do so.
+    pub(crate) fn dismiss_guests(&self) {
+        let mut wakers = Vec::new();
+        let mut queues = self.key_queues.lock();
+        let queue = queues.get_mut(&self.key);
+        if let Some(queue) = queue.filter(|queue| find(queue, self.number) == Some(0)) {
+            queue.retain_mut(|entry| {
+                let stays = !entry.is_guest || entry.number == self.number;
+                wakers.extend(entry.waker.take_if(|_| !stays));
+                stays
+            });
+        }
+        drop(queues);
+        wakers.into_iter().for_each(Waker::wake);
     }
 
     /// Waits for the head of the queue.

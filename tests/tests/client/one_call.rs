@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tikv_core::{Error, ErrorKind, TransactionOptions};
+use futures_util::future::try_join3;
+use tikv_core::{Error, ErrorKind, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 
 use crate::{WAY, calm, client_with, fail_once, keep_busy, lock_on, region_of, writing};
@@ -129,6 +130,39 @@ fn duplicates_limits_timeouts_and_closing() {
         client.clone().close(Duration::ZERO).await;
         assert_eq!(client.get("k").await, Err(Error::Closed));
         assert_eq!(client.put("k", "3").await, Err(Error::Closed));
+        Ok(())
+    });
+}
+
+#[test]
+fn puts_are_not_held_up_by_a_transact_that_loses_against_another_client() {
+    calm(&[]).run(async |sim| {
+        let (client, other) = (sim.client().await?, sim.client().await?);
+        client.put("k", "0").await?;
+        let end = sim.now() + Duration::from_secs(12);
+        let writer = async {
+            while sim.now() < end {
+                other.put("k", "1").await?;
+            }
+            Ok(())
+        };
+        let loser = async {
+            sim.sleep(Duration::from_millis(505)).await;
+            let update = async |txn: Transaction| {
+                txn.get("k").await?;
+                txn.put("k", "2").await
+            };
+            client.transact(update).await
+        };
+        let puts = async {
+            let hasty = client.with_timeout(Duration::from_millis(600));
+            while sim.now() < end {
+                hasty.put("k", "3").await?;
+                sim.sleep(Duration::from_millis(200)).await;
+            }
+            Ok(())
+        };
+        try_join3(writer, loser, puts).await?;
         Ok(())
     });
 }

@@ -13,8 +13,35 @@ const CONSTANT_BACKOFFS: u32 = 8;
 /// The window doubles every second backoff, this many times.
 const DOUBLINGS_MAX: u32 = 6;
 
+/// Blind writes wait for so many lost attempts of the head. The writes that it has let pass may
+/// spoil the first of them, but only another client can spoil all.
+const LOSSES_PER_PASS: u32 = 3;
+
+/// How the call at the head of a queue backs off.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Backoff {
+    /// Whether the blind writes that wait behind it go ahead.
+    pub(super) lets_blind_writes_pass: bool,
+    /// A window that is too long to make others wait for. It is spent first, outside the queue.
+    pub(super) outside: Option<Duration>,
+    /// The window at the head, in which the commits that this client has begun can end.
+    pub(super) at_head: Duration,
+}
+
+/// The backoff after an attempt that lasted `took`, if the call has backed off `earlier` times.
+pub(super) fn plan(took: Duration, earlier: u32) -> Backoff {
+    let window = window(took, earlier);
+    let outside = (window > ATTEMPT_MAX).then_some(window);
+    Backoff {
+        lets_blind_writes_pass: outside.is_some()
+            || earlier % LOSSES_PER_PASS == LOSSES_PER_PASS - 1,
+        outside,
+        at_head: outside.map_or(window, |_| took.min(ATTEMPT_MAX)),
+    }
+}
+
 /// The window after an attempt that lasted `took`, if the call has backed off `earlier` times.
-pub(super) fn window(took: Duration, earlier: u32) -> Duration {
+fn window(took: Duration, earlier: u32) -> Duration {
     let doublings = earlier
         .checked_sub(CONSTANT_BACKOFFS)
         .map_or(0, |later| later / 2 + 1);
@@ -24,6 +51,26 @@ pub(super) fn window(took: Duration, earlier: u32) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_short_backoffs_hold_up_other_calls() {
+        let ms = Duration::from_millis;
+        for (took, earlier, lets_blind_writes_pass, outside, at_head) in [
+            (3, 0, false, None, 3),
+            (3, 2, true, None, 3),
+            (3, 10, false, None, 12),
+            (3, 12, true, Some(24), 3),
+            (900, 7, false, None, 20),
+            (900, u32::MAX, true, Some(1_280), 20),
+        ] {
+            let expected = Backoff {
+                lets_blind_writes_pass,
+                outside: outside.map(ms),
+                at_head: ms(at_head),
+            };
+            assert_eq!(plan(ms(took), earlier), expected, "{took} ms, {earlier}");
+        }
+    }
 
     #[test]
     fn the_window_grows_late_and_is_bounded() {

@@ -13,10 +13,13 @@ use std::time::Duration;
 
 pub use self::closure::share_closure;
 
+use self::backoff::Backoff;
 use self::queue::QueuePolicy;
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
-use crate::base::{BackoffKind, Committed, DeadlineExceeded, Error, Gauge, Instant, Result, Why};
+use crate::base::{
+    BackoffKind, Committed, DeadlineExceeded, Error, Gauge, Instant, Result, Why, boxed,
+};
 use crate::driver::Io;
 use crate::plant;
 use crate::task::{QueuePermit, until};
@@ -336,8 +339,8 @@ impl TransactionClient {
             match queue.after_conflict(key) {
                 Some(turn) => wait_for_turn(io, turn, self.deadline()).await?,
                 None => {
-                    self.back_off(io, backoff::window(io.now() - began, backoffs))
-                        .await?;
+                    let backoff = backoff::plan(io.now() - began, backoffs);
+                    boxed(self.back_off_as_head(io, &mut queue, backoff)).await?;
                     backoffs = backoffs.saturating_add(1);
                 }
             }
@@ -376,6 +379,26 @@ impl TransactionClient {
         let grace = Some(io.now() + PENDING_CALL_GRACE);
         let returned = until(io, grace, Why::Application, returned).await;
         returned.ok().flatten().ok_or(timeout)
+    }
+
+    /// Backs off when no call of this client is ahead.
+    async fn back_off_as_head(
+        &self,
+        io: &Io<'_>,
+        queue: &mut QueuePolicy<'_>,
+        backoff: Backoff,
+    ) -> Result<()> {
+        if backoff.lets_blind_writes_pass {
+            queue.let_blind_writes_pass();
+        }
+        if let Some(window) = backoff.outside {
+            let key = queue.leave();
+            self.back_off(io, window).await?;
+            if let Some(turn) = queue.after_conflict(key) {
+                return wait_for_turn(io, turn, self.deadline()).await;
+            }
+        }
+        self.back_off(io, backoff.at_head).await
     }
 
     /// Backs off after a conflict, for a random part of `window`.

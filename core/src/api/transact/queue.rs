@@ -11,6 +11,7 @@ use crate::task::{KeyQueues, QueuePermit};
 pub(super) struct QueuePolicy<'a> {
     queues: &'a Arc<KeyQueues>,
     turn: Option<QueuePermit>,
+    is_blind: bool,
     /// The number of conflicts after which the call still retries at once, outside the queue.
     quick_retries: u32,
 }
@@ -25,6 +26,7 @@ impl<'a> QueuePolicy<'a> {
         QueuePolicy {
             queues,
             turn: None,
+            is_blind,
             quick_retries: if is_blind { BLIND_QUICK_RETRIES } else { 0 },
         }
     }
@@ -44,6 +46,16 @@ impl<'a> QueuePolicy<'a> {
         }
     }
 
+    /// Lets the blind writes that wait behind this call go ahead.
+    pub(super) fn let_blind_writes_pass(&self) {
+        self.turn.iter().for_each(QueuePermit::dismiss_guests);
+    }
+
+    /// Leaves the queue. Returns its key.
+    pub(super) fn leave(&mut self) -> Option<Key> {
+        self.turn.take().map(|turn| turn.key().clone())
+    }
+
     /// Returns a turn if the attempt must not commit, because other calls are retrying on a key
     /// that it `touches`. The call then waits for that turn and begins a new attempt.
     pub(super) fn before_commit(
@@ -56,7 +68,7 @@ impl<'a> QueuePolicy<'a> {
             return None;
         }
         let key = self.queues.first_busy(touches)?;
-        Some(self.turn.insert(self.queues.enter(key)))
+        Some(self.turn.insert(self.queues.enter_as(key, self.is_blind)))
     }
 
     /// Joins the queue of the conflicting key, if that is known. Returns the turn to wait for, or
@@ -65,7 +77,7 @@ impl<'a> QueuePolicy<'a> {
         self.turn
             .take_if(|turn| !turn.is_queued() || key.as_ref().is_some_and(|key| key != turn.key()));
         if self.turn.is_none() {
-            self.turn = key.map(|key| self.queues.enter(key));
+            self.turn = key.map(|key| self.queues.enter_as(key, self.is_blind));
         }
         self.turn.as_ref().filter(|turn| !turn.is_first())
     }
