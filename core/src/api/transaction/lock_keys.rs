@@ -21,11 +21,11 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// writes one of the keys in the meantime.
 ///
 /// Concurrent lock calls of a transaction and its clones run together, up to
-/// [`commit_concurrency`](crate::config::TxnConfig::commit_concurrency) keys in total. Calls that
-/// wait for the same lock keep their order; a call whose keys are all locked does not wait. The
-/// call that takes the transaction's first lock runs alone, as do calls during [fair
-/// locking](crate::FairLocking). To avoid deadlocks by a fixed order of keys, await each call
-/// before the next. Only the transaction's timeout limits the wait for earlier calls;
+/// [`commit_concurrency`](crate::config::TxnConfig::commit_concurrency) keys in total. They take
+/// effect in no particular order, even on the same key: if the order matters, await each call
+/// before the next. The call that takes the transaction's first lock runs alone, as do calls during
+/// [fair locking](crate::FairLocking). A call whose keys are all locked does not wait. Only the
+/// transaction's timeout limits the wait for other calls;
 /// [`no_wait`](Self::no_wait) and [`lock_timeout`](Self::lock_timeout) do not.
 ///
 /// ```

@@ -39,6 +39,8 @@ pub(super) struct Skipping {
     is_contended: bool,
     /// The rows that were found deleted since the keys were scanned.
     deleted: usize,
+    /// The contended rounds since a list last had a lock.
+    rounds_without_held: u32,
 }
 
 /// The result of trying a row.
@@ -78,7 +80,7 @@ impl Skipping {
             let following = candidates.keys.range(passed..).cloned().collect();
             self.try_and_list(txn, locks, &keys, following, wanted)
                 .await?
-        } else if let Some(tried) = try_together(txn, &keys).await? {
+        } else if let Some(tried) = try_together(txn, locks, &keys).await? {
             tried
         } else {
             self.is_contended = true;
@@ -112,7 +114,10 @@ impl Skipping {
         mut following: Vec<Key>,
         wanted: usize,
     ) -> Result<Vec<Tried>> {
-        if following.is_empty() {
+        // Lists that find nothing get rarer: they leave out the locks of commits.
+        let is_due = self.rounds_without_held == 0 || self.rounds_without_held.is_power_of_two();
+        self.rounds_without_held = self.rounds_without_held.saturating_add(1);
+        if following.is_empty() || !is_due {
             return try_each(txn, keys).await;
         }
         following.sort();
@@ -135,6 +140,9 @@ impl Skipping {
             }
         };
         self.held = std::mem::take(&mut held.lock());
+        if !self.held.is_empty() {
+            self.rounds_without_held = 0;
+        }
         Ok(tried)
     }
 }
@@ -154,7 +162,11 @@ fn choose(keys: &VecDeque<Key>, held: &BTreeSet<Key>, count: usize) -> (Vec<Key>
 }
 
 /// Tries all rows with one call if it can. `None`: that was refused, and its locks are released.
-async fn try_together(txn: &Transaction, keys: &[Key]) -> Result<Option<Vec<Tried>>> {
+async fn try_together(
+    txn: &Transaction,
+    locks: &TxnLocks,
+    keys: &[Key],
+) -> Result<Option<Vec<Tried>>> {
     let is_unwritten = |key: &Key| matches!(txn.lock().lookup(key), Ok(Overlay::Unknown));
     if keys.len() < 2 || !keys.iter().all(is_unwritten) {
         return try_each(txn, keys).await.map(Some);
@@ -162,8 +174,8 @@ async fn try_together(txn: &Transaction, keys: &[Key]) -> Result<Option<Vec<Trie
     let locking = txn.lock_permanently(keys).or_skip();
     let locked = match locking.only_if_exists().await {
         Err(Error::Locked(_) | Error::WriteConflict(_)) => return Ok(None),
-        // An earlier call has failed to lock the primary. Single calls report any other cause.
-        Err(Error::InvalidArgument { .. }) => return Ok(None),
+        // An earlier call has failed to lock the primary.
+        Err(Error::InvalidArgument { .. }) if locks.primary().is_none() => return Ok(None),
         locked => locked?,
     };
     let value = |key| locked.get(key).and_then(|found| found.value.clone());

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use tikv_core::{Error, KeyRange, KvPair, Result, TransactionClient, TransactionOptions};
+use tikv_mock::Failure;
 
-use crate::{Requests, calm, lock_on};
+use crate::{Requests, calm, client_with, fail_once, lock_on, two_phase, until_locked};
 
 async fn add_jobs(client: &TransactionClient) -> Result<()> {
     let jobs = ["1", "2", "3", "4"].map(|n| (format!("job/{n}"), n));
@@ -128,6 +129,48 @@ fn rows_show_what_was_written_since_they_were_locked() {
             assert_eq!(names(&jobs.into_vec().await?), ["new", "4"]);
             txn.rollback().await?;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_late_rollback_does_not_free_the_rows_that_were_returned() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        add_jobs(&client).await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["job/4"]).await?;
+        let delay = Duration::from_secs(35);
+        fail_once(&sim, "PessimisticRollback", Failure::Delay(delay));
+        let mut workers = Vec::new();
+        for expected in [&["1", "2", "3"][..], &[]] {
+            let txn = client.begin_pessimistic().await?;
+            let rows = txn.scan_for_update(..).skip_locked().into_vec().await?;
+            assert_eq!(names(&rows), expected);
+            workers.push(txn);
+            sim.sleep(delay).await;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn lists_of_locks_get_rare_behind_rows_that_are_being_committed() {
+    let requests = Requests::default();
+    let seen = requests.clone();
+    calm(&[]).event_log(requests).run(async move |sim| {
+        let job = |number| format!("job/{number:03}");
+        (0..=100).for_each(|number| sim.cluster().put(job(number), "1"));
+        let client = client_with(&sim, |_| {}).await?;
+        let writer = client.begin_with(two_phase()).await?;
+        writer.batch_put((0..100).map(|n| (job(n), "2"))).await?;
+        fail_once(&sim, "Commit", Failure::Delay(Duration::from_secs(15)));
+        let _commit = sim.spawn(writer.commit());
+        until_locked(&sim, "job/099").await;
+        let txn = client.begin_pessimistic().await?;
+        let row = txn.scan_for_update(..).skip_locked().try_next().await?;
+        assert!(row.is_some());
+        assert!((1..=8).contains(&seen.count(&[" ScanLock "])));
         Ok(())
     });
 }

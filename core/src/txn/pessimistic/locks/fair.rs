@@ -188,7 +188,7 @@ impl TxnLocks {
 
     /// Raises the `for_update_ts` to a new timestamp of PD, above every commit that the locks have
     /// met.
-    async fn renew_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+    pub(super) async fn renew_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         loop {
             let now = self.cluster.oracle.timestamp(call).await?;
             let met = self.for_update_ts();

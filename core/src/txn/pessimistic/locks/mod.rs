@@ -2,31 +2,33 @@
 //! locked keys are recorded in the flags of its buffer, and in the [`Statement`] that is running.
 
 mod fair;
+mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tikv_proto::kvrpcpb;
 
+use self::removal::Removal;
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
-use crate::dispatch::{
-    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, concurrency, fan_out, key_of,
-    to_bytes,
-};
+use crate::dispatch::{FanOutMetrics, FanOutPolicy, concurrency, fan_out};
 use crate::driver::Io;
 use crate::task::{KeyQueues, QueuePermit, until};
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
 use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock, send_one};
 use crate::txn::pessimistic::statement::Statement;
 use crate::txn::pessimistic::turn::{Turn, Turns};
-use crate::txn::resolver::{LockResolver, rolled_back};
+use crate::txn::resolver::LockResolver;
 use crate::txn::unattended;
+
+/// The longest wait for the timestamp that limits a rollback.
+const ROLLBACK_TS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The locks of one pessimistic transaction.
 pub(crate) struct TxnLocks {
@@ -48,6 +50,9 @@ pub(super) struct LocksState {
     primary: Option<Key>,
     /// An upper bound of the `for_update_ts` of all locks.
     for_update_ts: Timestamp,
+    /// The highest `for_update_ts` of the rollbacks that may still arrive. Later locks need a
+    /// higher one, or such a rollback would remove them.
+    late_rollback_ts: Timestamp,
     /// Keys that were locked by `WakeUpModeForceLock`, and the `for_update_ts` of their locks. If
     /// such a lock is lost, a late copy of its request could lock the key again, although others
     /// have written it meanwhile. The commit checks for that.
@@ -216,6 +221,7 @@ impl TxnLocks {
 
     /// Removes the locks of these keys, which are sorted, up to this `for_update_ts`. After a
     /// failure, other transactions resolve the locks once they have expired.
+    /// [`Timestamp::MAX`] stands for all locks that exist now.
     pub(super) async fn remove(
         &self,
         io: &Io<'_>,
@@ -223,6 +229,10 @@ impl TxnLocks {
         keys: Vec<Key>,
         for_update_ts: Timestamp,
     ) {
+        let mut for_update_ts = for_update_ts;
+        if for_update_ts == Timestamp::MAX && !keys.is_empty() && !self.has_ended() {
+            for_update_ts = boxed(self.above_all_locks(io, call_options)).await;
+        }
         let mut call = Call::new(io, call_options, budget::CLEANUP_MS).in_background();
         let policy = FanOutPolicy {
             batch_limit: call.config().txn.commit_batch_bytes,
@@ -231,23 +241,34 @@ impl TxnLocks {
             continue_on_error: true,
             metrics: FanOutMetrics::All,
         };
-        let work = KeyWork {
-            items: &keys,
-            key: key_of,
-            weight: |key: &Key| key.len(),
-            options: SendOptions::new(RequestKind::Write),
-            request: |keys: Vec<&Key>| kvrpcpb::PessimisticRollbackRequest {
-                start_version: self.start_ts.as_u64(),
-                for_update_ts: for_update_ts.as_u64(),
-                keys: to_bytes(keys),
-                ..Default::default()
-            },
-            on_response: |_, reply| rolled_back(reply),
+        let work = Removal {
+            keys: &keys,
+            start_ts: self.start_ts,
+            for_update_ts,
+            is_repeated: AtomicBool::new(false),
         };
         let all = (0..keys.len()).collect();
         let removal = pin!(fan_out(&self.cluster, &mut call, &work, all, policy));
         let removed = unattended::limit(io, &self.cluster, removal).await;
-        io.report_cleanup(self.start_ts, removed.and_then(|removed| Ok(removed?)));
+        let removed = removed.and_then(|removed| Ok(removed?));
+        let may_arrive_late = removed.is_err() || work.is_repeated.load(Ordering::Relaxed);
+        if may_arrive_late && for_update_ts != Timestamp::MAX {
+            let mut state = self.state.lock();
+            state.late_rollback_ts = state.late_rollback_ts.max(for_update_ts);
+        }
+        io.report_cleanup(self.start_ts, removed);
+    }
+
+    /// A `for_update_ts` that covers all present locks, even forced ones whose response was lost.
+    /// Later locks can exceed it, unless PD does not respond.
+    async fn above_all_locks(&self, io: &Io<'_>, call_options: &CallOptions) -> Timestamp {
+        let mut call = Call::new(io, call_options, budget::TSO_MS).in_background();
+        let end = Some(io.now() + ROLLBACK_TS_WAIT_MAX);
+        let now = self.cluster.oracle.timestamp(&mut call);
+        match until(io, end, Why::Response, now).await {
+            Ok(Ok(now)) => now.max(self.for_update_ts()),
+            _ => Timestamp::MAX,
+        }
     }
 
     /// Removes the locks that a late request may have taken on these keys, unless the transaction
@@ -317,9 +338,13 @@ impl TxnLocks {
     /// Raises the `for_update_ts` to a timestamp of PD, if it is one that a store has calculated
     /// and that is ahead of PD. With such a one, requests would push later commits ahead of PD too,
     /// where a transaction that begins next does not see them. Returns the timestamp for requests:
-    /// a concurrent call may raise that of the transaction again at any time.
+    /// a concurrent call may raise that of the transaction again at any time. It is above
+    /// that of each rollback that may still arrive.
     pub(super) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         let (oracle, wanted) = (&self.cluster.oracle, self.for_update_ts());
+        if wanted <= self.state.lock().late_rollback_ts {
+            return boxed(self.renew_for_update_ts(call)).await;
+        }
         if oracle.has_reached(wanted) {
             return Ok(wanted);
         }
