@@ -236,7 +236,7 @@ pub struct RequestConfig {
     /// times as many. `into_vec` reads a limit of up to four times as many at once.
     ///
     /// With the default, 256, pages are sized by bytes instead: about 4 MiB, from 1 to 4,096 rows.
-    /// The first has 32 rows, unless the scan reads only keys or has a limit of up to 1,024.
+    /// The first has 32 rows, unless the scan reads only keys or has a limit of up to 256.
     pub page_size: u32,
     /// The maximum number of requests in flight for one raw call. Default 0, which chooses by call:
     /// 128 for batches of keys, and 16 for range deletions, checksums and `batch_scan`, whose

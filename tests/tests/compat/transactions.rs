@@ -83,7 +83,7 @@ async fn scans_take_few_requests() -> Result<()> {
         (0, 1024, &[1024][..]),
         (20, 1, &[1, 20]),
         // The native pages, which keep growing.
-        (0, u32::MAX, &[32, 512, 4096]),
+        (0, u32::MAX, &[32, 512, 1024]),
     ] {
         let mut txn = client.begin_optimistic().await?;
         txn.batch_mutate((0..deleted).map(row).map(Mutation::Delete))

@@ -30,7 +30,7 @@ pub(super) struct KeysNeeded {
     pub(super) now: usize,
     /// The number that will probably be enough for the whole scan.
     pub(super) total: usize,
-    /// Whether pages have the configured size from the start.
+    /// Whether pages have the configured size from the start, and are taken whole.
     pub(super) full_pages: bool,
 }
 
@@ -77,7 +77,7 @@ impl Candidates {
         deadline: Option<Instant>,
     ) -> Result<()> {
         let mut has_deadline = false;
-        while self.keys.len() < needed.now && !self.has_ended {
+        while self.lacks(needed) {
             let Some(scan) = &mut self.scan else {
                 self.open(&txn.with_deadline(deadline), needed).await?;
                 has_deadline = false;
@@ -95,6 +95,11 @@ impl Candidates {
             }
         }
         Ok(())
+    }
+
+    fn lacks(&self, needed: KeysNeeded) -> bool {
+        let has_rest_of_page = self.scan.as_ref().is_some_and(Scan::has_buffered_rows);
+        !self.has_ended && (self.keys.len() < needed.now || needed.full_pages && has_rest_of_page)
     }
 
     /// Creates a scan of the rest. The first has a limit if less than a page is needed.

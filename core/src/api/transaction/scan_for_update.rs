@@ -219,7 +219,7 @@ impl ScanForUpdate {
             .left
             .min(rows_per_lock(call.collects, self.skip_locked));
         let needed = match self.skip_locked {
-            true => call.skipping.needed(wanted),
+            true => Skipping::needed(wanted),
             false => KeysNeeded {
                 now: wanted,
                 total: self.left,

@@ -56,10 +56,9 @@ enum Tried {
 
 impl Skipping {
     /// The keys that the next round needs for so many rows.
-    pub(super) fn needed(&self, wanted: usize) -> KeysNeeded {
+    pub(super) fn needed(wanted: usize) -> KeysNeeded {
         KeysNeeded {
-            // One more brings the rest of the page, whose locks are listed.
-            now: wanted + usize::from(self.is_contended),
+            now: wanted,
             total: wanted + SPARE_KEYS,
             full_pages: true,
         }

@@ -186,3 +186,19 @@ fn eight_workers_share_the_head_of_a_queue() {
         });
     }
 }
+
+#[test]
+fn a_refusal_does_not_scan_the_empty_regions_after_the_last_row() {
+    calm(&["job/1", "job/2", "job/3", "job/4", "job/5", "job/6"]).run(async |sim| {
+        let client = warm(&sim, 2).await?;
+        let _held = hold(&client, 0..1).await?;
+        let (row, trips) = round_trips(&sim, async {
+            let txn = client.begin_pessimistic().await?;
+            jobs(&txn).skip_locked().try_next().await
+        })
+        .await;
+        assert_eq!(row?, rows(1..2).pop());
+        assert!(trips <= 6, "{trips}");
+        Ok(())
+    });
+}

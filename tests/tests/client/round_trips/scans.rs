@@ -9,7 +9,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
 use super::round_trips;
-use crate::{WAY, calm, report, split_at};
+use crate::{WAY, calm, client_with, report, split_at};
 
 pub(super) fn key(number: usize) -> String {
     format!("k{number:04}")
@@ -186,4 +186,19 @@ fn few_large_rows_are_requested_at_once() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_streaming_scan_with_a_limit_of_several_pages_begins_with_few_rows() {
+    calm(&[]).run(async |sim| {
+        (0..1_000).for_each(|number| sim.cluster().put(key(number), "1"));
+        let (snapshot, limits) = (
+            client_with(&sim, |_| {}).await?.snapshot().await?,
+            limits(&sim),
+        );
+        let mut scan = snapshot.scan(..).limit(1_000);
+        while scan.next_page().await?.is_some() {}
+        assert_eq!(limits(), [32, 512, 456]);
+        Ok(())
+    });
 }

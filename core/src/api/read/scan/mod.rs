@@ -319,6 +319,11 @@ impl Scan {
         poll_fn(|cx| call.scan.poll_take(cx, Scan::take_page)).await
     }
 
+    /// Whether rows have been fetched and not taken.
+    pub(crate) fn has_buffered_rows(&self) -> bool {
+        self.buffered > 0
+    }
+
     /// Collects all rows. This is one call: a timeout covers all pages.
     ///
     /// A [`limit`](Self::limit) of up to four default pages takes one request for each region,

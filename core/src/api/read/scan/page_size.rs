@@ -8,6 +8,8 @@ const PROBE_ROWS: u32 = 32;
 const PAGE_BYTES: usize = 4 << 20;
 /// Each row that was read predicts the size of this many.
 const PREDICTED_PER_ROW: usize = 16;
+/// A page exceeds all rows before it by at most this many, since large rows may follow small ones.
+const GROWTH_ROWS_MAX: usize = 480;
 /// After a page of deleted rows, each of them lets the next request step over this many more.
 const SKIPPED_PER_ROW: usize = 128;
 /// TiKV allocates memory for the whole row limit of a request.
@@ -84,9 +86,10 @@ impl PageSize {
     /// The number of rows whose size is taken as known. Keys are short, and a small limit is the
     /// caller's own bound.
     fn predicted(&self, keys_only: bool) -> u32 {
-        let is_bounded = keys_only || self.limit <= (DEFAULT_ROWS * PAGES_AT_ONCE) as usize;
+        let is_bounded = keys_only || self.limit <= DEFAULT_ROWS as usize;
         let least = if is_bounded { DEFAULT_ROWS } else { PROBE_ROWS };
-        saturate(self.seen.saturating_mul(PREDICTED_PER_ROW)).max(least)
+        let most = self.seen.saturating_add(GROWTH_ROWS_MAX);
+        saturate(self.seen.saturating_mul(PREDICTED_PER_ROW).min(most)).max(least)
     }
 
     fn fitting(&self, bytes: usize) -> u32 {
@@ -170,7 +173,10 @@ mod tests {
         for (rows, row_bytes, next) in [
             (0, 0, 32),
             (32, 100, 512),
-            (512, 100, 4096),
+            (512, 100, 1024),
+            (1024, 100, 2048),
+            (2048, 100, 4096),
+            (4096, 100, 4096),
             (9, 1 << 20, 4),
             (4, 100, 8),
             (1, 5 << 20, 1),
