@@ -27,8 +27,8 @@ pub(crate) struct KeyQueues {
 struct QueueEntry {
     number: u64,
     waker: Option<Waker>,
-    /// Whether the head may [dismiss](QueuePermit::dismiss_guests) it.
-    is_guest: bool,
+    /// Whether the head may [let it bypass](QueuePermit::let_bypass) the queue.
+    may_bypass: bool,
 }
 
 /// A position in a queue. Dropping it leaves the queue.
@@ -48,8 +48,9 @@ impl KeyQueues {
         self.enter_as(key, false)
     }
 
-    /// As [`enter`](Self::enter). The head may [dismiss](QueuePermit::dismiss_guests) a guest.
-    pub(crate) fn enter_as(self: &Arc<Self>, key: Key, is_guest: bool) -> QueuePermit {
+    /// As [`enter`](Self::enter). With `may_bypass`, the head can [end](QueuePermit::let_bypass)
+    /// the wait.
+    pub(crate) fn enter_as(self: &Arc<Self>, key: Key, may_bypass: bool) -> QueuePermit {
         let mut queues = self.lock();
         let queue = queues.entry(key.clone()).or_default();
         let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -57,7 +58,7 @@ impl KeyQueues {
         queue.push_back(QueueEntry {
             number,
             waker,
-            is_guest,
+            may_bypass,
         });
         self.len.store(queues.len(), Ordering::Release);
         QueuePermit {
@@ -130,14 +131,14 @@ impl QueuePermit {
         self.key_queues.leave(&self.key, self.number);
     }
 
-    /// Ends the waits of all guests, as if they were passed over. Only the head can do so.
-    pub(crate) fn dismiss_guests(&self) {
+    /// Ends the waits of all calls that may bypass the queue. Only the head can do so.
+    pub(crate) fn let_bypass(&self) {
         let mut wakers = Vec::new();
         let mut queues = self.key_queues.lock();
         let queue = queues.get_mut(&self.key);
         if let Some(queue) = queue.filter(|queue| find(queue, self.number) == Some(0)) {
             queue.retain_mut(|entry| {
-                let stays = !entry.is_guest || entry.number == self.number;
+                let stays = !entry.may_bypass || entry.number == self.number;
                 wakers.extend(entry.waker.take_if(|_| !stays));
                 stays
             });

@@ -17,7 +17,7 @@ const DOUBLINGS_MAX: u32 = 6;
 /// spoil the first of them, but only another client can spoil all.
 const LOSSES_PER_PASS: u32 = 3;
 
-/// How the call at the head of a queue backs off.
+/// The backoff of the call at the head of a queue.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Backoff {
     /// Whether the blind writes that wait behind it go ahead.

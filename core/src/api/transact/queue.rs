@@ -48,7 +48,7 @@ impl<'a> QueuePolicy<'a> {
 
     /// Lets the blind writes that wait behind this call go ahead.
     pub(super) fn let_blind_writes_pass(&self) {
-        self.turn.iter().for_each(QueuePermit::dismiss_guests);
+        self.turn.iter().for_each(QueuePermit::let_bypass);
     }
 
     /// Leaves the queue. Returns its key.

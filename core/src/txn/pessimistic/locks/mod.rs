@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use self::removal::Removal;
+use self::removal::PessimisticRollback;
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
@@ -241,7 +241,7 @@ impl TxnLocks {
             continue_on_error: true,
             metrics: FanOutMetrics::All,
         };
-        let work = Removal {
+        let work = PessimisticRollback {
             keys: &keys,
             start_ts: self.start_ts,
             for_update_ts,

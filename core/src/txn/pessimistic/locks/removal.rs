@@ -12,7 +12,7 @@ use crate::dispatch::{Batch, BatchOutcome, BatchWork, RequestKind, SendOptions, 
 use crate::txn::resolver::rolled_back;
 
 /// Removes a transaction's locks of these sorted keys, up to a `for_update_ts`.
-pub(super) struct Removal<'a> {
+pub(super) struct PessimisticRollback<'a> {
     pub(super) keys: &'a [Key],
     pub(super) start_ts: Timestamp,
     pub(super) for_update_ts: Timestamp,
@@ -20,7 +20,7 @@ pub(super) struct Removal<'a> {
     pub(super) is_repeated: AtomicBool,
 }
 
-impl BatchWork for Removal<'_> {
+impl BatchWork for PessimisticRollback<'_> {
     type Request = kvrpcpb::PessimisticRollbackRequest;
     type Blocker = Infallible;
     type State = ();
