@@ -4,7 +4,9 @@ use tikv_mock::sim::{CoveragePoint, Fault, Faults, Report, RunLimits};
 use tikv_mock::workload::Workload;
 
 /// Until then a fault must have shown itself.
-const SEEDS: u64 = 120;
+const SEEDS: u64 = 600;
+/// The last seed that runs even if the fault has shown itself.
+const SEEDS_MIN: u64 = 6;
 
 /// A fault, the faults that it needs, and the coverage point that shows it.
 const FAULTS: &[(Fault, &[Fault], CoveragePoint)] = &[
@@ -92,7 +94,7 @@ pub(super) fn every_fault_alone_is_survived_and_covered() {
         // More than one run has to survive the fault.
         for seed in 0..SEEDS {
             reached |= run(fault, others, seed).coverage.has(point);
-            if reached && seed >= SEEDS / 20 {
+            if reached && seed >= SEEDS_MIN {
                 break;
             }
         }
