@@ -1,5 +1,5 @@
 //! Clients that read and write a few keys in one call each, beside transactions of all commit
-//! protocols on the same keys. Values are unique, so that the check can tell the writes apart.
+//! protocols on the same keys. Values are unique, so that each identifies its write.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
