@@ -3,10 +3,11 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
-use futures_util::future::select;
+use futures_util::future::{join3, select};
+use tikv_core::Error;
 
 use super::fair_locking::{lock_each, write};
-use crate::{WAY, calm, client_with};
+use crate::{WAY, calm, client_with, lock_on};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -137,6 +138,40 @@ fn a_timeout_behind_a_dropped_lock_call_names_that_call() {
             error.to_string().contains("an earlier lock call"),
             "{error}"
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn the_commit_of_a_closed_client_does_not_blame_a_dropped_statement() {
+    calm(&[]).run(async |sim| {
+        let driver = sim.driver();
+        let txn = sim.client_on(&driver).await?.begin_pessimistic().await?;
+        txn.put("written", "1").await?;
+        let statement = txn.fair_locking()?;
+        txn.lock_keys(["k"]).await?;
+        driver.close();
+        drop(statement);
+        let error = txn.commit().await.unwrap_err();
+        assert!(matches!(error, Error::Closed), "{error}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_statement_that_is_dropped_while_the_commit_waits_is_cancelled() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_pessimistic().await?;
+        txn.put("written", "1").await?;
+        let statement = txn.fair_locking()?;
+        let locking = txn.lock_keys(["k"]).into_future();
+        let dropping = async { drop(statement) };
+        let (locked, committed, ()) = join3(locking, txn.clone().commit(), dropping).await;
+        locked.and(committed)?;
+        sim.sleep(WAY * 4).await;
+        assert!(lock_on(&sim, "k").is_none());
+        assert_eq!(client.get("written").await?, Some("1".into()));
         Ok(())
     });
 }

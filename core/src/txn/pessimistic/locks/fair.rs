@@ -121,7 +121,7 @@ impl TxnLocks {
     ///
     /// # Errors
     ///
-    /// It has locked keys, and may not have succeeded.
+    /// It is still running and has locked keys, so it may not have succeeded.
     pub(crate) fn end_statement(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -129,7 +129,9 @@ impl TxnLocks {
     ) -> Result<()> {
         let has_locks = {
             let state = self.state.lock();
-            state.statement.as_ref().is_some_and(Statement::has_locks)
+            // The task that cancels a dropped statement does not run once the driver is closed.
+            let running = state.statement.as_ref().filter(|it| it.cancellations == 0);
+            running.is_some_and(Statement::has_locks)
         };
         if has_locks {
             return Err(Error::invalid_argument(
