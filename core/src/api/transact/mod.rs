@@ -1,5 +1,5 @@
-//! `transact`: the loop that retries a transaction after conflicts. `queue` decides when an attempt
-//! waits for other calls of the same client. `closure` adapts closures that have state.
+//! `transact`: the loop that retries a transaction after conflicts. `queue` decides whether and when
+//! an attempt is retried. `closure` adapts closures that have state.
 
 mod backoff;
 mod closure;
@@ -14,7 +14,7 @@ use std::time::Duration;
 pub use self::closure::share_closure;
 
 use self::backoff::Backoff;
-use self::queue::QueuePolicy;
+use self::queue::{QueuePolicy, Retry};
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
 use crate::base::{
@@ -36,14 +36,9 @@ const PENDING_CALL_GRACE: Duration = Duration::from_millis(20);
 /// The time limit for checking a failed closure's locks after a temporary error.
 const CHECK_IN_OUTAGE_MAX: Duration = Duration::from_secs(1);
 
-/// The limit of a write in one call. `transact` has none.
-const BLIND_ATTEMPTS_MAX: u32 = 100;
-
 /// The conflicts that one call has met so far.
 struct Conflicts {
     label: &'static str,
-    /// Whether the call only writes.
-    is_blind: bool,
     began: Instant,
     count: u32,
     last: Option<Error>,
@@ -54,7 +49,6 @@ impl Conflicts {
     fn new(label: &'static str, began: Instant) -> Self {
         Conflicts {
             label,
-            is_blind: false,
             began,
             count: 0,
             last: None,
@@ -258,7 +252,8 @@ impl TransactionClient {
         let io = Io::new(&self.handle.driver, "transact");
         self.handle.call_options.mark_internal(&io);
         let mut conflicts = Conflicts::new("transact", io.now());
-        let ended = client.run_attempts(&io, &options, &mut body, &mut conflicts);
+        let queue = QueuePolicy::new(&self.shared.key_queues, false);
+        let ended = client.run_attempts(&io, &options, &mut body, queue, &mut conflicts);
         let ended = ended.await;
         match ended.map_err(|error| conflicts.add_to_timeout(error)) {
             // The attempt has recorded the result.
@@ -279,11 +274,9 @@ impl TransactionClient {
         let client = self.with_deadline(self.deadline());
         let io = Io::new(&self.handle.driver, label);
         self.handle.call_options.mark_internal(&io);
-        let mut conflicts = Conflicts {
-            is_blind: true,
-            ..Conflicts::new(label, io.now())
-        };
-        let ended = client.run_attempts(&io, &options, &mut body, &mut conflicts);
+        let mut conflicts = Conflicts::new(label, io.now());
+        let queue = QueuePolicy::new(&self.shared.key_queues, true);
+        let ended = client.run_attempts(&io, &options, &mut body, queue, &mut conflicts);
         let ended = ended.await.map_err(|error| conflicts.add_to_timeout(error));
         io.end(ended.and_then(|ended| Ok(ended?.1)))
     }
@@ -294,10 +287,9 @@ impl TransactionClient {
         io: &Io<'_>,
         options: &TransactionOptions,
         body: &mut impl FnMut(Transaction) -> Fut,
+        mut queue: QueuePolicy<'_>,
         conflicts: &mut Conflicts,
     ) -> Result<Result<(T, Committed), E>> {
-        let mut queue = QueuePolicy::new(&self.shared.key_queues, conflicts.is_blind);
-        let mut backoffs: u32 = 0;
         loop {
             let began = io.now();
             let txn = self.begin_with(options.clone()).await?.managed();
@@ -326,22 +318,21 @@ impl TransactionClient {
                 Error::WriteConflict(conflict) => Some(conflict.key.clone()),
                 _ => None,
             };
-            if conflicts.is_blind && conflicts.count + 1 == BLIND_ATTEMPTS_MAX {
+            let Some(retry) = queue.retry() else {
                 return Err(cause);
-            }
+            };
             conflicts.add(io, cause);
             self.handle
                 .call_options
                 .update_stats(|it| it.commit.retries += 1);
-            if queue.take_quick_retry() {
+            if retry == Retry::AtOnce {
                 continue;
             }
             match queue.after_conflict(key) {
                 Some(turn) => wait_for_turn(io, turn, self.deadline()).await?,
                 None => {
-                    let backoff = backoff::plan(io.now() - began, backoffs);
+                    let backoff = queue.next_backoff(io.now() - began);
                     boxed(self.back_off_as_head(io, &mut queue, backoff)).await?;
-                    backoffs = backoffs.saturating_add(1);
                 }
             }
         }

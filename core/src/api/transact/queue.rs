@@ -1,7 +1,10 @@
-//! Decides when a call of `transact` waits in the local queue of a key. No I/O, no clock.
+//! Decides whether a call of `transact` retries, and when it waits in the local queue of a key. No
+//! I/O, no clock.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use super::backoff::{self, Backoff};
 use crate::api::transaction::Mode;
 use crate::base::Key;
 use crate::task::{KeyQueues, QueuePermit};
@@ -12,13 +15,24 @@ pub(super) struct QueuePolicy<'a> {
     queues: &'a Arc<KeyQueues>,
     turn: Option<QueuePermit>,
     is_blind: bool,
-    /// The number of conflicts after which the call still retries at once, outside the queue.
-    quick_retries: u32,
+    conflicts: u32,
+    backoffs: u32,
+}
+
+/// The time of the next attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retry {
+    /// Outside the queue.
+    AtOnce,
+    /// After the calls ahead in the queue, or after a backoff if there are none.
+    InTurn,
 }
 
 /// A blind write conflicts only if a later one overtakes it, so a retry nearly always succeeds. A
 /// queue would limit its key to one write in two round trips.
 const BLIND_QUICK_RETRIES: u32 = 3;
+/// The limit of a blind write. `transact` has none.
+const BLIND_ATTEMPTS_MAX: u32 = 100;
 
 impl<'a> QueuePolicy<'a> {
     /// `is_blind`: the call writes without reading.
@@ -27,21 +41,37 @@ impl<'a> QueuePolicy<'a> {
             queues,
             turn: None,
             is_blind,
-            quick_retries: if is_blind { BLIND_QUICK_RETRIES } else { 0 },
+            conflicts: 0,
+            backoffs: 0,
         }
     }
 
-    /// Whether the call retries at once after this conflict.
-    pub(super) fn take_quick_retry(&mut self) -> bool {
-        let left = self.quick_retries;
-        self.quick_retries = left.saturating_sub(1);
-        left > 0
+    /// Counts a conflict. `None`: the call fails with it.
+    pub(super) fn retry(&mut self) -> Option<Retry> {
+        let is_quick = self.has_quick_retries();
+        self.conflicts = self.conflicts.saturating_add(1);
+        let is_last = self.is_blind && self.conflicts == BLIND_ATTEMPTS_MAX;
+        match is_quick {
+            true => Some(Retry::AtOnce),
+            false => (!is_last).then_some(Retry::InTurn),
+        }
+    }
+
+    fn has_quick_retries(&self) -> bool {
+        self.is_blind && self.conflicts < BLIND_QUICK_RETRIES
+    }
+
+    /// The backoff after an attempt that lasted `took`, when no local call is ahead.
+    pub(super) fn next_backoff(&mut self, took: Duration) -> Backoff {
+        let earlier = self.backoffs;
+        self.backoffs = earlier.saturating_add(1);
+        backoff::plan(took, earlier)
     }
 
     /// Ends a wait before a commit. A blind write has let the calls ahead of it finish, and does
     /// not make those behind it wait.
     pub(super) fn after_wait(&self) {
-        if let Some(turn) = self.turn.as_ref().filter(|_| self.quick_retries > 0) {
+        if let Some(turn) = self.turn.as_ref().filter(|_| self.has_quick_retries()) {
             turn.leave();
         }
     }
@@ -88,6 +118,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_blind_write_retries_at_once_or_gives_up() {
+        for (is_blind, earlier, expected) in [
+            (true, 0, Some(Retry::AtOnce)),
+            (true, 2, Some(Retry::AtOnce)),
+            (true, 3, Some(Retry::InTurn)),
+            (true, 98, Some(Retry::InTurn)),
+            (true, 99, None),
+            (false, 0, Some(Retry::InTurn)),
+            (false, 99, Some(Retry::InTurn)),
+        ] {
+            let queues = Arc::default();
+            let mut policy = QueuePolicy::new(&queues, is_blind);
+            (0..earlier).for_each(|_| _ = policy.retry());
+            assert_eq!(policy.retry(), expected, "{is_blind}, {earlier}");
+        }
+    }
+
+    #[test]
     fn a_call_waits_only_behind_calls_that_retry_on_its_key() {
         let queues = Arc::default();
         let [mut first, mut second] = [(); 2].map(|()| QueuePolicy::new(&queues, false));
@@ -104,18 +152,15 @@ mod tests {
     }
 
     #[test]
-    fn a_blind_write_yields_once_and_queues_only_after_several_conflicts() {
+    fn a_blind_write_yields_once_and_queues_only_after_a_conflict() {
         let queues = Arc::default();
         let [mut reader, mut blind] = [false, true].map(|it| QueuePolicy::new(&queues, it));
-        assert!(!reader.take_quick_retry());
         assert!(reader.after_conflict(Some("k".into())).is_none());
         assert!(blind.before_commit(Mode::Optimistic, |_| true).is_some());
         blind.after_wait();
         assert!(blind.before_commit(Mode::Optimistic, |_| true).is_none());
         drop(reader);
         assert_eq!(queues.first_busy(|_| true), None);
-        let quick = [(); 4].map(|()| blind.take_quick_retry());
-        assert_eq!(quick, [true, true, true, false]);
         assert!(blind.after_conflict(Some("k".into())).is_none());
         assert_eq!(queues.first_busy(|_| true), Some("k".into()));
     }

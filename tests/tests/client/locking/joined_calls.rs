@@ -95,3 +95,26 @@ fn joined_calls_stay_within_the_limit_of_a_store() {
         Ok(())
     });
 }
+
+#[test]
+fn a_statement_learns_of_commits_that_an_earlier_call_did_not_see_as_conflicts() {
+    calm(&[]).run(async |sim| {
+        let (client, other) = (sim.client().await?, sim.client().await?);
+        let txn = client.begin_pessimistic().await?;
+        txn.put("primary", "1").await?;
+        other.put("b", "1").await?;
+        let written = other.put("a", "1").await?;
+        // The conflict on `b` raises the `for_update_ts`, at which the second call locks `a`.
+        let (first, second, statement) = join3(
+            txn.get_for_update("b"),
+            txn.batch_get_for_update(["a", "b"]),
+            async { txn.fair_locking() },
+        )
+        .await;
+        first.and(second)?;
+        let conflict_ts = txn.lock_keys(["a"]).await?.max_conflict_ts();
+        assert!(conflict_ts >= written.commit_ts, "{conflict_ts:?}");
+        statement?.finish().await?;
+        Ok(())
+    });
+}
