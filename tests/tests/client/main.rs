@@ -78,6 +78,22 @@ fn calm(regions: &[&'static str]) -> SeededRun {
         })
 }
 
+/// One region without faults, where a message takes from half a [`WAY`] to one and a half.
+fn uneven(seed: u64) -> SeededRun {
+    let run = Simulation::seed(seed).start_without_faults();
+    run.configure(|config| {
+        (config.stores, config.regions, config.scan_page_size) = (3, 1, 256);
+        config.commit_batch_bytes = 16 * 1024;
+        config.managed_lock_ttl = Duration::from_secs(20);
+        config.latency = Latency {
+            min: WAY / 2,
+            typical: WAY * 3 / 2,
+            slow: 0,
+            max: WAY * 3 / 2,
+        };
+    })
+}
+
 /// A client with other options than the defaults.
 async fn client_with(
     sim: &Sim,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tikv_core::{Error, KeyRange, KvPair, Result, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 
-use crate::{Requests, calm, client_with, fail_once, lock_on, two_phase, until_locked};
+use crate::{Requests, calm, client_with, fail_once, lock_on, two_phase, uneven, until_locked};
 
 async fn add_jobs(client: &TransactionClient) -> Result<()> {
     let jobs = ["1", "2", "3", "4"].map(|n| (format!("job/{n}"), n));
@@ -152,6 +152,47 @@ fn a_late_rollback_does_not_free_the_rows_that_were_returned() {
         }
         Ok(())
     });
+}
+
+#[test]
+fn locks_that_a_late_rollback_takes_from_a_statement_fail_the_commit() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        add_jobs(&client).await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["job/4"]).await?;
+        let delay = Duration::from_secs(35);
+        fail_once(&sim, "PessimisticRollback", Failure::Delay(delay));
+        // A statement locks at the timestamp of its reads, which the rollback covers.
+        let txn = client.begin_pessimistic().await?;
+        let statement = txn.fair_locking()?;
+        txn.scan_for_update(..).skip_locked().into_vec().await?;
+        statement.finish().await?;
+        sim.sleep(delay).await;
+        client.put("job/2", "other").await?;
+        txn.delete("job/2").await?;
+        assert!(txn.commit().await.unwrap_err().is_retryable());
+        Ok(())
+    });
+}
+
+#[test]
+fn concurrent_locks_after_a_repeated_rollback_do_not_back_off() {
+    for seed in 1..12 {
+        uneven(seed).run(async |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            let jobs = (0..100).map(|n| (format!("job/{n:02}"), "1"));
+            client.batch_put(jobs).await?;
+            let holder = client.begin_pessimistic().await?;
+            holder.lock_keys(["job/99"]).await?;
+            fail_once(&sim, "PessimisticRollback", Failure::NotLeader);
+            let client = client.with_timeout(Duration::from_secs(1));
+            let txn = client.begin_pessimistic().await?;
+            let rows = txn.scan_for_update(..).skip_locked().into_vec().await?;
+            assert_eq!(rows.len(), 99);
+            Ok(())
+        });
+    }
 }
 
 #[test]

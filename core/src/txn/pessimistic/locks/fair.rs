@@ -189,11 +189,12 @@ impl TxnLocks {
     }
 
     /// Raises the `for_update_ts` to a new timestamp of PD, above every commit that the locks have
-    /// met.
+    /// met so far.
     pub(super) async fn renew_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         loop {
-            let now = self.cluster.oracle.timestamp(call).await?;
+            // Read first: a concurrent call may store a later timestamp of PD meanwhile.
             let met = self.for_update_ts();
+            let now = self.cluster.oracle.timestamp(call).await?;
             if now > met {
                 self.raise_for_update_ts(now);
                 return Ok(now);
