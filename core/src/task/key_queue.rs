@@ -131,6 +131,13 @@ impl QueuePermit {
         self.key_queues.leave(&self.key, self.number);
     }
 
+    /// Whether another call waits that may bypass the queue.
+    pub(crate) fn has_bypassers(&self) -> bool {
+        let queues = self.key_queues.lock();
+        let mut entries = queues.get(&self.key).into_iter().flatten();
+        entries.any(|entry| entry.may_bypass && entry.number != self.number)
+    }
+
     /// Ends the waits of all calls that may bypass the queue. Only the head can do so.
     pub(crate) fn let_bypass(&self) {
         let mut wakers = Vec::new();

@@ -29,14 +29,20 @@ pub(super) struct Backoff {
 }
 
 /// The backoff after an attempt that lasted `took`, if the call has backed off `earlier` times.
-pub(super) fn plan(took: Duration, earlier: u32) -> Backoff {
+/// `holds_blind_writes`: some wait behind it.
+pub(super) fn plan(took: Duration, earlier: u32, holds_blind_writes: bool) -> Backoff {
     let window = window(took, earlier);
-    let outside = (window > ATTEMPT_MAX).then_some(window);
+    let is_long = window > ATTEMPT_MAX;
+    let lets_blind_writes_pass = earlier % LOSSES_PER_PASS == LOSSES_PER_PASS - 1;
+    // Leaving the queue would let them pass, too.
+    let may_leave = lets_blind_writes_pass || !holds_blind_writes;
     Backoff {
-        lets_blind_writes_pass: outside.is_some()
-            || earlier % LOSSES_PER_PASS == LOSSES_PER_PASS - 1,
-        outside,
-        at_head: outside.map_or(window, |_| took.min(ATTEMPT_MAX)),
+        lets_blind_writes_pass,
+        outside: (is_long && may_leave).then_some(window),
+        at_head: match is_long {
+            true => took.min(ATTEMPT_MAX),
+            false => window,
+        },
     }
 }
 
@@ -55,20 +61,23 @@ mod tests {
     #[test]
     fn only_short_backoffs_hold_up_other_calls() {
         let ms = Duration::from_millis;
-        for (took, earlier, lets_blind_writes_pass, outside, at_head) in [
-            (3, 0, false, None, 3),
-            (3, 2, true, None, 3),
-            (3, 10, false, None, 12),
-            (3, 12, true, Some(24), 3),
-            (900, 7, false, None, 20),
-            (900, u32::MAX, true, Some(1_280), 20),
+        for (took, earlier, holds, lets_blind_writes_pass, outside, at_head) in [
+            (3, 0, true, false, None, 3),
+            (3, 2, true, true, None, 3),
+            (3, 10, false, false, None, 12),
+            (3, 12, false, false, Some(24), 3),
+            (3, 12, true, false, None, 3),
+            (3, 14, true, true, Some(48), 3),
+            (900, 7, false, false, None, 20),
+            (900, u32::MAX, false, false, Some(1_280), 20),
         ] {
             let expected = Backoff {
                 lets_blind_writes_pass,
                 outside: outside.map(ms),
                 at_head: ms(at_head),
             };
-            assert_eq!(plan(ms(took), earlier), expected, "{took} ms, {earlier}");
+            let planned = plan(ms(took), earlier, holds);
+            assert_eq!(planned, expected, "{took} ms, {earlier}");
         }
     }
 

@@ -65,7 +65,8 @@ impl<'a> QueuePolicy<'a> {
     pub(super) fn next_backoff(&mut self, took: Duration) -> Backoff {
         let earlier = self.backoffs;
         self.backoffs = earlier.saturating_add(1);
-        backoff::plan(took, earlier)
+        let holds_blind_writes = self.turn.as_ref().is_some_and(QueuePermit::has_bypassers);
+        backoff::plan(took, earlier, holds_blind_writes)
     }
 
     /// Ends a wait before a commit. A blind write has let the calls ahead of it finish, and does
