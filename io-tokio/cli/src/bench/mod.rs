@@ -69,6 +69,11 @@ impl Load {
         }
     }
 
+    fn note_left_keys(&self) {
+        let prefix = &self.prefix;
+        note(format_args!("keys that begin with `{prefix}` may be left"));
+    }
+
     fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
     }
@@ -88,6 +93,7 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
         let measured = measure(&client, out, &load).await;
         // Also after a failure.
         let deleted = client.delete_all(&load.prefix).await;
+        let deleted = deleted.inspect_err(|_| load.note_left_keys());
         if let Client::Transactions(client) = client {
             client.close(args.timeout).await;
         }
@@ -97,7 +103,7 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
         // The signal is handled before the first write.
         biased;
         Ok(()) = stop_at_ctrl_c(&load) => {
-            note(format_args!("keys that begin with `{}` may be left", load.prefix));
+            load.note_left_keys();
             std::process::exit(INTERRUPTED.into())
         }
         ended = measure_and_delete => ended?,

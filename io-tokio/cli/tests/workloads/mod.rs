@@ -58,6 +58,18 @@ async fn flags_that_do_not_fit_are_refused() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_that_cannot_be_deleted_are_named() {
+    let cluster = GrpcCluster::builder().start().await.unwrap();
+    cluster.cluster().on_request(|sent| {
+        matches!(sent.command, "Get" | "Scan").then_some(tikv_mock::Failure::ServerIsBusy)
+    });
+    let ended = tikv(&cluster, "bench --workload c --keys 5 --timeout 1s").await;
+    let error = String::from_utf8(ended.stderr).unwrap();
+    assert!(!ended.status.success());
+    assert!(error.contains("begin with `tikv-bench/"), "{error}");
+}
+
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_keys_are_deleted_after_ctrl_c() {
