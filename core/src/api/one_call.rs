@@ -68,6 +68,9 @@ impl TransactionClient {
     /// again with a new timestamp, in up to 100 attempts. The [timeout](Self::with_timeout) covers
     /// all of them.
     ///
+    /// If another transaction has locked the key, as a worker does with its job, the call waits
+    /// until that transaction ends.
+    ///
     /// To write a value that depends on a read, use [`transact`](Self::transact): another write may
     /// come between a [`get`](Self::get) and this call.
     ///
@@ -76,6 +79,7 @@ impl TransactionClient {
     /// - [undetermined](crate::Error::is_undetermined): the value may be written now, later or
     ///   never, as after [`Transaction::commit`](crate::Transaction::commit). This is not retried;
     /// - [retryable](crate::Error::is_retryable): all attempts conflicted;
+    /// - [`Error::Locked`](crate::Error::Locked): the key stayed locked for about 85 s;
     /// - any other, such as for a key or value that is too large: nothing is written.
     ///
     /// # Dropping the future
@@ -103,7 +107,8 @@ impl TransactionClient {
     /// # Errors
     ///
     /// As [`put`](Self::put); [`Error::KeyExists`](crate::Error::KeyExists) if the key exists. That
-    /// value is never from an earlier attempt of this call.
+    /// value is never from an earlier attempt of this call. A locked key is checked only after the
+    /// wait, since its owner may delete it.
     ///
     /// # Dropping the future
     ///

@@ -522,6 +522,7 @@ impl Transaction {
     }
 
     /// Writes many values. A pessimistic transaction first locks all keys, in a request per region.
+    /// Those run concurrently, so two transactions with the same keys can deadlock.
     ///
     /// # Errors
     ///

@@ -212,7 +212,8 @@ impl ScanForUpdate {
         let locks = self.txn.inner.written.locks().filter(|_| self.skip_locked);
         if self.skip_locked && locks.is_none() {
             return Err(Error::invalid_argument(
-                "`skip_locked` has an effect in pessimistic transactions only",
+                "`skip_locked` has an effect in pessimistic transactions only: \
+                 use `begin_pessimistic`, or `transact_with(TransactionOptions::pessimistic(), ..)`",
             ));
         }
         let wanted = self
