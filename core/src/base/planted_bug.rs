@@ -14,10 +14,17 @@ pub const COMPILED_IN: bool = cfg!(any(
 ));
 
 /// Returns a wrong result from the enclosing function: `plant!(Bug => result)` if that bug is
-/// enabled, `plant!(option)` if the option is `Some`.
+/// enabled, `plant!(option)` if the option is `Some`. `plant!(Bug => return)` returns no value.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! plant {
+    ($bug:ident => return) => {
+        if $crate::planted_bug::COMPILED_IN
+            && $crate::planted_bug::is_planted($crate::planted_bug::Bug::$bug)
+        {
+            return;
+        }
+    };
     ($bug:ident => $wrong:expr) => {
         if $crate::planted_bug::COMPILED_IN
             && $crate::planted_bug::is_planted($crate::planted_bug::Bug::$bug)
@@ -205,6 +212,12 @@ planted_bugs! {
     SilentStreamKept = "silent-stream-kept",
     /// Reads at the maximum timestamp whatever the version of the store.
     LatestFromOldStore = "latest-from-old-store",
+    /// Skips the rest of a region whose rows did not fit into the request that read it ahead.
+    LookAheadSkipsRest = "look-ahead-skips-rest",
+    /// Lets scans skip a range whose deletions were undone.
+    SkipUndoneDeletions = "skip-undone-deletions",
+    /// Runs the lock calls of a transaction together even if they have a key in common.
+    JoinCallsOnOneKey = "join-calls-on-one-key",
 }
 
 /// Whether this bug is enabled on the current thread.

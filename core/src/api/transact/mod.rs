@@ -1,5 +1,5 @@
-//! `transact`: the loop that retries a transaction after conflicts. `queue` decides whether and when
-//! an attempt is retried. `closure` adapts closures that have state.
+//! `transact`: the loop that retries a transaction after conflicts. `queue` decides whether and
+//! when an attempt is retried. `closure` adapts closures that have state.
 
 mod backoff;
 mod closure;

@@ -2,6 +2,7 @@
 
 use super::MemBuffer;
 use crate::base::{Key, KeyRange, Timestamp};
+use crate::plant;
 
 /// The most ranges. Each put is compared with all of them.
 const RANGES_MAX: usize = 16;
@@ -35,6 +36,12 @@ impl EmptiedRanges {
             self.push(KeyRange::new(key.next(), range.end().cloned()));
             self.push(KeyRange::new(range.start(), Some(key)));
         }
+    }
+
+    /// Takes out a key whose write was undone.
+    pub(super) fn undo(&mut self, key: &[u8]) {
+        plant!(SkipUndoneDeletions => return);
+        self.remove(key);
     }
 
     fn push(&mut self, range: KeyRange) {

@@ -233,7 +233,7 @@ impl MemBuffer {
             let Some(record) = self.log.pop() else { break };
             self.size -= record.value_len();
             if let Some(emptied) = &mut self.emptied {
-                emptied.remove(self.table.key(record.entry));
+                emptied.undo(self.table.key(record.entry));
             }
             let slot = self.table.slot_mut(record.entry);
             slot.head = record.prev;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use crate::base::{Key, Mutex};
+use crate::plant;
 use crate::task::{KeyQueues, QueuePermit};
 
 /// The turns of one transaction.
@@ -91,6 +92,11 @@ impl Turn {
         let by_key = &self.turns.by_key;
         self.keys = keys.into_iter().map(|key| by_key.enter(key)).collect();
         self.arrival = None;
+        self.reach_keys().await;
+    }
+
+    async fn reach_keys(&self) {
+        plant!(JoinCallsOnOneKey => return);
         for key in &self.keys {
             key.wait().await;
         }

@@ -10,6 +10,7 @@ use crate::base::{Error, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::dispatch::{Page, ScanCursor};
+use crate::plant;
 use crate::raw::{Raw, RawOptions};
 use crate::replica::Isolation;
 use crate::txn::buffer::{MemBuffer, UndoMark};
@@ -150,9 +151,7 @@ impl ScanSource {
             };
             match result {
                 Ok((page, after)) => {
-                    let is_full = after.listing.ended == part.keys.listing.ended;
-                    let read = after.covered_since(&part.keys);
-                    cursor.advance(&read, page.last_key(), is_full);
+                    pass_part(cursor, &part.keys, &after, &page);
                     return Ok(page);
                 }
                 Err(error) if call.check(&error).is_ok() => limit = limit.min(part.limit),
@@ -202,4 +201,12 @@ impl ScanSource {
         };
         reads.scan_page(call, cursor, limit, locked_rows).await
     }
+}
+
+/// Moves the scan's cursor past the `page` of a part, whose request has moved from `before` to
+/// `after`. It may have stopped before the end of the part.
+fn pass_part(cursor: &mut ScanCursor, before: &ScanCursor, after: &ScanCursor, page: &Page) {
+    plant!(LookAheadSkipsRest => cursor.advance(&before.rest, None, false));
+    let is_full = after.listing.ended == before.listing.ended;
+    cursor.advance(&after.covered_since(before), page.last_key(), is_full);
 }
