@@ -228,8 +228,8 @@ impl Pd {
     ///
     /// [`Error::Pd`]: PD refused the request. [`Error::Unsupported`]: PD lacks the method, or would
     /// ignore `AllocID`'s count or the keyspace of a resource group that is changed. Others: PD did
-    /// not respond in time. Some responses have errors of their own, for instance for each item of
-    /// the global configuration; these do not fail the call.
+    /// not respond in time. Some responses have errors of their own, for instance for each loaded
+    /// item of the global configuration; these do not fail the call.
     ///
     /// If a response is lost, the request is sent again, so PD may execute it twice.
     ///

@@ -340,6 +340,9 @@ macro_rules! catalogue {
         impl Response {
             /// The error in the header of one of PD's responses.
             pub(crate) fn header_error(&self) -> Option<pdpb::Error> {
+                if let Response::StoreGlobalConfig(response) = self {
+                    return header_error(&response.error);
+                }
                 match self {
                     $( Response::$pd_variant(_response) => {
                         [None, $( header_error(&_response.$header) )?].into_iter().flatten().next()

@@ -83,6 +83,13 @@ impl ResponseHeader for pdpb::ResponseHeader {
     }
 }
 
+/// `StoreGlobalConfigResponse` has an error instead of a header.
+impl ResponseHeader for pdpb::Error {
+    fn error(&self) -> Option<pdpb::Error> {
+        Some(self.clone())
+    }
+}
+
 impl ResponseHeader for meta_storagepb::ResponseHeader {
     fn error(&self) -> Option<pdpb::Error> {
         let error = self.error.clone()?;

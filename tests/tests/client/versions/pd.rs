@@ -231,6 +231,9 @@ fn the_rate_limit_is_no_final_refusal() {
             client.gc().safe_point().await?;
             limit();
             client.pd().send(pdpb::AllocIdRequest::default()).await?;
+            limit();
+            let store = pdpb::StoreGlobalConfigRequest::default();
+            assert_eq!(client.pd().send(store).await?.error, None);
             let cold = sim.client().await?.regions();
             limit();
             cold.locate("k").await?;
