@@ -157,7 +157,7 @@ impl Transaction {
         let turn = match locks {
             Some(locks) => {
                 let turn = locks.enter(io, deadline).await?;
-                locks.end_statement(io, &call_options)?;
+                locks.end_statement(io, &call_options).await?;
                 Some(turn)
             }
             None => None,

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::{join3, select};
 use tikv_core::Error;
+use tikv_mock::Failure;
 
 use super::fair_locking::{lock_each, write};
-use crate::{WAY, calm, client_with, lock_on};
+use crate::{WAY, calm, client_with, fail_once, lock_on};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -174,4 +175,29 @@ fn a_statement_that_is_dropped_while_the_commit_waits_is_cancelled() {
         assert_eq!(client.get("written").await?, Some("1".into()));
         Ok(())
     });
+}
+
+#[test]
+fn a_commit_without_locks_waits_until_those_of_its_statement_are_removed() {
+    for is_dropped in [true, false] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let txn = client.begin_pessimistic().await?;
+            txn.buffer().put(b"k", b"1")?;
+            let statement = txn.fair_locking()?;
+            let locking = txn.lock_keys(["k"]).into_future();
+            fail_once(&sim, "PessimisticRollback", Failure::Delay(WAY * 10));
+            if is_dropped {
+                let dropping = async { drop(statement) };
+                let (locked, committed, ()) = join3(locking, txn.clone().commit(), dropping).await;
+                locked.and(committed)?;
+            } else {
+                locking.await?;
+                statement.retry().await?;
+                txn.commit().await?;
+            }
+            assert_eq!(client.get("k").await?, Some("1".into()));
+            Ok(())
+        });
+    }
 }

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use super::{LocksState, TxnLocks};
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, Instant, Key, Result, Timestamp};
+use crate::base::{BackoffKind, Error, Instant, Key, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::driver::io::spawn;
 use crate::driver::{Driver, Io};
+use crate::task::{detached, until};
 use crate::txn::buffer::FlagOp;
 use crate::txn::pessimistic::plan::{LockOptions, LockedKey};
 use crate::txn::pessimistic::statement::{Ending, Held, Settled, Statement};
@@ -121,8 +122,9 @@ impl TxnLocks {
     ///
     /// # Errors
     ///
-    /// It is still running and has locked keys, so it may not have succeeded.
-    pub(crate) fn end_statement(
+    /// It is still running and has locked keys, so it may not have succeeded. Or the deadline has
+    /// passed while its locks were removed.
+    pub(crate) async fn end_statement(
         self: &Arc<Self>,
         io: &Io<'_>,
         call_options: &Arc<CallOptions>,
@@ -139,8 +141,19 @@ impl TxnLocks {
             ));
         }
         let released = self.end_attempt(Ending::Cancel)?;
-        self.release(io, call_options, None, released);
-        Ok(())
+        if released.is_empty() || self.primary().is_some() {
+            self.release(io, call_options, None, released);
+            return Ok(());
+        }
+        // Without a primary the prewrite is optimistic, and TiKV refuses it at such a lock.
+        let deadline = call_options.deadline(io.began());
+        let (locks, call_options) = (self.clone(), call_options.clone());
+        let running = self.cluster.background.enter();
+        let removed = detached(io, "pessimistic_rollback", move |io| async move {
+            let _running = running;
+            locks.remove_released(&io, &call_options, released).await;
+        });
+        Ok(until(io, deadline, Why::EarlierLockCall, boxed(removed)).await??)
     }
 
     /// Ends an attempt. Returns the keys whose locks are to be removed.
