@@ -352,8 +352,17 @@ pub(crate) struct KeyWork<'a, K, R, A> {
     pub(crate) options: SendOptions,
     /// Builds the request for some of the items.
     pub(crate) request: R,
-    /// Handles the response for the given number of items.
+    /// Handles the response to a request.
     pub(crate) on_response: A,
+}
+
+/// The request that a response of [`KeyWork`] belongs to.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyRequest {
+    /// The number of its items.
+    pub(crate) len: usize,
+    /// Whether it was sent before. That copy may still arrive.
+    pub(crate) is_retry: bool,
 }
 
 impl<K, C, R, A> BatchWork for KeyWork<'_, K, R, A>
@@ -361,7 +370,7 @@ where
     K: Sync,
     C: TikvRequest<Response: RegionResponse + Send>,
     R: Fn(Vec<&K>) -> C + Sync,
-    A: Fn(usize, C::Response) -> Result<()> + Sync,
+    A: Fn(KeyRequest, C::Response) -> Result<()> + Sync,
 {
     type Request = C;
     type Blocker = Infallible;
@@ -388,7 +397,8 @@ where
         batch: &mut Batch<()>,
         response: C::Response,
     ) -> Result<BatchOutcome<Infallible>> {
-        (self.on_response)(batch.items.len(), response)?;
+        let (len, is_retry) = (batch.items.len(), batch.is_retry);
+        (self.on_response)(KeyRequest { len, is_retry }, response)?;
         Ok(BatchOutcome::Done)
     }
 

@@ -34,8 +34,8 @@ pub(crate) use batch::cut;
 pub(crate) use concurrency::concurrency;
 pub(crate) use cursor::ScanCursor;
 pub(crate) use fan_out::{
-    Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, KeyWork, fan_out, index_of,
-    key_of, to_bytes,
+    Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, KeyRequest, KeyWork, fan_out,
+    index_of, key_of, to_bytes,
 };
 pub(crate) use handle::ClientHandle;
 pub use over_range::Progress;

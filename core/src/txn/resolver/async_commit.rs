@@ -10,7 +10,7 @@ use super::{Cleanups, LockResolver, copy_keys, count_task};
 use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
-use crate::dispatch::to_bytes;
+use crate::dispatch::{KeyRequest, to_bytes};
 use crate::driver::Io;
 use crate::task::until;
 use crate::telemetry::metrics::TxnMeasure;
@@ -151,12 +151,12 @@ impl LockResolver {
             start_version: primary.txn.as_u64(),
             ..Default::default()
         };
-        let on_response = |key_count, reply: kvrpcpb::CheckSecondaryLocksResponse| {
+        let on_response = |sent: KeyRequest, reply: kvrpcpb::CheckSecondaryLocksResponse| {
             check_key_error(reply.error)?;
             let locks = reply.locks.into_iter().map(TxnLock::from).collect();
             let mut secondaries = secondaries.lock();
             if let Some(known) = &mut *secondaries
-                && !known.add(primary.txn, key_count, locks, reply.commit_ts.into())?
+                && !known.add(primary.txn, sent.len, locks, reply.commit_ts.into())?
             {
                 *secondaries = None;
             }

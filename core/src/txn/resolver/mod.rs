@@ -30,8 +30,8 @@ use crate::base::{BackoffKind, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
-    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, concurrency, fan_out, key_of,
-    send_to, to_bytes,
+    FanOutMetrics, FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, concurrency,
+    fan_out, key_of, send_to, to_bytes,
 };
 use crate::driver::Io;
 use crate::routing::CachedRegion;
@@ -464,7 +464,7 @@ impl LockResolver {
         call: &mut Call<'_>,
         keys: &[Key],
         request: impl Fn(Vec<&Key>) -> C + Sync,
-        on_response: impl Fn(usize, C::Response) -> Result<()> + Sync,
+        on_response: impl Fn(KeyRequest, C::Response) -> Result<()> + Sync,
     ) -> Result<()>
     where
         C: TikvRequest<Response: RegionResponse + Send>,

@@ -2,7 +2,6 @@
 //! locked keys are recorded in the flags of its buffer, and in the [`Statement`] that is running.
 
 mod fair;
-mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -11,20 +10,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tikv_proto::kvrpcpb;
 
-use self::removal::PessimisticRollback;
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
-use crate::dispatch::{FanOutMetrics, FanOutPolicy, concurrency, fan_out};
+use crate::dispatch::{
+    FanOutMetrics, FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, concurrency,
+    fan_out, key_of, to_bytes,
+};
 use crate::driver::Io;
 use crate::task::{KeyQueues, QueuePermit, until};
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
 use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock, send_one};
 use crate::txn::pessimistic::statement::Statement;
 use crate::txn::pessimistic::turn::{Turn, Turns};
-use crate::txn::resolver::LockResolver;
+use crate::txn::resolver::{LockResolver, rolled_back};
 use crate::txn::unattended;
 
 /// The longest wait for the timestamp that limits a rollback.
@@ -241,17 +243,28 @@ impl TxnLocks {
             continue_on_error: true,
             metrics: FanOutMetrics::All,
         };
-        let work = PessimisticRollback {
-            keys: &keys,
-            start_ts: self.start_ts,
-            for_update_ts,
-            is_repeated: AtomicBool::new(false),
+        let is_repeated = AtomicBool::new(false);
+        let work = KeyWork {
+            items: &keys,
+            key: key_of,
+            weight: |key| key.len(),
+            options: SendOptions::new(RequestKind::Write),
+            request: |keys: Vec<&Key>| kvrpcpb::PessimisticRollbackRequest {
+                start_version: self.start_ts.as_u64(),
+                for_update_ts: for_update_ts.as_u64(),
+                keys: to_bytes(keys),
+                ..Default::default()
+            },
+            on_response: |sent: KeyRequest, response| {
+                is_repeated.fetch_or(sent.is_retry, Ordering::Relaxed);
+                rolled_back(response)
+            },
         };
         let all = (0..keys.len()).collect();
         let removal = pin!(fan_out(&self.cluster, &mut call, &work, all, policy));
         let removed = unattended::limit(io, &self.cluster, removal).await;
         let removed = removed.and_then(|removed| Ok(removed?));
-        let may_arrive_late = removed.is_err() || work.is_repeated.load(Ordering::Relaxed);
+        let may_arrive_late = removed.is_err() || is_repeated.load(Ordering::Relaxed);
         if may_arrive_late && for_update_ts != Timestamp::MAX {
             let mut state = self.state.lock();
             state.late_rollback_ts = state.late_rollback_ts.max(for_update_ts);
